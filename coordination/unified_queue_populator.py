@@ -23,15 +23,16 @@ from coordination import live
 from coordination.answers import Answer, Count
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.kinds import Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
-from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted
+from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted_of
 from coordination.leader.auto_submit.standing import Standing
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
 from coordination.responses import At, says
 
 WAIT_SECONDS = 0.01
+MOST_REJECTED = 20  # series of a kind that are left out in one turn; with more, the whole kind is at fault
 EXAMPLE = ["python", "-m", "examples.selfplay"]
 NO_OPEN_SPIEL = "it runs the example, which needs OpenSpiel; run `scripts/setup examples`, and restart the node"
 SWITCHED_OFF = "the leader was started with --no-populate, or with populator.enabled: false"
@@ -151,29 +152,44 @@ class Populator:
         kinds = self._dispatcher.kinds
         counts = await self._counts()
         errors = []
-        for want in wanted(kinds, counts, force=force, totals=self._totals):
+        for name, have in sorted(counts.items()):
             if kinds is not self._dispatcher.kinds:
                 break  # the next turn follows immediately
-            if not by_hand and self._missing_package(kinds.by_name[want.kind]):
+            if not by_hand and self._missing_package(kinds.by_name[name]):
                 continue
-            if upgrade := self._dispatcher.keeper.awaited_upgrade(want.kind):
-                self._note(want.kind, f"waits, because {upgrade}", is_paused=True)
+            if upgrade := self._dispatcher.keeper.awaited_upgrade(name):
+                self._note(name, f"waits, because {upgrade}", is_paused=True)
                 continue
             try:
-                added += await self._submit(want)
+                added += await self._fill(name, kinds.by_name[name], have, force=force)
             except (InvalidInput, Refused) as error:  # the other kinds continue
                 if error.status >= HTTPStatus.TOO_MANY_REQUESTS:
                     raise  # the queue takes no job of any kind
-                self._note(want.kind, f"cannot be submitted: {error.detail}", is_rejected=True)
-                error.detail += f" (kind {want.kind})"
+                self._note(name, f"cannot be submitted: {error.detail}", is_rejected=True)
+                error.detail += f" (kind {name})"
                 errors.append(error)
-            else:
-                self._note(want.kind, want.why, is_paused=want.is_paused)
-                self._troubles[want.kind] = want.problems
         self._count_added(added)
         if errors and by_hand:
             raise errors[0]
         return added
+
+    async def _fill(self, name: str, kind: Kind, have: KindCounts, *, force: bool) -> int:
+        """Submits the missing jobs of a kind. A series whose job is invalid is left out, unless no other gets one."""
+        errors: list[InvalidInput] = []
+        while True:
+            want = wanted_of(name, kind, have, force=force, totals=self._totals)
+            if errors and (not want.jobs or len(errors) > MOST_REJECTED):
+                raise errors[0]
+            try:
+                added = await self._submit(want)
+            except InvalidInput as error:
+                errors.append(error)
+                series = kind.series(name, want.jobs[_position_in_batch(error)]["params"])
+                have = have.with_held(series.key, f"it cannot be submitted: {error.detail}")
+                continue
+            self._note(name, want.why, is_paused=want.is_paused)
+            self._troubles[name] = want.problems
+            return added
 
     async def _submit(self, want: Wanted) -> int:
         if not want.jobs:
@@ -293,8 +309,8 @@ class Populator:
         kinds = self._dispatcher.kinds.by_name
         populated = {name for name in self._troubles if self.enabled and name in kinds and kinds[name].populate}
         problems = [f"kind {name}: {trouble}" for name in sorted(populated) for trouble in self._troubles[name]]
-        held = self._dispatcher.keeper.held.values()
-        return problems + [f"kind {kind}: waits, because {why}" for kind, why in held if kind not in populated]
+        others = (held for held in self._dispatcher.keeper.held if held.kind not in populated)
+        return problems + [f"kind {held.kind}: waits, because {held.why}" for held in others]
 
     def warnings_about(self, kinds: Kinds) -> list[str]:
         """What would keep it from doing as a new definition says."""
@@ -308,6 +324,13 @@ class Populator:
             if name in self._totals:
                 warnings.append(f"the leader's populator.totals limits kinds.{name} to {self._totals[name]} jobs")
         return warnings
+
+
+def _position_in_batch(error: InvalidInput) -> int:
+    match field_steps(error.field):
+        case ["jobs", int(position), *_]:
+            return position
+    return 0
 
 
 def is_example(kind: Kind) -> bool:

@@ -11,6 +11,8 @@ from typing import NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.jobs import newer_keys
+from coordination.jobs.grids import fill
+from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.series import Series
 from coordination.jobs.values import choices, name_params
@@ -20,19 +22,23 @@ from coordination.queue.versions.keeping import AT_ONCE, Trimmed
 from coordination.reads.reader import QueueReader
 
 LEAST_PAUSE_MS = 1_000  # a look takes longer with a larger `keep`, so it does not follow every publication
-MOST_ENTRIES = 4  # for one series in one run, because triggers wait meanwhile
+# Triggers wait for a run, so it leaves the rest to the next.
+MOST_SERIES = 100
+MOST_ENTRIES = 4  # for one series
 
 
 class Held(NamedTuple):
     """A series that waits."""
 
     kind: str
+    series: str
+    name: str  # of the files that it publishes
     why: str
 
 
 class _Plan(NamedTuple):
     trims: list[c.Trim]
-    held: dict[str, Held]
+    held: list[Held]
 
 
 class Keeper:
@@ -41,20 +47,20 @@ class Keeper:
     def __init__(self, leader: LeaderCore) -> None:
         self._leader = leader
         self._ran_at: int | None = None  # monotonic ms
-        self.held: dict[str, Held] = {}  # by the key of the series
+        self.held: list[Held] = []
 
     async def run(self, *, at_once: bool = False) -> None:
         """Does nothing soon after the previous run, unless `at_once` is set."""
         leader, now = self._leader, self._leader.mono_ms()
         if leader.level() < c.SERIES or not any(kind.keep for kind in leader.kinds.by_name.values()):
-            self.held = {}
+            self.held = []
             return
         if not at_once and self._ran_at is not None and now - self._ran_at < LEAST_PAUSE_MS:
             return
         self._ran_at = now
         kinds = leader.kinds
         trims, self.held = await leader.ask(partial(_plan, kinds, leader.now_ms()))
-        for trim in trims:
+        for trim in trims[:MOST_SERIES]:
             for _ in range(MOST_ENTRIES):
                 async with leader.forgetting:
                     # A new definition may have a larger `keep`, or another reader.
@@ -76,12 +82,16 @@ class Keeper:
             lambda reader: min(reader.series.last_used(series, name) for series in readers)
         )
 
-    def why_kind_waits(self, name: str) -> str:
-        """Why loops and schedules must not submit this kind now, or "". `name` may be an alias, or unknown."""
-        with suppress(InvalidInput):
-            name = self._leader.kinds.canonical(name)
-        held = next((held.why for held in self.held.values() if held.kind == name), "")
-        return self.awaited_upgrade(name) or held
+    def why_job_waits(self, job: JobSpec) -> str:
+        """Why a loop or a schedule must not submit this job now, or ""."""
+        try:
+            name = self._leader.kinds.canonical(job.kind)
+        except InvalidInput:  # its submission reports that
+            return ""
+        kind = self._leader.kinds.by_name[name]
+        publishes = fill(job.publish or kind.publish or "", kind.param_texts(job.params))
+        held = (held.why for held in self.held if (held.kind, held.name) == (name, publishes))
+        return self.awaited_upgrade(name) or next(held, "")
 
     def awaited_upgrade(self, name: str) -> str:
         """Why no job of this kind can be submitted automatically yet, or ""."""
@@ -99,17 +109,18 @@ def _plan(kinds: Kinds, now_ms: int, reader: QueueReader) -> _Plan:
         position = (reader.series.last_used(series, name), series.key)
         slowest[name] = min(slowest.get(name, position), position)
     used = {name: version for name, (version, _) in slowest.items()}
-    plan = _Plan([], {})
+    plan = _Plan([], [])
     keeps = {name: kind.keep for name, kind in kinds.by_name.items() if kind.keep is not None}
     for name, keep in keeps.items():
         for key in reader.series.keys(name):
             surplus = reader.series.surplus(key, keep, used)
             if surplus.versions or surplus.jobs:
-                plan.trims.append(c.Trim(now_ms, key, keep, tuple(sorted(used.items()))))
-            for files in surplus.unused[:1]:
+                of_series = tuple((files, used[files]) for files in surplus.names if files in used)
+                plan.trims.append(c.Trim(now_ms, key, keep, of_series))
+            for files in surplus.unused:
                 behind = slowest[files][1]
                 why = f"{files} has more versions than `keep` ({keep:,}) that {behind} has not used yet"
-                plan.held[key] = Held(name, why)
+                plan.held.append(Held(name, key, files, why))
     return plan
 
 

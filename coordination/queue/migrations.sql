@@ -198,10 +198,11 @@ CREATE TABLE IF NOT EXISTS readings (
     PRIMARY KEY (seq, name, first, last)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS readings_of_name ON readings (name, first, last);
--- `populated_ms` is when the populator last submitted a job. `failures` counts its jobs that have failed in a row.
+-- `populated_ms` is when the populator last submitted a job. `failures` and `stale_starts` count its jobs in a row.
 CREATE TABLE IF NOT EXISTS series (
     key TEXT PRIMARY KEY, kind TEXT NOT NULL, axes TEXT NOT NULL, populated_ms INTEGER,
-    failures INTEGER NOT NULL DEFAULT 0, failed_ms INTEGER NOT NULL DEFAULT 0, failed_job TEXT NOT NULL DEFAULT ''
+    failures INTEGER NOT NULL DEFAULT 0, failed_ms INTEGER NOT NULL DEFAULT 0, failed_job TEXT NOT NULL DEFAULT '',
+    stale_starts INTEGER NOT NULL DEFAULT 0
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS series_of_kind ON series (kind, populated_ms);
 CREATE TABLE IF NOT EXISTS used_versions (

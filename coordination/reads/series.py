@@ -11,7 +11,7 @@ from coordination.queue.versions import keeping
 from coordination.queue.versions.series import count_unused, last_used
 
 _ROWS = (
-    "SELECT key, populated_ms, failures, failed_ms, failed_job, "
+    "SELECT key, populated_ms, failures, failed_ms, failed_job, stale_starts, "
     "EXISTS (SELECT 1 FROM tracked_jobs WHERE outcome = '' AND series = s.key) "
     "FROM series s WHERE kind = ? AND failures >= ?"
 )
@@ -27,6 +27,7 @@ class SeriesRow(NamedTuple):
     failures: int = 0  # of its jobs, in a row
     failed_ms: int = 0
     failed_job: str = ""
+    stale_starts: int = 0  # of its jobs, in a row
     has_unfinished: bool = False
 
 

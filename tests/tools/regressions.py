@@ -291,7 +291,7 @@ FAULTS: dict[str, Fault] = {
     "a trial publishes the fleet's model": Fault(
         "569780bc",
         "coordination/jobs/kind_programs.py",
-        'program.keys() & {"publish"}',
+        'program.keys() & {"publish", "publish_if"}',
         "set()",
         "tests/unit/coordination/leader/definitions/test_programs.py::test_job_with_its_own_command_does_not_publish_and_is_told",
     ),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any
 
 from typing_extensions import TypedDict
@@ -29,10 +29,11 @@ class SeriesState:
 
     failures: int = 0  # in a row
     failed_job: str = ""
+    stale_starts: int = 0  # in a row
     since_failed: float = math.inf  # seconds
     since_added: float = math.inf
     has_unfinished: bool = False
-    held: str = ""  # why it must wait for a reader of its versions
+    held: str = ""  # why it must wait, as for a reader of its versions
     # Only with a trigger:
     triggered_job: str = ""  # the id of an unfinished one
     unused: Mapping[str, tuple[int, int]] = field(default_factory=dict)  # by name: (present, needed)
@@ -59,6 +60,9 @@ class KindCounts:
     since_added: float = math.inf  # seconds since the populator last added some
     series: Mapping[str, SeriesState] = field(default_factory=dict)  # by key; without a trigger, those with trouble
 
+    def with_held(self, key: str, why: str) -> KindCounts:
+        return replace(self, series={**self.series, key: replace(self.series.get(key, SeriesState()), held=why)})
+
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
@@ -71,18 +75,12 @@ class Wanted:
     problems: tuple[str, ...] = ()  # of single series
 
 
-def wanted(
-    kinds: Kinds, counts: dict[str, KindCounts], *, force: bool, totals: Mapping[str, int] | None = None
-) -> list[Wanted]:
-    """The missing jobs of each populated kind. `force` overrides a kind's pauses and delays, but not its total or its
-    trigger. `totals` overrides the kinds' own totals."""
-    plan = []
-    for name, kind in sorted(kinds.by_name.items()):
-        if kind.populate is not None:
-            total = (totals or {}).get(name, kind.populate.total)
-            rule = _by_trigger if kind.trigger else _by_count
-            plan.append(rule(name, kind, kind.populate, counts.get(name, KindCounts()), total, force))
-    return plan
+def wanted_of(name: str, kind: Kind, have: KindCounts, *, force: bool, totals: Mapping[str, int]) -> Wanted:
+    """The missing jobs of a populated kind. `force` overrides its pauses and delays, but not its total or its trigger.
+    `totals` overrides the kinds' own totals."""
+    assert kind.populate is not None
+    decide = _by_trigger if kind.trigger else _by_count
+    return decide(name, kind, kind.populate, have, totals.get(name, kind.populate.total), force)
 
 
 def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: int | None, force: bool) -> Wanted:
@@ -167,6 +165,10 @@ def _trouble(state: SeriesState, *, counts_failures: bool = True) -> str:
     """What an operator should know about a series, or ""."""
     if state.held:
         return f"waits, because {state.held}"
+    if any(has < needs for has, needs in state.unused.values()):
+        return ""  # no work is due
+    if state.stale_starts >= REPORT_AFTER_FAILURES:
+        return f"{count(state.stale_starts, 'job')} in a row had a stale start, and published nothing"
     return state.failures_in_words if counts_failures and state.failures >= REPORT_AFTER_FAILURES else ""
 
 

@@ -11,6 +11,7 @@ import json
 import logging
 from collections.abc import Callable, Mapping
 from functools import partial
+from http import HTTPStatus
 from typing import Any, TypeVar
 
 from pydantic import ValidationError
@@ -132,11 +133,20 @@ class Scheduler:
             lanes_by_secrets=self._dispatcher.level() >= c.CONFINEMENT,
             user=f"schedule {name}",
             indirect=True,
-            by=self._dispatcher.submitter.as_submitted_by("recurring"),
+            by=self._dispatcher.submitter.as_submitted_by(
+                "user" if self._is_users_own(name, schedule) else "recurring"
+            ),
             publisher=Publisher(schedule.job.user or "", only_own=schedule.job.user is not None),
         )
         await self._aside(lambda: submission.add(schedule.job.model_dump(exclude_unset=True)))
         return submission
+
+    def _is_users_own(self, name: str, schedule: Schedule) -> bool:
+        """Whether a user has created it with a program or a name of their own, so that no `keep` covers it."""
+        job = schedule.job
+        return name not in self._dispatcher.kinds.schedules and bool(
+            job.command or job.working_dir or job.cwd or job.publish
+        )
 
     async def _job(self, name: str, schedule: Schedule) -> c.NewJob:
         submission = await self._submission(name, schedule)
@@ -195,17 +205,17 @@ class Scheduler:
         try:
             schedule = await self._aside(partial(Schedule.model_validate_json, body))
             next_ms = schedule.due_after(now)
-            if why := self._dispatcher.keeper.why_kind_waits(schedule.job.kind):
+            if why := self._dispatcher.keeper.why_job_waits(schedule.job):
                 self._note_problem(name, f"waits, because {why}")
                 return 0  # it stays due
+            self._unsubmitted.pop(name, None)
             if now - due_ms >= LATE_MS and not schedule.catch_up:
                 note = f"missed by {span((now - due_ms) / 1000)} and not made up for (catch_up: false)"
             else:
                 jobs = (await self._job(name, schedule),)
-                self._unsubmitted.pop(name, None)
         except (InvalidInput, ValidationError, Refused) as error:
-            if isinstance(error, Refused) and error.status >= 500:
-                raise  # the run stays due
+            if isinstance(error, Refused) and error.status != HTTPStatus.CONFLICT:
+                raise  # the run stays due, unless an older voter lacks what it needs
             # Its kind was removed or changed. The schedule stays active, so that it runs once that is fixed.
             note = f"cannot be submitted: {error}"
             next_ms = next_ms or now + LATE_MS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from coordination.errors import InvalidInput
@@ -24,7 +24,7 @@ class Standing:
     kinds: Kinds
     now_ms: int
     changed_ms: int
-    held: Mapping[str, Held]
+    held: Sequence[Held]
 
     def read(self, reader: QueueReader) -> tuple[dict[str, KindCounts], dict[str, int]]:
         """The counts of each populated kind, and the total number of failed jobs of each kind."""
@@ -53,7 +53,7 @@ class Standing:
 
     def _with_trouble(self, reader: QueueReader, name: str, kind: Kind) -> dict[str, SeriesState]:
         """Leaves out the series of earlier definitions."""
-        rows = {key: SeriesRow() for key, held in self.held.items() if held.kind == name}
+        rows = {held.series: SeriesRow() for held in self.held if held.kind == name}
         rows |= reader.series.rows(name, least_failures=1)
         present = {kind.series(name, params).key for params in kind.combinations()} if rows else set()
         return {key: self._state(key, row) for key, row in rows.items() if key in present}
@@ -81,10 +81,11 @@ class Standing:
         return SeriesState(
             failures=row.failures,
             failed_job=row.failed_job,
+            stale_starts=row.stale_starts,
             since_failed=self._since(row.failed_ms) if row.failed_ms > self.changed_ms else math.inf,
             since_added=self._since(row.populated_ms),
             has_unfinished=row.has_unfinished,
-            held=self.held[key].why if key in self.held else "",
+            held=next((held.why for held in self.held if held.series == key), ""),
         )
 
     def _since(self, at_ms: int | None) -> float:

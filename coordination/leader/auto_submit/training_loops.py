@@ -152,7 +152,7 @@ class TrainingLoopRunner:
     ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
         for job in loop.jobs:
-            if why := self._dispatcher.keeper.why_kind_waits(job.kind):
+            if why := self._dispatcher.keeper.why_job_waits(job):
                 raise _Waits(why)
         if last is not None and last.state != "completed":
             keys = iterations.keys_of(MAX_JOBS, last.batch)  # an earlier definition may have had more jobs

@@ -54,6 +54,7 @@ def mistakes_in(kinds: Kinds, flows: Sequence[Flow], existing: Collection[str]) 
         *_cycles(flows, publishers, existing),
         *_short_keeps(kinds, flows, publishers),
         *_missing_keeps(kinds),
+        *_keeps_without_effect(kinds, flows),
         *_fixed_seeds(kinds),
     ):
         earlier = found.get(key := (mistake.place, mistake.field))
@@ -124,6 +125,13 @@ def _missing_keeps(kinds: Kinds) -> Iterator[Mistake]:
         if is_endless and kind.keep is None and (kind.outputs or kind.publish):
             problem = "its jobs leave outputs and are submitted without end, so they would fill the disks"
             yield Mistake(("kinds", name), "populate", f"{problem}; add `keep`, the number of them to keep")
+
+
+def _keeps_without_effect(kinds: Kinds, flows: Sequence[Flow]) -> Iterator[Mistake]:
+    for flow in flows:
+        if flow.is_automatic and "{" in flow.publishes and kinds.by_name[flow.kind].keep is not None:
+            problem = f"it counts the versions of each name, so it deletes none of {flow.publishes!r}"
+            yield Mistake(("kinds", flow.kind), "keep", f"{problem}; publish all under one name")
 
 
 def _fixed_seeds(kinds: Kinds) -> Iterator[Mistake]:

@@ -74,8 +74,8 @@ def _names(spec: JobSpec) -> set[str]:
 
 def mark_of(spec: JobSpec, name: str, kind: Kind, by: Submitter) -> Mark | None:
     """The job's place in a series of its kind `name`, if it needs one. Raises InvalidInput."""
-    if name == "command" or (spec.command is not None and kind.command is not None):
-        by = "user"  # the job does not run the kind's program
+    if name == "command" and kind.populate is None and kind.keep is None:
+        by = "user"  # such jobs have nothing in common
     unused = [text for text in spec.inputs.values() if _is_unchosen_new(text)]
     if unused and not kind.trigger:
         problem = f"{unused[0][:80]!r} is what a kind has not used yet, so it needs a kind with populate.after"

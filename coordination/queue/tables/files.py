@@ -142,6 +142,8 @@ class FileTable:
             version = max(version, self._last_dropped(command.name) + 1)
         if is_new and not self._has_room():
             return Refused(409, f"there are {MAX_VERSIONS} versions of files already; drop some first", field="name")
+        if not command.numbers_once:  # an older voter has returned, and gives the number again
+            self._run("DELETE FROM dropped_versions WHERE name = ? AND version = ?", (command.name, version))
         self._run(
             "INSERT OR REPLACE INTO files VALUES (?,?,?,?,?,?,?,?,?)",
             (

@@ -54,6 +54,7 @@ _RESULTS = " UNION ".join(
 
 
 class Surplus(NamedTuple):
+    names: list[str]  # all that the series has published
     versions: list[tuple[str, int]]  # to delete
     jobs: list[int]  # likewise, by number
     unused: list[str]  # the names with versions that stay only because a reader of ``@new`` has not used them
@@ -69,8 +70,8 @@ class Trimmed(NamedTuple):
 
 def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplus:
     """`used` has the last version that all readers of ``@new`` have used, for the names that have such readers."""
-    found = Surplus([], [], [])
-    for name in _names(run, series):
+    found = Surplus(list(_names(run, series)), [], [], [])
+    for name in found.names:
         for (newest,) in run(_VERSION_BEYOND, (series, name, keep)).fetchall():
             last = min(newest, used.get(name, NO_LIMIT))
             found.versions.extend((name, old) for (old,) in run(_OLD_VERSIONS, (series, name, last, AT_ONCE)))

@@ -38,7 +38,10 @@ def note_failed(run: Run, mark: Mark, job: str, now_ms: int) -> None:
 
 def note_completed(run: Run, kind: str, mark: Mark, *, was_stale: bool) -> None:
     """Clears the failures, and uses up the job's trigger."""
-    run("UPDATE series SET failures = 0 WHERE key = ?", (mark["key"],))
+    run(
+        "UPDATE series SET failures = 0, stale_starts = iif(?, stale_starts + 1, 0) WHERE key = ?",
+        (was_stale, mark["key"]),
+    )
     if was_stale or is_superseded(run, kind, mark):
         return
     columns = (mark["key"], series_of(kind, mark).axes, json.dumps(mark["params"]))

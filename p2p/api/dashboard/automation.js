@@ -113,7 +113,7 @@ function targetRow([kind]) {
   return {
     node,
     update([, target, told]) {
-      say(there, `${count(target.unfinished)} of ${count(target.pending)}`);
+      say(there, target.pending ? `${count(target.unfinished)} of ${count(target.pending)}` : count(target.unfinished));
       bar.update(target.pending ? target.unfinished / target.pending : 1);
       say(ever, target.total === null ? count(target.submitted) : `${count(target.submitted)} of ${count(target.total)}`);
       say(why, told ?? "not checked by this leader yet");

@@ -246,11 +246,12 @@ def test_shipped_catalogue_as_a_whole() -> None:
 
 
 def test_jobs_from_the_bundled_populator_are_accepted() -> None:
-    from coordination.leader.auto_submit.population import wanted
+    from coordination.leader.auto_submit.population import KindCounts, wanted_of
     from coordination.leader.submitting.submission import Submission
 
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
-    plan = wanted(shipped, {}, force=True)
+    populated = {name: kind for name, kind in shipped.by_name.items() if kind.populate}
+    plan = [wanted_of(name, kind, KindCounts(), force=True, totals={}) for name, kind in populated.items()]
     assert {want.kind for want in plan} >= {"evaluation", "tournament", "selfplay"}
     for want in plan:
         submission = Submission(shipped, 0, batch=True)

@@ -7,13 +7,12 @@ from typing import Any
 import pytest
 
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.auto_submit.population import MAX_ADDED_AT_ONCE, KindCounts, Wanted, targets, wanted
+from coordination.leader.auto_submit.population import MAX_ADDED_AT_ONCE, KindCounts, Wanted, targets, wanted_of
 
 
 def plan(rule: dict[str, Any], *, force: bool = False, totals: dict[str, int] | None = None, **have: Any) -> Wanted:
-    kinds = Kinds({"play": Kind.model_validate({"command": ["play"], "populate": rule})}, {})
-    (want,) = wanted(kinds, {"play": KindCounts(**have)}, force=force, totals=totals)
-    return want
+    kind = Kind.model_validate({"command": ["play"], "populate": rule})
+    return wanted_of("play", kind, KindCounts(**have), force=force, totals=totals or {})
 
 
 @pytest.mark.parametrize(
@@ -84,5 +83,5 @@ def test_job_is_a_body_of_its_kind_and_group() -> None:
     assert plan({"pending": 1}).jobs == [{"kind": "play", "params": {}, "group": "populator"}]
 
 
-def test_kind_without_a_rule_is_left_alone() -> None:
-    assert wanted(Kinds({"play": Kind()}, {}), {}, force=True) == []
+def test_kind_without_a_rule_has_no_target() -> None:
+    assert targets(Kinds({"play": Kind()}, {}), {}) == {}

@@ -39,6 +39,11 @@ async def test_mistake_is_rejected_with_its_place(fleet, right, wrong, message):
     assert fleet.dispatcher.definitions.applied is None
 
 
+async def test_keep_is_rejected_if_each_job_publishes_another_name(fleet):
+    with pytest.raises(InvalidInput, match=r"kinds\.play\.keep: .* deletes none of 'n-\{seed}'"):
+        await fleet.define(OLD.replace("params", "publish: 'n-{seed}', keep: 1, params"))
+
+
 async def test_cycle_can_start_from_an_upload_or_from_a_kind_that_users_submit(fleet):
     text = LEARNING.replace('{best: "best-{size}@latest"}', '{best: "best-{size}"}')
     await fleet.define(text + '  first: {command: [./first], publish: "best-{size}"}\n')

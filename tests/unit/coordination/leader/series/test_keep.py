@@ -158,3 +158,25 @@ async def test_put_with_keep_spares_the_window_of_a_running_job(fleet):
     fleet.start(await fleet.job(inputs={"in": "data@last1"}))
     fleet.apply(c.PutFiles(fleet.clock.now, "data", root_of(3), 1, 1, "data", (), 0, 1, numbers_once=True))
     assert fleet.versions("data") == [2, 3]
+
+
+async def test_only_the_schedule_that_publishes_the_held_name_waits(fleet):
+    jobs = {name: {"cron": "* * * * *", "job": {"kind": "play", "publish": name}} for name in ("uploads", "unread")}
+    await fleet.define(f"{INFERENCE}{UNPOPULATED}schedules: {jobs}")
+    for minute in range(6):
+        fleet.clock.advance(60_000)
+        await fleet.populate()
+        for id in fleet.ids("play"):
+            fleet.run(id, minute)
+        await fleet.populate()
+    assert (fleet.versions("uploads"), fleet.versions("unread")) == ([1, 2, 3], [5, 6])
+
+
+async def test_schedule_of_a_user_is_not_covered_if_it_has_its_own_program(fleet):
+    await fleet.define(f"kinds:\n{UNPOPULATED}")
+    await fleet.scheduler.put("own", {"cron": "* * * * *", "job": {"kind": "play", "cwd": "/own", "publish": "own"}})
+    for minute in range(3):
+        fleet.clock.advance(60_000)
+        fleet.run(await fleet.next("play"), minute)
+    await fleet.populate()
+    assert fleet.versions("own") == [1, 2, 3]

@@ -154,3 +154,10 @@ async def test_lineage_outlasts_the_job_and_goes_with_the_version(fleet):
     assert (made_by["job"], [tuple(read.values()) for read in made_by["made_from"]]) == (id, made_from)
     fleet.drop("net")
     assert not fleet.reader.files.lineage_of(versions)
+
+
+async def test_number_that_is_reused_for_an_older_voter_does_not_count_as_dropped(fleet):
+    fleet.put("net", "bad")
+    fleet.drop("net", 1)
+    fleet.apply(c.PutFiles(fleet.clock.now, "net", root_of("good"), 1, 1, "data", (), 0, 0))
+    assert fleet.run(await fleet.job(inputs=["net@latest"], publish="net"), "next")["published"] == 2

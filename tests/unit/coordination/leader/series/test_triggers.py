@@ -206,3 +206,40 @@ async def test_each_combination_keeps_its_own_position_when_vary_gets_another_pa
     await fleet.define(text.replace("vary: {", "vary: {lr: [1], "))
     job = fleet.start(await fleet.next("infer"))
     assert (job["params"]["size"], job["inputs"]["batch"]["versions"]) == (13, "1")
+
+
+@pytest.mark.parametrize("rule", ["pending: 1", "after: {games: 1}"])
+async def test_combination_that_cannot_be_submitted_stops_no_other(fleet, rule):
+    for name in ("games", "best-9", "best-13"):
+        fleet.put(name, 1)
+    await fleet.define(
+        f"kinds:\n  play: {{command: [x], inputs: ['best-{{n}}'], populate: {{{rule}, vary: {{n: [13, 9]}}}}}}"
+    )
+    fleet.drop("best-13")
+    assert list(fleet.reader.job(await fleet.next("play"))["inputs"]) == ["best-9"]
+    (problem,) = (await fleet.health())["details"]["problems"]
+    assert "n=13: waits, because it cannot be submitted: there are no files 'best-13'" in problem
+
+
+async def test_series_that_is_always_overtaken_is_reported(fleet):
+    text = INFERENCE.replace("@new}", "@new, from: net@latest}")
+    await fleet.define(f"{text}    publish: net\n    keep: 9")
+    fleet.put("uploads", 1)
+    for number in range(5):
+        fleet.start(id := await fleet.next("infer"))
+        fleet.put("net", number)
+        fleet.finish(id, "too late")
+    assert "kind infer: 5 jobs in a row had a stale start" in (await fleet.problems())[0]
+    fleet.run(await fleet.next("infer"), "in time")
+    fleet.put("uploads", 2)
+    assert await fleet.problems() == []
+
+
+async def test_failures_are_no_problem_once_their_versions_are_dropped(fleet):
+    await fleet.define(INFERENCE)
+    fleet.put("uploads", "poison")
+    for _ in range(5):
+        fleet.clock.advance(3_600_000)
+        fleet.run(await fleet.next("infer"), ok=False)
+    fleet.drop("uploads", 1)
+    assert await fleet.problems() == []
