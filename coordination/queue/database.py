@@ -15,6 +15,7 @@ from pathlib import Path
 
 import apsw
 
+CACHED_STATEMENTS = 512  # of a connection; jobs that feed each other use more than the default of 100
 KEPT_LOG_BYTES = 32 << 20  # a WAL file up to this size is reused, and a larger one is truncated
 _FAILED_SYNC = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
 _NAME = re.compile(r"^-- name: (\w+)", re.MULTILINE)
@@ -28,7 +29,7 @@ class QueueFile:
     def __init__(self, path: str) -> None:
         """Opens or creates the file at `path`. Raises OSError (ENOSPC) on a full disk."""
         self._path = path
-        self.db = apsw.Connection(path)
+        self.db = apsw.Connection(path, statementcachesize=CACHED_STATEMENTS)
         self.db.set_busy_timeout(100)  # for truncating the WAL beside a reader; there is no other writer
         with self.room():
             for pragma in (

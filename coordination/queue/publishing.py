@@ -68,7 +68,7 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
         text = f"{name} was not published, because {withheld}"
         return _warned(item, job_warnings.NOT_PUBLISHED(text, name=name, reason=withheld.reason))
     _note_outcome(run, seq, spec, made["version"], was_stale=False)
-    if lineage and made["created"] and (doubt := stale_starts.doubt(run, job, newest.version)):
+    if lineage and (doubt := stale_starts.doubt(run, job, newest.version)):
         text = f"{name}@{made['version']} was published, although {doubt}"
         return _warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
     return item

@@ -47,7 +47,7 @@ from coordination.jobs.records import (
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
-from coordination.queue.database import statements
+from coordination.queue.database import CACHED_STATEMENTS, statements
 from coordination.queue.dependencies import LIST
 from coordination.queue.specs import StoredSpec, job_of_template, parsed
 from coordination.queue.tables import attempt_notes
@@ -201,7 +201,7 @@ class QueueReader:
 
     def _open(self) -> None:
         self._file = Path(self._path).stat().st_ino
-        self._db = apsw.Connection(self._path, flags=apsw.SQLITE_OPEN_READONLY)
+        self._db = apsw.Connection(self._path, flags=apsw.SQLITE_OPEN_READONLY, statementcachesize=CACHED_STATEMENTS)
         self._db.set_busy_timeout(5_000)
         for pragma in ("query_only=ON", "mmap_size=0", "cache_size=-4000"):
             self._db.execute(f"PRAGMA {pragma}").fetchall()

@@ -25,8 +25,11 @@ def check_name_template(text: str) -> str:
 def check_input_template(text: str) -> None:
     """Raises ValueError unless some values make the text a name, with or without a version."""
     example = PLACEHOLDER.sub("1", text)
-    if choices.parse(example) is None:
-        split_version(example)
+    try:
+        if choices.parse(example) is None:
+            split_version(example)
+    except ValueError as error:
+        raise ValueError(str(error).replace(repr(example[:80]), repr(text[:80]))) from None
 
 
 def filled_name(text: str, values: Mapping[str, str]) -> str:

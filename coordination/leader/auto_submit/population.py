@@ -149,7 +149,9 @@ def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: 
 def _wait(state: SeriesState, rule: Populate, force: bool) -> str:
     """Why a series with a trigger gets no job now, or ""."""
     if state.triggered_job:
-        return f"job {state.triggered_job} is unfinished"
+        return f"job {state.triggered_job} is unfinished" + (
+            f", after {state.failures_in_words}" if state.failures else ""
+        )
     if lacking := [(name, has, needs) for name, (has, needs) in state.unused.items() if has < needs]:
         return " and ".join(f"{has} of {needs} new versions of {name}" for name, has, needs in lacking)
     if state.held:

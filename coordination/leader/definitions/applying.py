@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Annotated
@@ -16,15 +16,18 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs import newer_keys
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.leader import older_voters
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
 from coordination.leader.definitions import changes, checks
 from coordination.leader.definitions.changes import DefinitionChange
+from coordination.leader.definitions.flows import Flow
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import Applied
+from coordination.reads.reader import QueueReader
 from coordination.responses import says
 
 log = logging.getLogger(__name__)
@@ -152,8 +155,7 @@ class Applier:
         }
 
     async def _mistakes(self, kinds: Kinds, required: checks.Requirements) -> list[Mistake]:
-        names = {reading.name for flow in required.flows for reading in flow.readings}
-        existing = await self._dispatcher.ask(lambda reader: {name for name in names if reader.files.find(name, 0)})
+        existing = await self._dispatcher.ask(partial(_existing, required.flows))
         return await self._dispatcher.submitter.validator.run(partial(mistakes_in, kinds, required.flows, existing))
 
     async def _unmet(self, required: checks.Requirements) -> list[str]:
@@ -186,6 +188,14 @@ class Applier:
     async def _update_schedules(self) -> None:
         with suppress(Refused, OutcomeUnknown):  # every leader does this before it runs a schedule
             await self._scheduler.follow_definition()
+
+
+def _existing(flows: Sequence[Flow], reader: QueueReader) -> set[str]:
+    """See `mistakes_in`."""
+    readings = {(reading.name, reading.form) for flow in flows for reading in flow.readings}
+    tags = ((name, form) for name, form in readings if form and choices.is_tag(form))
+    names = {name for name, _ in readings if reader.files.find(name, 0)}
+    return names | {f"{name}@{tag}" for name, tag in tags if reader.files.select(name, tag, 0)}
 
 
 def _missing_folders(kinds: Kinds) -> list[str]:

@@ -46,11 +46,13 @@ class _Publishers:
 
 
 def mistakes_in(kinds: Kinds, flows: Sequence[Flow], existing: Collection[str]) -> list[Mistake]:
-    """`existing` are those of the names that the flows read which have a version. One mistake for each field."""
+    """`existing` has those names, and `NAME@TAG`s, among the flows' readings that have a version. Returns one mistake
+    for each field."""
     publishers = _Publishers(flows)
     found: dict[tuple[Place, str], Mistake] = {}
     for mistake in (
         *_unpublished_names(flows, publishers, existing),
+        *_missing_tags(flows, existing),
         *_cycles(flows, publishers, existing),
         *_short_keeps(kinds, flows, publishers),
         *_missing_keeps(kinds),
@@ -77,8 +79,18 @@ def _unpublished_names(flows: Sequence[Flow], publishers: _Publishers, existing:
             is_certain = bool(near) or name not in inboxes
             if is_certain:
                 reported.add(flow.place)
-            hint = f"did you mean {near[0]!r}? Otherwise, " if near else ""
+            hint = f"the most similar name is {near[0]!r}; " if near else ""
             yield Mistake(flow.place, field, f"{problem}; {hint}{remedy}", is_certain, name)
+
+
+def _missing_tags(flows: Sequence[Flow], existing: Collection[str]) -> Iterator[Mistake]:
+    """A user may add the tag later, unless it is a misspelled form."""
+    for flow in flows:
+        for name, field, form, _ in flow.readings if flow.is_automatic else ():
+            if form and choices.is_tag(form) and f"{name}@{form}" not in existing:
+                is_typo = bool(difflib.get_close_matches(form.lower(), [choices.LATEST], cutoff=0.75))
+                hint = "did you mean @latest, or a window such as @last2000?" if is_typo else "its jobs wait for one"
+                yield Mistake(flow.place, field, f"no version of {name!r} has the tag {form!r}; {hint}", is_typo)
 
 
 def _cycles(flows: Sequence[Flow], publishers: _Publishers, existing: Collection[str]) -> Iterator[Mistake]:

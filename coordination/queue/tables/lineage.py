@@ -4,12 +4,14 @@ so outlasts the job's record."""
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Callable
 from typing import Annotated, Any, NotRequired
 
 from typing_extensions import TypedDict
 
 from coordination.jobs.series import place_of
+from coordination.jobs.values import choices
 from coordination.queue import specs
 from coordination.responses import says
 
@@ -37,7 +39,7 @@ def add(run: Run, name: str, version: int, job: str) -> None:
     for (stored,) in run("SELECT spec FROM jobs WHERE id = ?", (job,)).fetchall():
         spec = specs.parsed(stored)
         read: list[Ingredient] = [
-            {"path": path, "name": given["name"], "versions": given.get("versions", str(given["version"]))}
+            {"path": path, "name": given["name"], "versions": given.get("versions", str(given["version"] or ""))}
             for path, given in spec.get("inputs", {}).items()
             if "name" in given
         ]
@@ -53,3 +55,14 @@ def of_version(run: Run, name: str, version: int) -> Lineage | None:
     """None for a version that a user has put, or that is older than this table."""
     rows = run("SELECT job, made_from FROM lineage WHERE name = ? AND version = ?", (name, version)).fetchall()
     return {"job": rows[0][0], "made_from": json.loads(rows[0][1])} if rows else None
+
+
+def made_from(run: Run, name: str, version: int) -> list[str]:
+    """The versions whose jobs have read this one, such as ``best@4-6``. Reads the whole table."""
+    query = "SELECT name, version, made_from FROM lineage WHERE instr(made_from, ?) ORDER BY name, version"
+    found: defaultdict[str, list[int]] = defaultdict(list)
+    for made, number, ingredients in run(query, (json.dumps(name),)):
+        texts = (read["versions"] for read in json.loads(ingredients) if read.get("name") == name)
+        if any(first <= version <= last for text in texts for first, last in choices.ranges_of(text)):
+            found[made].append(number)
+    return [f"{made}@{choices.ranges_text(choices.as_ranges(numbers))}" for made, numbers in found.items()]

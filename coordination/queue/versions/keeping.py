@@ -34,10 +34,12 @@ _OLD_VERSIONS = (
     f"AND NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = l.job AND {IS_PINNED}) ORDER BY l.version LIMIT ?"
 )
 _JOB_BEYOND = "SELECT place FROM tracked_jobs WHERE outcome = ? AND series = ? ORDER BY place DESC LIMIT 1 OFFSET ?"
-# A loop continues from the records of its newest iteration, which may also be retried.
+# A loop continues from the records of its newest iteration, which may also be retried. Their keys share a prefix.
 _IS_IN_NEWEST_ITERATION = (
-    "coalesce(j.created_ms >= (SELECT created_ms FROM jobs WHERE grp = j.grp AND grp >= 'loops/' AND grp < 'loops0' "
-    "AND unique_key LIKE grp || '/%/last' ORDER BY seq DESC LIMIT 1), 0)"
+    "coalesce(1 = instr("
+    "coalesce(j.unique_key, (SELECT unique_key FROM arrays WHERE id = substr(j.id, 1, instr(j.id, '.') - 1))), "
+    "(SELECT substr(unique_key, 1, length(unique_key) - length('last')) FROM jobs WHERE grp = j.grp "
+    "AND grp >= 'loops/' AND grp < 'loops0' AND unique_key LIKE grp || '/%/last' ORDER BY seq DESC LIMIT 1)), 0)"
 )
 _OLD_JOBS = (
     "SELECT j.seq FROM tracked_jobs t CROSS JOIN jobs j USING (seq) "  # noqa: S608 - constants

@@ -13,6 +13,7 @@ from coordination.jobs.records import Input
 from coordination.jobs.series import MARK
 from coordination.jobs.values import choices
 from coordination.queue.specs import StoredSpec
+from coordination.queue.tables import lineage
 from coordination.queue.versions import series
 
 Run = Callable[..., Any]  # executes a statement
@@ -41,8 +42,21 @@ def doubt(run: Run, job: StoredSpec, newest: int) -> str:
     read = [given["version"] for given in named if given["name"] == name and "root" in given]
     if read and newest not in read:
         remedy = f"the input {name}@latest would prevent that"
-        return f"it started from {name}@{max(read)}, and replaces {_shown(name, newest)}; {remedy}"
+        return f"it started from {name}@{max(read)}, and the newest was {_shown(name, newest)}; {remedy}"
+    if "rerun_of" in job and (replaced := lineage.of_version(run, name, newest)):
+        for given in named:
+            for used in replaced["made_from"]:
+                if (
+                    "choice" in given
+                    and used.get("name") == given["name"]
+                    and _last(used["versions"]) > given["version"]
+                ):
+                    return f"it is a rerun, and {name}@{newest} was made from a newer version of {given['name']}"
     return ""
+
+
+def _last(versions: str) -> int:
+    return max((last for _, last in choices.ranges_of(versions)), default=0)
 
 
 def dropped_version_with(run: Run, name: str, root: str) -> int:

@@ -173,6 +173,7 @@ class FileReads:
         self.oldest_reserves = partial(oldest_reserves, run)
         self.hosts = partial(hosts_of, run)
         self.deletion = partial(deleted_files.field_of, run)
+        self.made_from = partial(lineage.made_from, run)
         self.usage = partial(file_usage.usage, run)
         self.targets = partial(file_usage.targets, run)
         self.logs_of = partial(log_table.of_attempt, run)

@@ -223,6 +223,8 @@ def drop(call: Call, name: Name) -> Answer:
     if needed := response["still_needed"]:
         subject = "1 version still takes" if needed == 1 else f"{needed} versions still take"
         lines.append(f"{subject} space, because a job or another name needs the content; see p2pctl files usage")
+    if descendants := response.get("made_from_it"):
+        lines.append(f"these were made from it, and stay: {', '.join(descendants)}")
     return Answer(response, lines)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import Annotated, Any, NotRequired, cast
 from urllib.parse import quote
 
 from aiohttp import web
@@ -93,6 +93,7 @@ class DroppedFiles(Freed):
     name: str
     dropped: Annotated[int, says("number of versions deleted")]
     still_needed: Annotated[int, says("number of deleted versions whose content a job or another name still needs")]
+    made_from_it: NotRequired[Annotated[list[str], says("versions whose jobs read the deleted one, as `best@4-6`")]]
 
 
 class NodeFilesRoom(TypedDict):
@@ -222,12 +223,10 @@ async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
     with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
         needed = await node_context.files.leader.needed_files(roots)
     freed = await free_trees(node_context, set(roots) - needed)
-    result: DroppedFiles = {
-        "name": name,
-        "dropped": dropped,
-        "still_needed": sum(root in needed for root in roots),
-        **freed,
-    }
+    still_needed = sum(root in needed for root in roots)
+    result = cast(DroppedFiles, {"name": name, "dropped": dropped, "still_needed": still_needed, **freed})
+    if version and (descendants := await dispatcher.ask(lambda reader: reader.files.made_from(name, version))):
+        result["made_from_it"] = descendants
     return answer(request, result, as_of=node_context.as_of())
 
 

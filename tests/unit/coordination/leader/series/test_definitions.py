@@ -17,8 +17,14 @@ async def test_learning_fleet_is_applied_without_a_warning(fleet):
 @pytest.mark.parametrize(
     ("right", "wrong", "message"),
     [
-        ('"games-{size}@last4"', '"game-{size}@last4"', r"yaml:12: kinds.training.inputs: .* did you mean 'games-9'"),
+        (
+            '"games-{size}@last4"',
+            '"game-{size}@last4"',
+            r"yaml:12: kinds.training.inputs: .* most similar name is 'games-9'",
+        ),
         ('{"net-{size}": 1}', "{other: 1}", "kinds.gauntlet.populate.after: nothing publishes 'other'"),
+        ("@last4", "@latest4", "has the tag 'latest4'; did you mean @latest"),
+        ("@last4", "@last-4", "'games-.size.@last-4': a window is"),
         ("[9, 9, 13]", "[9]", "nothing publishes 'games-13'"),
         ('{best: "best-{size}@latest"}', '{best: "best-{size}"}', "cannot start before 'best-9' has a version"),
         ("pending: 3", 'after: {"best-{size}": 1}', "cannot start before 'best-9' has a version"),

@@ -83,12 +83,13 @@ async def test_only_the_first_of_two_trainings_from_one_version_publishes(fleet,
     assert fleet.reader.files.find("net", 0).root == root_of("a")
 
 
-async def test_job_with_a_plain_name_publishes_as_before_but_warns(fleet):
+@pytest.mark.parametrize(("content", "version"), [("b", 3), ("a", 2)])
+async def test_job_with_a_plain_name_publishes_as_before_but_warns(fleet, content, version):
     fleet.put("net", "seed")
     ids = [await fleet.job(inputs=["net"], publish="net") for _ in range(2)]
     assert fleet.run(ids[0], "a")["warnings"] == []
-    record = fleet.run(ids[1], "b")
-    assert record["published"] == 3 and "started from net@1, and replaces net@2" in record["warnings"][0]
+    record = fleet.run(ids[1], content)
+    assert record["published"] == version and "started from net@1, and the newest was net@2" in record["warnings"][0]
 
 
 @pytest.mark.parametrize("form", ["latest", "last3"])
@@ -161,3 +162,21 @@ async def test_number_that_is_reused_for_an_older_voter_does_not_count_as_droppe
     fleet.drop("net", 1)
     fleet.apply(c.PutFiles(fleet.clock.now, "net", root_of("good"), 1, 1, "data", (), 0, 0))
     assert fleet.run(await fleet.job(inputs=["net@latest"], publish="net"), "next")["published"] == 2
+
+
+async def test_rerun_warns_if_it_replaces_what_was_made_from_newer_inputs(fleet):
+    ids = []
+    for content in "ab":
+        fleet.put("src", content)
+        ids.append(await fleet.job(inputs=["src@latest"], publish="out"))
+        fleet.run(ids[-1], content)
+    again = await fleet.submit(**body_of(fleet.reader.stored.find(ids[0]), fleet.dispatcher.kinds), rerun_of=ids[0])
+    assert "out@2 was made from a newer version of src" in fleet.run(again["id"], "a")["warnings"][0]
+
+
+async def test_versions_that_were_made_from_one_are_found(fleet):
+    for number, form in enumerate(["latest", "last2", "last3", "latest"]):
+        fleet.put("net", number)
+        fleet.run(await fleet.job(inputs=[f"net@{form}"], publish="best"), number)
+    assert fleet.reader.files.made_from("net", 2) == ["best@2-3"]
+    assert fleet.reader.files.made_from("ne", 2) == []
