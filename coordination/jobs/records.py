@@ -167,6 +167,7 @@ class LeftFiles(TypedDict):
     files: int
     ok: Annotated[bool, says("whether the attempt completed")]
     project: NotRequired[Annotated[FileTree, says(_PROJECT)]]
+    times: NotRequired[Annotated[str, says("the encoded modification times of the files")]]
 
 
 class StoringMember(TypedDict):

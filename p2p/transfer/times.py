@@ -12,6 +12,7 @@ import base64
 import stat
 from collections.abc import Mapping
 from itertools import accumulate, pairwise
+from types import MappingProxyType
 
 import msgpack
 
@@ -24,6 +25,7 @@ LAST_NS = (1 << 63) - 1  # in the year 2262
 MAX_BYTES = 9 * MAX_ENTRIES + 6  # msgpack needs up to nine bytes for a number
 
 Times = Mapping[bytes, int]  # nanoseconds, by the paths of a tree; empty if they are unknown
+NO_TIMES: Times = MappingProxyType({})
 
 
 def pack(tree: Tree, times: Times) -> bytes:
@@ -74,9 +76,7 @@ def of_folders(times: Times) -> dict[bytes, int]:
     A tree lists only empty folders, but programs also look for their newest checkpoint among folders."""
     newest: dict[bytes, int] = {}
     for path, time in times.items():
-        while path:
-            path = path.rpartition(b"/")[0]
-            if newest.get(path, -1) >= time:
-                break
-            newest[path] = time
+        above = path
+        while above and newest.get(above := above.rpartition(b"/")[0], -1) < time:
+            newest[above] = time
     return newest

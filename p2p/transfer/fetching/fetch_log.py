@@ -53,14 +53,14 @@ class FetchLog:
             if version == VERSION:
                 self.written = {entry[0]: Written(Entry(*entry), mtime_ns) for entry, mtime_ns in rows}
 
-    def mtime_ns(self, entry: Entry, at: float) -> int:
-        """The modification time, with the mark, for a file that was made `at` (unix seconds)."""
-        return self._marked(entry.path, entry.size, round(at * 1000))
+    def mtime_ns(self, entry: Entry, made_ns: int) -> int:
+        """The modification time for a file that was made at this time. The mark changes it by less than 1 ms."""
+        return self._marked(entry.path, entry.size, made_ns // _MILLISECOND_NS) if self._owner else made_ns
 
     def _marked(self, path: bytes, size: int, milliseconds: int) -> int:
         """A file of a gang and its hard link below ``rank-N`` share one time, so the mark leaves that folder out."""
         checksum = zlib.crc32(b"%b\0%b\0%d\0%d" % (self._owner, without_rank(path), size, milliseconds))
-        return milliseconds * _MILLISECOND_NS + (1 + checksum % (_MILLISECOND_NS - 1) if self._owner else 0)
+        return milliseconds * _MILLISECOND_NS + 1 + checksum % (_MILLISECOND_NS - 1)
 
     def has_mark(self, path: bytes, status: os.stat_result) -> bool:
         expected = self._marked(path, status.st_size, status.st_mtime_ns // _MILLISECOND_NS)

@@ -20,8 +20,9 @@ class Changes:
     """`write` has the paths to create or replace, `delete` those to remove, and `differing` those that must not be
     touched. `replaced` has the status of the fetched files among `write`.
 
-    `at` is when the files were made. `is_selected` tells whether a fetched entry that is not in the layout was looked
-    for: only then has the job deleted it. `may_overwrite` selects other local files to replace."""
+    `proving_time` returns a modification time that only a fetched copy of this entry has, if there is one.
+    `is_selected` tells whether a fetched entry that is not in the layout was looked for: only then has the job deleted
+    it. `may_overwrite` selects other local files to replace."""
 
     def __init__(
         self,
@@ -29,11 +30,11 @@ class Changes:
         layout: Layout,
         log: FetchLog,
         *,
-        at: float | None,
+        proving_time: Callable[[Entry], int | None],
         is_selected: Callable[[Entry], bool],
         may_overwrite: Callable[[bytes], bool],
     ) -> None:
-        self._folder, self._log, self._at, self._may_overwrite = folder, log, at, may_overwrite
+        self._folder, self._log, self._proving_time, self._may_overwrite = folder, log, proving_time, may_overwrite
         self.write: list[bytes] = []
         self.delete: set[bytes] = set()
         self.differing: list[bytes] = []
@@ -99,7 +100,7 @@ class Changes:
             return stat.S_ISLNK(status.st_mode) and os.fsencode(local.readlink()) == entry.content
         if not entry.is_file or not stat.S_ISREG(status.st_mode) or status.st_size != entry.size:
             return False
-        if self._at is not None and status.st_mtime_ns == self._log.mtime_ns(entry, self._at):
+        if status.st_mtime_ns == self._proving_time(entry):
             return True
         try:
             with local.open("rb") as file:

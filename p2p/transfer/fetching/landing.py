@@ -9,6 +9,8 @@ done for that.
 
 Files get the permissions that the umask allows, and executable files stay executable. ``files get`` never adds a
 permission for other users, so a private file stays private.
+
+Files get the modification times that they had when they were stored. Without those, they get the time of their storage.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from typing import NamedTuple
 from coordination.http.link import Address, Links
 from p2p.transfer.content import CHUNK_BYTES, read_sparse
 from p2p.transfer.download import fetch_listing
-from p2p.transfer.fetching import local_names
+from p2p.transfer.fetching import local_names, stored_times
 from p2p.transfer.fetching.fetch_log import FetchLog, Written
 from p2p.transfer.fetching.folder_changes import Changes, local_path
 from p2p.transfer.fetching.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
@@ -35,6 +37,7 @@ from p2p.transfer.fetching.selection import Selection
 from p2p.transfer.fetching.staging import Begin, Staging, locked
 from p2p.transfer.holes import copy_data, pieces_with_data
 from p2p.transfer.listing import Listing
+from p2p.transfer.times import of_folders
 from p2p.transfer.tree import Entry
 
 STAGING = ".p2p-fetch"
@@ -54,6 +57,8 @@ class Wanted(NamedTuple):
     overwrite: bool = False
     may_replace: Callable[[bytes], bool] | None = None  # selects the local files to overwrite, by path
     keeps_modes: bool = False  # a private file stays private; frameworks make theirs private by accident
+    times: Mapping[int, str] = {}  # by rank; see `coordination.jobs.values.file_times`
+    is_first: bool = False  # the owner had no earlier files with times of their own
 
 
 class Landed(NamedTuple):
@@ -68,7 +73,7 @@ class Landed(NamedTuple):
     files_by_rank: Mapping[int, int] = {}
     conflicts: tuple[Conflict, ...] = ()
     selected: bool = True  # false if the selection has excluded every file
-    warnings: tuple[str, ...] = ()  # about paths that this operating system cannot store
+    warnings: tuple[str, ...] = ()  # about paths that this operating system cannot store, and about missing times
 
 
 def _no_progress(size: int) -> Callable[[int], None]:
@@ -103,7 +108,30 @@ class _Landing:
         local, self._warnings = local_names.adapt(members, self._log.written)
         self._layout: Layout = lay_out(local, rank_folders=wanted.rank_folders)
         self._selected = any(members.values()) or wanted.selection.is_everything
-        self._at = time.time() if wanted.made_at is None else wanted.made_at
+        self._made_ns = round((time.time() if wanted.made_at is None else wanted.made_at) * 1000) * 1_000_000
+        self._times = self._stored_times(members, local) if wanted.times else {}
+
+    def _stored_times(self, members: Mapping[int, list[Entry]], local: Mapping[int, list[Entry]]) -> dict[bytes, int]:
+        """By the paths of the layout. `local` has the entries of the `members` with their local paths."""
+        found: dict[tuple[int, bytes], int] = {}
+        for rank, text in self._wanted.times.items():
+            if not members[rank]:
+                continue
+            if times := stored_times.fetch(self._listings[rank].tree, text, self._address):
+                pairs = local_names.pairs(members[rank], local[rank])
+                found |= {(rank, adapted.path): times[entry.path] for entry, adapted in pairs}
+            elif stored_times.WARNING not in self._warnings:
+                self._warnings.append(stored_times.WARNING)
+        keys = ((path, (placed.rank, placed.entry.path)) for path, placed in self._layout.placed.items())
+        return {path: found[key] for path, key in keys if key in found}
+
+    def _mtime_ns(self, entry: Entry) -> int:
+        return self._log.mtime_ns(entry, self._times.get(entry.path, self._made_ns))
+
+    def _proving_time(self, entry: Entry) -> int | None:
+        """A file's own time proves nothing if an earlier file at its path may have had the same time and size."""
+        is_unique = self._wanted.is_first if entry.path in self._times else self._wanted.made_at is not None
+        return self._mtime_ns(entry) if is_unique else None
 
     def _is_selected(self, entry: Entry) -> bool:
         return self._wanted.selection.has(entry.path, is_folder=stat.S_ISDIR(entry.mode))
@@ -125,6 +153,7 @@ class _Landing:
             if b"" not in self._layout.placed:
                 draft.mkdir()
             self._write(draft, paths, staging, {})
+            self._date_folders(draft, paths)
             if os.path.lexists(into):
                 raise FileExistsError(errno.EEXIST, "was created during the download", str(into))
             draft.rename(into)
@@ -146,6 +175,7 @@ class _Landing:
             self._delete(
                 changes.delete - in_the_way
             )  # last, so that an old checkpoint stays until the new one is there
+            self._date_folders(into, [*changes.write, *changes.delete, *self._date_fetched_files()])
             finished = True
         finally:
             self._save_log(finished=finished)
@@ -159,7 +189,7 @@ class _Landing:
             wanted.into,
             self._layout,
             self._log,
-            at=wanted.made_at,
+            proving_time=self._proving_time,
             is_selected=self._was_looked_for,
             may_overwrite=wanted.may_replace or (lambda path: wanted.overwrite),
         )
@@ -205,13 +235,43 @@ class _Landing:
     def _put(self, entry: Entry, new: Path, local: Path, *, may_append: bool) -> None:
         if not entry.is_file:
             new.replace(local)
+            if entry.path in self._times:
+                with suppress(OSError, NotImplementedError):
+                    os.utime(local, ns=(self._times[entry.path],) * 2, follow_symlinks=False)
             return
-        times = (self._log.mtime_ns(entry, self._at),) * 2
+        times = (self._mtime_ns(entry),) * 2
         if may_append and _append(new, local):
             os.utime(local, ns=times)
         else:
             os.utime(new, ns=times)
             new.replace(local)
+
+    def _date_fetched_files(self) -> list[bytes]:
+        """Corrects the times of files that came from a snapshot or another attempt. Returns their paths."""
+        dated = []
+        for path, (entry, mtime_ns) in list(self._log.written.items()):
+            if entry.is_file and path in self._times and mtime_ns != (wanted := self._mtime_ns(entry)):
+                local = local_path(self._wanted.into, path)
+                with suppress(OSError):
+                    status = local.lstat()
+                    is_twin = status.st_mtime_ns == wanted  # of a path that has just been corrected
+                    if entry.content == self._layout.placed[path].entry.content and (
+                        is_twin or self._log.unchanged(path, local, status)
+                    ):
+                        os.utime(local, ns=(wanted, wanted))
+                        self._log.written[path] = Written(entry, local.lstat().st_mtime_ns)
+                        dated.append(path)
+        return dated
+
+    def _date_folders(self, top: Path, changed: list[bytes]) -> None:
+        """Gives each folder that has changed, except `top`, the time of its newest entry."""
+        if not self._times or not changed:
+            return
+        times = self._times | of_folders(self._times)
+        affected = {above for path in changed for above in (path, *parents(path))}
+        for path in affected & self._layout.folders & times.keys():
+            with suppress(OSError):
+                os.utime(local_path(top, path), ns=(times[path], times[path]))
 
     def _appendable(self, replaced: Mapping[bytes, os.stat_result]) -> set[bytes]:
         """The files that may be extended in place: they have grown, and no hard link to them must stay as it is. An

@@ -14,7 +14,7 @@ from __future__ import annotations
 import posixpath
 import re
 import unicodedata
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import chain, count
 
 from coordination.job_warnings import first_of
@@ -41,6 +41,11 @@ def adapt(members: Mapping[int, list[Entry]], fetched: Iterable[bytes]) -> tuple
         for rank, entries in members.items()
     }
     return adapted, names.warnings(skipped)
+
+
+def pairs(entries: Iterable[Entry], adapted: Iterable[Entry]) -> Iterator[tuple[Entry, Entry]]:
+    """Each of a rank's entries that `adapt` has kept, with its result."""
+    return zip((entry for entry in entries if not (entry.is_link and portable.WINDOWS)), adapted, strict=True)
 
 
 class Names:

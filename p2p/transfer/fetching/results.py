@@ -55,6 +55,7 @@ class Part(NamedTuple):
     size: int
     files: int
     project: FileTree | None = None  # the second tree of a job that ``p2pctl run`` has submitted
+    times: str = ""  # see `coordination.jobs.values.file_times`
 
 
 class Left(NamedTuple):
@@ -93,6 +94,8 @@ class Left(NamedTuple):
             rank_folders=self.rank_folders,
             selection=selection,
             overwrite=overwrite,
+            times={part.rank: part.times for part in self.parts if part.times},
+            is_first=self.attempt == 1,
         )
 
     def origin(self, now: float) -> str:
@@ -139,7 +142,9 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
     if skips_attempt:
         attempt = snapshot["attempt"]
     rows = (row for row in published if row["attempt"] == attempt)
-    parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row), row.get("project")) for row in rows}
+    parts = {
+        row["rank"]: Part(row["rank"], row["ok"], *_tree(row), row.get("project"), row.get("times", "")) for row in rows
+    }
     if snapshot["attempt"] != attempt or (is_result and not choice.checkpoints):
         taken = []
     is_running = attempt == record["attempt"] and record["state"] in ("claimed", "running")
