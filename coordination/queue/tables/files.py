@@ -39,9 +39,12 @@ class Outputs(NamedTuple):
     size: int
     files: int
 
-    def packed(self, project: Outputs | None = None) -> bytes:
-        """`project` is the second tree of a job with that field (docs/internals/files.md)."""
+    def packed(self, project: Outputs | None = None, times: str = "") -> bytes:
+        """`project` is the second tree of a job with that field, and `times` has the modification times of the files
+        (docs/internals/files.md)."""
         fields = self._asdict() | ({} if project is None else {"project": project._asdict()})
+        if times:
+            fields["times"] = times
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod

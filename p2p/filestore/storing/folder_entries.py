@@ -10,12 +10,15 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from p2p.filestore.storing.objects import ObjectFiles
 from p2p.transfer.incoming import Missing
+from p2p.transfer.times import Times, of_folders
 from p2p.transfer.tree import Entry
 
 COPIES_AT_ONCE = 256
@@ -122,6 +125,26 @@ def _link(store: Objects, entry: Entry, path: bytes, source: bytes | None) -> No
         if error.errno != errno.EMLINK:  # the link limit was reached
             raise
         store.copy_object(entry, Path(os.fsdecode(path)))
+
+
+def set_times(top: bytes, made: Mapping[bytes, Seen], times: Times) -> dict[bytes, Seen]:
+    """Sets the times of new entries, and returns their changed metadata. Of several links to one object, the first
+    decides. An object that has a link elsewhere keeps its time, because a job may be using it."""
+    by_inode = defaultdict[int, list[bytes]](list)
+    for path, seen in made.items():
+        by_inode[seen.inode].append(path)
+    folders, changed = by_inode.pop(0, []), dict[bytes, Seen]()
+    for paths in by_inode.values():
+        first = min(paths)
+        with suppress(OSError):
+            if first in times and os.lstat(top + first).st_nlink <= len(paths) + 1:  # the store has one link
+                os.utime(top + first, ns=(times[first], times[first]), follow_symlinks=False)
+                changed |= dict.fromkeys(paths, Seen(*stamp(top + first)))
+    newest = of_folders(times)
+    for path in folders:
+        if (time_ns := times.get(path, newest.get(path))) is not None:
+            os.utime(top + path, ns=(time_ns, time_ns))
+    return changed
 
 
 def stamp(path: bytes) -> tuple[int, int, int, int]:

@@ -8,6 +8,9 @@ repaired in place, since other jobs may be reading there. An object whose conten
 A packed object (`objects`) has no file to link to. A new folder gets a copy, which becomes the object's own file when
 its pack is loosened. A power cut may damage such copies, so the record is written only after they have been flushed.
 Without a record, every entry is replaced.
+
+All links to an object have one modification time. A new folder therefore sets the times of only those files that no
+other folder has, and they never change afterwards.
 """
 
 from __future__ import annotations
@@ -23,10 +26,11 @@ from pathlib import Path
 import msgpack
 
 from p2p.filestore.storing.flush import sync_file_system
-from p2p.filestore.storing.folder_entries import Objects, Seen, create, create_all, stamp
+from p2p.filestore.storing.folder_entries import Objects, Seen, create, create_all, set_times, stamp
 from p2p.system.disk import write_atomically
 from p2p.transfer.durable import delete, open_up
 from p2p.transfer.incoming import Missing
+from p2p.transfer.times import NO_TIMES, Times
 from p2p.transfer.tree import Entry, Tree
 
 SINGLE = b"file"  # the name in here of a tree that is a single file
@@ -40,6 +44,7 @@ class _Watched:
 
     def __init__(self, folder: Path, made: dict[bytes, Seen]) -> None:
         top = os.fsencode(folder) + b"/"
+        self.made = made
         self._folders = {top + path: stamp(top + path) for path, seen in made.items() if stat.S_ISDIR(seen.mode)}
         self._files = cycle([(top + path, seen) for path, seen in made.items() if not stat.S_ISDIR(seen.mode)])
 
@@ -57,19 +62,27 @@ class SharedFolders:
         self._watched: dict[str, _Watched] = {}  # by root, least recently used first
         self._unflushed: dict[str, dict[bytes, Seen]] = {}  # the records that are not written yet, by root
 
-    def get(self, tree: Tree) -> Path:
+    def get(self, tree: Tree, times: Times = NO_TIMES) -> Path:
         """Returns the tree's folder, creating or repairing it. Raises Missing if an object is gone or corrupt."""
         folder = self._folder / tree.root
         with self._lock:
             watched = self._watched.pop(tree.root, None)
             if watched is None or not watched.is_unchanged():
-                made = self._restore(tree, folder)
+                made = self._restore(tree, folder, times)
                 watched = _Watched(folder, made) if len(made) > FILES_PER_USE else None
             if watched is not None:
                 self._watched = dict([*self._watched.items(), (tree.root, watched)][-REMEMBERED:])
         return folder
 
-    def _restore(self, tree: Tree, folder: Path) -> dict[bytes, Seen]:
+    def times(self, tree: Tree) -> dict[bytes, int]:
+        """The modification times of the files and links in the tree's folder, as of the last `get`."""
+        with self._lock:
+            watched = self._watched.get(tree.root)
+            made = watched.made if watched else self._unflushed.get(tree.root) or self._recorded(tree.root)
+        found = {path: seen.mtime_ns for path, seen in made.items() if seen.inode}
+        return {b"": found[SINGLE]} if tree.is_single_file and SINGLE in found else found
+
+    def _restore(self, tree: Tree, folder: Path, times: Times) -> dict[bytes, Seen]:
         """Compares every entry with the record, and returns the new record."""
         made, now = self._unflushed.get(tree.root) or self._recorded(tree.root), _look(folder)
         if made.get(b"") != Seen(stat.S_IFDIR | 0o755):
@@ -80,7 +93,7 @@ class SharedFolders:
         if now or not self._may_copy(packed):
             self._store.loosen(self._store.content.packs_of(packed))
             packed = {}
-        made = self._repair(tree, folder, made, now) if now else self._create(tree, folder, packed)
+        made = self._repair(tree, folder, made, now) if now else self._create(tree, folder, packed, times)
         if packed or tree.root in self._unflushed:
             self._unflushed[tree.root] = made
         else:
@@ -137,13 +150,16 @@ class SharedFolders:
         except (OSError, ValueError, TypeError, AttributeError):
             return {}  # missing or partly written
 
-    def _create(self, tree: Tree, folder: Path, packed: dict[str, bytes]) -> dict[bytes, Seen]:
+    def _create(self, tree: Tree, folder: Path, packed: dict[str, bytes], times: Times) -> dict[bytes, Seen]:
         draft, content = self._folder / f"{tree.root}.new", self._store.content
         delete(draft)
         with content.loosening if packed else nullcontext():
             packed = {id: path for id, path in packed.items() if content.is_packed(id)}
             try:
                 made = create_all(self._store, os.fsencode(draft) + b"/", _wanted(tree), packed)
+                if times:
+                    own = {SINGLE: times[b""]} if tree.is_single_file else times
+                    made |= set_times(os.fsencode(draft) + b"/", made, own)
             except BaseException:
                 delete(draft)
                 raise

@@ -53,6 +53,7 @@ from p2p.transfer.durable import delete
 from p2p.transfer.holes import LEAST_BYTES
 from p2p.transfer.incoming import BadPart, Incoming, Missing
 from p2p.transfer.parts import Part
+from p2p.transfer.times import NO_TIMES, Times
 from p2p.transfer.tree import ROOT, BadTree, Entry, Tree, decode
 
 __all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]
@@ -473,14 +474,19 @@ class Store:
     def can_clone(self, entry: Entry, folder: Path) -> bool:
         return self._copier.can_clone(entry, folder)
 
-    def shared_folder(self, tree: Tree) -> Path:
+    def shared_folder(self, tree: Tree, times: Times = NO_TIMES) -> Path:
         """The tree as a folder of hard links to the objects. Jobs must see it only through an overlay. Entries that
-        have changed are made again. Raises Missing if an object is gone or damaged."""
+        have changed are made again. A new folder gets the `times` where that is possible. Raises Missing if an object
+        is gone or damaged."""
         if (lent := self._lent(tree)) and not self.content.has_room(sum(map(self.data_bytes, lent)), len(lent)):
             raise OSError(errno.ENOSPC, "there is no room to copy the files of a running job")
         for entry in lent:
             self.own(entry)
-        return self._folders.get(tree)
+        return self._folders.get(tree, times)
+
+    def shared_times(self, tree: Tree) -> dict[bytes, int]:
+        """The modification times of the files and links in a `shared_folder`, by their paths in the tree."""
+        return self._folders.times(tree)
 
     # -- loans ---------------------------------------------------------------------------------------------------------
 

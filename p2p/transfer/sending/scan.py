@@ -112,8 +112,10 @@ def scan(
 
     def has_read(found: Entry | BadTree | None, status: os.stat_result) -> None:
         add(found)
-        if remembered is not None and isinstance(found, Entry):
-            remembered.note(found.path, status, found.content)
+        if isinstance(found, Entry):
+            times[found.path] = status.st_mtime_ns
+            if remembered is not None:
+                remembered.note(found.path, status, found.content)
 
     large: list[tuple[bytes, bytes, os.stat_result]] = []
     for name in all_files(folder) if paths is None else paths:
@@ -169,11 +171,13 @@ def _single(path: Path, done: Callable[[int], None]) -> Scanned:
         raise _unreadable(name, error) from None
     if not stat.S_ISREG(status.st_mode):
         raise BadTree(f"{shown(name)} is neither a file nor a folder")
-    found, _ = _read(os.fsencode(path), name, status)
+    found, status = _read(os.fsencode(path), name, status)
     if not isinstance(found, Entry):
         raise found or BadTree(f"{shown(name)} is gone")
     done(found.size)
-    return Scanned(tree_of([found._replace(path=b"")]), Places(path, {found.object: b""}))
+    return Scanned(
+        tree_of([found._replace(path=b"")]), Places(path, {found.object: b""}), times={b"": status.st_mtime_ns}
+    )
 
 
 def _all_of(problems: list[str]) -> BadTree:

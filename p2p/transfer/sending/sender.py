@@ -17,9 +17,11 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
+from coordination.jobs.values import file_times
 from coordination.wording import files_of, size_of
 from p2p.system.background import Background
 from p2p.system.portable import permissions
+from p2p.transfer import times
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import scm_version
 from p2p.transfer.sending.choose import Chosen
@@ -54,6 +56,7 @@ class Sent(NamedTuple):
     tree: Tree
     uploaded: int
     kept: Mapping[str, Any]
+    times: Mapping[bytes, int] = {}  # see `Scanned`
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -96,11 +99,23 @@ class Sender:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
 
+    def send_times(self, sent: Sent, *, copies: int = 0) -> str:
+        """Returns the text for the modification times of an upload, or "" if the cluster cannot keep them. Uploads the
+        tree that the text may name."""
+        if not sent.tree.entries or not sent.kept.get("keeps_times"):
+            return ""
+        raw = times.pack(sent.tree, sent.times)
+        return times.as_text(raw) or file_times.TREE + self._send_content(raw, copies)
+
     def _send_manifest(self, manifest: ProjectManifest) -> str:
+        return self._send_content(manifest.packed(), 0)
+
+    def _send_content(self, content: bytes, copies: int) -> str:
+        """Uploads a single file, and returns its root."""
         quiet = Sender(address=self.address, info=self.info, warn=lambda text: None)
         with tempfile.TemporaryDirectory(prefix="p2p-") as place, closing(Link(self.address())) as link:
-            (file := Path(place, "manifest")).write_bytes(manifest.packed())
-            return quiet._upload(link, scan(file), 0).tree.root
+            (file := Path(place, "file")).write_bytes(content)
+            return quiet._upload(link, scan(file), copies).tree.root
 
     def send(
         self,
@@ -152,7 +167,7 @@ class Sender:
                         raise
         if not kept["done"] or kept.get("away"):
             self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
-        return Sent(scanned.tree, uploaded, kept)
+        return Sent(scanned.tree, uploaded, kept, scanned.times)
 
     def _warn_all(self, warnings: Sequence[str]) -> None:
         for warning in warnings[:MAX_WARNINGS]:

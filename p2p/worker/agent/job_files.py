@@ -18,6 +18,7 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.job_warnings import JobWarning
+from coordination.jobs.values import file_times
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
@@ -188,7 +189,7 @@ class JobFiles:
             outputs, few_copies = None, self._give_up(job, report, "they were given up before another node had them")
             self.expected.pop(job.key, None)
         job.outcome.warn(*warnings, *few_copies, *outside)
-        job.outcome.outputs = outputs.packed(job.outcome.project) if outputs is not None else b""
+        job.outcome.outputs = outputs.packed(job.outcome.project, job.outcome.times) if outputs is not None else b""
         saved()
 
     def _expect(self, job: LocalJob, report: AttemptReport, outputs: Outputs | None, project: Outputs | None) -> None:
@@ -208,14 +209,15 @@ class JobFiles:
         self._files.on_change()
         if self.snapshots.is_futile(job):
             return []  # they are published only if the job is not retried, and the leader then has them copied
-        trees, near = filter(None, (outputs, job.outcome.project)), self.snapshots.copied_to(job)
+        roots = [tree.root for tree in (outputs, job.outcome.project) if tree is not None]
+        near = self.snapshots.copied_to(job)
 
         def copy(root: str) -> Awaitable[Copies]:
             """A retry does not wait for absent nodes."""
             replicate = partial(self._files.replicate, root, near=near, of=[job.key])
             return self._files.completions.copy(root, replicate) if completed(report) else replicate()
 
-        copying = [copy(tree.root) for tree in trees]
+        copying = [copy(root) for root in (*roots, *file_times.roots_of([job.outcome.times]))]
         # A task would start later than the copies of other jobs and of logs, and so not share their request.
         return [await copying[0]] if len(copying) == 1 else await asyncio.gather(*copying)
 

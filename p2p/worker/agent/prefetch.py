@@ -28,6 +28,7 @@ from p2p.transfer.tree import Tree
 from p2p.worker.agent import spare_models
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.copies import LARGE_BYTES, REUSED_BYTES, disk_bytes
+from p2p.worker.agent.inputs.input_times import TimesReader
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
@@ -233,7 +234,8 @@ class Prefetcher(AttemptHook):
         is_wanted = mode == "overlay" or (mode == "auto" and disk_bytes(tree, self._files.store) >= LARGE_BYTES)
         if not is_wanted or mount_rules.obstacle_to_input(job, path, tree, mode):
             return False
-        return overlays.can_mount(self._files.store.shared_folder(tree).resolve(), job.folder.parent)
+        times = TimesReader(self._files.store).of_input(job.spec.inputs.get(path, {}), tree)
+        return overlays.can_mount(self._files.store.shared_folder(tree, times).resolve(), job.folder.parent)
 
 
 async def _timed(one: Prefetch, name: str, work: Awaitable[None]) -> str:

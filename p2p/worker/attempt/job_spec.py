@@ -42,9 +42,11 @@ class Input(TypedDict, total=False):
 
     name: str
     root: str
+    times: str  # of the files in `root`; see `coordination.jobs.values.file_times`
     url: str
     job: str
     trees: dict[str, dict[str, str]]  # roots, by subfolder and rank
+    times_of_trees: dict[str, dict[str, str]]  # likewise, for those that have times
     rank_folders: bool
     best: str  # this and the rest: the best member of an array
     member: str

@@ -153,6 +153,7 @@ class Outcome:
     has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
     outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
     project: Outputs | None = None  # the tree that is published beside them (docs/internals/files.md)
+    times: str = ""  # of the outputs' files; see `coordination.jobs.values.file_times`
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
     yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `Exits`
     storage_failure: str = ""  # why it fails although its process succeeded

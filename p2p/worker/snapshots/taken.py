@@ -11,6 +11,7 @@ from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.storing.additions import Addition
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
+from p2p.transfer.times import NO_TIMES, Times
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
 from p2p.worker.snapshots.places import Place
@@ -47,6 +48,8 @@ class Final(NamedTuple):
     is_passed_over: bool = False
     declared: Sequence[Place] = ()
     deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `Watcher.finish`
+    output_times: Times = NO_TIMES
+    checkpoint_times: Times = NO_TIMES
 
 
 def large_objects(entries: Iterable[Entry], store: Store) -> dict[str, int]:

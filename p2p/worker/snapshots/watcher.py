@@ -352,6 +352,8 @@ class Watcher:
                 is_passed_over=bool(damage) or (last is not None and _is_passed_over(last, had_state)),
                 declared=activity.places.declared,
                 deferred=deferred,
+                output_times=files.output_times(),
+                checkpoint_times=files.times_below(CHECKPOINTS, files.checkpoints.entries),
             )
 
     def _returned(self) -> Listing:

@@ -11,7 +11,7 @@ moves them out of the attempts' folders, where they would count against the rete
     jobs/.input-copies/TOKEN                the files of a parked copy, whose ATTEMPT is empty
 
 The copies of a confined job pass only to jobs of its user, because it may keep a file open. Their ROOT ends with
-``@USER``, a digest.
+``@USER``, a digest. A copy whose files have their original times has ``-timed`` after its root.
 
 Copies are not synced to the disk, so a record is valid only until the machine restarts.
 """
@@ -28,6 +28,7 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache, cached_property
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,7 +43,9 @@ from p2p.system.reach import Reach
 from p2p.transfer.content import digest_of
 from p2p.transfer.durable import delete
 from p2p.transfer.holes import LEAST_BYTES
+from p2p.transfer.times import NO_TIMES, Times, of_folders
 from p2p.transfer.tree import Entry, Tree
+from p2p.worker.agent.inputs.input_times import set_time
 from p2p.worker.folders import job_moves
 from p2p.worker.folders.job_folders import INPUT_COPIES
 
@@ -53,8 +56,10 @@ IDLE_SECONDS, LARGE_IDLE_SECONDS = 600.0, 86_400.0  # how long an unused copy is
 FREE_SHARE = 0.1  # unused copies are deleted while less than this fraction of the disk is free
 RESERVE_BYTES = 256 << 20  # a copy leaves this much of the disk free
 BACKDATE_SECONDS = 2  # a write changes a file's time even where timestamps are this coarse
+SECOND_NS = 1_000_000_000
 
 Stamp = tuple[int, ...]
+_MTIME, _CTIME = 4, 5  # positions in a Stamp
 
 
 class Stopped(Exception):
@@ -96,16 +101,25 @@ class InputCopies:
         stop: threading.Event,
         user: str = "",
         write: Write | None = None,
+        times: Times = NO_TIMES,
     ) -> int:
         """Writes `tree` at `target`, where nothing may be in its way. Later jobs reuse the files once the `attempt` has
         finished; with None, no files are reused. `user` is that of a confined job. Returns the bytes of disk that were
-        written. `write` makes the files of a tree that is not in the store. Raises Missing, NoRoom, Stopped."""
+        written. `write` makes the files of a tree that is not in the store. A file that `times` lacks gets the time of
+        its copy. Raises Missing, NoRoom, Stopped."""
         top, size = os.fsencode(target), disk_bytes(tree, self._store)
         _make_skeleton(tree, top)
         stamps: dict[bytes, Stamp] = {}
-        key = f"{tree.root}@{digest_of(user.encode()).hex()[:32]}" if user else tree.root
+        key = f"{tree.root}-timed" if times else tree.root
+        key = f"{key}@{digest_of(user.encode()).hex()[:32]}" if user else key
         if attempt is not None and size >= REUSED_BYTES:
             stamps = behalf.by_node(self._take_over, key, top, attempt)
+            if times:  # the earlier job may have had another version with the same content
+                stamps |= {
+                    path: _dated(_at(top, path), times.get(path))
+                    for path, stamp in stamps.items()
+                    if stamp[_MTIME] != times.get(path)
+                }
         missing = [entry for entry in tree.entries if entry.is_file and entry.path not in stamps]
         clones = write is None and bool(missing) and size >= REUSED_BYTES and self.can_clone(tree, target.parent)
         copied = [entry for entry in missing if self._store.content.is_packed(entry.object)] if clones else missing
@@ -114,9 +128,14 @@ class InputCopies:
             for entry in missing:
                 if stop.is_set():
                     raise Stopped
-                stamps[entry.path] = self._write(entry, _at(top, entry.path), write, clone=clones)
+                self._write(entry, path := _at(top, entry.path), write, clone=clones)
+                stamps[entry.path] = _dated(path, times.get(entry.path))
                 wrote(self._disk_bytes(entry))
+        if times:
+            _date_links_and_folders(top, times, stamps)
         if attempt is not None and size >= REUSED_BYTES and behalf.by_node(lambda: self._detects_writes):
+            if times:
+                stamps = {path: stamp for path, stamp in stamps.items() if _would_show_write(stamp)}
             behalf.by_node(
                 self._record, key, secrets.token_hex(8), attempt, Copy(behalf.by_node(_boot), top, size, stamps)
             )
@@ -139,15 +158,12 @@ class InputCopies:
         holders = [one for one in Path(os.fsdecode(copy.folder)).parents if one.parent in (self._jobs, self._folder)]
         return Reach(write=tuple(map(os.path.realpath, [*holders[:1], *others])))
 
-    def _write(self, entry: Entry, path: bytes, write: Write | None, *, clone: bool) -> Stamp:
+    def _write(self, entry: Entry, path: bytes, write: Write | None, *, clone: bool) -> None:
         entry, target = entry._replace(mode=entry.mode | 0o600), Path(os.fsdecode(path))
         if write is not None:
             write(entry, target)
         elif not (clone and self._store.clone_object(entry, target)):
             self._store.copy_object(entry, target)
-        past = time.time() - BACKDATE_SECONDS
-        os.utime(path, (past, past))
-        return _stamp(path)
 
     @contextmanager
     def _room_for(self, size: int) -> Iterator[Callable[[int], None]]:
@@ -286,6 +302,25 @@ def _make_skeleton(tree: Tree, top: bytes) -> None:
                 os.mkdir(_at(top, path))  # noqa: PTH102
         else:
             os.symlink(entry.content, _at(top, path))  # noqa: PTH211
+
+
+def _dated(path: bytes, time_ns: int | None) -> Stamp:
+    """Sets the time of a file, and returns its new stamp."""
+    if time_ns is None:
+        time_ns = time.time_ns() - BACKDATE_SECONDS * SECOND_NS
+    os.utime(path, ns=(time_ns, time_ns))
+    return _stamp(path)
+
+
+def _date_links_and_folders(top: bytes, times: Times, files: Collection[bytes]) -> None:
+    for path, time_ns in chain(times.items(), of_folders(times).items()):
+        if path not in files:
+            set_time(_at(top, path), time_ns)
+
+
+def _would_show_write(stamp: Stamp) -> bool:
+    """Where timestamps are whole seconds, a write may not change those of a file whose own time is the present."""
+    return bool(stamp[_CTIME] % SECOND_NS) or abs(stamp[_CTIME] - stamp[_MTIME]) >= BACKDATE_SECONDS * SECOND_NS
 
 
 def _move(copy: Copy, top: bytes) -> dict[bytes, Stamp]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
 
 from p2p.filestore.node_files import NodeFiles
@@ -20,9 +20,9 @@ async def root_of(files: NodeFiles, source: Input) -> str:
     """The root of a bound source's tree. If that combines several trees, they are downloaded and it is added to this
     node's store. Raises Unavailable."""
     trees, rank_folders = source["trees"], source.get("rank_folders", False)
+    if root := only_root(source):
+        return root
     roots = list({root for ranks in trees.values() for root in ranks.values()})
-    if "" in trees and len(roots) == 1 and not rank_folders:
-        return roots[0]
     for at in range(0, len(roots), AT_ONCE):
         for result in await asyncio.gather(*map(files.ensure, roots[at : at + AT_ONCE]), return_exceptions=True):
             if result is not None:
@@ -33,22 +33,30 @@ async def root_of(files: NodeFiles, source: Input) -> str:
         raise Unavailable(f"the folder with the outputs of {source['job']} {error}") from None
 
 
+def only_root(source: Input) -> str | None:
+    """The root of a source that needs no combining."""
+    roots = set(source["trees"].get("", {}).values())
+    return roots.pop() if len(roots) == 1 and not source.get("rank_folders") else None
+
+
 def combine(store: Store, trees: Mapping[str, Mapping[str, str]], rank_folders: bool) -> str:
     """Blocks. The store already has the content of every file."""
     entries = []
     with ExitStack() as using:
         for folder, roots in trees.items():
-            ranks = {int(rank): list(using.enter_context(store.using(root)).entries) for rank, root in roots.items()}
-            prefix = f"{folder}/".encode() if folder else b""
-            layout = lay_out(ranks, rank_folders=rank_folders)
-            above = {path.rpartition(b"/")[0] for path in (*layout.placed, *layout.folders)}
-            # A tree lists only the folders that are empty.
-            entries += [
-                one.entry._replace(path=prefix + path) for path, one in layout.placed.items() if path not in above
-            ]
+            ranks = {rank: using.enter_context(store.using(root)) for rank, root in roots.items()}
+            entries += [placed.entry._replace(path=path) for path, placed in laid_out(folder, ranks, rank_folders)]
         tree = tree_of(entries)
         store.add(tree, {}, link=False)
     return tree.root
+
+
+def laid_out(folder: str, ranks: Mapping[str, Tree], rank_folders: bool) -> Iterator[tuple[bytes, Placed]]:
+    """The entries of one job, each with its path in the combined tree."""
+    prefix = f"{folder}/".encode() if folder else b""
+    layout = lay_out({int(rank): list(tree.entries) for rank, tree in ranks.items()}, rank_folders=rank_folders)
+    above = {path.rpartition(b"/")[0] for path in (*layout.placed, *layout.folders)}  # a tree lists only empty folders
+    return ((prefix + path, placed) for path, placed in layout.placed.items() if path not in above)
 
 
 def collision(trees: Mapping[str, Tree]) -> str:

@@ -17,6 +17,7 @@ import os
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 
 from coordination import job_warnings
@@ -31,14 +32,17 @@ from p2p.filestore.tree_cache import TreeCache
 from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
+from p2p.transfer.times import Times
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
-from p2p.worker.agent.inputs import copies, source_trees
+from p2p.worker.agent.inputs import copies, input_times, mounted_times, source_trees
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
+from p2p.worker.agent.inputs.input_times import TimesReader
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.attempt.allocations import Allocations
+from p2p.worker.attempt.job_spec import Input
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import overlays
 from p2p.worker.hooks import Hooks
@@ -92,10 +96,11 @@ class WorkFolders:
         return [job for job in list(self._allocations.jobs.values()) if not job.ended]
 
     async def input_roots(self, job: LocalJob) -> dict[str, str]:
-        """The trees of the job's inputs, by path. Downloads URLs. Raises NotPrepared and Unavailable."""
+        """The trees of the job's inputs, by path. Downloads URLs and times. Raises NotPrepared and Unavailable."""
         if job.user is not None:
             _check_urls(job)
         brought = await self._remote.brought(job)
+        await input_times.download(self._files, [*brought.values(), *job.spec.in_place_sources])
         return {
             path: await source_trees.root_of(self._files, one) if "trees" in one else one["root"]
             for path, one in sorted(brought.items())  # a directory before what is inside it
@@ -104,10 +109,7 @@ class WorkFolders:
     async def make(self, job: LocalJob) -> None:
         """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
         root, inputs = job.spec.working_dir, await self.input_roots(job)
-        in_place = {
-            one.get("member", one["job"]): await source_trees.root_of(self._files, one)
-            for one in job.spec.in_place_sources
-        }
+        in_place = {_giver(one): await source_trees.root_of(self._files, one) for one in job.spec.in_place_sources}
         if root is None and not inputs and not in_place:
             return
         for more_tries in (True, True, False):
@@ -184,9 +186,15 @@ class WorkFolders:
             if not job.spec.interactive and (problem := source_trees.collision(trees)):
                 raise NotPrepared(problem)
             target = job.act(make_parents, job.work, os.fsdecode(start_folder(job)) + "/.")
-            for tree in trees.values():
+            reader, sources = TimesReader(self._files.store), {_giver(one): one for one in job.spec.in_place_sources}
+            for id, tree in trees.items():
                 job.act(remove_conflicts, tree, target)
-                job.act(self.copies.place, tree, target, None, stop)
+                job.act(partial(self.copies.place, times=reader.of_input(sources[id], tree)), tree, target, None, stop)
+        if reader.has_failed:
+            with acting(job.user):
+                notes = input_notes.read(job.folder)
+                notes.warnings.append(input_times.warning("."))
+                input_notes.write(job.folder, notes)
         self._set_times(job)  # otherwise the job would seem to have changed the uploaded files that these replaced
 
     def _add_ignored_files(self, job: LocalJob, stop: threading.Event) -> None:
@@ -207,15 +215,22 @@ class WorkFolders:
         conflicts = job.act(remove_conflicts, tree, target)
         if replaced := [repr(f"{path}/{below}" if below else path) for below in conflicts]:
             notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
+        reader = TimesReader(self._files.store)
+        times = reader.of_input(job.spec.inputs.get(path, {}), tree)
+        if reader.has_failed:
+            notes.warnings.append(input_times.warning(path))
+        place = partial(self.copies.place, attempt=self._reusing(job), stop=stop, user=job.confined_user)
         mode, obstacle = mount_rules.mode_of(job), ""
         large = disk_bytes(tree, self._files.store) >= copies.LARGE_BYTES
         if mode == "overlay" or (mode == "auto" and large and not self.copies.can_clone(tree, job.folder)):
-            obstacle = mount_rules.obstacle_to_input(job, path, tree, mode) or self._mount(job, tree, target)
+            obstacle = mount_rules.obstacle_to_input(job, path, tree, mode) or self._mount(job, tree, target, times)
             if not obstacle:
                 notes.mounted[path] = tree.root
+                if times and (problem := mounted_times.correct(job, self._files.store, tree, target, times, place)):
+                    notes.warnings.append(f"{path!r} {problem}")
                 return
         try:
-            written = job.act(self.copies.place, tree, target, self._reusing(job), stop, job.confined_user)
+            written = job.act(partial(place, times=times), tree, target)
         except NoRoom as error:
             why = f". It is not mounted because {obstacle}" if obstacle else ""
             raise NotPrepared(f"there is not enough disk space for the input {path!r}: {error}{why}") from None
@@ -223,14 +238,14 @@ class WorkFolders:
             notes.warnings.append(f"{path!r} was copied ({written / 1e9:.1f} GB), not mounted, because {obstacle}")
             log.warning("job %s: the input %s", job.id, notes.warnings[-1])
 
-    def _mount(self, job: LocalJob, tree: Tree, target: Path) -> str:
+    def _mount(self, job: LocalJob, tree: Tree, target: Path, times: Times) -> str:
         """Adds an overlay to `job.launch.mounts`. Returns why this host cannot mount one, or "". Blocks."""
         scratch = mount_rules.next_scratch(job)
         problem = overlays.probe(self._files.store.folders.resolve(), scratch)
         delete(scratch)
         if problem:
             return f"the host of {self._allocations.node} does not allow overlay mounts ({problem})"
-        lower = self._files.store.shared_folder(tree).resolve()
+        lower = self._files.store.shared_folder(tree, times).resolve()
         if tree.is_single_file:
             lower /= SINGLE.decode()
             target.touch()
@@ -261,6 +276,11 @@ class WorkFolders:
             self.copies.tidy()
         except OSError as error:
             log.warning("cannot tidy the copies of inputs: %s", error)
+
+
+def _giver(source: Input) -> str:
+    """The job whose outputs a source has."""
+    return source.get("member", source["job"])
 
 
 def _make_output_folders(job: LocalJob) -> None:

@@ -133,7 +133,8 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
         if not os.path.islink(top):  # noqa: PTH114 - Path raises EACCES
             start = os.fsencode(os.path.relpath(top, job.folder)) + b"/"
             for path, stamp, _ in walk(top, skips=lambda path, name: False, is_foreign=lambda path, names: False):
-                if stamp.is_file and stamp.mtime_ns >= since_ns:
+                # An input keeps its mtime, which may be in the future. A change of its mode alone is no write.
+                if stamp.is_file and min(stamp.mtime_ns, stamp.ctime_ns) >= since_ns:
                     yield Change(start + path, stamp.size, is_link=False)
 
 

@@ -13,12 +13,16 @@ from coordination.job_warnings import JobWarning
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.storing.drafts import Content
 from p2p.filestore.storing.store import Store
-from p2p.transfer.tree import BadTree, tree_of
+from p2p.transfer.times import NO_TIMES, Times
+from p2p.transfer.tree import BadTree, Tree, tree_of
+from p2p.worker.agent.outputs import output_times
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.places import DECLARED, OUTPUTS, Places, user_path
-from p2p.worker.snapshots.storing.files import merged
+from p2p.worker.snapshots.storing.files import merged, merged_times
 from p2p.worker.snapshots.taken import Final, summary
+
+CHECKPOINT_DIR = b"P2P_CHECKPOINT_DIR"  # the folder for the files of that directory, if one of their paths is taken
 
 
 def outputs_of(
@@ -52,22 +56,32 @@ def _outputs_of(
         warnings.append(job_warnings.FILES_NOT_KEPT(job_warnings.first_of(final.outside_links)))
     chosen = (OUTPUTS, DECLARED) if set(job.spec.output_paths) - set(job.spec.followed) else OUTPUTS
     if final is not None and not job.is_session and any(path.startswith(chosen) for path in final.written):
+        job.outcome.times = output_times.text_of(final.outputs, final.output_times, store)
         return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
     scanned, more = undeclared.collect(job)
-    tree = final.outputs if final is not None else tree_of(())  # placeholders, such as out/.gitkeep
+    # The outputs may have placeholders, such as out/.gitkeep.
+    tree, times = (final.outputs, final.output_times) if final is not None else (tree_of(()), NO_TIMES)
     if job.is_session:  # its snapshot has some of the files that were collected
         twice = set(undeclared.below_start(job))
         tree = tree_of(entry for entry in tree.entries if entry.path not in twice)
+        times = _of_entries(tree, times)
     if final is not None and final.taken is not None and may_fall_back(job):
-        tree = merged(tree.entries, final.checkpoints.entries, b"P2P_CHECKPOINT_DIR")
+        tree = merged(tree.entries, final.checkpoints.entries, CHECKPOINT_DIR)
+        times = merged_times(tree, times, final.checkpoint_times, CHECKPOINT_DIR)
     if scanned is not None:
-        tree = merged(scanned.tree.entries, tree.entries, b"P2P_CHECKPOINT_DIR")
+        tree = merged(scanned.tree.entries, tree.entries, CHECKPOINT_DIR)
+        times = merged_times(tree, _of_entries(scanned.tree, scanned.times), times, CHECKPOINT_DIR)
     if tree.entries:
         contents: dict[str, Content] = dict(scanned.files) if scanned is not None else {}
         if final is not None and final.deferred is not None:
             contents.update(final.deferred.contents)
         store.add(tree, contents, link=False)
+    job.outcome.times = output_times.text_of(tree, times, store)
     return summary(tree), [*warnings, *more]
+
+
+def _of_entries(tree: Tree, times: Times) -> Times:
+    return {entry.path: times[entry.path] for entry in tree.entries}
 
 
 def _can_read_outputs(job: LocalJob) -> bool:

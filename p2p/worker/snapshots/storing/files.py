@@ -16,6 +16,7 @@ from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.holes import copy_data
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
+from p2p.transfer.times import Times
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest
@@ -152,7 +153,23 @@ class Files:
     @cached_property
     def outputs(self) -> Tree:
         """$P2P_OUTPUT_DIR at the top, and each declared output at its own path."""
-        return merged(self._declared, self.below(OUTPUTS), OUTPUT_DIR)
+        return merged(self._declared, self._in_output_dir, OUTPUT_DIR)
+
+    def output_times(self) -> Times:
+        declared, others = self.times_below(DECLARED, self._declared), self.times_below(OUTPUTS, self._in_output_dir)
+        return merged_times(self.outputs, declared, others, OUTPUT_DIR)
+
+    def times_below(self, prefix: bytes, entries: Iterable[Entry]) -> Times:
+        """The modification times of a result of `below`."""
+        times = {}
+        for entry in entries:
+            path = prefix + b"/" + entry.path
+            times[entry.path] = self._corrected(path, self.returned.get(path) or self.listing[path]).mtime_ns
+        return times
+
+    @cached_property
+    def _in_output_dir(self) -> list[Entry]:
+        return self.below(OUTPUTS)
 
     @cached_property
     def _declared(self) -> list[Entry]:
@@ -256,3 +273,13 @@ def merged(first: Collection[Entry], second: Collection[Entry], name: bytes) -> 
     with suppress(BadTree):
         return tree_of([*first, *second])
     return tree_of([*first, *(entry._replace(path=name + b"/" + entry.path) for entry in second)])
+
+
+def merged_times(tree: Tree, first: Times, second: Times, name: bytes) -> Times:
+    """The times for a result of `merged`. `first` and `second` have exactly the paths of its arguments."""
+    if not first or not second:
+        return first or second
+    both = {**first, **second}
+    if len(both) == len(tree.entries) and all(entry.path in both for entry in tree.entries):
+        return both
+    return {**first, **{name + b"/" + path: time_ns for path, time_ns in second.items()}}
