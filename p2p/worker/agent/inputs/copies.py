@@ -59,7 +59,7 @@ BACKDATE_SECONDS = 2  # a write changes a file's time even where timestamps are 
 SECOND_NS = 1_000_000_000
 
 Stamp = tuple[int, ...]
-_MTIME, _CTIME = 4, 5  # positions in a Stamp
+_MTIME = 4  # its position in a Stamp, which ends with the ctime
 
 
 class Stopped(Exception):
@@ -136,7 +136,7 @@ class InputCopies:
             _date_links_and_folders(top, times, stamps)
         if attempt is not None and size >= REUSED_BYTES and behalf.by_node(lambda: self._detects_writes):
             if times:
-                stamps = {path: stamp for path, stamp in stamps.items() if _would_show_write(stamp)}
+                stamps = {path: stamp for path, stamp in stamps.items() if shows_writes(*stamp[_MTIME:])}
             behalf.by_node(
                 self._record, key, secrets.token_hex(8), attempt, Copy(behalf.by_node(_boot), top, size, stamps)
             )
@@ -324,9 +324,9 @@ def _date_links_and_folders(top: bytes, times: Times, files: Collection[bytes]) 
             set_time(_at(top, path), time_ns)
 
 
-def _would_show_write(stamp: Stamp) -> bool:
+def shows_writes(mtime_ns: int, ctime_ns: int) -> bool:
     """Where timestamps are whole seconds, a write may not change those of a file whose own time is the present."""
-    return bool(stamp[_CTIME] % SECOND_NS) or abs(stamp[_CTIME] - stamp[_MTIME]) >= BACKDATE_SECONDS * SECOND_NS
+    return bool(ctime_ns % SECOND_NS) or abs(ctime_ns - mtime_ns) >= BACKDATE_SECONDS * SECOND_NS
 
 
 def _move(copy: Copy, top: bytes) -> dict[bytes, Stamp]:

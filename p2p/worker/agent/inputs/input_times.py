@@ -35,6 +35,8 @@ async def download(files: NodeFiles, inputs: Iterable[Input]) -> None:
 
 def _texts(given: Input) -> Iterator[object]:
     yield given.get("times")
+    for row in given.get("window", ()):
+        yield from row[2:3]
     for ranks in given.get("times_of_trees", {}).values():
         yield from ranks.values()
 

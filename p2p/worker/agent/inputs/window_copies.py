@@ -43,7 +43,7 @@ class Window(NamedTuple):
 class Version(NamedTuple):
     """Two versions of a name have the same files if their rows are equal."""
 
-    row: Sequence[Any]  # its number and its root, and possibly more
+    row: Sequence[Any]  # its number, its root and its times, and possibly more
 
     @property
     def number(self) -> int:
@@ -52,6 +52,11 @@ class Version(NamedTuple):
     @property
     def root(self) -> str:
         return str(self.row[1])
+
+    @property
+    def times(self) -> str:
+        """See `coordination.jobs.values.file_times`."""
+        return str(self.row[2]) if len(self.row) > 2 else ""
 
     @property
     def folder(self) -> str:

@@ -17,10 +17,12 @@ from p2p.filestore.many_trees import NotFetched, ensure_all
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.download import Unavailable
+from p2p.transfer.times import Times
 from p2p.transfer.tree import Tree, tree_of
 from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.inputs.copies import InputCopies
 from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
+from p2p.worker.agent.inputs.input_times import TimesReader
 from p2p.worker.agent.inputs.window_copies import Placed, Version, Window, WindowCopies, fingerprint
 from p2p.worker.attempt.job_spec import Input
 from p2p.worker.attempt.local_job import LocalJob
@@ -78,7 +80,7 @@ class Windows:
                 lacking[root] = number
         return lacking
 
-    def place(self, job: LocalJob, path: str, window: Window, stop: threading.Event) -> list[str]:
+    def place(self, job: LocalJob, path: str, window: Window, reader: TimesReader, stop: threading.Event) -> list[str]:
         """Writes a window at `path` in the job's directory. Returns the files that it has replaced, relative to `path`.
         Raises PathBlocked, Missing, NoRoom and Stopped."""
         target = job.act(make_parents, job.work, path)
@@ -91,7 +93,8 @@ class Windows:
         for at in range(0, len(rest), WRITTEN_TOGETHER):
             with ExitStack() as stack:
                 trees = [(one, self._use(window, one, stack)) for one in rest[at : at + WRITTEN_TOGETHER]]
-                written, conflicts = job.act(self._write, window, trees, target, stop)
+                times = {one.number: reader.of_tree(tree, one.times) for one, tree in trees}
+                written, conflicts = job.act(self._write, window, trees, times, target, stop)
             placed |= {folder: one for folder, one in written.items() if folder not in occupied}
             replaced += conflicts
         self._earlier.record(job, window, target, placed, is_reusable=self._copier.detects_writes())
@@ -110,20 +113,35 @@ class Windows:
             raise Missing(f"{window.name}@{version.number}: {error}") from None
 
     def _write(
-        self, window: Window, trees: Sequence[tuple[Version, Tree]], target: Path, stop: threading.Event
+        self,
+        window: Window,
+        trees: Sequence[tuple[Version, Tree]],
+        times: Mapping[int, Times],
+        target: Path,
+        stop: threading.Event,
     ) -> tuple[Mapping[str, Placed], list[str]]:
-        """Copies versions from the store. Returns them by folder, and the paths that they have replaced."""
+        """Copies versions from the store. Returns by folder those that a later job may take over, and the paths that
+        they have replaced. `times` are by version."""
         written, replaced = {}, []
         for version, tree in trees:
             folder = target / version.folder
-            laid_out = _in_folder(tree, window.name)
+            laid_out, own = _in_folder(tree, window.name), times[version.number]
+            if own and tree.is_single_file:
+                own = {laid_out.entries[0].path: own[b""]}
             replaced += [f"{version.folder}/{below}".rstrip("/") for below in remove_conflicts(laid_out, folder)]
             try:
-                self._copier.place(laid_out, folder, None, stop)
+                self._copier.place(laid_out, folder, None, stop, times=own)
             except Missing as error:
                 raise Missing(f"{window.name}@{version.number}: {error}") from None
-            written[version.folder] = Placed(version, fingerprint(str(folder)))
+            if not version.times or _may_pass_on(folder, own):
+                written[version.folder] = Placed(version, fingerprint(str(folder)))
         return written, replaced
+
+
+def _may_pass_on(folder: Path, times: Times) -> bool:
+    """A version whose times were unavailable is copied again, so that the next job gets them or a warning."""
+    ctime_ns = folder.lstat().st_ctime_ns
+    return bool(times) and all(copies.shows_writes(mtime_ns, ctime_ns) for mtime_ns in times.values())
 
 
 def _make_folder(target: Path) -> set[str]:

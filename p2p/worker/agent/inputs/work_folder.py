@@ -225,8 +225,11 @@ class WorkFolders:
 
     def _place_window(self, job: LocalJob, path: str, window: Window, notes: InputNotes, stop: threading.Event) -> None:
         no_room = f"there is not enough disk space for the input {path!r}: "
+        reader = TimesReader(self._files.store)
         with placing(job, "", PathBlocked), placing(job, no_room, NoRoom):
-            _note_replaced(notes, path, self._windows.place(job, path, window, stop))
+            _note_replaced(notes, path, self._windows.place(job, path, window, reader, stop))
+        if reader.has_failed:
+            notes.warnings.append(input_times.warning(path))
 
     def _place(self, job: LocalJob, path: str, tree: Tree, notes: InputNotes, stop: threading.Event) -> None:
         target = job.act(make_parents, job.work, path)

@@ -112,12 +112,9 @@ async def test_write_that_keeps_the_time_does_not_reach_the_next_job(node):
 
 
 def test_copy_with_the_present_time_is_not_reused_where_timestamps_are_whole_seconds():
-    def stamp(mtime_ns, ctime_ns):
-        return 1, 0o100644, 1, 1, mtime_ns, ctime_ns
-
-    assert not copies._would_show_write(stamp(9 * SECOND, 9 * SECOND))
-    assert copies._would_show_write(stamp(5 * SECOND, 9 * SECOND))
-    assert copies._would_show_write(stamp(9 * SECOND, 9 * SECOND + 1))
+    assert not copies.shows_writes(9 * SECOND, 9 * SECOND)
+    assert copies.shows_writes(5 * SECOND, 9 * SECOND)
+    assert copies.shows_writes(9 * SECOND, 9 * SECOND + 1)
 
 
 async def test_input_from_the_future_is_not_taken_for_a_write_of_the_job(node):
@@ -174,3 +171,23 @@ async def test_equal_outputs_of_a_gang_have_the_times_of_its_lowest_rank(node):
     root = node.put({"f": b"same"})
     source = source_of(node, {"": [(root, OLD), (root, OLD + SECOND)]})
     assert (await seen(node, "copy", source))[1]["f"] == OLD
+
+
+async def test_versions_of_a_window_keep_their_times_in_the_next_job_too(node):
+    versions = {7: stored(node, node.data), 8: stored(node, node.put(b"rows"), OLD + 50 * SECOND)}
+    rows = [[number, given["root"], given["times"]] for number, (given, _) in versions.items()]
+    inodes = set()
+    for _ in range(2):
+        job, found = await seen(node, "copy", {"name": "games", "choice": "last2", "window": rows})
+        assert found.items() >= {(f"00000007/{path}", time_ns) for path, time_ns in versions[7][1].items()}
+        assert found["00000008/games"] == OLD + 50 * SECOND
+        inodes.add((job.work / "data/00000007/b.bin").stat().st_ino)
+        del node.allocations.jobs[job.key]
+    assert len(inodes) == 1
+
+
+async def test_every_job_is_warned_of_unusable_times_in_its_window(node):
+    for _ in range(2):
+        job, _ = await seen(node, "copy", {"name": "games", "choice": "last2", "window": [[1, node.data, "AAAA"]]})
+        assert "have the time of their copy" in warnings_of(job)
+        del node.allocations.jobs[job.key]
