@@ -121,6 +121,7 @@ class Input(TypedDict):
     published_by: NotRequired[Annotated[list[str], says("the dependencies that publish this name")]]
     root: NotRequired[Annotated[str, says("digest of the file listing")]]
     url: NotRequired[str]
+    times: NotRequired[Annotated[str, says("only for a worker: the encoded modification times of the files")]]
 
 
 class ReceivedSource(TypedDict):
@@ -134,6 +135,9 @@ class ReceivedSource(TypedDict):
     note: NotRequired[Annotated[str, says("which run is the best by its last value, if that is another")]]
     trees: NotRequired[
         Annotated[dict[str, dict[str, str]], says("roots of the outputs, by subfolder (or the empty string) and rank")]
+    ]
+    times_of_trees: NotRequired[
+        Annotated[dict[str, dict[str, str]], says("only for a worker: the encoded modification times of the `trees`")]
     ]
     rank_folders: NotRequired[Annotated[bool, says("whether each rank's files are also below `rank-N`")]]
     warning: NotRequired[Annotated[str, says("why runs were left out, and doubts about the best one")]]

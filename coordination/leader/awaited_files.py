@@ -17,6 +17,7 @@ from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.records import ArrayRow, JobRecord, LeftFiles
 from coordination.jobs.states import FINISHED
+from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES
 from coordination.leader.core import LeaderCore
 from coordination.leader.ended_services import Exits
@@ -80,10 +81,27 @@ def _bound(job: Unbound, sources: _Sources) -> tuple[bytes, tuple[str, ...]]:
     changes = {"from": received or None, "inputs": inputs or None, specs.AWAITS: None}
     untrusted = (path for path, one in (*received.items(), *inputs.items()) if sources.is_untrusted(one))
     spec = specs.changed(job.spec, changes | {origins.INPUT: carried.get(origins.INPUT) or next(untrusted, None)})
-    if len(spec) > 2 * MAX_JOB_BYTES or len(spec) * job.size > 2 * MAX_ARRAY_BYTES:
+    if _is_too_long(spec, job):
+        received = _without_times(received)
+        spec = specs.changed(spec, {"from": received or None})
+    if _is_too_long(spec, job):
         raise NoFiles("the list of its sources' outputs is too long; collect them in a single job first")
     roots = {root for one in received.values() for ranks in one["trees"].values() for root in ranks.values()}
+    roots.update(file_times.roots_of([*received.values(), *inputs.values()]))
     return spec, tuple(sorted(roots | {one["root"] for one in inputs.values() if "root" in one}))
+
+
+def _is_too_long(spec: bytes, job: Unbound) -> bool:
+    return len(spec) > 2 * MAX_JOB_BYTES or len(spec) * job.size > 2 * MAX_ARRAY_BYTES
+
+
+def _without_times(received: Mapping[str, JsonObject]) -> dict[str, JsonObject]:
+    shorter = file_times.without(received)
+    for path, source in received.items():
+        if "times_of_trees" in source:
+            warning = "lacks the modification times of its files, because their list is too long"
+            shorter[path]["warning"] = "; ".join(filter(None, [source.get("warning"), warning]))
+    return shorter
 
 
 def _each(by_path: Mapping[str, JsonObject], bind: Callable[[JsonObject], JsonObject]) -> dict[str, JsonObject]:
@@ -115,7 +133,7 @@ class _Sources:
             raise NoFiles(f"{name}@{max(versions)} was dropped")
         if found is None:
             raise NoFiles(f"{', '.join(input['published_by'])} did not publish {name}")
-        return {"version": found.version, "root": found.root}
+        return dict(found.as_input())
 
     def is_untrusted(self, bound: JsonObject) -> bool:
         """Whether a source or an input, with the keys that were added, may come from an untrusted node."""
@@ -213,6 +231,8 @@ def _placed(records: Mapping[str, JobRecord]) -> JsonObject:
     `p2p.transfer.fetching.results.left_by`."""
     some = next(iter(records.values()))
     trees = {"trees": {folder: _trees(record) for folder, record in records.items()}}
+    if times := {folder: by_rank for folder, record in records.items() if (by_rank := _times(record))}:
+        trees["times_of_trees"] = times
     return trees | ({"rank_folders": True} if some["nodes"] > 1 and not some["output_paths"] else {})
 
 
@@ -256,6 +276,12 @@ def _last_files(record: JobRecord) -> JsonObject:
     """What the newest attempt of a failed or cancelled job left."""
     left = [*_in_snapshot(record), *record["outputs"]]  # an attempt's published files replace its snapshot
     return _placed({"": record | {"outputs": left, "attempt": max((one["attempt"] for one in left), default=0)}})
+
+
+def _times(record: JobRecord) -> dict[str, str]:
+    """For those of the job's `_trees` that have times."""
+    left = (one for one in record["outputs"] if one["attempt"] == record["attempt"])
+    return {str(one["rank"]): one["times"] for one in left if "times" in one}
 
 
 def _trees(record: JobRecord) -> dict[str, str]:

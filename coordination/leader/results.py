@@ -69,8 +69,9 @@ class Results:
         for some in entry_slices(tuple(map(self._hangs.with_details, items)), TOGETHER * MOST_ENDS):
             now = self._clock.now_ms()
             finish = partial(
-                c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True, projects=True, lineage=True
-            )
+                c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True, projects=True, lineage=True,
+                times=True,
+            )  # fmt: skip
             parts = [finish(part, rulings=rulings_of(part, rulings)) for part in entry_slices(some, MOST_ENDS)]
             for part, sent in zip(parts, await self._leader.send_together(parts), strict=True):
                 results: list[Refused | None] = await self._leader.proposals.answer(sent)

@@ -29,4 +29,4 @@ class Claimed(NamedTuple):
     array_seq: int = 0  # the number of its array, if it has one
     needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`
     repeated_for: tuple[str, ...] = ()  # see `repetitions.in_force`
-    windows: Mapping[str, Sequence[tuple[int, str]]] | None = None  # by path; see `versions.choosing`
+    windows: Mapping[str, Sequence[tuple[int, str, str]]] | None = None  # by path; see `versions.choosing`

@@ -64,8 +64,9 @@ KEPT_COUNTS = 30  # `Ruling.keeps_count`
 FLAWS = 30  # `KeepSnapshots.knows_flaws`
 SITE_SNAPSHOTS = 31  # `KeepSnapshots.also_keeps`
 SERIES = 32  # `coordination.queue.versions`
+FILE_TIMES = 33  # `Finish.times` and `PutFiles.times`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(SERIES, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(FILE_TIMES, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},
@@ -86,8 +87,9 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
         "rulings": RULINGS,
         "projects": PROJECTS,
         "lineage": SERIES,
+        "times": FILE_TIMES,
     },
-    "PutFiles": {"user": TEAMS, "only_own": TEAMS, "numbers_once": SERIES, "job": SERIES},
+    "PutFiles": {"user": TEAMS, "only_own": TEAMS, "numbers_once": SERIES, "job": SERIES, "times": FILE_TIMES},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS, "by_hand": SERIES},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
@@ -387,6 +389,8 @@ class Finish:
     `projects` publishes the project trees that `AttemptDone.outputs` names.
 
     `lineage` publishes with `PutFiles.numbers_once` and `PutFiles.job`, and warns if the job's start was stale.
+
+    `times` stores the modification times that `AttemptDone.outputs` has.
     """
 
     at_ms: int
@@ -397,6 +401,7 @@ class Finish:
     rulings: tuple[Ruling, ...] = ()
     projects: bool = False
     lineage: bool = False
+    times: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -735,6 +740,7 @@ class PutFiles:
     only_own: bool = False
     numbers_once: bool = False
     job: str = ""
+    times: str = ""  # of a new version; see `coordination.jobs.values.file_times`
 
 
 @dataclass(frozen=True, slots=True)

@@ -207,3 +207,19 @@ CREATE TABLE IF NOT EXISTS used_versions (
     kind TEXT NOT NULL, name TEXT NOT NULL, series TEXT NOT NULL, axes TEXT NOT NULL, version INTEGER NOT NULL,
     PRIMARY KEY (kind, name, series)
 ) WITHOUT ROWID;
+-- The modification times of files (coordination/queue/tables/file_times). `root` is NULL unless they are in a tree.
+CREATE TABLE IF NOT EXISTS output_times (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, rank INTEGER NOT NULL, times TEXT NOT NULL, root TEXT,
+    PRIMARY KEY (seq, attempt, rank)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS output_times_by_root ON output_times (root) WHERE root IS NOT NULL;
+CREATE TRIGGER IF NOT EXISTS times_follow_their_outputs AFTER DELETE ON outputs BEGIN
+    DELETE FROM output_times WHERE seq = old.seq AND attempt = old.attempt AND rank = old.rank;
+END;
+CREATE TABLE IF NOT EXISTS version_times (
+    name TEXT NOT NULL, version INTEGER NOT NULL, times TEXT NOT NULL, root TEXT, PRIMARY KEY (name, version)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS version_times_by_root ON version_times (root) WHERE root IS NOT NULL;
+CREATE TRIGGER IF NOT EXISTS times_follow_their_version AFTER DELETE ON files BEGIN
+    DELETE FROM version_times WHERE name = old.name AND version = old.version;
+END;

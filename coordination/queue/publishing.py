@@ -57,7 +57,8 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
     try:
         left = _outputs_to_publish(run, kind, job, item, newest)
         command = c.PutFiles(now_ms, name, *left, newest.kind, _tags(job, item, left, newest), newest.copies, 0,
-                             **job["publisher"], numbers_once=lineage, job=item.id if lineage else "")  # fmt: skip
+                             **job["publisher"], numbers_once=lineage, job=item.id if lineage else "",
+                             times=Outputs.times_in(item.outputs or b"{}"))  # fmt: skip
         if isinstance(made := files.put(command, now_ms), Refused):
             raise _Failed(made.detail)
     except (_Failed, publish_if.LacksNumber) as problem:

@@ -65,7 +65,7 @@ from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.changed_roots import ChangedRoots
-from coordination.queue.tables.files import FileTable, without_project
+from coordination.queue.tables.files import FileTable, without_project, without_times
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
@@ -1119,7 +1119,8 @@ class QueueState:
         metric_table.add(self._run, command.items)
         results: list[Refused | None] = []
         plain: dict[str, tuple[_Row, c.AttemptDone]] = {}  # consecutive completions that are written together
-        for item in command.items if command.projects else map(without_project, command.items):
+        items = command.items if command.projects else map(without_project, command.items)
+        for item in items if command.times else map(without_times, items):
             row = self._row(item.id) if item.id not in plain else None
             if row is not None and self._ends_plainly(row, item):
                 plain[item.id] = (row, item)

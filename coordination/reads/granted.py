@@ -20,7 +20,9 @@ _TREES = (
     f"WITH own AS (SELECT seq FROM jobs WHERE {_NAMED} UNION SELECT seq FROM arrays WHERE {_NAMED}) "  # noqa: S608 - a constant
     "SELECT root FROM needed_files WHERE seq IN own UNION SELECT root FROM snapshot_trees WHERE seq IN own "
     "UNION SELECT root FROM saved_files WHERE seq IN own UNION SELECT f.root FROM readings r CROSS JOIN files f "
-    "ON f.name = r.name AND f.version BETWEEN r.first AND r.last WHERE r.seq IN own"
+    "ON f.name = r.name AND f.version BETWEEN r.first AND r.last WHERE r.seq IN own "
+    "UNION SELECT t.root FROM readings r CROSS JOIN version_times t "
+    "ON t.name = r.name AND t.version BETWEEN r.first AND r.last WHERE r.seq IN own AND t.root IS NOT NULL"
 )
 
 

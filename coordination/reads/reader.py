@@ -45,6 +45,7 @@ from coordination.jobs.records import (
     add_warnings,
 )
 from coordination.jobs.schedules import ScheduleRecord
+from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.database import statements
@@ -819,6 +820,9 @@ def _shown_spec(spec: bytes) -> StoredSpec:
     carried = parsed(spec)
     if "slurm" in carried:
         del carried["slurm"]["script"], carried["slurm"]["environment"]
+    if b'"times' in spec:
+        carried["inputs"] = file_times.without(carried.get("inputs", {}))
+        carried["from"] = file_times.without(carried.get("from", {}))
     return carried
 
 

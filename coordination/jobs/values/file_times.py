@@ -8,11 +8,13 @@ journal entries thus stay small.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
 
 MAX_CHARS = 1_024
 TREE = "tree:"  # before the root of the tree that has the times
 PATTERN = re.compile(rf"[A-Za-z0-9+/=]{{1,{MAX_CHARS}}}|{TREE}[0-9a-f]{{64}}")
+_KEYS = ("times", "times_of_trees")  # of an input and of a source
 
 
 def valid(text: object) -> str:
@@ -25,5 +27,20 @@ def root_of(text: str) -> str | None:
     return text.removeprefix(TREE) if text.startswith(TREE) else None
 
 
-def roots_of(texts: Iterable[str]) -> list[str]:
-    return [root for root in map(root_of, texts) if root is not None]
+def roots_of(inputs: Iterable[Mapping[str, Any]]) -> list[str]:
+    """The trees that have the times of these inputs and sources."""
+    texts = (valid(text) for given in inputs for text in _texts(given) if str(text).startswith(TREE))
+    return sorted(set(filter(None, map(root_of, texts))))
+
+
+def _texts(given: Mapping[str, Any]) -> Iterator[object]:
+    yield given.get("times")
+    for row in given.get("window", ()):
+        yield from row[2:3]
+    for ranks in given.get("times_of_trees", {}).values():
+        yield from ranks.values()
+
+
+def without(inputs: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
+    """Inputs or sources, by path, without their times."""
+    return {path: {key: given[key] for key in given if key not in _KEYS} for path, given in inputs.items()}

@@ -121,6 +121,7 @@ class TrainingLoopRunner:
             keep=KEPT_VERSIONS,
             numbers_once=True,
             job=last.id,
+            times=left.get("times", ""),
         )
         made = await self._dispatcher.propose(command)
         self._kept[name] = last.id

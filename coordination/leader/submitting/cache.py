@@ -25,6 +25,7 @@ from coordination.job_warnings import OUTPUT_ABSENT, first_of
 from coordination.jobs import cache_keys
 from coordination.jobs.compound_fields import Source
 from coordination.jobs.records import Input
+from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import parse
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
@@ -163,6 +164,9 @@ class Reuse:
         if command is not None:
             made = await self._leader.propose(command)
             self._published[id] = {"name": command.name, "version": made["version"], "root": command.root}
+            version = await self._leader.ask(lambda reader: reader.files.find(command.name, made["version"]))
+            if version is not None and version.times:  # an existing version has kept its own
+                self._published[id]["times"] = version.times
             self._untrusted.update([command.root] * (origins.TAG in command.tags))
 
 
@@ -185,7 +189,10 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
     own = (f"job-{id}", *reader.sources.origin_tags(id))
     tags = tuple(newest.tags.split()) if newest and newest.root == left["root"] else own
     tree = left["root"], left["size"], left["files"]
-    return c.PutFiles(now_ms, name, *tree, kind, tags, copies, 0, **spec["publisher"], numbers_once=True, job=id)
+    times = left.get("times", "")
+    return c.PutFiles(
+        now_ms, name, *tree, kind, tags, copies, 0, **spec["publisher"], numbers_once=True, job=id, times=times
+    )
 
 
 def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set[str]) -> c.NewJob:
@@ -196,7 +203,7 @@ def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set
     for path, one in inputs.items():
         if (by := one.get("published_by")) and all(id in published for id in by):
             inputs[path] = max((published[id] for id in by), key=lambda version: version["version"])
-            roots.append(inputs[path]["root"])
+            roots += [inputs[path]["root"], *file_times.roots_of([inputs[path]])]
     if not roots:
         return job
     changes: dict[str, Any] = {"inputs": inputs}

@@ -16,8 +16,9 @@ from coordination.job_warnings import MOST_NAMED
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind
 from coordination.jobs.lane import beside_files
+from coordination.jobs.records import Input
 from coordination.jobs.series import Mark, Submitter
-from coordination.jobs.values import choices, name_params
+from coordination.jobs.values import choices, file_times, name_params
 from coordination.jobs.values.choices import Choice
 from coordination.jobs.values.file_names import split_version
 from coordination.queue import origins, specs
@@ -154,7 +155,7 @@ def with_inputs(
             carried[path] = _pinned(found, was_newest=is_triggered and "@" not in text)
             preferred |= {found.root} if found.size >= LARGE_BYTES else set()
             untrusted += [path] if origins.TAG in found.tags.split() else []
-    roots = (given["root"] for given in carried.values() if "root" in given)
+    roots = [given["root"] for given in carried.values() if "root" in given] + file_times.roots_of(carried.values())
     requires = beside_files(job.requires, preferred) if preferred else job.requires
     spec = job.spec[:-1] + b',"inputs":' + json.dumps(carried, separators=(",", ":")).encode() + b"}"
     if untrusted:
@@ -162,8 +163,8 @@ def with_inputs(
     return job._replace(requires=requires, spec=spec, files=tuple(dict.fromkeys((*job.files, *roots))))
 
 
-def _pinned(version: Version, *, was_newest: bool) -> dict[str, Any]:
-    pinned = {"name": version.name, "version": version.version, "root": version.root}
+def _pinned(version: Version, *, was_newest: bool) -> Input:
+    pinned = version.as_input()
     return pinned | {"was_newest": True} if was_newest else pinned
 
 

@@ -14,6 +14,7 @@ from typing import Any, cast
 from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.job_warnings import JobWarning
+from coordination.jobs.values import file_times
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
@@ -281,7 +282,8 @@ def _checked_beat(beat: Beat) -> Beat:
 
 
 def _roots_of(outputs: bytes) -> list[str]:
-    return [tree.root for tree in (Outputs.unpacked(outputs), Outputs.project_in(outputs)) if tree is not None]
+    roots = [tree.root for tree in (Outputs.unpacked(outputs), Outputs.project_in(outputs)) if tree is not None]
+    return [*roots, *filter(None, [file_times.root_of(Outputs.times_in(outputs))])]
 
 
 def _checked_result(item: c.AttemptDone) -> c.AttemptDone | Refused:

@@ -11,7 +11,10 @@ from typing import Any
 
 import apsw
 
-TABLES = ("files", "outputs", "needed_files", "stored_logs", "saved_files", "snapshot_trees", "attempt_trees")
+TABLES = (
+    "files", "outputs", "needed_files", "stored_logs", "saved_files", "snapshot_trees", "attempt_trees",
+    "output_times", "version_times",
+)  # fmt: skip
 MOST_ROOTS = 100_000
 _TRIGGERS = (
     *((table, "INSERT", "new") for table in TABLES),
@@ -31,6 +34,7 @@ class ChangedRoots:
         for table, change, row in _TRIGGERS:
             db.execute(
                 f"CREATE TEMP TRIGGER note_{change}_{table} AFTER {change} ON main.{table} "
+                f"WHEN {row}.root IS NOT NULL "
                 f"BEGIN SELECT note_root({row}.root); END"
             )
 

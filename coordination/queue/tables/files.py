@@ -14,8 +14,9 @@ from typing import Annotated, Any, NamedTuple, Self
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused, not_owner
+from coordination.jobs.values.file_times import valid as valid_times
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_snapshots, lineage
+from coordination.queue.tables import attempt_snapshots, file_times, lineage
 from coordination.responses import says
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
@@ -71,6 +72,11 @@ class Outputs(NamedTuple):
         project = json.loads(raw).get("project")
         return None if project is None else cls.of(project)
 
+    @staticmethod
+    def times_in(raw: bytes) -> str:
+        """The `times` of `packed`, or "" if they are absent or invalid."""
+        return valid_times(json.loads(raw).get("times"))
+
     @classmethod
     def of(cls, value: Any) -> Self:
         """As `unpacked`, from parsed JSON."""
@@ -114,6 +120,12 @@ def _tree(value: Any) -> tuple[str, int, int]:
 def without_project(item: c.AttemptDone) -> c.AttemptDone:
     """The result as a voter below `commands.PROJECTS` reads it."""
     return item if item.outputs is None else item._replace(outputs=Outputs.unpacked(item.outputs).packed())
+
+
+def without_times(item: c.AttemptDone) -> c.AttemptDone:
+    """The result as a voter below `commands.FILE_TIMES` reads it."""
+    raw = item.outputs
+    return item if raw is None else item._replace(outputs=Outputs.unpacked(raw).packed(Outputs.project_in(raw)))
 
 
 def owner_of(run: Callable[..., Any], name: str) -> str:
@@ -160,6 +172,8 @@ class FileTable:
         )
         if newest is None and command.user:
             self._run("INSERT OR REPLACE INTO file_users VALUES (?, ?)", (command.name, command.user))
+        if is_new:
+            file_times.put_for_version(self._run, command.name, version, command.times)
         if is_new and command.job:
             lineage.add(self._run, command.name, version, command.job)
         if command.keep and command.numbers_once:
@@ -217,9 +231,11 @@ class FileTable:
         It is thus kept, copied and deleted like the outputs, but no other job receives it."""
         if item.outputs is not None:
             insert = "INSERT OR REPLACE INTO outputs VALUES (?,?,?,?,?,?,?,?)"
-            self._run(insert, (seq, item.attempt, max(rank, 0), *Outputs.unpacked(item.outputs), int(item.ok), now_ms))
-            if (project := Outputs.project_in(item.outputs)) is not None:
-                self._run(insert, (seq, -item.attempt, max(rank, 0), *project, 0, now_ms))
+            fields, rank = json.loads(item.outputs), max(rank, 0)
+            self._run(insert, (seq, item.attempt, rank, *_tree(fields), int(item.ok), now_ms))
+            file_times.put_for_outputs(self._run, seq, item.attempt, rank, fields.get("times", ""))
+            if (project := fields.get("project")) is not None:
+                self._run(insert, (seq, -item.attempt, rank, *_tree(project), 0, now_ms))
 
     def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
         """Drops the references of job number `seq` to these trees. A snapshot is dropped as a whole."""

@@ -14,12 +14,17 @@ from typing import Any, NamedTuple
 from coordination.jobs.records import Input
 from coordination.jobs.values import choices
 from coordination.queue import origins
+from coordination.queue.tables import file_times
 
 Run = Callable[..., Any]  # executes a statement
-Window = list[tuple[int, str]]  # the number and the root of each version, oldest first
+Window = list[tuple[int, str, str]]  # the number, the root and the times of each version, oldest first
 
 MOST_SHOWN_CHARS = 200
 _VERSIONS = "SELECT version FROM files WHERE name = ?"
+_BETWEEN = (
+    f"SELECT version, root, {file_times.OF_VERSION}, tags FROM files "  # noqa: S608 - a constant
+    "WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version"
+)
 _HAS_TAG = "instr(' ' || tags || ' ', ' ' || ? || ' ')"
 _NOTE = (
     "INSERT INTO readings VALUES (?,?,?,?,?) "
@@ -70,20 +75,20 @@ def choose(run: Run, seq: int, given: Input, now_ms: int, used: int) -> Chosen:
     if not ranges and choices.is_tag(form):
         raise Gone(f"no version of {name} has the tag {form}")
     rows = rows_in(run, name, ranges)
-    if problem := deleted(name, ranges, (version for version, _, _ in rows)):
+    if problem := deleted(name, ranges, (version for version, *_ in rows)):
         raise Gone(problem)
     newest = rows[-1][0] if rows else 0
     stored = given | {"version": newest, "versions": choices.ranges_text(ranges), "count": len(rows)}
-    is_untrusted = any(origins.TAG in tags.split() for _, _, tags in rows)
+    is_untrusted = any(origins.TAG in tags.split() for _, _, _, tags in rows)
     if rows and not choices.is_window(form):
-        return Chosen(stored | {"root": rows[0][1]}, None, is_untrusted)
-    return Chosen(stored, [(version, root) for version, root, _ in rows], is_untrusted)
+        _, stored["root"], times, _ = rows[0]
+        return Chosen(stored | {"times": times} if times else stored, None, is_untrusted)
+    return Chosen(stored, [row[:3] for row in rows], is_untrusted)
 
 
-def rows_in(run: Run, name: str, ranges: Iterable[choices.Range]) -> list[tuple[int, str, str]]:
-    """The number, root and tags of the versions in these ranges that still exist, oldest first."""
-    query = "SELECT version, root, tags FROM files WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version"
-    return [row for first, last in ranges for row in run(query, (name, first, last)).fetchall()]
+def rows_in(run: Run, name: str, ranges: Iterable[choices.Range]) -> list[tuple[int, str, str, str]]:
+    """The number, root, times and tags of the versions in these ranges that still exist, oldest first."""
+    return [row for first, last in ranges for row in run(_BETWEEN, (name, first, last)).fetchall()]
 
 
 def deleted(name: str, ranges: Iterable[choices.Range], present: Iterable[int]) -> str:

@@ -14,6 +14,7 @@ from coordination.job_warnings import INPUTS, JobWarning
 from coordination.jobs.records import (
     ArrayRow,
     FileTree,
+    Input,
     JobRecord,
     LeftByMembers,
     LeftFiles,
@@ -21,7 +22,7 @@ from coordination.jobs.records import (
     SavedFiles,
 )
 from coordination.jobs.values import choices
-from coordination.queue.tables import attempt_snapshots, deleted_files, lineage
+from coordination.queue.tables import attempt_snapshots, deleted_files, file_times, lineage
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.changed_roots import TABLES
@@ -51,6 +52,7 @@ class FileVersion(TypedDict):
     created_at: At
     user: Annotated[str | None, says("owner of the name; if null, only admins can change it")]
     nodes: Annotated[list[str], says("nodes that store this version")]
+    times: NotRequired[Annotated[str, says("the encoded modification times of the files; not in a list of names")]]
     made_by: NotRequired[Annotated[Lineage, says("only if a job has made it")]]
     missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
@@ -67,9 +69,15 @@ class Version(NamedTuple):
     tags: str  # with spaces between them
     copies: int
     at_ms: int
+    times: str = ""  # see `coordination.jobs.values.file_times`; lists of several names omit it
+
+    def as_input(self) -> Input:
+        """This version in a job's spec."""
+        pinned: Input = {"name": self.name, "version": self.version, "root": self.root}
+        return pinned | {"times": self.times} if self.times else pinned
 
     def as_json(self, user: str | None, nodes: list[str]) -> FileVersion:
-        return {
+        shown: FileVersion = {
             "name": self.name,
             "version": self.version,
             "root": self.root,
@@ -82,6 +90,7 @@ class Version(NamedTuple):
             "user": user,
             "nodes": nodes,
         }
+        return shown | {"times": self.times} if self.times else shown
 
 
 class Left(NamedTuple):
@@ -93,13 +102,16 @@ class Left(NamedTuple):
     size: int
     files: int
     ok: int
+    times: str = ""
     project: FileTree | None = None
 
     def as_json(self) -> LeftFiles:
-        attempt, rank, root, size, files, ok, project = self
+        attempt, rank, root, size, files, ok, times, project = self
         left: LeftFiles = {"attempt": attempt, "rank": rank, "root": root, "size": size, "files": files, "ok": bool(ok)}
         if project is not None:
             left["project"] = project
+        if times:
+            left["times"] = times
         return left
 
 
@@ -126,6 +138,7 @@ class SavedBy(NamedTuple):
 
 _ANY_VERSION = 1 << 62
 _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
+_WITH_TIMES = f"{_COLUMNS}, {file_times.OF_VERSION}"
 # An unfinished job needs its snapshots, and so does a failed one, whose retry may fall back. A cancelled job needs the
 # first and any newer ones, and a completed job its last checkpoints.
 # Earlier releases, which ranked nothing, have deleted all but the first snapshot of a failed job.
@@ -140,6 +153,8 @@ _OF_JOBS = (
     "SELECT 1 FROM outputs WHERE root = e.value "  # noqa: S608
     "UNION ALL SELECT 1 FROM needed_files WHERE root = e.value "
     "UNION ALL SELECT 1 FROM stored_logs WHERE root = e.value "
+    "UNION ALL SELECT 1 FROM output_times WHERE root = e.value "
+    "UNION ALL SELECT 1 FROM version_times WHERE root = e.value "
     "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
     "WHERE s.root = e.value AND j.finished_ms IS NULL "
     f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = e.value "
@@ -179,7 +194,7 @@ class FileReads:
 
     def versions(self, name: str) -> list[Version]:
         """All versions of a name, the newest first."""
-        rows = self._run(f"SELECT {_COLUMNS} FROM files WHERE name = ? ORDER BY version DESC", (name,))  # noqa: S608
+        rows = self._run(f"SELECT {_WITH_TIMES} FROM files WHERE name = ? ORDER BY version DESC", (name,))  # noqa: S608
         return [Version(*row) for row in rows]
 
     def users_of(self, names: Iterable[str]) -> dict[str, str]:
@@ -233,7 +248,7 @@ class FileReads:
         return found if found is not None and version in (0, found.version) else None
 
     def newest_up_to(self, name: str, version: int) -> Version | None:
-        query = f"SELECT {_COLUMNS} FROM files WHERE name = ? AND version <= ? ORDER BY version DESC LIMIT 1"  # noqa: S608
+        query = f"SELECT {_WITH_TIMES} FROM files WHERE name = ? AND version <= ? ORDER BY version DESC LIMIT 1"  # noqa: S608
         return next((Version(*row) for row in self._run(query, (name, version)).fetchall()), None)
 
     def select(self, name: str, form: str, now_ms: int) -> list[int]:
@@ -253,7 +268,9 @@ class FileReads:
     def left_by(self, seq: int) -> list[Left]:
         """The outputs of the attempts of job number `seq`, newest first."""
         rows = self._run(
-            "SELECT attempt, rank, root, size, files, ok FROM outputs WHERE seq = ? ORDER BY attempt DESC, rank", (seq,)
+            "SELECT attempt, rank, o.root, size, files, ok, coalesce(times, '') FROM outputs o "
+            "LEFT JOIN output_times USING (seq, attempt, rank) WHERE seq = ? ORDER BY attempt DESC, rank",
+            (seq,),
         )
         found = [Left(*row) for row in rows]
         projects: dict[tuple[int, int], FileTree] = {  # see `FileTable.publish`

@@ -171,8 +171,11 @@ def put(
     name = new_name(name)
     client = call.client()
     with transfers.sending(client) as sender:
-        tree, sent, *_ = sender.send(path, copies=max(copies, 0))
+        upload = sender.send(path, copies=max(copies, 0))
+        times = sender.send_times(upload, copies=max(copies, 0))
+    tree, sent = upload.tree, upload.uploaded
     body = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": kind, "tags": tag or []}
+    body |= {"times": times} if times else {}
     response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
     what = f"{files_of(tree.files)}, {size_of(tree.size)}"
     news = f"{size_of(sent)} sent" if response["created"] else "unchanged"
@@ -196,7 +199,7 @@ def get(
     found = _versions(client, name)["versions"][0]
     last = found["name"].rpartition("/")[2]
     wanted = Wanted({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
-    landed = transfers.fetch(client, wanted)
+    landed = transfers.fetch(client, wanted._replace(times={0: found["times"]}) if "times" in found else wanted)
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
     which = f"{found['name']}@{found['version']}"
     lines = [f"{plain(landed.path)}: {which}, {what}"] if landed.is_new or not landed.differing else []

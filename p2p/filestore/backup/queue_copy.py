@@ -61,6 +61,7 @@ def _wanted(reads: FileReads) -> Iterator[tuple[str, int]]:
 def _descriptions(db: apsw.Connection) -> dict[Any, Any]:
     """One description for each root. Later queries take precedence."""
     of_jobs = (
+        ("output_times", "modification times of the outputs"),
         ("stored_logs", "logs"),
         ("needed_files", "inputs"),
         ("saved_files", "checkpoint"),
@@ -72,6 +73,7 @@ def _descriptions(db: apsw.Connection) -> dict[Any, Any]:
         "SELECT json_extract(body, '$.job.working_dir'), 'working directory of schedule ' || name FROM schedules",
         f"SELECT root, 'folder ' || folder || ' of the applied jobs.yaml' FROM ({FOLDERS})",  # noqa: S608
         *(f"SELECT root, '{what} of job ' || id FROM {table} JOIN jobs USING (seq)" for table, what in of_jobs),  # noqa: S608
+        "SELECT root, 'modification times of ' || name || '@' || version FROM version_times",
         "SELECT root, name || '@' || version FROM files",
     ]
     return {row[0]: row[1] for query in queries for row in db.execute(query)}

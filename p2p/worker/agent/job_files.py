@@ -210,6 +210,7 @@ class JobFiles:
         if self.snapshots.is_futile(job):
             return []  # they are published only if the job is not retried, and the leader then has them copied
         roots = [tree.root for tree in (outputs, job.outcome.project) if tree is not None]
+        roots += filter(None, [file_times.root_of(job.outcome.times)])
         near = self.snapshots.copied_to(job)
 
         def copy(root: str) -> Awaitable[Copies]:
@@ -217,7 +218,7 @@ class JobFiles:
             replicate = partial(self._files.replicate, root, near=near, of=[job.key])
             return self._files.completions.copy(root, replicate) if completed(report) else replicate()
 
-        copying = [copy(root) for root in (*roots, *file_times.roots_of([job.outcome.times]))]
+        copying = [copy(root) for root in roots]
         # A task would start later than the copies of other jobs and of logs, and so not share their request.
         return [await copying[0]] if len(copying) == 1 else await asyncio.gather(*copying)
 

@@ -27,6 +27,8 @@ TABLES = (
     "nodes",
     "keys",
     "file_users",
+    "output_times",
+    "version_times",
     "access",
     "audit",
     "counts",

@@ -15,6 +15,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.field_types import Root, ShortWord, StrictModel, Whole
 from coordination.jobs.records import MissingTree
 from coordination.jobs.training_loops import name_of
+from coordination.jobs.values import file_times
 from coordination.jobs.values.file_names import NAME as FILE_NAME
 from coordination.jobs.values.file_names import check_name, split_version
 from coordination.leader.files.lost import LOST
@@ -64,6 +65,11 @@ class NewFiles(StrictModel):
         0, ge=-1, le=100, description="number of replicas; 0: the setting files.copies; -1: every node"
     )
     keep: Whole = Field(0, ge=0, le=1_000_000, description="number of versions to keep; 0: all")
+    times: str = Field(
+        "",
+        pattern=f"^(|{file_times.PATTERN.pattern})$",
+        description="the modification times of the files, as `p2pctl files put` encodes them",
+    )
 
 
 class FileList(TypedDict):
@@ -176,6 +182,8 @@ async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
     await _check_there(node_context, body.root)
+    if times_root := file_times.root_of(body.times):
+        await _check_there(node_context, times_root)
     if dispatcher.level() < c.FILES:
         raise Refused(503, "a voter of an earlier version does not support named files; upgrade it first")
     if body.name.startswith(name_of("")):

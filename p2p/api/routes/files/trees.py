@@ -18,7 +18,7 @@ from aiohttp import web
 from coordination.errors import Refused
 from coordination.http.link import BYTES
 from coordination.jobs import provenance
-from coordination.queue.commands import CONTINUED_COPIES, PROJECTS, SNAPSHOTS
+from coordination.queue.commands import CONTINUED_COPIES, FILE_TIMES, PROJECTS, SNAPSHOTS
 from p2p.api.routes.files import archived
 from p2p.api.routes.files.tree_requests import (
     checked_size,
@@ -156,6 +156,7 @@ async def keep(request: web.Request) -> web.Response:
     Responds within seconds with ``{"nodes", "wanted", "done", "refused", "job_fields"}``, and the client polls until
     `done`. `refused` means that too few nodes accept a copy. `job_fields` lists the optional fields that every voter
     accepts in a job with this `working_dir`. If there is one copy because the other nodes are away, `away` lists them.
+    ``keeps_times`` means that ``POST /files`` accepts `times`.
     """
     check_query(request, "copies")
     return answer(request, await _replicate(context(request), root_of(request), _copies_of(request)))
@@ -186,6 +187,7 @@ async def _replicate(node_context: Context, root: str, copies: int) -> dict[str,
     fields += [] if voters_below(node_context.cluster, PROJECTS) else ["project"]
     fields += [] if voters_below(node_context.cluster, CONTINUED_COPIES) else ["continues"]
     response = {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields}
+    response["keeps_times"] = not voters_below(node_context.cluster, FILE_TIMES)
     away = sorted(files.targets.absent()) if len(nodes) < min(copies, 2) else []
     return response | {"away": away} if away else response
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 
 from coordination.jobs.values import file_times
@@ -27,18 +27,9 @@ log = logging.getLogger(__name__)
 
 async def download(files: NodeFiles, inputs: Iterable[Input]) -> None:
     """Downloads the times that are in trees of their own."""
-    texts = (file_times.valid(text) for given in inputs for text in _texts(given))
-    roots = [root for root in set(file_times.roots_of(texts)) if not files.store.has(root)]
+    roots = [root for root in file_times.roots_of(inputs) if not files.store.has(root)]
     for at in range(0, len(roots), source_trees.AT_ONCE):
         await asyncio.gather(*(_download(files, root) for root in roots[at : at + source_trees.AT_ONCE]))
-
-
-def _texts(given: Input) -> Iterator[object]:
-    yield given.get("times")
-    for row in given.get("window", ()):
-        yield from row[2:3]
-    for ranks in given.get("times_of_trees", {}).values():
-        yield from ranks.values()
 
 
 async def _download(files: NodeFiles, root: str) -> None:

@@ -64,9 +64,9 @@ class Site(LeaderWithWorkers):
         root = root or f"{len(self.roots) + 1:064x}"
         done = c.AttemptDone(
             job["id"], claimed.attempt, "w", ok, json.dumps(result).encode(), None if ok else "boom", 0 if ok else 1,
-            False, 0, "exit", outputs=Outputs(root, 5, 1).packed() if leaves else None,
+            False, 0, "exit", outputs=Outputs(root, 5, 1).packed(times="AAAA") if leaves else None,
         )  # fmt: skip
-        assert self.apply(c.Finish(self.clock.now, (done,))) == [None]
+        assert self.apply(c.Finish(self.clock.now, (done,), projects=True, times=True)) == [None]
         if leaves:
             self.roots.append(root)
             self.report()

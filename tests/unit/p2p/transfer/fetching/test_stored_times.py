@@ -75,7 +75,8 @@ def test_each_rank_has_its_own_times(laptop):
 
 def test_times_of_many_files_are_downloaded(laptop):
     files = {f"{number:03}": b"x" for number in range(300)}
-    assert (text := text_for(laptop, files)).startswith("tree:")
+    text = text_for(laptop, files)
+    assert text.startswith("tree:")
     laptop.fetch(files, times={0: text})
     assert ages(laptop, *files) == list(range(300))
 
