@@ -115,6 +115,13 @@ async def test_each_iteration_continues_from_the_previous_one_until_the_limit(si
     assert (site.keeper.paused, {job["group"] for job in site.jobs()}) == ([], {"loops/x"})
 
 
+async def test_state_has_the_modification_times_of_the_outputs(site: Site) -> None:
+    await site.keeper.turn()
+    site.run_all()
+    await site.keeper.turn()
+    assert [version.times for version in site.versions] == ["AAAA"]
+
+
 async def test_loop_stops_when_a_result_reaches_its_target(site: Site) -> None:
     await site.keeper.turn()
     site.run_all(result={"accuracy": 0.93})
