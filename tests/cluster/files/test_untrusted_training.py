@@ -137,6 +137,14 @@ def test_gang_runs_on_untrusted_nodes_and_its_results_outlast_the_leaders_restar
     assert {file.read_text() for file in (tmp_path / "home").rglob("rank?")} == {"0\n", "1\n"}
 
 
+def test_times_of_many_files_go_from_one_untrusted_node_to_another(site: Site) -> None:
+    first, second = (node.node_id for node in site.rent(2)[:2])
+    script = 'cd "$P2P_OUTPUT_DIR"; for n in $(seq 400); do touch -d @${n}0 $n; done'
+    job = site.p2pctl("submit", "--no-cwd", "--node", first, "--", "sh", "-c", script)
+    reading = ("submit", "--wait", "--node", second, "--from", f"{job}:in")
+    assert site.p2pctl(*reading, "--", "stat", "-c", "%Y", "in/1", "in/400").split() == ["10", "4000"]
+
+
 def test_files_come_from_a_hidden_trusted_node_and_results_get_two_trusted_copies(site: Site, tmp_path: Path) -> None:
     own, flags = site.own, ["--no-populate", "--no-worker", "--advertise", "none", "--peers", site.own.address]
     site.rent(1)

@@ -49,6 +49,8 @@ EVERY_COMMAND = [
     c.Begin(1, "w", (c.Began("a", 1, 2, saved=b"{}"),)),
     c.Finish(1, (c.AttemptDone("a", 1, "w", True, None, None, 0, True, 3, "exit", outputs=b"{}", saved=b"{}"),)),
     c.PutFiles(1, "data/a", "0" * 64, 5, 1, "data", ("new",), -1, 3),
+    c.PutFiles(1, "data/a", "0" * 64, 5, 1, "data", (), 0, 0, times="AAAA"),
+    c.Finish(1, (), times=True),
     c.DropFiles(1, "data/a", 2),
     c.KeepSnapshots(1, (c.JobSnapshot("a", 1, 1, (b"{}", None)),)),
     c.KeepSnapshots(1, (c.JobSnapshot("a", 1, 1, (b"{}", None)),), by_attempt=True),
