@@ -9,13 +9,14 @@ from contextlib import suppress
 from functools import lru_cache, partial
 from typing import NamedTuple
 
+from coordination.errors import InvalidInput
 from coordination.jobs import newer_keys
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.series import Series
 from coordination.jobs.values import choices, name_params
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
-from coordination.queue.versions.keeping import AT_ONCE
+from coordination.queue.versions.keeping import AT_ONCE, Trimmed
 from coordination.reads.reader import QueueReader
 
 LEAST_PAUSE_MS = 1_000  # a look takes longer with a larger `keep`, so it does not follow every publication
@@ -57,11 +58,28 @@ class Keeper:
             for _ in range(MOST_ENTRIES):
                 async with leader.forgetting:
                     # A new definition may have a larger `keep`, or another reader.
-                    if kinds is not leader.kinds or await leader.propose(trim) < AT_ONCE:
+                    if kinds is not leader.kinds or await self._trim(trim) < AT_ONCE:
                         break
 
+    async def _trim(self, command: c.Trim) -> int:
+        trimmed: Trimmed = await self._leader.propose(command)
+        for hook in self._leader.hooks.trimmed if trimmed.deleted else ():
+            hook(trimmed)
+        return trimmed.deleted
+
+    async def first_unused(self, name: str) -> int:
+        """The first version of a name that a reader of ``@new`` has yet to use, or 0 if it has no such reader."""
+        readers = [series for series, read in _readers_of_new(self._leader.kinds) if read == name]
+        if not readers:
+            return 0
+        return 1 + await self._leader.ask(
+            lambda reader: min(reader.series.last_used(series, name) for series in readers)
+        )
+
     def why_kind_waits(self, name: str) -> str:
-        """Why loops and schedules must not submit this kind now, or ""."""
+        """Why loops and schedules must not submit this kind now, or "". `name` may be an alias, or unknown."""
+        with suppress(InvalidInput):
+            name = self._leader.kinds.canonical(name)
         held = next((held.why for held in self.held.values() if held.kind == name), "")
         return self.awaited_upgrade(name) or held
 

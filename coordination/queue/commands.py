@@ -89,7 +89,14 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
         "lineage": SERIES,
         "times": FILE_TIMES,
     },
-    "PutFiles": {"user": TEAMS, "only_own": TEAMS, "numbers_once": SERIES, "job": SERIES, "times": FILE_TIMES},
+    "PutFiles": {
+        "user": TEAMS,
+        "only_own": TEAMS,
+        "numbers_once": SERIES,
+        "job": SERIES,
+        "spares_from": SERIES,
+        "times": FILE_TIMES,
+    },
     "DropFiles": {"user": TEAMS, "only_own": TEAMS, "by_hand": SERIES},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
@@ -724,7 +731,8 @@ class PutFiles:
     `user` becomes the owner of a new name. With `only_own`, the command is rejected if the name exists and `user` is
     not its owner.
 
-    With `numbers_once`, a new version never gets the number of a dropped one, and equal content keeps its date. `job`
+    With `numbers_once`, a new version never gets the number of a dropped one, and equal content keeps its date. `keep`
+    then spares what unfinished jobs have chosen late, and the versions from `spares_from` on, unless that is 0. `job`
     is the job whose outputs the tree is."""
 
     at_ms: int
@@ -740,6 +748,7 @@ class PutFiles:
     only_own: bool = False
     numbers_once: bool = False
     job: str = ""
+    spares_from: int = 0
     times: str = ""  # of a new version; see `coordination.jobs.values.file_times`
 
 
@@ -758,7 +767,7 @@ class DropFiles:
 
 @dataclass(frozen=True, slots=True)
 class Trim:
-    """Deletes some of the versions and jobs of a series that are beyond the newest `keep`, and returns their number.
+    """Deletes some of the versions and jobs of a series that are beyond the newest `keep`, and returns `Trimmed`.
     `used` has pairs of a name and a version (see `versions.keeping`). Needs the level `SERIES`."""
 
     at_ms: int

@@ -6,11 +6,13 @@ The leader reads this to see whether there is anything to delete. The state mach
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from coordination.queue import origins
 from coordination.queue.tables.kept_jobs import IS_PINNED
+from coordination.queue.tables.logs import EMPTY
 from coordination.queue.versions.series import NO_LIMIT
 from coordination.queue.versions.tracking import COMPLETED, UNSUCCESSFUL
 
@@ -18,7 +20,7 @@ Run = Callable[..., Any]  # executes a statement
 
 AT_ONCE = 500  # versions of a name, and jobs of an outcome
 _NEXT_NAME = "SELECT min(name) FROM lineage WHERE series = ? AND name > ?"
-_NEWEST_BEYOND = "SELECT version FROM lineage WHERE series = ? AND name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
+_VERSION_BEYOND = "SELECT version FROM lineage WHERE series = ? AND name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
 _IS_READ = (
     "EXISTS (SELECT 1 FROM readings r WHERE r.name = f.name AND f.version BETWEEN r.first AND r.last) "
     "OR EXISTS (SELECT 1 FROM needed_files n WHERE n.root = f.root AND ("
@@ -31,10 +33,7 @@ _OLD_VERSIONS = (
     f"AND f.tags IN ('', 'job-' || l.job, 'job-' || l.job || ' {origins.TAG}') AND NOT ({_IS_READ}) "
     f"AND NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = l.job AND {IS_PINNED}) ORDER BY l.version LIMIT ?"
 )
-_NEWEST_JOB_BEYOND = (
-    "SELECT at_ms, seq FROM tracked_jobs WHERE outcome = ? AND series = ? "
-    "ORDER BY at_ms DESC, seq DESC LIMIT 1 OFFSET ?"
-)
+_JOB_BEYOND = "SELECT place FROM tracked_jobs WHERE outcome = ? AND series = ? ORDER BY place DESC LIMIT 1 OFFSET ?"
 # A loop continues from the records of its newest iteration, which may also be retried.
 _IS_IN_NEWEST_ITERATION = (
     "coalesce(j.created_ms >= (SELECT created_ms FROM jobs WHERE grp = j.grp AND grp >= 'loops/' AND grp < 'loops0' "
@@ -42,8 +41,15 @@ _IS_IN_NEWEST_ITERATION = (
 )
 _OLD_JOBS = (
     "SELECT j.seq FROM tracked_jobs t CROSS JOIN jobs j USING (seq) "  # noqa: S608 - constants
-    f"WHERE t.outcome = ? AND t.series = ? AND (t.at_ms, t.seq) <= (?, ?) AND NOT {IS_PINNED} "
-    f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.at_ms, t.seq LIMIT ?"
+    f"WHERE t.outcome = ? AND t.series = ? AND t.place <= ? AND NOT {IS_PINNED} "
+    f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.place LIMIT ?"
+)
+_OF_JOBS = "seq IN (SELECT value FROM json_each(?1))"
+_ATTEMPTS = f"SELECT id, attempt FROM jobs WHERE {_OF_JOBS}"  # noqa: S608 - a constant
+# A working directory or an input may just have been uploaded again for a new job, so those are left to the nodes.
+_RESULTS = " UNION ".join(
+    f"SELECT root FROM {table} WHERE {_OF_JOBS}"  # noqa: S608 - constants
+    for table in ("outputs", "attempt_trees", "snapshot_trees", "saved_files", "stored_logs")
 )
 
 
@@ -53,19 +59,40 @@ class Surplus(NamedTuple):
     unused: list[str]  # the names with versions that stay only because a reader of ``@new`` has not used them
 
 
+class Trimmed(NamedTuple):
+    """The result of a `commands.Trim`."""
+
+    deleted: int  # versions and jobs
+    attempts: dict[str, int]  # the newest of each deleted job
+    roots: list[str]  # of the versions, and of the jobs' results and logs; something else may still need them
+
+
 def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplus:
     """`used` has the last version that all readers of ``@new`` have used, for the names that have such readers."""
     found = Surplus([], [], [])
     for name in _names(run, series):
-        for (newest,) in run(_NEWEST_BEYOND, (series, name, keep)).fetchall():
+        for (newest,) in run(_VERSION_BEYOND, (series, name, keep)).fetchall():
             last = min(newest, used.get(name, NO_LIMIT))
             found.versions.extend((name, old) for (old,) in run(_OLD_VERSIONS, (series, name, last, AT_ONCE)))
             if last < newest:
                 found.unused.append(name)
     for outcome in (COMPLETED, UNSUCCESSFUL):
-        for edge in run(_NEWEST_JOB_BEYOND, (outcome, series, keep)).fetchall():
+        for edge in run(_JOB_BEYOND, (outcome, series, keep)).fetchall():
             found.jobs.extend(seq for (seq,) in run(_OLD_JOBS, (outcome, series, *edge, AT_ONCE)))
     return found
+
+
+def delete(run: Run, found: Surplus, delete_jobs: Callable[[list[int]], None]) -> Trimmed:
+    """`delete_jobs` spares a job that another one awaits."""
+    numbers = (json.dumps(found.jobs),)
+    attempts, roots = dict(run(_ATTEMPTS, numbers).fetchall()), {root for (root,) in run(_RESULTS, numbers)}
+    for version in found.versions:
+        rows = run("DELETE FROM files WHERE name = ? AND version = ? RETURNING root", version)
+        roots.update(root for (root,) in rows)
+    delete_jobs(found.jobs)
+    for spared, _ in run(_ATTEMPTS, numbers).fetchall():
+        del attempts[spared]
+    return Trimmed(len(found.versions) + len(attempts), attempts, sorted(roots - {EMPTY}))
 
 
 def _names(run: Run, series: str) -> Iterator[str]:
