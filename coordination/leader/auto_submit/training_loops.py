@@ -122,6 +122,7 @@ class TrainingLoopRunner:
             numbers_once=True,
             job=last.id,
             spares_from=await self._dispatcher.keeper.first_unused(name_of(name)),
+            times=left.get("times", ""),
         )
         made = await self._dispatcher.propose(command)
         self._kept[name] = last.id

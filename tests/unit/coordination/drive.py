@@ -33,6 +33,8 @@ TABLES = (
     "readings",
     "series",
     "used_versions",
+    "output_times",
+    "version_times",
     "access",
     "audit",
     "counts",
