@@ -175,10 +175,11 @@ CREATE TRIGGER IF NOT EXISTS notifications_follow_their_job AFTER DELETE ON watc
     DELETE FROM notifications WHERE seq = old.seq AND state <> 'pending';
 END;
 -- The versions that were dropped by hand (coordination/queue/tables/files). `n` is the order of the drops.
+-- `content` is the root that a version had. Unlike a column `root`, it keeps no tree on the nodes.
 CREATE TABLE IF NOT EXISTS dropped_versions (
-    n INTEGER PRIMARY KEY, name TEXT NOT NULL, version INTEGER NOT NULL, root TEXT NOT NULL, UNIQUE (name, version)
+    n INTEGER PRIMARY KEY, name TEXT NOT NULL, version INTEGER NOT NULL, content TEXT NOT NULL, UNIQUE (name, version)
 );
-CREATE INDEX IF NOT EXISTS dropped_versions_by_root ON dropped_versions (root, name, version);
+CREATE INDEX IF NOT EXISTS dropped_versions_by_content ON dropped_versions (content, name, version);
 -- The tables of coordination/queue/versions. `made_from` is JSON, and `series` is empty for a user's job.
 CREATE TABLE IF NOT EXISTS lineage (
     name TEXT NOT NULL, version INTEGER NOT NULL, job TEXT NOT NULL, series TEXT NOT NULL, made_from TEXT NOT NULL,

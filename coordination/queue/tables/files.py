@@ -30,7 +30,7 @@ _BEYOND_NEWEST = (
     "AND NOT EXISTS (SELECT 1 FROM readings r WHERE r.name = ?1 AND f.version BETWEEN r.first AND r.last)"
 )
 _NOTE_DROPPED = (
-    "INSERT OR REPLACE INTO dropped_versions (name, version, root) "
+    "INSERT OR REPLACE INTO dropped_versions (name, version, content) "
     "SELECT name, version, root FROM files WHERE name = ?1 AND (version = ?2 OR ?2 = 0) ORDER BY version"
 )
 _FORGET_DROPPED = (

@@ -50,8 +50,8 @@ _OF_JOBS = "seq IN (SELECT value FROM json_each(?1))"
 _ATTEMPTS = f"SELECT id, attempt FROM jobs WHERE {_OF_JOBS}"  # noqa: S608 - a constant
 # A working directory or an input may just have been uploaded again for a new job, so those are left to the nodes.
 _RESULTS = " UNION ".join(
-    f"SELECT root FROM {table} WHERE {_OF_JOBS}"  # noqa: S608 - constants
-    for table in ("outputs", "attempt_trees", "snapshot_trees", "saved_files", "stored_logs")
+    f"SELECT root FROM {table} WHERE {_OF_JOBS} AND root IS NOT NULL"  # noqa: S608 - constants
+    for table in ("outputs", "output_times", "attempt_trees", "snapshot_trees", "saved_files", "stored_logs")
 )
 
 

@@ -61,7 +61,7 @@ def _last(versions: str) -> int:
 
 def dropped_version_with(run: Run, name: str, root: str) -> int:
     """The last version of a name with this content that was dropped by hand, or 0."""
-    query = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE name = ? AND root = ?"
+    query = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE name = ? AND content = ?"
     return int(run(query, (name, root)).fetchall()[0][0])
 
 

@@ -233,7 +233,7 @@ def test_earlier_build_applies_the_same_entries_identically(name: str, tmp_path:
             assert now[table] == rows, f"{table}, after journal {seed}"
         for (answer, events), (their_answer, their_events) in zip(mine, done, strict=True):
             assert events == their_events or not build.events
-            released = answer.replace(", repeated_for=()", "")
+            released = answer.replace(", repeated_for=()", "").replace(", windows=None", "")
             # These journals have no snapshots, and an earlier build has neither of these fields.
             shortened = re.sub(r", snapshots=\(\)|, (array_seq|needs_gpu_indexes)=\d+", "", released)
             assert their_answer in (answer, released, shortened) or not build.answers
