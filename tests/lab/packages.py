@@ -41,6 +41,8 @@ TRAINERS = (
 OPTUNA_OVER_GRPC = ("optuna==5.1.0", "grpcio", "protobuf")
 FLOWER = ("flwr==1.42.0",)
 SHARD_WRITERS = ("pyarrow==27.0.0", "webdataset==1.0.2")
+KATAGO_VERSION = "1.16.4"
+KATAGO_SCRIPTS = (PYTORCH[0], "numpy==2.2.6", "packaging", "psutil", "scipy", "sgfmill")  # shuffle.py needs NumPy < 2.3
 _TRAINER_IMPORTS = """
 import os, tempfile
 with tempfile.TemporaryDirectory() as folder:
@@ -172,6 +174,13 @@ def apptainer() -> Path:
     return _from_conda("apptainer", "--relocate-prefix", APPTAINER_PREFIX, "apptainer=1.4")
 
 
+def katago() -> str:
+    """Return a PATH, for every machine, with conda-forge's KataGo for CPUs and a Python that can run its scripts."""
+    engine = _from_conda("katago", f"katago={KATAGO_VERSION}=cpu*", parent=ENVIRONMENTS)
+    python = environment(*KATAGO_SCRIPTS, imports="import scipy.special, scipy.stats, sgfmill.sgf, torch._dynamo")
+    return f"{ENVIRONMENTS_PREFIX}/{engine.name}/bin:{python}/bin:/usr/bin:/bin"
+
+
 def kubernetes() -> Path:
     """Return a folder with the programs of Kubernetes' control plane, kubectl and etcd, from conda-forge."""
     return _from_conda("kubernetes", "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd") / "bin"
@@ -190,8 +199,8 @@ def container_tools() -> Path:
     return folder
 
 
-def _from_conda(name: str, *arguments: str) -> Path:
-    folder = CACHE / name
+def _from_conda(name: str, *arguments: str, parent: Path = CACHE) -> Path:
+    folder = parent / name
     with _locked(folder.name):
         if not (folder / ".complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
