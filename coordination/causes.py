@@ -23,6 +23,7 @@ SERVICE_EXITED = "service_exited"  # the cause of a service's attempt that exite
 GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or could not be opened
 DISK_QUOTA = "disk_quota"  # the cause of an attempt that failed while its node's volume was at its quota
 HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
+NOT_PUBLISHED = "not_published"  # the cause of an attempt whose process succeeded, but whose `publish` failed
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
 HUB_CACHE_MISS = "hub_cache_miss"  # after this cause, hf:// inputs do not set HF_HUB_CACHE
@@ -82,7 +83,7 @@ CAUSES = {
     INPUT_NOT_FOUND: "one of its inputs was not found",
     "outputs_not_stored": "its outputs could not be stored",
     "no_source_files": "it cannot get the files of another job",
-    "not_published": "its outputs could not be published",
+    NOT_PUBLISHED: "its outputs could not be published",
     "secret_missing": "one of its secrets was unavailable",
     "image_missing": "its image could not be pulled",
     "setup_failed": "its setup failed",

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from coordination import job_warnings
+from coordination import causes, job_warnings
 from coordination.errors import Refused
 from coordination.jobs import error_text
 from coordination.jobs.series import MARK, WAS_STALE
@@ -22,7 +22,6 @@ from coordination.queue.versions import stale_starts
 
 Run = Callable[..., Any]  # executes a statement
 
-CAUSE = "not_published"
 _NEWEST = "SELECT version, root, kind, tags, copies FROM files WHERE name = ? ORDER BY version DESC LIMIT 1"
 
 
@@ -63,7 +62,7 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
             raise _Failed(made.detail)
     except (_Failed, publish_if.LacksNumber) as problem:
         error = error_text.joined([f"its process succeeded, but {name} was not published: {problem}", item.error])
-        return item._replace(ok=False, retryable=False, error=error, cause=CAUSE)
+        return item._replace(ok=False, retryable=False, error=error, cause=causes.NOT_PUBLISHED)
     except _Withheld as withheld:
         _note_outcome(run, seq, spec, None, was_stale=withheld.reason == "stale")
         text = f"{name} was not published, because {withheld}"

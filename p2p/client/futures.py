@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
+from coordination import causes
 from coordination.job_warnings import Trait, has
 from coordination.jobs.outcome import cause, warning_details, warnings
 from coordination.jobs.received import AnyRecord, get_record
@@ -258,6 +259,8 @@ def _outcomes(record: AnyRecord, client: JobClient, count: int | None = None) ->
     if record.get("result") is None:
         has_run = record["state"] in ("completed", "failed") and record.get("attempt")
         raise JobCrashed(record) if has_run else JobFailed(record)
+    if record["state"] == "failed" and causes.key_of(record.get("reason")) == causes.NOT_PUBLISHED:
+        raise JobFailed(record)
     outcomes = outcomes_of(record["result"], lambda name: client.file(record["id"], name))
     if count not in (None, len(outcomes)):
         raise Failed(f"job {record['id']} has {len(outcomes)} outcomes for {count} calls")

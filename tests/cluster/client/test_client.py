@@ -62,6 +62,12 @@ def test_exception_is_reraised_with_its_traceback_and_not_retried(client: Client
     assert "ZeroDivisionError" in record["error"]
 
 
+def test_function_whose_publication_fails_raises(client: Client) -> None:
+    job = client.submit(divided, 6, 4, publish="quotient", publish_if={"win_rate": 0.55})
+    with pytest.raises(JobFailed, match="publish_if names win_rate"):
+        job.result(NEVER)
+
+
 def test_unpicklable_exception_keeps_its_message(client: Client) -> None:
     def refuse() -> None:
         class Odd(Exception):
