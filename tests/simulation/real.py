@@ -32,7 +32,7 @@ class RealQueue:
         connection = _connect(":memory:")
         if saved is not None:
             connection.deserialize("main", saved)
-        with patch("coordination.queue.state_machine.apsw.Connection", lambda path: connection):
+        with patch("coordination.queue.state_machine.apsw.Connection", lambda path, **_: connection):
             self._state = QueueState(":memory:")
         self.digest = 0
 

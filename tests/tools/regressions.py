@@ -19,6 +19,35 @@ class Fault(NamedTuple):
 
 
 FAULTS: dict[str, Fault] = {
+    # Versions and triggers
+    "a lost gate publishes its scratch files": Fault(
+        "ad125589",
+        "p2p/worker/agent/outputs/undeclared.py",
+        " and job.spec.publish_if != HAS_OUTPUTS",
+        "",
+        "tests/unit/p2p/worker/agent/outputs/test_undeclared.py::test_stray_file_is_not_published_for_a_gate_that_has_lost",
+    ),
+    "a job that runs again keeps its first verdict": Fault(
+        "ad125589",
+        "coordination/queue/publishing.py",
+        "WAS_STALE: was_stale or None}",
+        "**({WAS_STALE: True} if was_stale else {})}",
+        "tests/unit/coordination/leader/series/test_triggers.py::test_completed_job_that_runs_again_is_judged_anew",
+    ),
+    "a loop deletes a state that @new has not used": Fault(
+        "18dab05a",
+        "coordination/queue/tables/files.py",
+        "command.keep, command.spares_from)",
+        "command.keep, 0)",
+        "tests/unit/coordination/leader/series/test_keep.py::test_state_of_a_loop_stays_until_a_reader_of_new_versions_has_used_it",
+    ),
+    "@new skips versions after vary gets another param": Fault(
+        "18dab05a",
+        "coordination/jobs/series.py",
+        "return all(other.get(name, text) == text for name, text in self.params)",
+        "return True",
+        "tests/unit/coordination/leader/series/test_triggers.py::test_each_combination_keeps_its_own_position_when_vary_gets_another_param",
+    ),
     # Copies and sites
     "a job completes on one copy during an outage": Fault(
         "a2202342",

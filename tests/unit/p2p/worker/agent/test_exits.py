@@ -91,7 +91,7 @@ async def test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has
     (job.outputs_folder / "model").write_text("2")
     files.save(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
     await saved.wait()
-    assert copies[0][2] == job.outcome.outputs
+    assert Outputs.unpacked(copies[0][2]) == Outputs.unpacked(job.outcome.outputs)
     assert copies[-1][:2] == (Outputs.unpacked(job.outcome.outputs).root, ["n1", "n2"])
     files.reported(job)
     assert not files.expected
