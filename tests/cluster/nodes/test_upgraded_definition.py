@@ -1,4 +1,4 @@
-"""The jobs.yaml of a cluster of 0.4.0 keeps its effect during an upgrade, after which a definition can be applied."""
+"""A cluster's jobs.yaml keeps its effect during an upgrade, and newer keys can be applied afterwards."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import pytest
 
 from tests.cluster.nodes.test_upgrade import lead, upgrade
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, queue_of, wait_until
-from tests.support.platforms.builds import FIFTH_RELEASE, node_prefix
+from tests.support.platforms.builds import FIFTH_RELEASE, SIXTH_RELEASE, node_prefix
 
-BEFORE_DEFINITIONS = FIFTH_RELEASE
+BEFORE_DEFINITIONS, BEFORE_TRIGGERS = FIFTH_RELEASE, SIXTH_RELEASE
 JOBS = """
 kinds:
   selfplay:
@@ -28,6 +28,23 @@ loops:
       - {command: [sh, -c, 'echo {iteration} > "$P2P_OUTPUT_DIR/count"'], requires: {cpus: 0.1}}
 """
 CHANGED = JOBS.replace("sims: 100", "sims: 800")
+TRIGGERED = """
+kinds:
+  play:
+    command: [sh, -c, 'echo "$P2P_JOB_ID" > game']
+    outputs: [game]
+    publish: games
+    requires: {cpus: 0.1}
+    populate: {pending: 1, total: 2}
+  train:
+    command: [sh, -c, "ls games > net"]
+    inputs: {games: games@last2}
+    outputs: [net]
+    publish: net
+    keep: 5
+    requires: {cpus: 0.1}
+    populate: {after: {games: 2}}
+"""
 
 
 @pytest.mark.campaign("unattended")
@@ -65,9 +82,38 @@ def test_files_keep_their_effect_during_an_upgrade_and_a_definition_applies_afte
         assert len(minutes) == len(set(minutes))
 
 
-def apply(node: NodeProcess) -> tuple[int, Any]:
+@pytest.mark.campaign("unattended")
+def test_kind_with_a_trigger_waits_for_the_last_voter_and_then_uses_the_earlier_versions(tmp_path: Path) -> None:
+    (file := tmp_path / "jobs.yaml").write_text("kinds: {}")
+    settings = {**QUICK, "jobs_file": str(file), "populator": {"interval_seconds": 1}}
+    old = node_prefix(BEFORE_TRIGGERS, tmp_path / "old")
+    with ClusterProcesses(tmp_path, 3, flags=[], settings=settings) as cluster:
+        for node in cluster.all:
+            node.prefix = old
+        cluster.start(voters=3)
+        first, second, last = cluster.all
+        (file := tmp_path / "triggered.yaml").write_text(TRIGGERED)
+        for node in (first, second):
+            node.settings = {**node.settings, "jobs_file": str(file)}
+            upgrade(cluster, node)
+        lead(cluster, first)
+
+        status, refusal = apply(first, TRIGGERED)
+        assert status >= 400 and "upgrade" in str(refusal) and last.node_id in str(refusal), refusal
+        wait_until(lambda: len(first.request("GET", "/files/games")[1].get("versions", ())) == 2)
+        assert f"need an upgrade of {last.node_id}" in str(first.request("GET", "/populator")[1])
+        assert {job["kind"] for job in queue_of(first).values()} == {"play"}
+
+        last.settings = first.settings
+        upgrade(cluster, last)
+        (net,) = wait_until(lambda: first.request("GET", "/files/net")[1].get("versions"))
+        assert net["made_by"]["made_from"][0]["versions"] == "1-2"
+        wait_until(lambda: apply(last, TRIGGERED)[0] == 200)
+
+
+def apply(node: NodeProcess, text: str = CHANGED) -> tuple[int, Any]:
     headers = {"Content-Type": "application/octet-stream"}
-    return node.request("POST", "/definition", raw=CHANGED.encode(), headers=headers)
+    return node.request("POST", "/definition", raw=text.encode(), headers=headers)
 
 
 def schedule(node: NodeProcess) -> dict[str, Any]:

@@ -130,10 +130,10 @@ async def test_number_is_never_used_twice_and_equal_content_keeps_its_date(fleet
     fleet.drop("net", 2)
     assert fleet.put("net", "later") == 3
     fleet.drop("net")
-    assert fleet.run(await fleet.job(publish="net"), "anew")["published"] == 4
+    assert fleet.run(await fleet.job(publish="net"), "again")["published"] == 4
     before = fleet.reader.files.find("net", 4)
     fleet.clock.advance(60_000)
-    assert fleet.run(await fleet.job(publish="net"), "anew")["published"] == 4
+    assert fleet.run(await fleet.job(publish="net"), "again")["published"] == 4
     assert fleet.reader.files.find("net", 4) == before
 
 
