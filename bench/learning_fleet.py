@@ -4,7 +4,8 @@ Three nodes hold a name whose versions have five small files. The name grows to 
 These are measured at each size:
 
 - Starts of a job with that window on one node, from the claim to the job's first instruction. Before each warm start,
-  50 new versions are stored on the other two nodes. The reference is ``cp -r`` of such a window, after each start.
+  50 new versions are stored on the other two nodes. The reference is ``cp -r`` of such a window. It follows
+  each warm start with the small window, and the first one with the large window.
 - The bytes that the node fetches for a warm start.
 - The leader's CPU time for each job that publishes a version, while a kind with `populate.after` waits for them.
 - The time from a publication until the job that it triggers is queued.
@@ -20,12 +21,14 @@ import argparse
 import os
 import re
 import resource
+import shutil
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 from statistics import median
@@ -38,6 +41,7 @@ import yaml
 from bench.harness import delete_run, new_folder, report
 from coordination.http.link import Link, address
 from p2p.filestore.copying.bundles import MOST_TREES
+from p2p.transfer import times
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry, Tree, tree_of
 from tests.support.inside import p2pctl
@@ -46,6 +50,7 @@ from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 NAME, FILES, NEW = "games", 5, 50
 PUBLICATIONS = 2 * NEW  # in each round
 CLIENTS = 8  # that name versions at the same time
+DELETING_THREADS = 16
 JOB_SECONDS = 600.0
 MOST_TRIGGER_SECONDS = 1.0
 MOST_OF_COPY, MOST_OF_NEW_BYTES = 1.5, 1.1
@@ -93,7 +98,8 @@ class Fleet:
         wait_until(lambda: len(self.version(self.versions)["nodes"]) >= 2)
 
     def _name(self, tree: Tree) -> None:
-        body = {"name": NAME, "root": tree.root, "size": tree.size, "files": tree.files}
+        stored_at = times.as_text(times.pack(tree, {entry.path: time.time_ns() for entry in tree.entries}))
+        body = {"name": NAME, "root": tree.root, "size": tree.size, "files": tree.files, "times": stored_at}
         status, response = self.leader.request("POST", "/files", body)
         assert status in (200, 201), response
 
@@ -225,7 +231,7 @@ def measure_publications(fleet: Fleet, kind: str, rounds: int) -> tuple[float, f
 # -- the run -----------------------------------------------------------------------------------------------------------
 
 
-def measure(fleet: Fleet, versions: int, rounds: int) -> Figures:
+def measure(fleet: Fleet, versions: int, rounds: int, *, copy_rounds: int) -> Figures:
     fleet.add_versions(versions - fleet.versions)
     grow_reference(reference := fleet.folder / "reference", versions, fleet.file_bytes)
     first = start(fleet, versions)
@@ -236,8 +242,9 @@ def measure(fleet: Fleet, versions: int, rounds: int) -> Figures:
         fleet.add_versions(NEW)
         starts.append(start(fleet, versions))
         fetched.append((fetched_bytes(fleet.trainer) - before) / (NEW * FILES * fleet.file_bytes))
-        copies.append(copy(reference, fleet.folder / f"copy-{versions}-{number}"))
-        print(f"{versions:,} versions: a warm start took {starts[-1]}, and cp -r {copies[-1]}", flush=True)
+        print(f"{versions:,} versions: a warm start took {starts[-1]}", flush=True)
+        if number < copy_rounds:
+            copies.append(copy(reference, fleet.folder / f"copy-{versions}-{number}"))
     of_leader = measure_publications(fleet, f"reader-{versions}", rounds)
     return Figures(versions, first, median_cost(starts), median_cost(copies), max(fetched), *of_leader)
 
@@ -276,6 +283,16 @@ def rows_of(figures: Figures) -> list[tuple[str, str]]:
     return [(f"{figures.versions:,} versions: {name}", value) for name, value in rows.items()]
 
 
+def delete_in_parallel(folder: Path) -> None:
+    """On a disk that discards freed blocks, one thread takes longer for these files than all the measurements."""
+    leaves = [
+        place for top in (folder, *folder.glob("n*/data/*/jobs/")) for place, below, _ in os.walk(top) if not below
+    ]
+    with ThreadPoolExecutor(DELETING_THREADS) as threads:
+        list(threads.map(partial(shutil.rmtree, ignore_errors=True), leaves))
+    delete_run(folder)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--versions", type=int, nargs=2, default=[2_000, 20_000], help="sizes of the two windows")
@@ -291,7 +308,8 @@ def main() -> None:
     try:
         with ClusterProcesses(folder, 3, flags=["--jobs-file", str(folder / "idle.yaml")]) as cluster:
             fleet = Fleet(cluster.start(voters=3), folder, options.file_bytes)
-            small, large = (measure(fleet, versions, options.rounds) for versions in options.versions)
+            small = measure(fleet, options.versions[0], options.rounds, copy_rounds=options.rounds)
+            large = measure(fleet, options.versions[1], options.rounds, copy_rounds=1)
         measured = targets(small, large)
         missed = [name for name, value, most in measured if value > most]
         rows = [
@@ -300,7 +318,7 @@ def main() -> None:
         line = {"bench": "learning_fleet", "sizes": [small._asdict(), large._asdict()], "missed": missed}
         report("A fleet that learns", rows_of(small) + rows_of(large) + rows, line)
     finally:
-        delete_run(folder)
+        delete_in_parallel(folder)
     sys.exit(bool(missed))
 
 
