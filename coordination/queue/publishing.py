@@ -69,7 +69,8 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
         return _warned(item, job_warnings.NOT_PUBLISHED(text, name=name, reason=withheld.reason))
     _note_outcome(run, seq, spec, made["version"], was_stale=False)
     if lineage and (doubt := stale_starts.doubt(run, job, newest.version)):
-        text = f"{name}@{made['version']} was published, although {doubt}"
+        what = "was published, although" if made["created"] else "has the same content as its outputs, but"
+        text = f"{name}@{made['version']} {what} {doubt}"
         return _warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
     return item
 
