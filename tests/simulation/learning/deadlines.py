@@ -1,0 +1,84 @@
+"""The oracle's rules for what an undisturbed leader must do soon: submit due triggers, apply `keep`, hold producers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+from tests.simulation.learning.definitions import Series
+from tests.simulation.learning.keeping import Keeping
+from tests.simulation.learning.ledger import Job, Ledger
+from tests.simulation.learning.scenario import HOUR, TICK_SECONDS
+from tests.simulation.learning.world import World
+from tests.simulation.world import Violation
+
+PATIENCE_SECONDS = 3 * TICK_SECONDS
+LONGEST_DELAY_SECONDS = HOUR  # after a failure
+
+
+class Deadlines:
+    def __init__(self, world: World, ledger: Ledger) -> None:
+        self._world, self._ledger = world, ledger
+        self._since: dict[tuple[str, object], float] = {}  # by rule and subject: since when it has applied
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(TICK_SECONDS)
+            self._since = {key: self._since.get(key, self._world.now) for key in self._duties()}
+            for rule, subject in self._since:
+                delay = LONGEST_DELAY_SECONDS if subject in self._ledger.failing else 0
+                if rule != "held" and self._waited(rule, subject) > PATIENCE_SECONDS + delay:
+                    raise Violation(rule, f"{subject}, for {self._waited(rule, subject):.0f} s")
+
+    def on_submitted(self, job: Job) -> None:
+        """The members of an array may be created long after its submission."""
+        if job.trigger:
+            self._since.pop(("not submitted", job.series), None)
+        if "." not in job.id and self._waited("held", job.series) > PATIENCE_SECONDS and self._is_held(job.series):
+            raise Violation("not held", f"{job} was submitted, although a reader of @new is behind")
+
+    def on_progress(self, job: Job) -> None:
+        """A reader may catch up and fall behind again between two looks."""
+        if job.trigger:
+            self._since = {key: since for key, since in self._since.items() if key[0] != "held"}
+
+    def _is_held(self, series: Series) -> bool:
+        return series in Keeping(self._ledger, self._ledger.definition).held_series()
+
+    def _waited(self, rule: str, subject: object) -> float:
+        return self._world.now - max(self._since.get((rule, subject), self._world.now), self._world.disturbed_at)
+
+    def _duties(self) -> Iterator[tuple[str, object]]:
+        ledger = self._ledger
+        keeping = Keeping(ledger, ledger.definition)
+        held = keeping.held_series()
+        if held:
+            self._world.note("producer held")
+        yield from (("held", series) for series in held)
+        yield from (("not submitted", series) for series in self._due_series() if series not in held)
+        # An unfinished job also protects other versions with the same content, and a loop its current jobs.
+        roots = {root for job in ledger.unfinished.values() for root in self._roots_of(job)}
+        for version in keeping.old_versions:
+            if version.root not in roots and not keeping.why_version_stays(version):
+                yield "not deleted", version
+        current = sorted(job.seq for job in ledger.jobs.values() if job.is_of_loop and job.kind == "summary")[-2:]
+        for job, is_certain in keeping.old_jobs.items():
+            is_current = job.is_of_loop and (len(current) < 2 or job.seq > current[0])
+            if is_certain and not is_current and not keeping.why_job_stays(job):
+                yield "not deleted", job
+
+    def _roots_of(self, job: Job) -> Iterator[str]:
+        for path, one in job.inputs.items():
+            versions = self._ledger.versions[one.name]
+            if one.form != "new" and not one.form.startswith("last"):
+                yield from (
+                    job.roots[path] if job.roots else (versions[n].root for n in one.numbers or () if n in versions)
+                )
+
+    def _due_series(self) -> Iterator[Series]:
+        busy = [job.series for job in self._ledger.unfinished.values() if job.trigger]
+        for kind in self._ledger.definition.kinds.values():
+            for series in kind.all_series() if kind.after else ():
+                is_busy = any(one == series or one.precedes_or_follows(series) for one in busy)
+                if not is_busy and self._ledger.is_due(series, kind.trigger_of(series)):
+                    yield series

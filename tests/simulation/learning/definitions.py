@@ -1,0 +1,170 @@
+"""Generates jobs.yaml files, as data that the oracle reads without the product's parser."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from itertools import product
+from random import Random
+from typing import Any, NamedTuple
+
+FOLDER = "game"
+PARAMS = {"size": 9, "rate": 1}  # the defaults of every kind
+WIN_RATE = 0.55
+REVISION = "REVISION"  # the variable that tells the oracle under which definition a job was submitted
+
+
+class Series(NamedTuple):
+    kind: str
+    params: tuple[tuple[str, Any], ...]  # the varied ones
+
+    def __str__(self) -> str:
+        return " ".join([self.kind, *(f"{name}={value}" for name, value in self.params)])
+
+    def fill(self, text: str) -> str:
+        return text.format_map(PARAMS | dict(self.params))
+
+    def precedes_or_follows(self, other: Series) -> bool:
+        """Whether the two belong to definitions of one kind that vary different params."""
+        return self.kind == other.kind and dict(self.params).keys() != dict(other.params).keys()
+
+
+@dataclass(frozen=True)
+class Kind:
+    name: str
+    inputs: Mapping[str, str]
+    publish: str | None
+    keep: int
+    vary: Mapping[str, list[int]] = field(default_factory=dict)
+    pending: int = 0
+    after: Mapping[str, int] = field(default_factory=dict)
+    more: Mapping[str, Any] = field(default_factory=dict)
+
+    def series_of(self, params: Mapping[str, Any]) -> Series:
+        return Series(self.name, tuple((name, (PARAMS | params)[name]) for name in sorted(self.vary)))
+
+    def all_series(self) -> list[Series]:
+        rows = product(*(sorted(set(values)) for values in self.vary.values()))
+        return [self.series_of(dict(zip(self.vary, row, strict=True))) for row in rows]
+
+    def trigger_of(self, series: Series) -> dict[str, int]:
+        return {series.fill(name): least for name, least in self.after.items()}
+
+    def as_yaml(self, revision: int) -> dict[str, Any]:
+        body = {"working_dir": FOLDER, "command": [f"./{self.name}", "{size}", "{rate}"], "params": PARAMS}
+        body |= {"env": {REVISION: str(revision)}, "inputs": self.inputs, "keep": self.keep, **self.more}
+        if self.publish:
+            body |= {"outputs": ["out"], "publish": self.publish}
+        if self.pending or self.after:
+            body["populate"] = {"vary": self.vary} | (
+                {"after": self.after} if self.after else {"pending": self.pending}
+            )
+        return body
+
+
+@dataclass(frozen=True)
+class Definition:
+    """The choices from which a file is generated. The defaults give the file of the self-play guide."""
+
+    sizes: tuple[int, ...] = (9, 13)
+    players: int = 60  # `pending` of selfplay; without it, a loop or a schedule must play
+    has_loop: bool = False
+    has_schedule: bool = False
+    has_nightly_training: bool = False  # it competes with the triggered one
+    best: str = "@latest"  # the form in which selfplay reads the model
+    window: str = "last2000"
+    after: int = 50
+    rates: tuple[int, ...] = ()  # a second varied param of the readers of games
+    keeps: tuple[int, int, int] = (2_000, 5, 50)
+    gate: Any = field(default_factory=lambda: {"win_rate": WIN_RATE})
+    attempts: int = 3
+    indexer: str = ""  # what a reader of @new publishes: "index" (which it also reads), "report" or "nothing"
+    removed: str = ""  # a kind
+    revision: int = 0
+
+    @cached_property
+    def kinds(self) -> dict[str, Kind]:
+        return {kind.name: kind for kind in self._kinds() if kind.name != self.removed}
+
+    def _kinds(self) -> Iterator[Kind]:
+        games, net, best = "games-{size}", "net-{size}", "best-{size}"
+        sizes, retries = {"size": list(self.sizes)}, {"max_attempts": self.attempts}
+        readers = sizes | ({"rate": list(self.rates)} if self.rates else {})
+        shares = {"size": [self.sizes[0], *self.sizes]} if self.players else {}
+        yield Kind("selfplay", {"best": best + self.best}, games, self.keeps[0], shares, self.players)
+        inputs = {"games": f"{games}@{self.window}", "previous": f"{net}@latest"}
+        yield Kind("training", inputs, net, self.keeps[1], readers, after={games: self.after}, more=retries)
+        inputs, gate = {"candidate": f"{net}@latest", "best": f"{best}@latest"}, retries | {"publish_if": self.gate}
+        yield Kind("gauntlet", inputs, best, self.keeps[2], sizes, after={net: 1}, more=gate)
+        if self.indexer:
+            name = None if self.indexer == "nothing" else self.indexer + "-{size}"
+            inputs = {"games": f"{games}@new"} | ({"previous": f"{name}@latest"} if self.indexer == "index" else {})
+            yield Kind("indexer", inputs, name, 2, readers, after={games: 2}, more=retries)
+        if self.has_loop or self.has_schedule:  # an array, which cannot publish
+            yield Kind("rating", {"best": f"{best}@latest", "games": f"{games}@last2"}, None, 2)
+        if self.has_loop:
+            yield Kind("summary", {}, None, 2)
+
+    @cached_property
+    def readers_of_new(self) -> list[tuple[Series, str]]:
+        """Each series that reads a name through ``@new``, with that name."""
+        return [
+            (series, series.fill(text.removesuffix("@new")))
+            for kind in self.kinds.values()
+            for text in kind.inputs.values()
+            if text.endswith("@new")
+            for series in kind.all_series()
+        ]
+
+    @property
+    def text(self) -> str:
+        plays = [{"kind": "selfplay", "params": {"size": size}} for size in 2 * self.sizes]
+        plays = [*plays, {"kind": "rating", "array": "1-3%2"}] if "selfplay" in self.kinds else []
+        file = {"kinds": {name: kind.as_yaml(self.revision) for name, kind in self.kinds.items()}, "schedules": {}}
+        if self.has_loop and plays:
+            last = {"kind": "summary", "depends_on": [f"#{number}:ended" for number in range(len(plays))]}
+            file["loops"] = {"main": {"jobs": [*plays, last]}}
+        for number, job in enumerate(plays if self.has_schedule else ()):
+            file["schedules"][f"play-{number}"] = {"cron": f"{10 * number} * * * *", "job": job}
+        if self.has_nightly_training and "training" in self.kinds and self.window != "new":
+            file["schedules"]["train"] = {"cron": "0 */2 * * *", "job": {"kind": "training"}}
+        return f"# {self.revision}\n{json.dumps(file)}\n"
+
+
+def revision_in(text: str) -> int:
+    return int(text.split()[1])
+
+
+_CHOICES: dict[str, list[Any]] = {
+    "sizes": [(9,), (9, 13), (13, 9)],
+    "players": [0, 3, 5],
+    "has_loop": [False, False, True],
+    "has_schedule": [False, False, True],
+    "has_nightly_training": [False, False, True],
+    "window": ["last2", "last4", "last2h", "new", "new"],
+    "after": [1, 2, 4],
+    "rates": [(), (), (1,), (1, 2)],
+    "keeps": [(4, 1, 1), (4, 2, 3), (6, 3, 2), (10, 5, 5)],
+    "gate": [{"win_rate": WIN_RATE}, "has_outputs"],
+    "attempts": [1, 1, 3],
+    "indexer": ["", "index", "report", "nothing"],
+}
+
+
+def drawn(rng: Random) -> Definition:
+    return _with_producer(Definition(**{name: rng.choice(values) for name, values in _CHOICES.items()}))
+
+
+def changed(definition: Definition, rng: Random) -> Definition:
+    """Changes some choices, and removes a kind or restores it. The product may reject the result."""
+    changes = {name: rng.choice(_CHOICES[name]) for name in rng.sample(list(_CHOICES), 3)}
+    removed = rng.choice(["selfplay", "training", "gauntlet", "indexer"]) if rng.random() < 0.2 else ""
+    best = rng.choice(["", "@milestone"]) if rng.random() < 0.15 else "@latest"
+    return _with_producer(replace(definition, **changes, removed=removed, best=best))
+
+
+def _with_producer(definition: Definition) -> Definition:
+    has_producer = definition.players or definition.has_loop or definition.has_schedule
+    return definition if has_producer else replace(definition, has_schedule=True)

@@ -1,0 +1,108 @@
+"""One run: a fleet works under faults, and must then advance without them."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+from coordination.jobs.ids import new_ids
+from tests.simulation.learning import definitions, growth
+from tests.simulation.learning.deadlines import Deadlines
+from tests.simulation.learning.journal import Journal
+from tests.simulation.learning.leaders import Leaders
+from tests.simulation.learning.ledger import Ledger
+from tests.simulation.learning.machines import Machine
+from tests.simulation.learning.operators import Operator
+from tests.simulation.learning.oracle import Oracle
+from tests.simulation.learning.scenario import DAY, HOUR, Scenario
+from tests.simulation.learning.world import World
+from tests.simulation.world import Violation
+
+GENERATIONS = 2  # of each net, after the faults have stopped
+RECOVERY_SECONDS = 2 * DAY
+
+
+class Simulation:
+    def __init__(self, scenario: Scenario, story: list[str] | None = None) -> None:
+        self.world, self.ledger = World(scenario, story), Ledger()
+        self.rows: dict[str, int] = {}  # of each table, at the last check
+
+    def run(self) -> Counter[str]:
+        """Returns how often each event occurred. Raises Violation."""
+        with (
+            TemporaryDirectory() as folder,
+            closing(Journal(self.world, Path(folder))) as self._journal,
+            _seeded_and_quiet(self.world.scenario.seed),
+        ):
+            self._oracle = Oracle(self.world, self._journal, self.ledger)
+            self.world.run(self._main())
+        return self.world.seen
+
+    async def _main(self) -> None:
+        world, scenario = self.world, self.world.scenario
+        leaders, deadlines = Leaders(world, self._journal), Deadlines(world, self.ledger)
+        operator = Operator(world, leaders, self.ledger)
+        machines = [Machine(world, leaders, f"machine-{number}") for number in range(scenario.machines)]
+        self._journal.observers += [self._oracle.observe, operator.observe]
+        self._oracle.on_submitted, self._oracle.on_ended = deadlines.on_submitted, deadlines.on_progress
+        for part in (leaders, *machines):
+            world.spawn(part.run())
+        await operator.insist_on(definitions.Definition() if scenario.is_full_size else definitions.drawn(world.rng))
+        world.spawn(deadlines.run())
+        world.spawn(self._check_daily())
+        faults = [world.spawn(operator.run()), world.spawn(self._lose_machines(machines))]
+        await asyncio.sleep(scenario.seconds)
+        world.has_faults = False
+        for task in faults:
+            task.cancel()
+        await self._recover(operator)
+        self._check_tables()
+
+    async def _lose_machines(self, machines: list[Machine]) -> None:
+        while True:
+            await self.world.pause(self.world.scenario.outage_seconds)
+            self.world.rng.choice(machines).lose()
+
+    async def _recover(self, operator: Operator) -> None:
+        """The operator restores a removed kind, and restarts a loop that a failure has paused."""
+        await asyncio.sleep(60)  # for the operator's last request
+        definition = replace(self.ledger.definition, removed="", best="@latest")
+        await operator.insist_on(definition)
+        names = [f"{model}-{size}" for size in definition.sizes for model in ("net", "best")]
+        goals = {name: self.ledger.highest[name] + (GENERATIONS if "net" in name else 1) for name in names}
+        until = self.world.now + RECOVERY_SECONDS
+        while behind := [name for name, goal in goals.items() if self.ledger.highest[name] < goal]:
+            if self.world.now > until:
+                raise Violation("stalled", f"without faults, {' and '.join(behind)} did not advance")
+            await operator.restart_loop()
+            await asyncio.sleep(HOUR / 4)
+
+    async def _check_daily(self) -> None:
+        while True:
+            await asyncio.sleep(DAY)
+            self._check_tables()
+
+    def _check_tables(self) -> None:
+        journal = self._journal
+        self._oracle.compare_all_versions()
+        journal.replica.compare(journal.state)
+        self.rows = growth.check_tables(journal.reader, self.ledger, journal.state.now_ms)
+
+
+@contextmanager
+def _seeded_and_quiet(seed: int) -> Iterator[None]:
+    """Job ids influence the delays of retries. The leader logs the errors that the faults cause."""
+    logging.disable()
+    try:
+        with patch.object(new_ids, "__defaults__", (Random(f"ids {seed}").randbytes,)):
+            yield
+    finally:
+        logging.disable(logging.NOTSET)
