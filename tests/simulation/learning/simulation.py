@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
 from coordination.jobs.ids import new_ids
+from p2p.loops import queue_maintenance
 from tests.simulation.learning import definitions, growth
 from tests.simulation.learning.deadlines import Deadlines
 from tests.simulation.learning.journal import Journal
@@ -40,7 +41,7 @@ class Simulation:
         with (
             TemporaryDirectory() as folder,
             closing(Journal(self.world, Path(folder))) as self._journal,
-            _seeded_and_quiet(self.world.scenario.seed),
+            _adapted_product(self.world.scenario.seed),
         ):
             self._oracle = Oracle(self.world, self._journal, self.ledger)
             self.world.run(self._main())
@@ -98,11 +99,14 @@ class Simulation:
 
 
 @contextmanager
-def _seeded_and_quiet(seed: int) -> Iterator[None]:
-    """Job ids influence the delays of retries. The leader logs the errors that the faults cause."""
+def _adapted_product(seed: int) -> Iterator[None]:
+    """Job ids influence the delays of retries. The leader would log the errors that the faults cause."""
     logging.disable()
     try:
-        with patch.object(new_ids, "__defaults__", (Random(f"ids {seed}").randbytes,)):
+        with (
+            patch.object(new_ids, "__defaults__", (Random(f"ids {seed}").randbytes,)),
+            patch.object(queue_maintenance, "PRUNE_SECONDS", HOUR),
+        ):
             yield
     finally:
         logging.disable(logging.NOTSET)
