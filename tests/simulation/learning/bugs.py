@@ -40,8 +40,8 @@ def chooses_again(run, seq, given, now_ms, used, real=choosing.choose):
     return real(run, seq, {key: given[key] for key in ("name", "version", "choice")}, now_ms, used)
 
 
-def uses_trigger_when_stale(run, kind, mark, real=series.note_completed):
-    real(run, kind, mark | {"was_stale": False})
+def uses_trigger_when_stale(run, kind, mark, *, was_stale, real=series.note_completed):
+    real(run, kind, mark, was_stale=False)
 
 
 def ignores_newer_versions(*args, real=stale_starts.why_stale):

@@ -61,11 +61,16 @@ class Deadlines:
         for version in keeping.old_versions:
             if version.root not in roots and not keeping.why_version_stays(version):
                 yield "not deleted", version
-        current = sorted(job.seq for job in ledger.jobs.values() if job.is_of_loop and job.kind == "summary")[-2:]
         for job, is_certain in keeping.old_jobs.items():
-            is_current = job.is_of_loop and (len(current) < 2 or job.seq > current[0])
-            if is_certain and not is_current and not keeping.why_job_stays(job):
+            if is_certain and not keeping.why_job_stays(job) and not self._may_be_in_newest_iteration(job):
                 yield "not deleted", job
+
+    def _may_be_in_newest_iteration(self, job: Job) -> bool:
+        """After the clock was set back, the jobs of an earlier iteration also look new."""
+        if not job.is_of_loop:
+            return False
+        ends = [one for one in self._ledger.jobs.values() if one.is_of_loop and one.kind == "summary"]
+        return len(ends) < 2 or job.seq > ends[-2].seq or job.created_ms >= ends[-1].created_ms
 
     def _roots_of(self, job: Job) -> Iterator[str]:
         for path, one in job.inputs.items():
@@ -79,6 +84,6 @@ class Deadlines:
         busy = [job.series for job in self._ledger.unfinished.values() if job.trigger]
         for kind in self._ledger.definition.kinds.values():
             for series in kind.all_series() if kind.after else ():
-                is_busy = any(one == series or one.precedes_or_follows(series) for one in busy)
+                is_busy = any(one == series or one.has_other_axes(series) for one in busy)
                 if not is_busy and self._ledger.is_due(series, kind.trigger_of(series)):
                     yield series

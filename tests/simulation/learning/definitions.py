@@ -26,7 +26,12 @@ class Series(NamedTuple):
     def fill(self, text: str) -> str:
         return text.format_map(PARAMS | dict(self.params))
 
-    def precedes_or_follows(self, other: Series) -> bool:
+    def continues(self, other: Series) -> bool:
+        """Whether this series takes over what the other has used, after a change of the params of `vary`."""
+        theirs = dict(other.params)
+        return self.has_other_axes(other) and all(theirs.get(name, value) == value for name, value in self.params)
+
+    def has_other_axes(self, other: Series) -> bool:
         """Whether the two belong to definitions of one kind that vary different params."""
         return self.kind == other.kind and dict(self.params).keys() != dict(other.params).keys()
 

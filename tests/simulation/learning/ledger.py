@@ -43,11 +43,12 @@ class Job:
     publish: str | None
     publish_if: object
     is_of_loop: bool
+    created_ms: int
     series: Series | None = None  # None for a user's job
     reader: Series | None = None  # the series whose unused versions its @new stands for
     trigger: Mapping[str, int] = field(default_factory=dict)
     outcome: str = ""  # empty while it is unfinished
-    finished: int = 0  # orders the finished jobs; it is equal for those of one millisecond
+    finished: int = 0  # the index of the entry that has ended it
     roots: dict[str, list[str]] | None = None  # by path, as its first attempt got them
     # For the names of its trigger and of @new: the last version that was used, and the newest, when it first started.
     saw: dict[str, tuple[int, int]] = field(default_factory=dict)
@@ -83,7 +84,7 @@ class Ledger:
 
     def last_used(self, series: Series, name: str) -> int:
         """A kind that varies other params than before does not start again."""
-        related = (last for one, last in self._used[name].items() if one == series or one.precedes_or_follows(series))
+        related = (last for one, last in self._used[name].items() if one == series or series.continues(one))
         return max(related, default=0)
 
     def use(self, series: Series, name: str, last: int) -> None:

@@ -138,7 +138,8 @@ class Operator:
     async def rerun(self, node: Node) -> None:
         id = self._job(lambda job: job.outcome and job.kind != "summary").id
         if (stored := await node.dispatcher.ask(lambda reader: reader.stored.find(id))) is not None:
-            await self._submit(node, body_of(stored, node.dispatcher.kinds) | {"rerun_of": id})
+            body = body_of(stored, node.dispatcher.kinds)
+            await self._submit(node, body | {"rerun_of": id, "env": {}})  # it gets the present `REVISION`
 
     async def submit(self, node: Node) -> None:
         """A job of a kind, or a command that only reads."""

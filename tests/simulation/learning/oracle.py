@@ -34,7 +34,6 @@ class Oracle:
         self._world, self._state, self._reader, self._ledger = world, journal.state, journal.reader, ledger
         self.on_submitted: Callable[[Job], None] = lambda job: None
         self.on_ended: Callable[[Job], None] = lambda job: None
-        self._moment = self._moment_ms = 0  # counts the changes of the queue's time, which may also go back
         self._handlers: dict[type, Callable[[Any, Any], None]] = {
             c.Claim: self._on_claim,
             c.Begin: self._on_begin,
@@ -47,8 +46,6 @@ class Oracle:
         }
 
     def observe(self, command: c.Command, result: Any, events: list[Event]) -> None:
-        self._moment += self._state.now_ms != self._moment_ms
-        self._moment_ms = self._state.now_ms
         if handler := self._handlers.get(type(command)):
             handler(command, result)
         ended = []
@@ -80,7 +77,7 @@ class Oracle:
     def _new_job(self, id: str) -> Job:
         seq, name, spec = self._spec(id)
         by, wanted = spec["user"].split()[0], inputs.as_submitted(spec.get("inputs", {}))
-        job = Job(id, seq, name, wanted, spec.get("publish"), spec.get("publish_if"), is_of_loop=by == "loop")
+        job = Job(id, seq, name, wanted, spec.get("publish"), spec.get("publish_if"), by == "loop", self._state.now_ms)
         if name != "command":
             kind = self._ledger.revisions[int(spec["env"][REVISION])].kinds[name]
             job.reader = kind.series_of(spec.get("params", {}))
@@ -120,7 +117,7 @@ class Oracle:
             ledger.failing -= {job.series} if job.trigger else set()
         elif outcome == "failed" and job.trigger:
             ledger.failing.add(job.series)
-        job.outcome, job.finished = outcome, self._moment
+        job.outcome, job.finished = outcome, self._state.applied_index
         del ledger.unfinished[job.id]
         self._world.note(what, job, ledger.newest(job.publish) if what == "published" else "")
 

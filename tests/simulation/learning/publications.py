@@ -84,6 +84,6 @@ def _use_trigger(ledger: Ledger, job: Job) -> None:
         for number in one.numbers if job.trigger and one.form == "new" else ():
             if (version := ledger.versions[one.name].get(number)) is None:
                 continue
-            if any(series == job.series or series.precedes_or_follows(job.series) for series in version.fed):
+            if any(series == job.series or job.series.continues(series) for series in version.fed):
                 raise Violation("given twice", f"{job} has used {version} again")
             version.fed.add(job.series)
