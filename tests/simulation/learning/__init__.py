@@ -11,7 +11,8 @@
     leaders.py       the real dispatcher, populator, scheduler, applier and loops of three nodes
     machines.py      workers, which run the models of programs.py and get lost
     operators.py     roll-backs, uploads, pins, retries, new definitions and steps of the clock
-    oracle.py        checks each entry against ledger.py, by the rules of inputs.py, publications.py and keeping.py
+    oracle.py        checks each entry against ledger.py, by the rules of inputs.py and publications.py
+    deletions.py     checks what an entry deletes, by the rules of keeping.py
     deadlines.py     what the leader must do soon, such as submitting a due trigger
     growth.py        the check that no table grows with time
     bugs.py          faults that are put into the product and must be detected

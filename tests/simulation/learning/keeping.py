@@ -24,8 +24,14 @@ class Keeping:
             return "it is tagged by hand"
         if self._ledger.is_pinned(version.job):
             return "its job is pinned"
-        if reader := self._readers.get((version.name, version.number)):
-            return f"{reader} reads it"
+        return self.why_needed(version, late_only=False)
+
+    def why_needed(self, version: Version, *, late_only: bool) -> str:
+        """Empty if no job needs it. `late_only` ignores plain names, whose content a job holds in any case."""
+        for job in self._ledger.unfinished.values():
+            for one in job.inputs.values():
+                if one.name == version.name and version.number in (one.numbers or ()) and (one.form or not late_only):
+                    return f"{job} reads it"
         if series := self._lagging_reader(version):
             return f"{series} has not used it"
         return ""
@@ -69,11 +75,6 @@ class Keeping:
             kind = self._definition.kinds.get(series.kind) if series is not None else None
             if kind is not None and len(group) > kind.keep:
                 yield group, kind.keep
-
-    @cached_property
-    def _readers(self) -> dict[tuple[str, int], Job]:
-        jobs = self._ledger.unfinished.values()
-        return {(one.name, number): job for job in jobs for one in job.inputs.values() for number in one.numbers or ()}
 
     def _lagging_reader(self, version: Version) -> Series | None:
         for series, name in self._definition.readers_of_new:

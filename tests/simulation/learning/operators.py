@@ -94,15 +94,18 @@ class Operator:
         """New content, or that of an earlier version."""
         name = self._choose(self._ledger.versions)
         earlier = [*self._ledger.dropped_roots[name], *(one.root for one in self._ledger.versions[name].values())]
-        await self._put(node, name, self._choose(earlier) if self._rng.random() < 0.4 else root_of(self._world.now), ())
+        root = self._choose(earlier) if self._rng.random() < 0.4 else root_of(self._world.now)
+        await self._put(node, name, root, keep=self._choose([0, 0, 0, 2]))
 
     async def tag(self, node: Node) -> None:
         name = self._name("")
         await self._put(node, name, self._ledger.newest(name).root, ("milestone",))
 
-    async def _put(self, node: Node, name: str, root: str, tags: tuple[str, ...]) -> None:
+    async def _put(self, node: Node, name: str, root: str, tags: tuple[str, ...] = (), keep: int = 0) -> None:
         leader = node.dispatcher
-        await leader.propose(c.PutFiles(leader.now_ms(), name, root, 1, 1, "data", tags, 0, 0, numbers_once=True))
+        first = await leader.keeper.first_unused(name) if keep else 0
+        put = c.PutFiles(leader.now_ms(), name, root, 1, 1, "data", tags, 0, keep, numbers_once=True, spares_from=first)
+        await leader.propose(put)
         for hook in leader.hooks.files_put:
             hook()
 

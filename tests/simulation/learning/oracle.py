@@ -6,7 +6,7 @@ The oracle decides only by its ledger. It reads the queue to see what a user wou
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import Any
 
 from coordination.events import Event
@@ -16,22 +16,21 @@ from coordination.leader.rounds import for_worker
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import PIN
 from tests.simulation.learning import inputs, publications
-from tests.simulation.learning.definitions import REVISION, Definition, revision_in
+from tests.simulation.learning.definitions import REVISION, revision_in
+from tests.simulation.learning.deletions import Deletions
 from tests.simulation.learning.inputs import LOOP_STATES
 from tests.simulation.learning.journal import Journal
-from tests.simulation.learning.keeping import Keeping
 from tests.simulation.learning.ledger import Job, Ledger, Version
-from tests.simulation.learning.scenario import TICK_SECONDS
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
 
 OUTCOMES = {E.WORK_COMPLETED: "completed", E.WORK_FAILED: "failed", E.WORK_CANCELLED: "cancelled"}
-OVERLAP_SECONDS = TICK_SECONDS + 60  # a leader learns in its next iteration of a definition that was committed late
 
 
 class Oracle:
     def __init__(self, world: World, journal: Journal, ledger: Ledger) -> None:
         self._world, self._state, self._reader, self._ledger = world, journal.state, journal.reader, ledger
+        self._deletions = Deletions(world, journal.reader, ledger)
         self.on_submitted: Callable[[Job], None] = lambda job: None
         self.on_ended: Callable[[Job], None] = lambda job: None
         self._handlers: dict[type, Callable[[Any, Any], None]] = {
@@ -41,8 +40,8 @@ class Oracle:
             c.DropFiles: self._on_drop,
             c.MarkJobs: self._on_mark,
             c.ChangeAccess: self._on_definition,
-            c.Trim: self._on_trim,
-            c.Prune: self._on_prune,
+            c.Trim: lambda *_: self._deletions.follow_trim(),
+            c.Prune: lambda _, number: number and self._deletions.follow_prune(),
         }
 
     def observe(self, command: c.Command, result: Any, events: list[Event]) -> None:
@@ -59,6 +58,13 @@ class Oracle:
         for job in ended:
             self._compare_effects(job)
             self.on_ended(job)
+
+    def _on_definition(self, command: c.ChangeAccess, _: object) -> None:
+        ledger = self._ledger
+        ledger.replaced = [*ledger.replaced[-5:], (self._world.now, ledger.definition)]
+        ledger.definition = ledger.revisions[revision_in(json.loads(command.changes[0].body)["text"])]
+        self._world.note("definition applied", ledger.definition)
+        self._world.disturbed_at = self._world.now
 
     # -- jobs --------------------------------------------------------------------------------------------------------
 
@@ -144,6 +150,8 @@ class Oracle:
             new = Version(command.name, result["version"], command.root, self._state.now_ms)
             publications.add_version(self._ledger, new).tags = command.tags
             self._world.note("version put", new, *command.tags)
+            if command.keep:
+                self._deletions.follow_put(command.name, command.keep)
             self._compare_versions(command.name)
 
     def _on_drop(self, command: c.DropFiles, _: int) -> None:
@@ -175,44 +183,3 @@ class Oracle:
             self._compare_versions(name)
             for version in versions.values():
                 self._compare_lineage(version)
-
-    # -- deletions ---------------------------------------------------------------------------------------------------
-
-    def _on_definition(self, command: c.ChangeAccess, _: object) -> None:
-        ledger = self._ledger
-        ledger.replaced = [*ledger.replaced[-5:], (self._world.now, ledger.definition)]
-        ledger.definition = ledger.revisions[revision_in(json.loads(command.changes[0].body)["text"])]
-        self._world.note("definition applied", ledger.definition)
-        self._world.disturbed_at = self._world.now
-
-    def _possible_definitions(self) -> list[Definition]:
-        recent = (one for until, one in self._ledger.replaced if self._world.now - until < OVERLAP_SECONDS)
-        return [self._ledger.definition, *recent]
-
-    def _on_trim(self, command: c.Trim, _: int) -> None:
-        ledger = self._ledger
-        rules = [Keeping(ledger, definition) for definition in self._possible_definitions()]
-        stored = set(self._reader.query("SELECT name, version FROM files", ()))
-        existing = (one for versions in ledger.versions.values() for one in versions.values())
-        versions, jobs = [one for one in existing if (one.name, one.number) not in stored], self._deleted_jobs()
-        for version in versions:
-            self._check_deletion("version", version, (keeping.why_version_stays(version) for keeping in rules))
-        for job in jobs:
-            self._check_deletion("job", job, (keeping.why_job_stays(job) for keeping in rules))
-        for version in versions:
-            del ledger.versions[version.name][version.number]
-        for job in jobs:
-            del ledger.jobs[job.id]
-
-    def _check_deletion(self, what: str, deleted: object, obstacles: Iterable[str]) -> None:
-        self._world.note(f"{what} deleted by keep", deleted)
-        if all(obstacles := list(obstacles)):
-            raise Violation("keep", f"{deleted} was deleted, although {obstacles[0]}")
-
-    def _on_prune(self, command: c.Prune, number: int) -> None:
-        for job in self._deleted_jobs() if number else ():
-            del self._ledger.jobs[job.id]
-
-    def _deleted_jobs(self) -> list[Job]:
-        stored = {id for (id,) in self._reader.query("SELECT id FROM jobs", ())}
-        return [job for id, job in self._ledger.jobs.items() if id not in stored]

@@ -20,7 +20,8 @@ FAULTS = {
     *("machine unreachable", "power cut", "late result rejected", "resumed", "resumed after its failure"),
 }
 OUTCOMES = {
-    *("failed at its claim", "cancelled at its claim", "version deleted by keep", "producer held"),
+    *("failed at its claim", "cancelled at its claim", "producer held"),
+    *("version deleted by keep", "version deleted by put", "job deleted by keep"),
     "withheld, because it has read a dropped version",
     "withheld, because it did not start from the newest version",
     "withheld, because its versions were already used",
