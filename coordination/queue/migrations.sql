@@ -175,10 +175,11 @@ CREATE TRIGGER IF NOT EXISTS notifications_follow_their_job AFTER DELETE ON watc
     DELETE FROM notifications WHERE seq = old.seq AND state <> 'pending';
 END;
 -- The versions that were dropped by hand (coordination/queue/tables/files). `n` is the order of the drops.
+-- `content` is the root that a version had. Unlike a column `root`, it keeps no tree on the nodes.
 CREATE TABLE IF NOT EXISTS dropped_versions (
-    n INTEGER PRIMARY KEY, name TEXT NOT NULL, version INTEGER NOT NULL, root TEXT NOT NULL, UNIQUE (name, version)
+    n INTEGER PRIMARY KEY, name TEXT NOT NULL, version INTEGER NOT NULL, content TEXT NOT NULL, UNIQUE (name, version)
 );
-CREATE INDEX IF NOT EXISTS dropped_versions_by_root ON dropped_versions (root, name, version);
+CREATE INDEX IF NOT EXISTS dropped_versions_by_content ON dropped_versions (content, name, version);
 -- The tables of coordination/queue/versions. `made_from` is JSON, and `series` is empty for a user's job.
 CREATE TABLE IF NOT EXISTS lineage (
     name TEXT NOT NULL, version INTEGER NOT NULL, job TEXT NOT NULL, series TEXT NOT NULL, made_from TEXT NOT NULL,
@@ -210,3 +211,19 @@ CREATE TABLE IF NOT EXISTS used_versions (
     version INTEGER NOT NULL,
     PRIMARY KEY (kind, name, series)
 ) WITHOUT ROWID;
+-- The modification times of files (coordination/queue/tables/file_times). `root` is NULL unless they are in a tree.
+CREATE TABLE IF NOT EXISTS output_times (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, rank INTEGER NOT NULL, times TEXT NOT NULL, root TEXT,
+    PRIMARY KEY (seq, attempt, rank)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS output_times_by_root ON output_times (root) WHERE root IS NOT NULL;
+CREATE TRIGGER IF NOT EXISTS times_follow_their_outputs AFTER DELETE ON outputs BEGIN
+    DELETE FROM output_times WHERE seq = old.seq AND attempt = old.attempt AND rank = old.rank;
+END;
+CREATE TABLE IF NOT EXISTS version_times (
+    name TEXT NOT NULL, version INTEGER NOT NULL, times TEXT NOT NULL, root TEXT, PRIMARY KEY (name, version)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS version_times_by_root ON version_times (root) WHERE root IS NOT NULL;
+CREATE TRIGGER IF NOT EXISTS times_follow_their_version AFTER DELETE ON files BEGIN
+    DELETE FROM version_times WHERE name = old.name AND version = old.version;
+END;

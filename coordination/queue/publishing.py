@@ -57,7 +57,8 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
     try:
         left = _outputs_to_publish(run, kind, job, item, newest)
         command = c.PutFiles(now_ms, name, *left, newest.kind, _tags(job, item, left, newest), newest.copies, 0,
-                             **job["publisher"], numbers_once=lineage, job=item.id if lineage else "")  # fmt: skip
+                             **job["publisher"], numbers_once=lineage, job=item.id if lineage else "",
+                             times=Outputs.times_in(item.outputs or b"{}"))  # fmt: skip
         if isinstance(made := files.put(command, now_ms), Refused):
             raise _Failed(made.detail)
     except (_Failed, publish_if.LacksNumber) as problem:
@@ -68,7 +69,7 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
         text = f"{name} was not published, because {withheld}"
         return _warned(item, job_warnings.NOT_PUBLISHED(text, name=name, reason=withheld.reason))
     _note_outcome(run, seq, spec, made["version"], was_stale=False)
-    if lineage and made["created"] and (doubt := stale_starts.doubt(run, job, newest.version)):
+    if lineage and (doubt := stale_starts.doubt(run, job, newest.version)):
         text = f"{name}@{made['version']} was published, although {doubt}"
         return _warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
     return item

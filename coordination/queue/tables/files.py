@@ -14,8 +14,9 @@ from typing import Annotated, Any, NamedTuple, Self
 from typing_extensions import TypedDict
 
 from coordination.errors import Refused, not_owner
+from coordination.jobs.values.file_times import valid as valid_times
 from coordination.queue import commands as c
-from coordination.queue.tables import attempt_snapshots, lineage
+from coordination.queue.tables import attempt_snapshots, file_times, lineage
 from coordination.responses import says
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
@@ -29,7 +30,7 @@ _BEYOND_NEWEST = (
     "AND NOT EXISTS (SELECT 1 FROM readings r WHERE r.name = ?1 AND f.version BETWEEN r.first AND r.last)"
 )
 _NOTE_DROPPED = (
-    "INSERT OR REPLACE INTO dropped_versions (name, version, root) "
+    "INSERT OR REPLACE INTO dropped_versions (name, version, content) "
     "SELECT name, version, root FROM files WHERE name = ?1 AND (version = ?2 OR ?2 = 0) ORDER BY version"
 )
 _FORGET_DROPPED = (
@@ -53,9 +54,12 @@ class Outputs(NamedTuple):
     size: int
     files: int
 
-    def packed(self, project: Outputs | None = None) -> bytes:
-        """`project` is the second tree of a job with that field (docs/internals/files.md)."""
+    def packed(self, project: Outputs | None = None, times: str = "") -> bytes:
+        """`project` is the second tree of a job with that field, and `times` has the modification times of the files
+        (docs/internals/files.md)."""
         fields = self._asdict() | ({} if project is None else {"project": project._asdict()})
+        if times:
+            fields["times"] = times
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -68,6 +72,11 @@ class Outputs(NamedTuple):
         """The `project` of `packed`. Raises ValueError."""
         project = json.loads(raw).get("project")
         return None if project is None else cls.of(project)
+
+    @staticmethod
+    def times_in(raw: bytes) -> str:
+        """The `times` of `packed`, or "" if they are absent or invalid."""
+        return valid_times(json.loads(raw).get("times"))
 
     @classmethod
     def of(cls, value: Any) -> Self:
@@ -112,6 +121,12 @@ def _tree(value: Any) -> tuple[str, int, int]:
 def without_project(item: c.AttemptDone) -> c.AttemptDone:
     """The result as a voter below `commands.PROJECTS` reads it."""
     return item if item.outputs is None else item._replace(outputs=Outputs.unpacked(item.outputs).packed())
+
+
+def without_times(item: c.AttemptDone) -> c.AttemptDone:
+    """The result as a voter below `commands.FILE_TIMES` reads it."""
+    raw = item.outputs
+    return item if raw is None else item._replace(outputs=Outputs.unpacked(raw).packed(Outputs.project_in(raw)))
 
 
 def owner_of(run: Callable[..., Any], name: str) -> str:
@@ -160,6 +175,8 @@ class FileTable:
         )
         if newest is None and command.user:
             self._run("INSERT OR REPLACE INTO file_users VALUES (?, ?)", (command.name, command.user))
+        if is_new:
+            file_times.put_for_version(self._run, command.name, version, command.times)
         if is_new and command.job:
             lineage.add(self._run, command.name, version, command.job)
         if command.keep and command.numbers_once:
@@ -217,9 +234,11 @@ class FileTable:
         It is thus kept, copied and deleted like the outputs, but no other job receives it."""
         if item.outputs is not None:
             insert = "INSERT OR REPLACE INTO outputs VALUES (?,?,?,?,?,?,?,?)"
-            self._run(insert, (seq, item.attempt, max(rank, 0), *Outputs.unpacked(item.outputs), int(item.ok), now_ms))
-            if (project := Outputs.project_in(item.outputs)) is not None:
-                self._run(insert, (seq, -item.attempt, max(rank, 0), *project, 0, now_ms))
+            fields, rank = json.loads(item.outputs), max(rank, 0)
+            self._run(insert, (seq, item.attempt, rank, *_tree(fields), int(item.ok), now_ms))
+            file_times.put_for_outputs(self._run, seq, item.attempt, rank, fields.get("times", ""))
+            if (project := fields.get("project")) is not None:
+                self._run(insert, (seq, -item.attempt, rank, *_tree(project), 0, now_ms))
 
     def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
         """Drops the references of job number `seq` to these trees. A snapshot is dropped as a whole."""

@@ -43,11 +43,13 @@ class Input(TypedDict, total=False):
 
     name: str
     root: str
+    times: str  # of the files in `root`; see `coordination.jobs.values.file_times`
     url: str
     choice: str  # how the leader chose the versions when the job started, such as "latest" or "last2000"
     window: list[list[Any]]  # a row for each version, the oldest first, which starts with its number and its root
     job: str  # this and the rest: a source of `from` that the leader has bound
     trees: dict[str, dict[str, str]]  # roots, by subfolder and rank
+    times_of_trees: dict[str, dict[str, str]]  # likewise, for those that have times
     rank_folders: bool
     best: str  # this and the rest: the best member of an array
     member: str

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import Annotated, Any, NotRequired, cast
 from urllib.parse import quote
 
 from aiohttp import web
@@ -15,6 +15,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.field_types import Root, ShortWord, StrictModel, Whole
 from coordination.jobs.records import MissingTree
 from coordination.jobs.training_loops import name_of
+from coordination.jobs.values import file_times
 from coordination.jobs.values.file_names import NAME as FILE_NAME
 from coordination.jobs.values.file_names import check_name, split_version
 from coordination.leader.files.lost import LOST
@@ -64,6 +65,11 @@ class NewFiles(StrictModel):
         0, ge=-1, le=100, description="number of replicas; 0: the setting files.copies; -1: every node"
     )
     keep: Whole = Field(0, ge=0, le=1_000_000, description="number of versions to keep; 0: all")
+    times: str = Field(
+        "",
+        pattern=f"^(|{file_times.PATTERN.pattern})$",
+        description="the modification times of the files, as `p2pctl files put` encodes them",
+    )
 
 
 class FileList(TypedDict):
@@ -93,6 +99,7 @@ class DroppedFiles(Freed):
     name: str
     dropped: Annotated[int, says("number of versions deleted")]
     still_needed: Annotated[int, says("number of deleted versions whose content a job or another name still needs")]
+    made_from_it: NotRequired[Annotated[list[str], says("versions whose jobs read the deleted one, as `best@4-6`")]]
 
 
 class NodeFilesRoom(TypedDict):
@@ -176,6 +183,8 @@ async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
     await _check_there(node_context, body.root)
+    if times_root := file_times.root_of(body.times):
+        await _check_there(node_context, times_root)
     if dispatcher.level() < c.FILES:
         raise Refused(503, "a voter of an earlier version does not support named files; upgrade it first")
     if body.name.startswith(name_of("")):
@@ -222,12 +231,10 @@ async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
     with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
         needed = await node_context.files.leader.needed_files(roots)
     freed = await free_trees(node_context, set(roots) - needed)
-    result: DroppedFiles = {
-        "name": name,
-        "dropped": dropped,
-        "still_needed": sum(root in needed for root in roots),
-        **freed,
-    }
+    still_needed = sum(root in needed for root in roots)
+    result = cast(DroppedFiles, {"name": name, "dropped": dropped, "still_needed": still_needed, **freed})
+    if version and (descendants := await dispatcher.ask(lambda reader: reader.files.made_from(name, version))):
+        result["made_from_it"] = descendants
     return answer(request, result, as_of=node_context.as_of())
 
 

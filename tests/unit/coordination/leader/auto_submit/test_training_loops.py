@@ -64,9 +64,9 @@ class Site(LeaderWithWorkers):
         root = root or f"{len(self.roots) + 1:064x}"
         done = c.AttemptDone(
             job["id"], claimed.attempt, "w", ok, json.dumps(result).encode(), None if ok else "boom", 0 if ok else 1,
-            False, 0, "exit", outputs=Outputs(root, 5, 1).packed() if leaves else None,
+            False, 0, "exit", outputs=Outputs(root, 5, 1).packed(times="AAAA") if leaves else None,
         )  # fmt: skip
-        assert self.apply(c.Finish(self.clock.now, (done,))) == [None]
+        assert self.apply(c.Finish(self.clock.now, (done,), projects=True, times=True)) == [None]
         if leaves:
             self.roots.append(root)
             self.report()
@@ -113,6 +113,13 @@ async def test_each_iteration_continues_from_the_previous_one_until_the_limit(si
     ]  # fmt: skip
     assert site.keeper.why == {"loops/x": "done after iteration 4; accuracy 0.4 of 0.9"}
     assert (site.keeper.paused, {job["group"] for job in site.jobs()}) == ([], {"loops/x"})
+
+
+async def test_state_has_the_modification_times_of_the_outputs(site: Site) -> None:
+    await site.keeper.turn()
+    site.run_all()
+    await site.keeper.turn()
+    assert [version.times for version in site.versions] == ["AAAA"]
 
 
 async def test_loop_stops_when_a_result_reaches_its_target(site: Site) -> None:
