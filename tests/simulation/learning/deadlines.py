@@ -56,7 +56,7 @@ class Deadlines:
             self._world.note("producer held")
         yield from (("held", series) for series in held)
         yield from (("not submitted", series) for series in self._due_series() if series not in held)
-        # An unfinished job also protects other versions with the same content, and a loop its current jobs.
+        # An unfinished job also protects other versions with the same content.
         roots = {root for job in ledger.unfinished.values() for root in self._roots_of(job)}
         for version in keeping.old_versions:
             if version.root not in roots and not keeping.why_version_stays(version):
@@ -66,11 +66,10 @@ class Deadlines:
                 yield "not deleted", job
 
     def _may_be_in_newest_iteration(self, job: Job) -> bool:
-        """After the clock was set back, the jobs of an earlier iteration also look new."""
         if not job.is_of_loop:
             return False
         ends = [one for one in self._ledger.jobs.values() if one.is_of_loop and one.kind == "summary"]
-        return len(ends) < 2 or job.seq > ends[-2].seq or job.created_ms >= ends[-1].created_ms
+        return len(ends) < 2 or job.seq > ends[-2].seq
 
     def _roots_of(self, job: Job) -> Iterator[str]:
         for path, one in job.inputs.items():

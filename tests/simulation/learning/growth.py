@@ -20,6 +20,7 @@ _LEFT_OVER = {
     "keys": "at_ms < :old",
     "minutes": "minute * 60000 < :old",
     "lineage": "(name, version) NOT IN (SELECT name, version FROM files)",
+    "version_times": "(name, version) NOT IN (SELECT name, version FROM files)",
     "readings": "seq NOT IN (SELECT seq FROM jobs WHERE finished_ms IS NULL)",
     "shapes": "shape NOT IN (SELECT shape FROM jobs)",
 }

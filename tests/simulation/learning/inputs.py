@@ -39,7 +39,8 @@ def check_attempt(ledger: Ledger, job: Job, sent: Mapping[str, Any], now_ms: int
     roots = {}
     for path, wanted in job.inputs.items():
         given = sent[path]
-        got = dict(given["window"]) if "window" in given else {given["version"]: given["root"]}
+        trees = given["window"] if "window" in given else [(given["version"], given["root"])]
+        got = {number: root for number, root, *_ in trees}
         expected = wanted.numbers if wanted.numbers is not None else _choose(ledger, job.reader, wanted, now_ms)
         if tuple(got) != expected:
             raise _wrong_versions(job, wanted, tuple(got), expected)

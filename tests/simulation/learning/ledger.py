@@ -43,7 +43,6 @@ class Job:
     publish: str | None
     publish_if: object
     is_of_loop: bool
-    created_ms: int
     series: Series | None = None  # None for a user's job
     reader: Series | None = None  # the series whose unused versions its @new stands for
     trigger: Mapping[str, int] = field(default_factory=dict)

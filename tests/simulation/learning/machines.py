@@ -113,7 +113,7 @@ class Machine:
             retryable=True,
             started_ms=world.loop.now_ms(),
             cause="exit",
-            outputs=None if root is None else Outputs(root, 1, 1).packed(),
+            outputs=None if root is None else Outputs(root, 1, 1).packed(times=f"tree:{programs.root_of(world.now)}"),
         )
         if root is not None and job["kind"] == "summary":
             self._loop_states.append(root)

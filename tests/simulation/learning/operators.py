@@ -139,10 +139,15 @@ class Operator:
         )
 
     async def rerun(self, node: Node) -> None:
-        id = self._job(lambda job: job.outcome and job.kind != "summary").id
+        """Prefers the jobs whose versions still exist, because the others are rejected."""
+        takes_any = self._rng.random() < 0.2
+        id = self._job(lambda job: job.outcome and job.kind != "summary" and (takes_any or self._has_inputs(job))).id
         if (stored := await node.dispatcher.ask(lambda reader: reader.stored.find(id))) is not None:
             body = body_of(stored, node.dispatcher.kinds)
             await self._submit(node, body | {"rerun_of": id, "env": {}})  # it gets the present `REVISION`
+
+    def _has_inputs(self, job: Job) -> bool:
+        return all(self._ledger.versions[one.name].keys() >= set(one.numbers or ()) for one in job.inputs.values())
 
     async def submit(self, node: Node) -> None:
         """A job of a kind, or a command that only reads."""

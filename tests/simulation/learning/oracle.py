@@ -83,7 +83,7 @@ class Oracle:
     def _new_job(self, id: str) -> Job:
         seq, name, spec = self._spec(id)
         by, wanted = spec["user"].split()[0], inputs.as_submitted(spec.get("inputs", {}))
-        job = Job(id, seq, name, wanted, spec.get("publish"), spec.get("publish_if"), by == "loop", self._state.now_ms)
+        job = Job(id, seq, name, wanted, spec.get("publish"), spec.get("publish_if"), is_of_loop=by == "loop")
         if name != "command":
             kind = self._ledger.revisions[int(spec["env"][REVISION])].kinds[name]
             job.reader = kind.series_of(spec.get("params", {}))
@@ -97,7 +97,7 @@ class Oracle:
         self._world.note(how, job)
         for other in self._ledger.unfinished.values() if job.trigger else ():
             if other is not job and other.trigger and other.series == job.series:
-                raise Violation("two at once", f"{job} was {how} beside {other}")
+                raise Violation("two triggered jobs", f"{job} was {how} beside {other}")
         job.outcome = ""
         self._ledger.unfinished[job.id] = job
 

@@ -46,7 +46,8 @@ def _train(world: World, inputs: Mapping[str, Any]) -> Outcome:
     """The same inputs give the same net, so a training can reproduce one that was dropped."""
     previous = inputs["previous"].get("root", "")
     is_diverged = world.fault(1 if previous.startswith(DIVERGED) else DIVERGENCE)
-    return Outcome(True, root_of(previous, inputs["games"]["window"], is_diverged=is_diverged))
+    games = [root for _, root, *_ in inputs["games"]["window"]]
+    return Outcome(True, root_of(previous, games, is_diverged=is_diverged))
 
 
 def _gauntlet(world: World, candidate: str | None, *, has_gate: bool) -> Outcome:
