@@ -73,7 +73,7 @@ def trims_only_jobs(*args, real=keeping.surplus):
 
 
 def holds_no_producer(*args, real=keeper._plan):
-    return real(*args)._replace(held={})
+    return real(*args)._replace(held=[])
 
 
 _keys = count()
@@ -96,7 +96,7 @@ BUGS = {
     "deletes_unused_versions": Bug(keeper, "_readers_of_new", lambda _: [], "^keep: .* has not used it"),
     "protects_no_reader": Bug(choosing, "_NOTE", "SELECT ?, ?, ?, ?, ?", "^keep: .* reads it"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),
-    "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held"),
+    "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held", seed=3),
     "leaves_rows": Bug(pruning, "_OF_JOBS", tuple(set(pruning._OF_JOBS) - {"needed_files"}), "^growth"),
     "forgets_unfinished_jobs": Bug(Tracking, "__init__", forgets_unfinished_jobs, "^replica"),
 }

@@ -31,10 +31,9 @@ class Deadlines:
                     raise Violation(rule, f"{subject}, for {self._waited(rule, subject):.0f} s")
 
     def on_submitted(self, job: Job) -> None:
-        """The members of an array may be created long after its submission."""
         if job.trigger:
             self._since.pop(("not submitted", job.series), None)
-        if "." not in job.id and self._waited("held", job.series) > PATIENCE_SECONDS and self._is_held(job.series):
+        if self._waited("held", (job.series, job.publish)) > PATIENCE_SECONDS and self._is_held(job):
             raise Violation("not held", f"{job} was submitted, although a reader of @new is behind")
 
     def on_progress(self, job: Job) -> None:
@@ -42,8 +41,8 @@ class Deadlines:
         if job.trigger:
             self._since = {key: since for key, since in self._since.items() if key[0] != "held"}
 
-    def _is_held(self, series: Series) -> bool:
-        return series in Keeping(self._ledger, self._ledger.definition).held_series()
+    def _is_held(self, job: Job) -> bool:
+        return (job.series, job.publish) in Keeping(self._ledger, self._ledger.definition).held()
 
     def _waited(self, rule: str, subject: object) -> float:
         return self._world.now - max(self._since.get((rule, subject), self._world.now), self._world.disturbed_at)
@@ -51,11 +50,11 @@ class Deadlines:
     def _duties(self) -> Iterator[tuple[str, object]]:
         ledger = self._ledger
         keeping = Keeping(ledger, ledger.definition)
-        held = keeping.held_series()
+        held = keeping.held()
         if held:
             self._world.note("producer held")
-        yield from (("held", series) for series in held)
-        yield from (("not submitted", series) for series in self._due_series() if series not in held)
+        yield from (("held", producer) for producer in held)
+        yield from (("not submitted", series) for series in self._due_series() if series not in dict(held))
         # An unfinished job also protects other versions with the same content.
         roots = {root for job in ledger.unfinished.values() for root in self._roots_of(job)}
         for version in keeping.old_versions:

@@ -42,9 +42,9 @@ class Keeping:
             return "it is unfinished, a user's, or among the newest"
         return "it is pinned" if self._ledger.is_pinned(job) else ""
 
-    def held_series(self) -> set[Series]:
-        """The producers that must wait for a reader of ``@new``."""
-        return {version.series for version in self.old_versions if self._lagging_reader(version)}
+    def held(self) -> set[tuple[Series, str]]:
+        """The producers that must wait for a reader of ``@new``, each with the name that it publishes."""
+        return {(version.series, version.name) for version in self.old_versions if self._lagging_reader(version)}
 
     @cached_property
     def old_versions(self) -> dict[Version, None]:
