@@ -83,20 +83,22 @@ BUGS = {
     "repeats_a_used_version": Bug(choosing, "select", repeats_a_used_version, "^given twice"),
     "chooses_again": Bug(choosing, "choose", chooses_again, "^inputs"),
     "uses_trigger_when_stale": Bug(series, "note_completed", uses_trigger_when_stale, "^progress"),
-    "publishes_used_versions": Bug(series, "is_superseded", lambda *_: False, "^given twice", seed=4),
+    "publishes_used_versions": Bug(series, "is_superseded", lambda *_: False, "^given twice", seed=2),
     "ignores_newer_versions": Bug(stale_starts, "why_stale", ignores_newer_versions, "^generation repeated"),
-    "ignores_other_dropped_inputs": Bug(stale_starts, "why_stale", ignores_other_dropped_inputs, "^roll-back undone"),
-    "publishes_dropped_content": Bug(stale_starts, "dropped_version_with", lambda *_: 0, "^roll-back undone"),
+    "ignores_other_dropped_inputs": Bug(
+        stale_starts, "why_stale", ignores_other_dropped_inputs, "^roll-back undone", seed=2
+    ),
+    "publishes_dropped_content": Bug(stale_starts, "dropped_version_with", lambda *_: 0, "^roll-back undone", seed=1),
     "reuses_numbers": Bug(FileTable, "_last_dropped", lambda *_: 0, "^number"),
     "records_no_inputs": Bug(lineage, "add", records_no_inputs, "^lineage"),
     "has_no_unique_key": Bug(
         Series, "unique_key", property(lambda self: f"after:{self.kind}/{next(_keys)}"), "^two triggered jobs"
     ),
-    "delays_without_end": Bug(population, "_wait", delays_without_end, "^not submitted"),
+    "delays_without_end": Bug(population, "_wait", delays_without_end, "^not submitted", seed=2),
     "deletes_unused_versions": Bug(keeper, "_readers_of_new", lambda _: [], "^keep: .* has not used it"),
     "protects_no_reader": Bug(choosing, "_NOTE", "SELECT ?, ?, ?, ?, ?", "^keep: .* reads it"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),
-    "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held", seed=3),
+    "holds_no_producer": Bug(keeper, "_plan", holds_no_producer, "^not held", seed=4),
     "leaves_rows": Bug(pruning, "_OF_JOBS", tuple(set(pruning._OF_JOBS) - {"needed_files"}), "^growth"),
     "forgets_unfinished_jobs": Bug(Tracking, "__init__", forgets_unfinished_jobs, "^replica"),
 }

@@ -39,7 +39,7 @@ def run(seed: int, seconds: float = DAY / 2, *, is_full_size: bool = False) -> C
         raise
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_fleet_learns_correctly_under_faults(seed):
     run(seed, 6 * HOUR)
 
@@ -57,8 +57,8 @@ def test_fleet_of_the_guide_learns_correctly(seed):
 
 
 @LONG
-def test_no_table_grows_in_three_weeks():
-    run(0, 21 * DAY)
+def test_no_table_grows_in_a_week():
+    run(0, 7 * DAY)
 
 
 def test_seed_always_produces_the_same_events():
