@@ -38,7 +38,7 @@ def main() -> int:
             print(failure, flush=True)
     print(_listed(seen))
     speed = days / (time.process_time() - began)
-    print(f"{asked.seeds:,} runs, {violations} violations, {speed:.1f} simulated days per second")
+    print(f"{asked.seeds:,} runs, {violations} violations, {speed:.2f} simulated days per second")
     return 1 if violations else 0
 
 
