@@ -27,7 +27,7 @@ class WorkerUse(JobUse):
 
     def is_in_use(self, root: str) -> bool:
         worker = self._worker()
-        return worker is not None and worker.files.snapshots.is_in_use(root)
+        return worker is not None and worker.files.is_in_use(root)
 
     def free_copies(self, free_bytes: int) -> None:
         if (worker := self._worker()) is not None:

@@ -8,8 +8,10 @@ from typing import NamedTuple, Protocol, TypeVar
 from coordination.errors import Refused
 from coordination.job_warnings import FEW_LOG_COPIES, JobWarning
 from coordination.jobs.records import ArrayRecord, JobRecord, MissingTree
+from coordination.jobs.values import file_times
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import LOST, Absence
+from coordination.queue import specs
 from coordination.queue.commands import KEEPING
 from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.reads.reader import QueueReader
@@ -87,13 +89,20 @@ async def lost_for_retry(leader: Leader, id: str) -> tuple[tuple[str, ...], bool
     Refused (409) if the job could not start."""
     if not leader.files.missing:
         return (), False
-    for root in await leader.ask(lambda reader: reader.files.owners.inputs_of(id)):
+    for root in await leader.ask(lambda reader: _needed_to_start(reader, id)):
         if (absence := leader.files.absence(root)) is not None and absence.state == LOST:
             raise Refused(409, f"its working directory or inputs are {absence}; submit it again", field="id")
     lost = [one.owner for one in await missing_of_job(leader, id) if one.absence.state == LOST]
     if lost and leader.level() < KEEPING:
         raise Refused(409, "a job with lost files can be retried after an upgrade of every voter", field="id")
     return tuple(sorted({owner.root for owner in lost})), any(owner.kind != LOGS for owner in lost)
+
+
+def _needed_to_start(reader: QueueReader, id: str) -> list[str]:
+    """A job can start without the modification times of its files."""
+    spec = specs.parsed(stored.job.spec) if (stored := reader.stored.find(id)) else {}
+    times = file_times.roots_of([*spec.get("inputs", {}).values(), *spec.get("from", {}).values()])
+    return [root for root in reader.files.owners.inputs_of(id) if root not in times]
 
 
 async def surplus_on(leader: Leader, node: str, roots: Collection[str], *, named: bool) -> set[str]:

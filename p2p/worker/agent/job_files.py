@@ -82,6 +82,7 @@ class JobFiles:
         self._saving: dict[Key, asyncio.Task[None]] = {}
         self._failed_at_quota: dict[str, _AtQuota] = {}  # by job, until its next attempt here
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
+        self._unreported: dict[Key, list[str]] = {}  # the roots of results that the leader does not know yet
         self._fetch_secrets = fetch_secrets
         self._record_resume = record_resume
 
@@ -198,9 +199,14 @@ class JobFiles:
             self.expected[job.key] = outputs.packed(project)
             self._files.on_change()
 
+    def is_in_use(self, root: str) -> bool:
+        """Whether a job is about to record this tree. A deleted job may have had an equal one."""
+        return self.snapshots.is_in_use(root) or any(root in roots for roots in list(self._unreported.values()))
+
     def reported(self, job: LocalJob) -> None:
         """Cleans up after the leader has accepted the result."""
         self.expected.pop(job.key, None)
+        self._unreported.pop(job.key, None)
         self.snapshots.reported(job)
 
     async def _replicate(self, job: LocalJob, report: AttemptReport, outputs: Outputs | None) -> list[Copies]:
@@ -209,8 +215,6 @@ class JobFiles:
         self._files.on_change()
         if self.snapshots.is_futile(job):
             return []  # they are published only if the job is not retried, and the leader then has them copied
-        roots = [tree.root for tree in (outputs, job.outcome.project) if tree is not None]
-        roots += filter(None, [file_times.root_of(job.outcome.times)])
         near = self.snapshots.copied_to(job)
 
         def copy(root: str) -> Awaitable[Copies]:
@@ -218,7 +222,7 @@ class JobFiles:
             replicate = partial(self._files.replicate, root, near=near, of=[job.key])
             return self._files.completions.copy(root, replicate) if completed(report) else replicate()
 
-        copying = [copy(root) for root in roots]
+        copying = [copy(root) for root in _roots_of(job, outputs)]
         # A task would start later than the copies of other jobs and of logs, and so not share their request.
         return [await copying[0]] if len(copying) == 1 else await asyncio.gather(*copying)
 
@@ -295,6 +299,7 @@ class JobFiles:
         if not _publishes(job, report, final):
             return None, warnings
         outputs, more = outputs_of(job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
+        self._unreported[job.key] = _roots_of(job, outputs)
         if outputs is not None and report.reason in UNSPENT and not job.is_session:
             advice = "" if warnings else f"; to continue from them next time, submit with {output_flag(job)}"
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
@@ -316,6 +321,12 @@ class JobFiles:
 def _create_links(job: LocalJob) -> None:
     may_exist = bool(job.spec.setup)  # which may have put something else in a link's place
     job.act(partial(outside_links.create, may_exist=may_exist), job.work, job.spec.links)
+
+
+def _roots_of(job: LocalJob, outputs: Outputs | None) -> list[str]:
+    """The trees of a job's result."""
+    roots = [tree.root for tree in (outputs, job.outcome.project) if tree is not None]
+    return [*roots, *filter(None, [file_times.root_of(job.outcome.times)])]
 
 
 def _too_few_copies(copies: Copies) -> JobWarning:

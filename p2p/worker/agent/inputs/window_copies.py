@@ -188,7 +188,7 @@ class WindowCopies:
 def fingerprint(folder: str) -> int:
     """Changes with anything in the folder, but not when the folder is renamed. Raises OSError."""
     top = os.lstat(folder)
-    found: list[tuple[object, ...]] = [(top.st_ino, top.st_mode, top.st_uid, top.st_gid)]
+    found: list[tuple[object, ...]] = [(top.st_ino, top.st_mode, top.st_uid, top.st_gid, top.st_mtime_ns)]
     waiting = [folder]
     while waiting:
         with os.scandir(waiting.pop()) as entries:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from tests.unit.p2p.filestore.test_file_alerts import Watch
 
-OUTPUT, INPUT = "d" * 64, "e" * 64
+OUTPUT, INPUT, TIMES = "d" * 64, "e" * 64, "f" * 64
 
 
 @pytest.fixture
@@ -89,6 +90,16 @@ async def test_lost_inputs_matter_only_to_jobs_that_would_start(watch: Watch) ->
     survey(watch, LOST, INPUT, OUTPUT)
     with pytest.raises(Refused, match="inputs are lost with node n2"):
         await watch.leader.dispatcher.operator.retry("train", key="")
+
+
+async def test_lost_times_of_an_input_do_not_prevent_a_retry(watch: Watch) -> None:
+    given = {"name": "data", "version": 1, "root": INPUT, "times": f"tree:{TIMES}"}
+    spec = json.dumps({"inputs": {"data": given}}).encode()
+    watch.leader.submit("dated", spec=spec, files=(INPUT, TIMES))
+    await watch.leader.dispatcher.operator.cancel(["dated"], "later", key="")
+    survey(watch, LOST, TIMES)
+    await watch.leader.dispatcher.operator.retry("dated", key="")
+    assert (await watch.leader.dispatcher.ask(lambda reader: reader.job("dated")))["state"] == "pending"
 
 
 async def test_outputs_that_stay_short_of_copies_are_an_alert(watch: Watch) -> None:

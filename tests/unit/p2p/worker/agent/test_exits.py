@@ -104,3 +104,19 @@ def test_far_worker_releases_no_more_than_one_full_node(allocations):
         add(allocations, name, gpus=["w-0"])
         assert exits.expect_slow_result(AttemptReport(name, 1, "exited", started_ms=5, ended_ms=60_000))
     assert held(exits, 0) == {"a": False, "b": False, "c": True}
+
+
+async def test_undeclared_outputs_are_in_use_until_their_result_is_reported(tmp_path):
+    node, saved = Node(tmp_path), asyncio.Event()
+    job, files = node.add("a", working_dir="0" * 64), new_job_files(node, node.snapshots)
+    job.work.mkdir(exist_ok=True)
+    files.undeclared.mark_start(job)
+    (job.work / "status").write_text("the same as that of a job which keep has just deleted")
+    job.phase, job.started_ms = Phase.ENDED, 5
+    files.save(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
+    await saved.wait()
+    root = Outputs.unpacked(job.outcome.outputs).root
+    assert files.is_in_use(root)
+    files.reported(job)
+    assert not files.is_in_use(root)
+    await files.stop()

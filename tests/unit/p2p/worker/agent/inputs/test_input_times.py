@@ -8,7 +8,7 @@ import pytest
 
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent.inputs import copies
+from p2p.worker.agent.inputs import copies, mounted_times
 from p2p.worker.agent.outputs.changes import changes, record_start, strays
 from p2p.worker.agent.outputs.output_times import text_of
 from p2p.worker.attempt.phases import Phase
@@ -74,6 +74,27 @@ async def test_mounted_input_without_room_for_copies_starts_with_a_warning(node,
     monkeypatch.setattr(copies, "RESERVE_BYTES", 1 << 60)
     job, found = await seen(node, overlay, stored(node, node.data)[0])
     assert found.keys() >= DATA.keys() and "has wrong times" in warnings_of(job)
+
+
+async def test_large_files_of_a_mounted_input_are_not_copied_for_their_times(node, overlay, monkeypatch):
+    monkeypatch.setattr(mounted_times, "MOST_COPIED_BYTES", 100)
+    shared = {"a_large": b"l" * 100, "small": b"s"}
+    await node.job(overlay, inputs={"data": {"root": node.put(shared)}})
+    given, times = stored(node, node.put(shared | {"new": b"new"}))
+    job, found = await seen(node, overlay, given)
+    assert [name for name in times if found[name] != times[name]] == ["a_large"]
+    assert [path.name for path in (job.work / "data").iterdir()] == ["small"]
+    assert "'data' has wrong times for 1 file" in warnings_of(job)
+
+
+async def test_folder_time_that_a_job_has_changed_does_not_reach_the_next_window(node):
+    given, _ = stored(node, node.put({"model": b"1"}))
+    inputs = {"g": {"name": "g", "choice": "last1", "window": [[1, given["root"], given["times"]]]}}
+    first = await node.job("auto", "touch g/00000001/lock; rm g/00000001/lock", inputs=inputs)
+    node.run(first)
+    del node.allocations.jobs[first.key]
+    second = await node.job("auto", inputs=inputs)
+    assert (second.work / "g/00000001").stat().st_mtime_ns == OLD
 
 
 async def test_single_file_has_its_time(node, mode):
