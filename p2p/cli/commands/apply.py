@@ -14,7 +14,7 @@ from config.documents import Unreadable
 from coordination.errors import InvalidInput
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag
 from p2p.cli.client import Client
-from p2p.cli.output.terminal import plain
+from p2p.cli.output.terminal import plain, say
 from p2p.system.errors import Failed, Usage
 
 if TYPE_CHECKING:
@@ -93,10 +93,13 @@ def _send_folder(client: Client, kinds: Kinds, file: Path, folder: str, *, yes: 
     try:
         working = working_folder.WorkingFolder(working_folder.find(folder, beside))
         working.leave_out(file, JOB_FILE)
-        return working.send(client, jobs, yes=yes)
+        fields = working.send(client, jobs, yes=yes)
     except Usage as error:
         located = kinds.error_at(("kinds", kinds.named_folders[folder]), "working_dir", error.sentence)
         raise Usage(str(located), error.hint or f"the path is relative to {file}") from None
+    for line in working.left_out():
+        say(line)
+    return fields
 
 
 def _change(change: JsonObject) -> str:

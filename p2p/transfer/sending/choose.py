@@ -6,6 +6,9 @@
 - Version control data, Python environments, caches and a node's data folder are never uploaded.
 - `p2p.transfer.sending.working_dir` then removes credentials from this choice.
 - A folder that is not ignored is created even if none of its files are sent, because programs expect to write into it.
+
+Whoever packs an archive has chosen its files already. Its caches are therefore uploaded, and its ``.gitignore`` files
+exclude only ``.env`` files, which are probably credentials if git must not see them.
 """
 
 from __future__ import annotations
@@ -21,14 +24,15 @@ from typing import NamedTuple
 from p2p.transfer import ignore_files
 from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.ignore_files import IgnoreFile, Level
-from p2p.transfer.sending import git
-from p2p.transfer.sending.omitted import ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
+from p2p.transfer.sending import credentials, git
+from p2p.transfer.sending.omitted import CREDENTIAL, ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
 from p2p.transfer.tree import MAX_ENTRIES, BadTree, shown
 
 OWN, GITS = ".p2pignore", ".gitignore"
-NEVER_SENT = frozenset({
-    ".git", ".hg", ".svn", ".jj", ".bzr", "__pycache__", ".mypy_cache", ".ruff_cache", ".pytest_cache", ".tox", ".nox",
-    ".venv", ".ipynb_checkpoints", ".DS_Store",
+VERSION_CONTROL = frozenset({".git", ".hg", ".svn", ".jj", ".bzr"})
+NOT_FROM_ARCHIVES = VERSION_CONTROL | {".venv"}
+NEVER_SENT = NOT_FROM_ARCHIVES | frozenset({
+    "__pycache__", ".mypy_cache", ".ruff_cache", ".pytest_cache", ".tox", ".nox", ".ipynb_checkpoints", ".DS_Store",
     ".coordination.log.written", ".work_queue.log.written",  # a node rewrites these with every line of its logs
 })  # fmt: skip
 OF_ENVIRONMENT = frozenset({"pyvenv.cfg", "conda-meta"})  # a Python or conda environment has one of these
@@ -45,7 +49,7 @@ class Chosen:
     `files` counts regular files, `times` has their modification times in nanoseconds, and `links` lists symlinks.
     `warnings` are the `notes` about doubtful ignore lines.
     `included` are the files that a ``!`` line of ``.p2pignore`` matches directly, and not through their folder.
-    The others are `included_by_folder`.
+    The others are `included_by_folder`. `never_sent` are the caches and the version control data.
     """
 
     sizes: dict[bytes, int] = field(default_factory=dict)
@@ -53,6 +57,7 @@ class Chosen:
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     omitted: list[Omitted] = field(default_factory=list)
+    never_sent: list[str] = field(default_factory=list)
     links: list[str] = field(default_factory=list)
     included: set[bytes] = field(default_factory=set)
     included_by_folder: set[bytes] = field(default_factory=set)
@@ -105,9 +110,9 @@ class _Folder(NamedTuple):
         return self.level is not None and self.level.may_include_from(self.path)
 
 
-def choose(folder: Path) -> Chosen:
+def choose(folder: Path, *, is_archived: bool = False) -> Chosen:
     """Raises BadTree if the folder or an ignore file is unreadable, or if there are too many files."""
-    return _Choice(folder).made()
+    return _Choice(folder, is_archived).made()
 
 
 def folders_above(paths: Iterable[str]) -> set[str]:
@@ -121,8 +126,9 @@ def folders_above(paths: Iterable[str]) -> set[str]:
 
 
 class _Choice:
-    def __init__(self, folder: Path) -> None:
-        self._top = folder
+    def __init__(self, folder: Path, is_archived: bool) -> None:
+        self._top, self._is_archived = folder, is_archived
+        self._never_sent, self._marks = (NOT_FROM_ARCHIVES, OF_ENVIRONMENT) if is_archived else (NEVER_SENT, MARKS)
         self._chosen = Chosen()
         self._own: list[tuple[str, IgnoreFile]] = []
         self._kept: list[str] = []  # folders that are not ignored, each before those in it
@@ -184,7 +190,7 @@ class _Choice:
     # -- ignore rules --------------------------------------------------------------------------------------------------
 
     def _first_judge(self) -> _Listing | _Rules:
-        checkout = git.checkout_of(self._top)
+        checkout = None if self._is_archived else git.checkout_of(self._top)
         if checkout is None:
             return _Rules()
         found = self._ask_git("")
@@ -244,9 +250,10 @@ class _Choice:
             self._note(f"{shown(os.fsencode(path))} cannot be read, and is not sent: {error.strerror}")
             return []
         self._entries += len(entries)
-        if path and not MARKS.isdisjoint(entries):
-            if not folder.is_ignored and not OF_ENVIRONMENT.isdisjoint(entries):
-                self._add_environment(path)
+        if path and not self._marks.isdisjoint(entries):
+            if not folder.is_ignored:
+                add = self._chosen.never_sent.append if OF_ENVIRONMENT.isdisjoint(entries) else self._add_environment
+                add(path)
             return []
         if path and entries.keys() >= OF_A_NODE:
             self._note(f"{shown(os.fsencode(path))} is the data folder of a node, and is not sent")
@@ -258,11 +265,13 @@ class _Choice:
             self._kept.append(path[:-1])
         inner = []
         for name, entry in entries.items():
-            if name in NEVER_SENT:
+            is_folder = entry.is_dir(follow_symlinks=False)
+            if name in self._never_sent:
                 if name == ".venv":
                     self._add_environment(f"{path}{name}/")
+                elif not folder.is_ignored:
+                    self._chosen.never_sent.append(path + name + "/" * is_folder)
                 continue
-            is_folder = entry.is_dir(follow_symlinks=False)
             one = path + name
             own = folder.level.says(one, name, is_folder=is_folder) if folder.level is not None else None
             if own is False and not is_folder:
@@ -271,6 +280,8 @@ class _Choice:
                 self._chosen.included_by_folder.add(os.fsencode(one))
             own = folder.own if own is None else own
             takes = own is False or (own is None and folder.judge.takes(one, name, is_folder=is_folder))
+            if self._is_archived and own is None and not takes:
+                takes = is_folder or not credentials.is_dotenv(os.fsencode(name))
             if is_folder:
                 inner += self._inner(folder, name, own, takes=takes)
             elif takes:
@@ -301,6 +312,8 @@ class _Choice:
         def describe() -> Ignored:
             if own and folder.level is not None:
                 return Ignored(listed, folder.level.rule(path, name, is_folder=is_folder))
+            if self._is_archived:
+                return Ignored(listed, CREDENTIAL)
             if isinstance(judge, _Listing):
                 return Ignored(listed, None, path[: judge.length])
             return Ignored(listed, judge.level and judge.level.rule(judge.before + path, name, is_folder=is_folder))
@@ -313,12 +326,13 @@ class _Choice:
     def _with_files_of(self, folder: _Folder, entries: dict[str, os.DirEntry[str]]) -> _Folder:
         """Adds the folder's own ignore files and repository to its rules."""
         path, judge, level = folder.path, folder.judge, folder.level
-        if path and ".git" in entries and judge is not NOTHING:
+        if path and ".git" in entries and judge is not NOTHING and not self._is_archived:
             judge = self._ask_git(path) or _Rules()
         if GITS in entries and entries[GITS].is_file():
             file = ignore_files.read(self._top / path / GITS, path + GITS)
             if isinstance(judge, _Rules):
-                self._warn_of(path + GITS, file)  # in a checkout, `git status` shows what its lines do
+                if not self._is_archived:
+                    self._warn_of(path + GITS, file)  # in a checkout, `git status` shows what its lines do
                 judge = judge._replace(level=Level(file, len(judge.before + path), judge.level))
             elif judge is not NOTHING and not file.is_known_to_git:
                 level = Level(file, len(path), level)

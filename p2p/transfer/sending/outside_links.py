@@ -28,12 +28,17 @@ def find(top: Path, links: Iterable[str]) -> dict[str, str]:
                 target = _absolute_target(top / path)
                 if (path + target).isprintable() and not Path(target).is_relative_to(top.resolve()):
                     found[path] = target
+    check_number(found)
+    return found
+
+
+def check_number(found: Mapping[str, str]) -> None:
+    """Raises BadTree if a job cannot have so many links."""
     if len(found) > MAX_LINKS:
         raise BadTree(
             f"has {len(found):,} links that lead out of the folder, such as {next(iter(found))!r}, and a job can keep "
             f"{MAX_LINKS}; replace them with one link to a directory, or list them in .p2pignore"
         )
-    return found
 
 
 def _absolute_target(link: Path) -> str:

@@ -85,7 +85,7 @@ class Sender:
         paths = directory.paths
         sender = self if directory.renaming is None else replace(self, revise=directory.renaming.apply)
         manifest = _ManifestUpload(directory, self._send_manifest)
-        with _as_folder(scm_version.added_files(directory.top, set(paths))) as added:
+        with _as_folder({} if directory.is_archived else scm_version.added_files(directory.top, set(paths))) as added:
             sent = sender.send(directory.top, paths, added=added, on_read=manifest.start)
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root, sent.kept)

@@ -1,4 +1,8 @@
-"""Unpacks a small tar archive from a client that has no other way to send a folder, such as curl. Blocks."""
+"""Unpacks a small tar archive from a client that has no other way to send a folder, such as curl. Blocks.
+
+The unpacked links may lead anywhere, and a repository's configuration could make git run programs. Read the result only
+through `p2p.transfer.sending.archived`.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +21,7 @@ MAX_MEMBERS = 20_000
 MAX_DEPTH = 100
 _GZIP = b"\x1f\x8b"
 _OTHER_FORMATS = (b"PK\x03\x04", b"\xfd7zXZ", b"BZh9", b"\x28\xb5\x2f\xfd")  # zip, xz, bzip2 and zstd
+_APPLE_DOUBLE = b"\x00\x05\x16\x07"
 _END = bytes(tarfile.BLOCKSIZE)
 _TOO_LARGE = f"it has more than {MAX_BYTES >> 20} MiB or {MAX_MEMBERS:,} files"
 
@@ -25,8 +30,8 @@ def is_archive(raw: bytes) -> bool:
     return raw.startswith((_GZIP, *_OTHER_FORMATS)) or raw[257:263] in (b"ustar\0", b"ustar ")
 
 
-def unpack(raw: bytes, top: Path) -> None:
-    """Writes nothing outside the empty folder `top`. Raises BadTree."""
+def unpack(raw: bytes, top: Path) -> list[str]:
+    """Writes nothing outside the empty folder `top`. Returns the files of macOS that it left out. Raises BadTree."""
     if raw.startswith(_OTHER_FORMATS):
         raise BadTree("the archive must be a tar file, uncompressed or with gzip: tar cz")
     try:
@@ -34,27 +39,31 @@ def unpack(raw: bytes, top: Path) -> None:
             raw = gzip.GzipFile(fileobj=io.BytesIO(raw)).read(MAX_BYTES + 1)
         if len(raw) > MAX_BYTES:
             raise ValueError(_TOO_LARGE)
-        _unpack(raw, top.resolve())
+        return _unpack(raw, top.resolve())
     except (tarfile.TarError, zlib.error, EOFError, ValueError, OSError, RuntimeError) as error:
         raise BadTree(f"the archive cannot be unpacked: {error}") from None
 
 
-def _unpack(raw: bytes, top: Path) -> None:
-    size = 0
+def _unpack(raw: bytes, top: Path) -> list[str]:
+    size, left_out = 0, []
     with tarfile.open(fileobj=io.BytesIO(raw), mode="r:") as archive:
         for number, member in enumerate(archive, 1):
             size += member.size  # a sparse file is larger than its archive
             if size > MAX_BYTES or number > MAX_MEMBERS:
                 raise ValueError(_TOO_LARGE)
-            if not _is_left_out(PurePosixPath(member.name)):
+            if _is_apple_double(archive, member):
+                left_out.append(str(PurePosixPath(member.name)))
+            else:
                 _write(archive, member, top)
         if not raw.startswith(_END, archive.offset):  # tarfile stops silently at a missing or damaged header
             raise ValueError("it is incomplete")
+    return left_out
 
 
-def _is_left_out(name: PurePosixPath) -> bool:
-    """The configuration of a repository could make git run programs. The tar of macOS adds the ``._`` files."""
-    return ".git" in name.parts or name.name.startswith("._")
+def _is_apple_double(archive: tarfile.TarFile, member: tarfile.TarInfo) -> bool:
+    """The tar of macOS adds a ``._`` file for the attributes of another file."""
+    content = archive.extractfile(member) if member.isreg() and PurePosixPath(member.name).name[:2] == "._" else None
+    return content is not None and content.read(len(_APPLE_DOUBLE)) == _APPLE_DOUBLE
 
 
 def _write(archive: tarfile.TarFile, member: tarfile.TarInfo, top: Path) -> None:

@@ -12,10 +12,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.job_warnings import MAX_LISTED, MOST_NAMED, first_of
 from coordination.jobs.values.output_paths import contains, outermost
+from coordination.wording import few
 from p2p.transfer.project_manifest import ProjectManifest
-from p2p.transfer.sending import credentials, git, git_state, outside_links
+from p2p.transfer.sending import credentials, git, git_state, left_out, outside_links
 from p2p.transfer.sending.choose import OWN, Chosen, choose, folders_above
 from p2p.transfer.sending.earlier_run import EarlierRun
 from p2p.transfer.sending.not_sent import NotSent
@@ -30,8 +31,10 @@ _WORD = re.compile(r"""[^\s"'=<>|;&(),]+""")
 class WorkingDir:
     """Raises BadTree if the directory cannot be sent."""
 
+    is_archived = False  # otherwise it may be part of a checkout on this machine
+
     def __init__(self, top: Path) -> None:
-        self.top, self.chosen = top, choose(top)
+        self.top, self.chosen = top, choose(top, is_archived=self.is_archived)
         self.links = outside_links.find(top, self.chosen.links)
         self._not_sent = NotSent(top, self.chosen)
         self._withheld: list[bytes] = []
@@ -42,11 +45,12 @@ class WorkingDir:
 
     def withhold_credentials(self, token: str | None) -> None:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
-        chosen = self.chosen
-        found = [path for path in credentials.find(self.top, chosen.sizes, token) if path not in chosen.included]
-        if found:
+        if found := [path for path in self._credentials(token) if path not in self.chosen.included]:
             self._omit(found, CREDENTIAL)
             self._withheld += found
+
+    def _credentials(self, token: str | None) -> list[bytes]:
+        return credentials.find(self.top, self.chosen.sizes, token)
 
     def leave_out(self, file: Path, rule: str) -> None:
         """Removes this file, unless ``.p2pignore`` includes it. `rule` explains that to a job that misses it."""
@@ -68,6 +72,11 @@ class WorkingDir:
                 self._outputs.append(output)
 
     def _omit(self, found: list[bytes], rule: str) -> None:
+        self._remove(found)
+        self.chosen.omitted[:0] = [Omitted(name, rule, [name], 1) for name in map(os.fsdecode, found[:MOST_NAMED])]
+
+    def _remove(self, found: list[bytes]) -> None:
+        """Their folders stay."""
         chosen = self.chosen
         for path in found:
             del chosen.sizes[path]
@@ -75,7 +84,6 @@ class WorkingDir:
         emptied = {name.rpartition("/")[0] for name in names} - folders_above(map(os.fsdecode, chosen.sizes)) - {""}
         chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
         chosen.files -= len(found)
-        chosen.omitted[:0] = [Omitted(name, rule, [name], 1) for name in names[:MOST_NAMED]]
 
     @property
     def paths(self) -> list[bytes]:
@@ -114,7 +122,8 @@ class WorkingDir:
         lines = [self._not_sent.line()]
         if self._withheld:
             line = as_line(os.fsdecode(self._withheld[0]))
-            lines.append(f"credentials not sent: {_named(self._withheld)} (to send one, add {line} to {OWN})")
+            named = few([shown(path) for path in self._withheld], MAX_LISTED)
+            lines.append(f"credentials not sent: {named} (to send one, add {line} to {OWN})")
         if self._outputs:
             line = as_line(self._outputs[0])
             lines.append(f"declared outputs not sent: {first_of(self._outputs)} (to send one, add {line} to {OWN})")
@@ -133,6 +142,13 @@ class WorkingDir:
             lines.append(f"kept as links, whose targets are not sent and must exist on the node: {named}")
         return [line for line in lines if line]
 
+    def left_out(self) -> list[str]:
+        """One line for each reason why paths are not sent, apart from those that the `notices` name."""
+        named = {large.pattern for large in self._not_sent.large()} | set(map(os.fsdecode, self._withheld))
+        return left_out.lines(
+            [entry for entry in self.chosen.omitted if entry.pattern not in named], self.chosen.never_sent
+        )
+
     def job_fields(self, root: str, kept: Mapping[str, Any]) -> dict[str, Any]:
         """The fields of a job that runs in this directory. `kept` is the response of `upload.await_copies`. It lists
         the fields that the cluster accepts, because an older release rejects a job with an unknown one. Raises
@@ -145,7 +161,7 @@ class WorkingDir:
                 f"node and every voter, or else list the link in {OWN}"
             )
         optional: dict[str, Any] = {"links": self.links, "not_sent": self._not_sent.job_field()}
-        optional["git"] = git_state.state_of(self.top) if "git" in accepted else None
+        optional["git"] = git_state.state_of(self.top) if "git" in accepted and not self.is_archived else None
         return {"working_dir": root, **{name: value for name, value in optional.items() if value and name in accepted}}
 
 

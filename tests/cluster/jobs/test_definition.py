@@ -79,6 +79,24 @@ def test_command_and_archive_change_the_code_of_new_jobs_alike(worker, project):
     assert worker.request("POST", "/jobs", {"kind": "play"})[0] == 422
 
 
+def test_archive_keeps_what_git_ignores_and_the_command_names_it(worker, project):
+    (project / "shared").mkdir()
+    (project / "shared/rules").write_text("rules\n")
+    (project / "game/shared").symlink_to("../shared")
+    files = {".gitignore": "*.bin", "book.bin": "book\n", ".netrc": "login", "target/CACHEDIR.TAG": ""}
+    for name, text in {**files, "play": "#!/bin/sh\ncat book.bin shared/rules | tee played"}.items():
+        (project / "game" / name).parent.mkdir(exist_ok=True)
+        (project / "game" / name).write_text(text)
+    said = apply(worker, project, "--dry-run", "config/jobs.yaml").err
+    assert all(name in said for name in ("'book.bin'", "'.netrc'", "'target/'", "shared -> "))
+
+    (warning,) = post(worker, project, "tar cz .")[1]["warnings"]
+    assert warning.startswith("the folder ../game: credentials not sent: '.netrc'")
+    (project / "shared/rules").unlink()
+    assert play(worker) == "book\nrules\n"
+    assert apply(worker, project, "--reset").code == DONE
+
+
 @pytest.mark.parametrize(
     ("command", "message"),
     [

@@ -85,6 +85,7 @@ async def apply(request: web.Request) -> Json[DefinitionPlan]:
     """Validates a jobs.yaml, and makes it the cluster's definition of its kinds, schedules and loops. With
     `Content-Type: application/octet-stream`, the body is the file itself, or a tar archive of `jobs.yaml` and the
     folders that it names. An archive may use gzip, and has at most 16 MiB, or 128 MiB and 20,000 files unpacked.
+    Its folders are taken as they were packed, whatever git ignores, and `warnings` names all that is left out.
     Repeating a request changes nothing."""
     node = context(request)
     await node.read_point(request)  # a deposed leader must not respond that nothing changes

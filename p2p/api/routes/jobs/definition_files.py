@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import tempfile
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from config import documents
 from config.documents import Unreadable
@@ -12,14 +14,13 @@ from coordination.errors import InvalidInput, Refused
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.jobs.kinds import FILE_NAME, MAX_APPLIED_BYTES, Kinds
 from p2p.transfer.sending import tar_archive
-from p2p.transfer.sending.omitted import JOB_FILE
+from p2p.transfer.sending.archived import Archive, ArchivedDir
 from p2p.transfer.sending.sender import Sender
-from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import BadTree
 
 
 def read(raw: bytes, sender: Sender) -> Kinds:
-    """Uploads the folders of an archive as ``p2pctl`` would. Raises InvalidInput and Refused."""
+    """Uploads the folders of an archive, and warns of all that it leaves out. Raises InvalidInput and Refused."""
     try:
         return _from_archive(raw, sender) if tar_archive.is_archive(raw) else _from_text(raw)
     except InvalidInput as error:
@@ -41,22 +42,29 @@ def _from_text(raw: bytes) -> Kinds:
 
 def _from_archive(raw: bytes, sender: Sender) -> Kinds:
     with tempfile.TemporaryDirectory(prefix="p2p-") as place:
-        top = Path(place).resolve()
         try:
-            tar_archive.unpack(raw, top)
+            archive = Archive(raw, Path(place).resolve())
         except BadTree as error:
             raise InvalidInput("", str(error)) from None
-        file = _jobs_file_in(top)
+        file = _jobs_file_in(archive.top)
         kinds = _from_text(file.read_bytes())
         folders = {}
         for folder, kind in kinds.named_folders.items():
             try:
-                directory = WorkingDir(_folder_in(top, file, folder))
-                directory.leave_out(file, JOB_FILE)
-                folders[folder] = sender.send_working_dir(directory, _reject_large)
+                folders[folder] = _send(archive.working_dir(folder, file), folder, sender)
             except BadTree as error:
                 raise kinds.error_at(("kinds", kind), "working_dir", str(error)) from None
+        for line in archive.left_out(file):
+            sender.warn(line)
         return kinds.with_folders(folders)
+
+
+def _send(directory: ArchivedDir, name: str, sender: Sender) -> dict[str, Any]:
+    named = replace(sender, warn=lambda text: sender.warn(f"the folder {name}: {text}"))
+    fields = named.send_working_dir(directory, _reject_large)
+    for line in directory.left_out():
+        named.warn(line)
+    return fields
 
 
 def _jobs_file_in(top: Path) -> Path:
@@ -68,13 +76,6 @@ def _jobs_file_in(top: Path) -> Path:
     if len(found) > 1 and len(found[0].parts) == len(found[1].parts):
         raise InvalidInput("", f"the archive has both {found[0].relative_to(top)} and {found[1].relative_to(top)}")
     return found[0]
-
-
-def _folder_in(top: Path, file: Path, name: str) -> Path:
-    folder = Path(os.path.realpath(file.parent / name))
-    if not (folder.is_relative_to(top) and os.path.isdir(folder)):  # noqa: PTH112 - the name may be too long
-        raise BadTree(f"the archive has no folder {name}, relative to {file.relative_to(top)}")
-    return folder
 
 
 def _reject_large(size: int) -> None:

@@ -65,8 +65,8 @@ def test_member_outside_the_folder_is_rejected(top, members):
     assert (outside.read_text(), outside.stat().st_nlink) == ("kept", 1)
 
 
-def test_file_replaces_a_link_of_its_name_and_metadata_is_left_out(top):
-    members = ("a", tarfile.SYMTYPE, "../outside"), file("a"), file("._a"), file(".git/config")
+def test_file_replaces_a_link_of_its_name(top):
+    members = ("a", tarfile.SYMTYPE, "../outside"), file("a")
     tar_archive.unpack(archive_of(*members), top)
     assert sorted(top.parent.rglob("*")) == [top, top / "a"]
 
