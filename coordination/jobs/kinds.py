@@ -10,7 +10,7 @@ import difflib
 import math
 import os
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from copy import copy
 from itertools import islice, product
 from pathlib import Path
@@ -40,6 +40,7 @@ RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides t
 MAX_TRIGGERS = 1_000  # of one kind
 MAX_KEPT = 100_000
 _PLACEHOLDER = name_params.PLACEHOLDER
+_SHELL_VARIABLE = re.compile(rf"\${_PLACEHOLDER.pattern}")
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
 
 
@@ -83,7 +84,10 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
 
     description: str = Field("", description="description of the kind, for display only")
     aliases: list[ShortWord] = Field(default_factory=list, description="alternative names of the kind")
-    command: list[Argument] | None = Field(None, description="program and arguments; `{name}` is replaced by a param")
+    command: list[Argument] | None = Field(
+        None,
+        description="program and arguments; `{name}` is replaced by a param, and `${name}` stays unless it is a param",
+    )
     working_dir: Annotated[Text, Field(min_length=1, max_length=4096)] | None = Field(
         None, description="folder with the program, relative to this file; applying the file uploads it"
     )
@@ -119,9 +123,9 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
 
     @property
     def placeholders(self) -> set[str]:
-        """The params that its command and its names of files use."""
-        in_command = {name for part in self.command or () for name in _PLACEHOLDER.findall(part)}
-        return in_command | self.params_of_names
+        """The params that its command and its names of files need. ``${HOME}`` needs none."""
+        parts = (_SHELL_VARIABLE.sub("$", part) for part in self.command or ())
+        return {name for part in parts for name in _PLACEHOLDER.findall(part)} | self.params_of_names
 
     @property
     def params_of_names(self) -> set[str]:
@@ -314,7 +318,8 @@ class Kinds:
 
         In a kind's template every placeholder must be filled and every param must be used or have a default; in a
         job's own command only the params it gives are replaced, so that braces in JSON arguments stay as they are.
-        ``{array_index}`` of an array is filled when its members are made.
+        ``{array_index}`` of an array is filled when its members are made. ``${name}`` is left to the shell, unless
+        the job has a param of that name.
         """
         kind = self.by_name[name]
         if spec.command is not None:
@@ -326,7 +331,7 @@ class Kinds:
         placeholders = kind.placeholders
         known = placeholders | set(kind.params)
         for key in spec.params:
-            if key not in known:
+            if key not in known and key not in _shell_variables(kind.command):
                 near = difflib.get_close_matches(key, known, 1)
                 hint = f"; did you mean {near[0]!r}?" if near else f"; it takes {', '.join(sorted(known)) or 'none'}"
                 raise InvalidInput(f"params.{key}", f"kind {name!r} has no such param{hint}")
@@ -336,7 +341,23 @@ class Kinds:
         for key in sorted(placeholders):
             if key not in values:
                 raise InvalidInput(f"params.{key}", f"kind {name!r} needs it")
-        return [_PLACEHOLDER.sub(lambda m: param_text(values[m[1]]), part) for part in kind.command]
+        texts = {key: param_text(value) for key, value in values.items()}
+        return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), part) for part in kind.command]
+
+    def command_warnings(self, spec: JobSpec, name: str, of_grid: Collection[str] = ()) -> list[str]:
+        """About each ``${name}`` in the job's command that a param replaces, although it looks like a variable."""
+        kind = self.by_name[name]
+        command, params = (
+            (kind.command, kind.params | spec.params) if spec.command is None else (spec.command, spec.params)
+        )
+        filled = {key for key, value in params.items() if value != f"{{{key}}}"}.union(of_grid)
+        if spec.array is not None:
+            filled.add("array_index")
+        return [
+            f"command: ${{{key}}} becomes a $ and the value of the param {key}; "
+            f"write {{{key}}} for the param, or ${key} for the shell's variable"
+            for key in (sorted(filled & _shell_variables(command or ())) if filled else ())
+        ]
 
     def filled(self, words: list[str], spec: JobSpec, name: str) -> list[str]:
         """Paths or arguments of a job, with ``{param}`` filled in from the same values as in its command. Those that
@@ -346,6 +367,10 @@ class Kinds:
         values = {**kind.params, **spec.params} if are_of_kind else spec.params
         texts = {key: param_text(value) for key, value in values.items()}
         return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
+
+
+def _shell_variables(command: Iterable[str]) -> set[str]:
+    return {name for part in command for name in _SHELL_VARIABLE.findall(part)}
 
 
 def field_steps(field: str) -> list[str | int]:

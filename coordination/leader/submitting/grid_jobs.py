@@ -47,6 +47,10 @@ class GridJob:
         self.warnings: list[str] = []  # filled by `command`
 
     @property
+    def names(self) -> list[str]:
+        return self._grid.names
+
+    @property
     def stored(self) -> dict[str, Any]:
         """What the array's spec has in addition to those of its members."""
         return {key: getattr(self.spec, key) for key in KEYS if getattr(self.spec, key) is not None}

@@ -221,6 +221,7 @@ class Submission:
             values |= {"max_attempts": 1, "preemptible": bool(spec.preemptible), "idle_seconds": idle}
         values["env"] = {**self._env, **kind.env, **spec.env}
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
+        self._warn(kinds.command_warnings(spec, name, grid.names if grid else ()))
         if spec.stop_early is not None:
             self._warn(halving.warnings(spec.stop_early, spec.metrics))
         if spec.share:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,26 @@ def test_template_is_filled_from_the_job_then_from_the_kind() -> None:
 
 def test_value_is_not_filled_again() -> None:
     assert filled(kind="play", params={"game": "{n}", "x": 1})[2] == "{n}"
+
+
+@pytest.mark.parametrize(
+    ("script", "job", "expected", "warned"),
+    [
+        ("${HOME} ${A:-x} ${#A} ${n%.*} $n ${A:-{n}}", {}, "${HOME} ${A:-x} ${#A} ${n%.*} $n ${A:-5}", []),
+        ("{n} ${n}", {}, "5 $5", ["${n}"]),
+        ("${cost}", {"params": {"cost": 3}}, "$3", ["${cost}"]),
+        ("${HOME}", {"params": {"HOME": "{HOME}"}}, "${HOME}", []),
+        ("${lr} ${HOME}", {"grid": {"lr": [1, 2]}}, "${lr} ${HOME}", ["${lr}"]),
+        ("${array_index}", {"array": "1-2"}, "${array_index}", ["${array_index}"]),
+        ("", {"command": ["sh", "${n} ${m}"], "params": {"m": 1}}, "${n} $1", ["${m}"]),
+    ],
+)
+def test_shell_variable_passes_through_unless_it_is_a_param(script, job, expected, warned) -> None:
+    submission = Submission(Kinds({"shell": Kind(command=["sh", script], params={"n": 5})}, {}), 0, batch=False)
+    submission.add({"kind": "shell", **job})
+    (new,), _ = submission.finish()
+    assert json.loads(new.spec)["command"] == ["sh", expected]
+    assert [warning.split()[1] for warning in submission.warnings] == warned
 
 
 def test_own_command_keeps_braces_it_gives_no_param_for() -> None:

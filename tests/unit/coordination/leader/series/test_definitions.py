@@ -58,6 +58,12 @@ async def test_cycle_can_start_from_an_upload_or_from_a_kind_that_users_submit(f
     assert (await fleet.define(text))["warnings"] == []
 
 
+async def test_shell_variable_is_a_warning_only_if_a_param_replaces_it(fleet):
+    text = "kinds: {play: {command: [sh, -c, '${HOME}/play ${size}'], populate: {pending: 1, vary: {size: [9]}}}}"
+    (warning,) = (await fleet.define(text))["warnings"]
+    assert warning.startswith("kinds.play.command: ${size} becomes")
+
+
 async def test_name_that_users_may_yet_upload_is_only_a_warning(fleet):
     (warning,) = (await fleet.define(INFERENCE))["warnings"]
     assert "nothing publishes 'uploads'" in warning
