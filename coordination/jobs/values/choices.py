@@ -13,6 +13,7 @@ from coordination.jobs.values.file_names import check_name
 
 LATEST = "latest"
 NEW = "new"
+PROMOTED = "promoted"  # the tag of a model's current version
 _WINDOW = re.compile(r"last([1-9][0-9]{0,8})([smhdw]?)")
 _UNIT_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000, "w": 604_800_000}
 _TAG = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:/-]{0,63}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Annotated
@@ -25,6 +25,7 @@ from coordination.leader.definitions.changes import DefinitionChange
 from coordination.leader.definitions.flows import Flow
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.submitting.named_files import about_promotion
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import Applied
 from coordination.reads.reader import QueueReader
@@ -160,10 +161,7 @@ class Applier:
 
     async def _unmet(self, required: checks.Requirements) -> list[str]:
         """These are no errors, because a job may publish the files later."""
-        missing = await self._dispatcher.ask(
-            lambda reader: [name for name in required.files if reader.files.find(*split_version(name)) is None]
-        )
-        warnings = [f"{required.files[name]} needs the files {name!r}, which do not exist yet" for name in missing]
+        warnings = await self._dispatcher.ask(partial(_about_files, required.files))
         for secret, place in required.secrets.items():
             try:
                 await self._dispatcher.secrets().check({secret: place})
@@ -188,6 +186,17 @@ class Applier:
     async def _update_schedules(self) -> None:
         with suppress(Refused, OutcomeUnknown):  # every leader does this before it runs a schedule
             await self._scheduler.follow_definition()
+
+
+def _about_files(places: Mapping[str, str], reader: QueueReader) -> list[str]:
+    """`places` is `Requirements.files`."""
+    warnings = []
+    for name, place in places.items():
+        if (version := reader.files.find(*split_version(name))) is None:
+            warnings.append(f"{place} needs the files {name!r}, which do not exist yet")
+        else:
+            warnings += about_promotion(reader, name, version, place)
+    return warnings
 
 
 def _existing(flows: Sequence[Flow], reader: QueueReader) -> set[str]:

@@ -27,6 +27,7 @@ from coordination.reads.files.names import Version
 from coordination.reads.reader import QueueReader
 
 LARGE_BYTES = 64 << 20  # from this size, a job prefers nodes that already have the input
+SEARCHED_VERSIONS = 1_000  # for a promoted one, because every submission pays for the search
 SAMPLED_VERSIONS = 16  # of a window; a job prefers the node that has most of them
 
 
@@ -107,9 +108,23 @@ def look_up(named: Mapping[str, str], now_ms: int, reader: QueueReader) -> tuple
                 warnings.append(f"{field}: there are no files {choice.name!r} yet, so the job may get an empty folder")
         elif (version := reader.files.find(*split_version(text))) is not None:
             found[text] = version
+            warnings += about_promotion(reader, text, version, field)
         else:
             raise InvalidInput(field, f"there are no files {text!r}; p2pctl files lists them")
     return found, warnings[:MOST_NAMED]
+
+
+def about_promotion(reader: QueueReader, text: str, version: Version, field: str) -> list[str]:
+    """A warning if the input `text` is a plain name, and its newest `version` is not the promoted one."""
+    if "@" in text:
+        return []
+    promoted = reader.files.newest_with_tag(text, choices.PROMOTED, version.version - SEARCHED_VERSIONS)
+    if promoted in (None, version.version):
+        return []
+    return [
+        f"{field}: {text} is its newest version, {version.version}, and not the promoted version {promoted}; "
+        f"write {text}@{choices.PROMOTED} or {text}@{choices.LATEST} to choose"
+    ]
 
 
 def _preferred(reader: QueueReader, choice: Choice, now_ms: int, field: str) -> frozenset[str]:

@@ -60,6 +60,12 @@ def select(run: Run, name: str, form: str, now_ms: int, used: int = 0) -> list[i
     return sorted(version for (version,) in rows.fetchall())
 
 
+def newest_with_tag(run: Run, name: str, tag: str, first: int) -> int | None:
+    """Searches only the versions from `first` on."""
+    query = f"{_VERSIONS} AND version >= ? AND {_HAS_TAG} ORDER BY version DESC LIMIT 1"
+    return next((version for (version,) in run(query, (name, first, tag)).fetchall()), None)
+
+
 def choose(run: Run, seq: int, given: Input, now_ms: int, used: int) -> Chosen:
     """The input for the next attempt of job number `seq`. Raises Gone."""
     name, form = given["name"], given["choice"]

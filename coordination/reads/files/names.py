@@ -256,6 +256,10 @@ class FileReads:
         """See `choosing.select`."""
         return choosing.select(self._run, name, form, now_ms)
 
+    def newest_with_tag(self, name: str, tag: str, first: int) -> int | None:
+        """See `choosing.newest_with_tag`."""
+        return choosing.newest_with_tag(self._run, name, tag, first)
+
     def deleted_among(self, name: str, versions: str) -> str:
         """Such as ``games@3-7 was deleted``, or "" if all of these chosen versions exist."""
         ranges = choices.ranges_of(versions)

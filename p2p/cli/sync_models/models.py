@@ -15,13 +15,14 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from coordination.http.endpoint import JsonObject
+from coordination.jobs.values.choices import PROMOTED
 from coordination.wording import size_of
 from p2p.cli.client import Client, ask_until
 from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output.terminal import Bar
 from p2p.system.errors import CliError, Usage
 
-KIND, PROMOTED = "model", "promoted"
+KIND = "model"
 MOST_AT_ONCE = 16
 PATIENCE_SECONDS = 60.0  # how long an unresponsive node is retried
 AGAIN_SECONDS = 1.0

@@ -47,6 +47,20 @@ async def test_plain_name_is_still_chosen_at_the_submission(fleet):
     assert fleet.start(id)["inputs"]["in"] == {"name": "data", "version": 1, "root": root_of(1)}
 
 
+async def test_plain_name_is_a_warning_if_an_older_version_is_promoted(fleet):
+    async def warnings(text):
+        body = {"command": ["true"], "inputs": {"in": text}}
+        submitted = await fleet.dispatcher.submitter.submit([body], batch=False, key="", digest="")
+        applied = await fleet.define(f"kinds: {{play: {{command: [play], inputs: {{in: {text}}}}}}}")
+        return [*submitted.get("warnings", ()), *applied["warnings"]]
+
+    fleet.put("data", 1, tags=("promoted",))
+    assert await warnings("data") == []
+    fleet.put("data", 2)
+    assert ["not the promoted version 1" in warning for warning in await warnings("data")] == [True, True]
+    assert await warnings("data@2") == await warnings("data@latest") == []
+
+
 async def test_name_without_a_version_is_an_empty_folder_and_a_warning(fleet):
     body = {"command": ["true"], "inputs": {"in": "nett@latest"}}
     response = await fleet.dispatcher.submitter.submit([body], batch=False, key="", digest="")
