@@ -118,7 +118,7 @@ def test_restart_of_the_populator_reads_the_file_again_unless_it_is_invalid(tmp_
     (file := tmp_path / "jobs.yaml").write_text("kinds: {}")
     with NodeProcess(tmp_path / "n1", ["--no-worker", "--jobs-file", str(file)]) as node:
         file.write_text("kinds: {play: {command: [play], inputs: [model], populate: {pending: 2}}}")
-        assert p2pctl("nodes", "daemons", "restart", "queue_populator", via=node).err == ""
+        assert "nothing publishes 'model'" in p2pctl("nodes", "daemons", "restart", "queue_populator", via=node).err
         file.write_text("kinds:\n  play: {comand: [other]}")
         assert f"{file}:2: " in p2pctl("nodes", "daemons", "restart", "queue_populator", via=node).err
         wait_until(lambda: "populator: kind play: cannot be submitted" in p2pctl("cluster", "doctor", via=node).out)
