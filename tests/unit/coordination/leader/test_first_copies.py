@@ -229,7 +229,9 @@ async def test_release_agrees_on_its_own_jobs_and_its_queue_takes_copies_after_t
     path = str(tmp_path / "state.db")
     results, tables = written_by_release(unpack(FIFTH_RELEASE, tmp_path / "build"), path, entries)
     our_results, our_tables = applied(ROOT, entries, at_once=3)
-    assert results == tuple((answer.replace(", repeated_for=(), windows=None", ""), events) for answer, events in our_results)
+    assert results == tuple(
+        (answer.replace(", repeated_for=(), windows=None", ""), events) for answer, events in our_results
+    )
     assert tables.items() <= our_tables.items()
 
     async with leading(Cluster(path)) as upgraded:
