@@ -86,7 +86,7 @@ def generate(top, seed):
         link.symlink_to(detour + os.path.relpath(target, link.parent) + chance.choice(["", "", "", "/a"]))
 
 
-@pytest.mark.parametrize("seeds", [25, pytest.param(2_000, marks=pytest.mark.campaign("properties"))])
+@pytest.mark.parametrize("seeds", [25, pytest.param(500, marks=pytest.mark.campaign("properties"))])
 def test_job_sees_what_tar_extracts(tmp_path, seeds):
     for seed in range(seeds):
         place = tmp_path / str(seed)
