@@ -9,7 +9,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import secrets
 import threading
 from collections.abc import Callable, Mapping
@@ -23,12 +22,14 @@ from coordination import live
 from coordination.answers import Answer, Count
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.definition_digests import of_definition
 from coordination.jobs.kinds import Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted_of
 from coordination.leader.auto_submit.standing import Standing
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
+from coordination.queue import commands as c
 from coordination.responses import At, says
 
 WAIT_SECONDS = 0.01
@@ -74,7 +75,7 @@ class Populator:
         self._is_switched_on = enabled
         self._can_run_example = can_run_example
         self._totals = dict(totals or {})
-        self._added_at: dict[str, int] = {}  # kind -> monotonic ms
+        self._added_at: dict[str, tuple[int, int]] = {}  # kind -> (term, monotonic ms)
         self._filling = threading.Lock()  # not an asyncio lock, because operators' calls run on their own event loops
         self.last_populate_ms: int | None = None
         self.last_error: str | None = None
@@ -82,11 +83,10 @@ class Populator:
         self._why: dict[str, str] = {}
         self._rejected: set[str] = set()  # the kinds whose jobs cannot be submitted
         self._paused: set[str] = set()  # the kinds whose jobs all fail
-        self._failed_earlier: dict[str, int] | None = {}  # under earlier definitions, by kind; None: not counted yet
         self._changed_ms = 0  # when this leader last saw the definition change
         self._troubles: dict[str, tuple[str, ...]] = {}  # the problems of single series, by kind
         self._trigger_changes = 0  # the queue's, when a job last completed or a version was put
-        dispatcher.definitions.on_change.append(self._forget_failures)
+        dispatcher.definitions.on_change.append(self._end_delays)
 
     @property
     def leads(self) -> bool:
@@ -118,10 +118,9 @@ class Populator:
         self._dispatcher.hooks.job_completed.append(check_triggers)
         self._dispatcher.hooks.files_put.append(check_triggers)
 
-    def _forget_failures(self) -> None:
+    def _end_delays(self) -> None:
         """A new definition may be the fix for a paused kind, which must not wait for an hour."""
         if self.leads:
-            self._failed_earlier = None
             self._changed_ms = self._dispatcher.now_ms()
 
     async def apply_keep(self) -> None:
@@ -194,11 +193,12 @@ class Populator:
     async def _submit(self, want: Wanted) -> int:
         if not want.jobs:
             return 0
+        self._added_at.pop(want.kind, None)  # if the outcome stays unknown, only the queue knows the time
         key = f"populator-{secrets.token_hex(12)}"
         answer = await self._dispatcher.submitter.submit(
             want.jobs, batch=True, key=key, digest="", user="populator", by="populator"
         )
-        self._added_at[want.kind] = self._dispatcher.mono_ms()
+        self._added_at[want.kind] = (self._dispatcher.terms_begun, self._dispatcher.mono_ms())
         return sum(answer["created"])
 
     def _note(self, kind: str, why: str, *, is_rejected: bool = False, is_paused: bool = False) -> None:
@@ -220,21 +220,23 @@ class Populator:
 
     async def _counts(self) -> dict[str, KindCounts]:
         dispatcher, applied = self._dispatcher, self._dispatcher.definitions.applied
-        changed_ms = max(self._changed_ms, applied.at_ms if applied else 0)
-        standing = Standing(dispatcher.kinds, dispatcher.now_ms(), changed_ms, dispatcher.keeper.held)
-        counts, failed_ever = await dispatcher.ask(standing.read)
-        if self._failed_earlier is None:
-            self._failed_earlier = failed_ever
-        now = dispatcher.mono_ms()
+        now = dispatcher.now_ms()
+        changes = (self._changed_ms, applied.at_ms if applied else 0)
+        changed_ms = max((at_ms for at_ms in changes if at_ms <= now), default=0)  # the clock may have gone back
+        standing = Standing(dispatcher.kinds, now, changed_ms, dispatcher.keeper.held, dispatcher.level() >= c.SERIES)
+        counts = await dispatcher.ask(standing.read)
         return {
-            kind: replace(
-                found,
-                failed_hour=min(found.failed_hour, failed_ever.get(kind, 0) - self._failed_earlier.get(kind, 0)),
-                # The queue has no such time while a voter runs an older release.
-                since_added=min(found.since_added, (now - self._added_at.get(kind, -math.inf)) / 1000),
-            )
+            kind: replace(found, since_added=self._since_added(kind, found.since_added))
             for kind, found in counts.items()
         }
+
+    def _since_added(self, kind: str, by_queue: float) -> float:
+        """Prefers the monotonic clock, which never steps, unless another leader may have added jobs since."""
+        if kind not in self._added_at:
+            return by_queue
+        term, at_ms = self._added_at[kind]
+        elapsed = (self._dispatcher.mono_ms() - at_ms) / 1000
+        return elapsed if term == self._dispatcher.terms_begun else min(elapsed, by_queue)
 
     async def health(
         self, daemon: DaemonState, daemon_error: str | None = None, *, with_targets: bool = True
@@ -317,7 +319,8 @@ class Populator:
         populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
         if not self._is_switched_on:
             return [NOTHING_RUNS] if populated or kinds.loops else []
-        warnings = list(self.loops.paused) if kinds.loops else []
+        is_changed = of_definition(kinds) != of_definition(self._dispatcher.kinds)  # which resumes the loops
+        warnings = list(self.loops.paused) if kinds.loops and not is_changed else []
         for name, kind in populated.items():
             if reason := self._missing_package(kind):
                 warnings.append(f"kinds.{name} is not populated: {reason}")

@@ -27,6 +27,8 @@ def in_definition(kinds: Kinds) -> Iterator[Place]:
     for name, schedule in kinds.schedules.items():
         yield from (("schedules", name, "job", key) for key in in_job(schedule.job))
     for name, loop in kinds.loops.items():
+        if "on_failure" in loop.model_fields_set:
+            yield ("loops", name, "on_failure")
         for number, job in enumerate(loop.jobs):
             yield from (("loops", name, "jobs", number, key) for key in in_job(job))
 

@@ -1,10 +1,7 @@
-"""Schedules of recurring jobs: their validation and next due time. Pure except for the time zone database.
+"""Schedules of recurring jobs: their validation, and their records. `due_times` says when they are due.
 
 `coordination.leader.auto_submit.schedules` submits due jobs on the leader. `schedule_table` stores each schedule's next
 due time, so that a new leader neither repeats nor misses a run.
-
-`cronsim` parses the five fields, and handles daylight saving time like Debian's cron: a fixed hour that is skipped runs
-at the change, a repeated one runs once, and ``*`` hours follow the clock.
 """
 
 from __future__ import annotations
@@ -18,6 +15,7 @@ from cronsim import CronSim, CronSimError
 from pydantic import AfterValidator, Field, model_validator
 from typing_extensions import TypedDict
 
+from coordination.jobs import due_times
 from coordination.jobs.field_types import StrictModel
 from coordination.jobs.job import JobSpec
 from coordination.jobs.states import JobState
@@ -36,7 +34,8 @@ _REFERENCE = datetime(2024, 1, 1, tzinfo=UTC)
 
 
 @lru_cache(maxsize=64)
-def _zone(name: str) -> tzinfo:
+def zone_named(name: str) -> tzinfo:
+    """Raises ValueError."""
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
@@ -44,7 +43,7 @@ def _zone(name: str) -> tzinfo:
 
 
 def _timezone(name: str) -> str:
-    _zone(name)
+    zone_named(name)
     return name
 
 
@@ -91,13 +90,7 @@ class Schedule(StrictModel):
 
     def due_after(self, now_ms: int) -> int:
         """The first due time after `now_ms`, unix milliseconds; 0 = never."""
-        if not self.enabled:
-            return 0
-        now = datetime.fromtimestamp(now_ms // 1000, _zone(self.timezone))
-        try:
-            return round(next(CronSim(self.cron, now)).timestamp() * 1000)
-        except StopIteration:
-            return 0
+        return due_times.due_after(self.cron, zone_named(self.timezone), now_ms) if self.enabled else 0
 
 
 class ScheduleRecord(TypedDict):

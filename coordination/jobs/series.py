@@ -15,6 +15,8 @@ from typing_extensions import TypedDict
 KEY_PREFIX = "after:"  # of the unique key of a triggered job
 MARK: Final = "series"  # its key in a job's spec
 WAS_STALE: Final = "was_stale"  # likewise: the job has completed from a stale start, and so has used nothing
+PAUSE_AFTER_FAILURES = 10  # in a row, of a kind with `pending`; more jobs would only waste resources
+EXCUSED = "excused"  # among a kind's totals: the failed jobs that do not use up its `populate.total`
 
 # Who has submitted a job: the populator, a loop or a schedule, or anyone else.
 Submitter = Literal["populator", "recurring", "user"]
@@ -53,6 +55,7 @@ class Mark(TypedDict):
     key: str
     params: Mapping[str, str]  # see `Series`
     by: Submitter
+    definition: NotRequired[str]  # of the populator's jobs: a digest of the kind (`definition_digests`)
     after: NotRequired[Mapping[str, int]]  # the trigger that has submitted it
     # Once its inputs are chosen, by name: the last version that was used before, and the last that its completion uses.
     uses: NotRequired[Mapping[str, list[int]]]

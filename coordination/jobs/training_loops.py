@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field, model_validator
 
@@ -39,6 +39,11 @@ class TrainingLoop(StrictModel):
     until: Annotated[dict[NumberName, Number], Field(max_length=10)] = Field(
         default_factory=dict,
         description="stop when `iteration`, or a metric in the last job's result, reaches its value; empty: never",
+    )
+    on_failure: Literal["pause", "retry"] = Field(
+        "pause",
+        description="what follows a failed iteration; pause: wait for an operator or a changed definition; retry: "
+        "repeat it after a delay that doubles from 10 seconds to an hour",
     )
 
     @model_validator(mode="after")

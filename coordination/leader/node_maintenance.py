@@ -19,6 +19,7 @@ from coordination.leader.core import LeaderCore
 from coordination.leader.files.departures import FOR_REMOVAL, DepartureReports
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
+from coordination.queue.state_machine import CLOCK_STEP_MS
 from coordination.reads.error_groups import FailedJob, error_groups
 from coordination.reads.reader import NodeMark, QueueReader
 from coordination.reads.tries import TriedJob
@@ -195,7 +196,7 @@ class NodeMaintenance:
     async def look_for_trouble(self) -> None:
         """Cordons nodes on which jobs keep failing, and lifts automatic cordons that have expired."""
         now_ms = self._clock.now_ms()
-        for mark in [mark for mark in self.marks.values() if _is_own(mark) and now_ms >= _until_ms(mark)]:
+        for mark in [mark for mark in self.marks.values() if _is_own(mark) and _has_expired(mark, now_ms)]:
             if await self._mark_automatically(mark, c.MarkNode(now_ms, mark.node, False, False, 0, "")):
                 self._failing.forget(mark.node)
         await self._cordon_black_holes()
@@ -273,6 +274,11 @@ class NodeMaintenance:
 def _is_own(mark: NodeMark) -> bool:
     """Whether this is an automatic cordon."""
     return bool(mark.cordoned) and not mark.draining and mark.reason.startswith(AUTOMATIC)
+
+
+def _has_expired(mark: NodeMark, now_ms: int) -> bool:
+    """An end beyond the longest pause was chosen by a clock that has since been corrected."""
+    return not now_ms < _until_ms(mark) <= now_ms + LONGEST_PAUSE_MS + CLOCK_STEP_MS
 
 
 def _until_ms(mark: NodeMark) -> int:

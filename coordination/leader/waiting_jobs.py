@@ -13,6 +13,7 @@ from coordination.leader.core import LeaderCore
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.placement import Placement
 from coordination.queue import commands as c
+from coordination.queue.state_machine import CLOCK_STEP_MS
 from coordination.scheduling.pending_reasons import AbsentNode, PendingReasons, nobody_asks
 from coordination.scheduling.reasons import Miss
 from coordination.wording import count
@@ -44,7 +45,9 @@ class WaitingJobs:
         if not self._state.waiting_total:
             return 0
         due = await leader.ask(lambda reader: reader.next_due_ms())
-        if due is None or due > self._clock.now_ms():
+        now = self._clock.now_ms()
+        has_gone_back = now < self._state.now_ms - CLOCK_STEP_MS  # then any entry shortens the backoffs
+        if due is None or (due > now and not has_gone_back):
             return 0
         n: int = await leader.propose(c.Wake(self._clock.now_ms(), limit))
         return n

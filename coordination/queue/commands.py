@@ -101,6 +101,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
     "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
+    "RunSchedule": {"corrects": SERIES},
     "NoteResume": {"details": WARNINGS},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS, "details": WARNINGS},
@@ -713,7 +714,7 @@ class DropSchedule:
 class RunSchedule:
     """Submits a schedule's jobs for the due time `due_ms`, and sets the next due time. The command is ignored unless
     `due_ms` is the current due time, so each run happens once across leaders. Without jobs, the run is skipped and
-    `note` gives the reason."""
+    `note` gives the reason. With `corrects`, there is no run and no skip: the clock has gone back."""
 
     at_ms: int
     name: str
@@ -721,6 +722,7 @@ class RunSchedule:
     next_ms: int
     jobs: tuple[NewJob, ...]
     note: str
+    corrects: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,6 +51,10 @@ UPDATE schedules SET due_ms = ?, runs = runs + ?, skipped = skipped + ?, last_du
 -- name: due_schedules | the schedules that are due
 SELECT name, due_ms, body FROM schedules INDEXED BY schedules_due WHERE due_ms > 0 AND due_ms <= ? ORDER BY due_ms, name
 
+-- name: schedule_times | when each enabled schedule is due, and whether it has been due before
+SELECT name, due_ms, json_extract(body, '$.cron'), coalesce(json_extract(body, '$.timezone'), 'UTC'), last_due_ms IS NOT NULL
+FROM schedules INDEXED BY schedules_due WHERE due_ms > 0
+
 -- name: next_schedule | when the next one is due
 SELECT min(due_ms) FROM schedules INDEXED BY schedules_due WHERE due_ms > 0
 

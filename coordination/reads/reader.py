@@ -45,6 +45,7 @@ from coordination.jobs.records import (
     add_warnings,
 )
 from coordination.jobs.schedules import ScheduleRecord
+from coordination.jobs.series import EXCUSED
 from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
@@ -653,6 +654,10 @@ class QueueReader:
         """When the next schedule is due; None if none ever is."""
         return cast(int | None, self._all("next_schedule")[0][0])
 
+    def schedule_times(self) -> list[tuple[str, int, str, str, bool]]:
+        """(name, due time, cron, time zone, whether it has been due before) of each enabled schedule."""
+        return cast(list[tuple[str, int, str, str, bool]], self._all("schedule_times"))
+
     def due_schedules(self, now_ms: int) -> list[tuple[str, int, str]]:
         """(name, due time, body) of each due schedule."""
         return cast(list[tuple[str, int, str]], self._all("due_schedules", (now_ms,)))
@@ -788,7 +793,7 @@ class QueueReader:
 
     def totals(self) -> dict[tuple[str, str], int]:
         """(kind, what) -> jobs since the queue was made; what as in `ends_since`."""
-        return {(kind, what): n for kind, what, n in self._all("totals")}
+        return {(kind, what): n for kind, what, n in self._all("totals") if what != EXCUSED}
 
     def oldest_pending_ms(self) -> int | None:
         return self._number("oldest_pending")

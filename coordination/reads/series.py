@@ -6,8 +6,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
-from coordination.jobs.series import KEY_PREFIX, Series
+from coordination.jobs.series import EXCUSED, KEY_PREFIX, Series
 from coordination.queue.versions import keeping
+from coordination.queue.versions.failures import marked_job
 from coordination.queue.versions.series import count_unused, last_used
 
 _ROWS = (
@@ -45,6 +46,7 @@ class SeriesReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
         self.last_used = partial(last_used, run)
+        self.marked_job = partial(marked_job, run)
         self.surplus = partial(keeping.surplus, run)
 
     def keys(self, kind: str) -> list[str]:
@@ -54,10 +56,15 @@ class SeriesReads:
     def rows(self, kind: str, *, least_failures: int = 0) -> dict[str, SeriesRow]:
         return {key: SeriesRow(*row) for key, *row in self._run(_ROWS, (kind, least_failures))}
 
-    def populated_ms(self, kind: str) -> int | None:
-        """When the populator last submitted a job of this kind."""
-        at_ms: int | None = self._run("SELECT max(populated_ms) FROM series WHERE kind = ?", (kind,)).fetchall()[0][0]
+    def populated_ms(self, kind: str, until_ms: int) -> int | None:
+        """When the populator last submitted a job of this kind, ignoring later times than `until_ms`."""
+        query = "SELECT max(populated_ms) FROM series WHERE kind = ? AND populated_ms <= ?"
+        at_ms: int | None = self._run(query, (kind, until_ms)).fetchall()[0][0]
         return at_ms
+
+    def excused(self, kind: str) -> int:
+        """The number of failed jobs that do not use up the kind's `total`."""
+        return sum(jobs for (jobs,) in self._run("SELECT n FROM totals WHERE kind = ? AND what = ?", (kind, EXCUSED)))
 
     def triggered(self, kind: str) -> list[Triggered]:
         return [Triggered(*row) for row in self._run(_TRIGGERED, (KEY_PREFIX + kind, kind))]

@@ -4,12 +4,12 @@ All of a loop's state is in the queue, so any leader can continue it:
 
 - The newest version of the named files ``loops/NAME`` is its state, and that version's tags record its progress.
 - The newest job in the group ``loops/NAME`` whose unique key ends with ``/last`` identifies the latest iteration and
-  the state that it started from.
+  the state that it started from. The key also says which `Try` of that iteration it is.
 
     Did that job start from the newest state?
     no:   start the next iteration, unless `until` is reached
     yes:  wait for it -> completed: store its outputs as the next version, and decide again
-                      -> failed, cancelled: pause
+                      -> failed, cancelled: pause, until `repeat_in` says otherwise
 
 If a leader dies between two steps, the next one sees what was done. If a user drops or replaces the state, the newest
 job no longer matches it, so the loop starts from the current state.
@@ -22,6 +22,7 @@ from enum import Enum
 from typing import Any, NamedTuple, Self
 
 from coordination.jobs.training_loops import ITERATION, STATE, TrainingLoop, name_of
+from coordination.leader.auto_submit.delays import delay_left
 from coordination.reads.files.names import Version
 
 LAST = "last"
@@ -68,6 +69,28 @@ class Progress(NamedTuple):
         return "; ".join([now, *numbers])
 
 
+class Try(NamedTuple):
+    """One submission of an iteration."""
+
+    definition: str = ""  # a digest (`definition_digests`); release 0.5.0 has recorded none
+    number: int = 1  # under that definition
+
+    @classmethod
+    def of(cls, batch: str) -> Self:
+        match batch.rpartition("/")[2].split("+"):
+            case [_, definition, number] if number.isdecimal():
+                return cls(definition, int(number))
+        return cls()
+
+    @property
+    def suffix(self) -> str:
+        """The end of `LastJob.batch`."""
+        return f"+{self.definition}+{self.number}"
+
+    def next(self, definition: str) -> Try:
+        return Try(definition, self.number + 1 if definition == self.definition else 1)
+
+
 class LastJob(NamedTuple):
     """The last job of the iteration that was submitted last."""
 
@@ -97,6 +120,16 @@ def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept
         case "failed" | "cancelled":
             return Step.PAUSED
     return Step.UNDER_WAY
+
+
+def repeat_in(loop: TrainingLoop, last: LastJob, definition: str, applied_ms: int, now_ms: int) -> float | None:
+    """Seconds until a failed iteration is repeated, or None if the loop waits for an operator. `definition` is the
+    digest of the one in force, and `applied_ms` is when that was applied, or 0."""
+    failed = Try.of(last.batch)
+    is_changed = failed.definition != definition if failed.definition else applied_ms > last.record["created_at"] * 1000
+    if is_changed:
+        return 0.0
+    return delay_left(failed.number, now_ms / 1000 - last.record["finished_at"]) if loop.on_failure == "retry" else None
 
 
 def keys_of(jobs: int, batch: str) -> list[str]:

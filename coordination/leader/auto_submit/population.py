@@ -9,16 +9,14 @@ from typing import Annotated, Any
 
 from typing_extensions import TypedDict
 
-from coordination.backoff import doubled
 from coordination.jobs.kinds import MAX_TRIGGERS, Kind, Kinds, Populate
+from coordination.jobs.series import PAUSE_AFTER_FAILURES
+from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, delay_left, next_in, time_left
 from coordination.responses import says
 from coordination.wording import count
 
 MAX_ADDED_AT_ONCE = 1_000
-PAUSE_AFTER_FAILURES = 10  # in the last hour, with no completion; more jobs would only waste resources
 REPORT_AFTER_FAILURES = 5  # of one series in a row
-FIRST_DELAY_SECONDS = 10.0  # after the first failure of a series; it doubles with each further one
-LONGEST_DELAY_SECONDS = 3_600.0
 MOST_EXPLAINED = 20  # series of one kind
 GROUP = "populator"
 
@@ -27,10 +25,10 @@ GROUP = "populator"
 class SeriesState:
     """What the queue says about one series (`coordination.jobs.series`)."""
 
-    failures: int = 0  # in a row
+    failures: int = 0  # in a row, under the present definition
     failed_job: str = ""
     stale_starts: int = 0  # in a row
-    since_failed: float = math.inf  # seconds
+    since_failed: float = math.inf  # seconds; negative if the clock has gone back
     since_added: float = math.inf
     has_unfinished: bool = False
     held: str = ""  # why it must wait, as for a reader of its versions
@@ -39,26 +37,44 @@ class SeriesState:
     unused: Mapping[str, tuple[int, int]] = field(default_factory=dict)  # by name: (present, needed)
 
     @property
-    def delay_left(self) -> float:
-        """Seconds until a failed job may be submitted again."""
-        delay = doubled(FIRST_DELAY_SECONDS, self.failures, LONGEST_DELAY_SECONDS) if self.failures else 0.0
-        return max(delay - self.since_failed, 0.0)
+    def is_paused(self) -> bool:
+        """Only without a trigger. A paused series gets one job at a time, to find out whether the fault has passed."""
+        return self.failures >= PAUSE_AFTER_FAILURES
+
+    @property
+    def pause_left(self) -> float:
+        """Seconds until the next try of a paused series. A job that never finishes must not prevent it for ever."""
+        left = delay_left(self.failures - PAUSE_AFTER_FAILURES + 1, self.since_failed)
+        return max(left, time_left(LONGEST_DELAY_SECONDS, self.since_added)) if self.has_unfinished else left
 
     @property
     def failures_in_words(self) -> str:
-        return f"{count(self.failures, 'job')} in a row failed, most recently {self.failed_job}"
+        latest = f", most recently {self.failed_job}" if self.failed_job else ""
+        return f"{count(self.failures, 'job')} in a row failed{latest}"
+
+    @property
+    def pause_in_words(self) -> str:
+        if not self.pause_left:
+            return f"{self.failures_in_words}, and one more is due"
+        unfinished = ", or sooner if its unfinished jobs end" if self.has_unfinished else ""
+        return f"{self.failures_in_words}, {next_in(self.pause_left)}{unfinished}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KindCounts:
-    """The job counts of one kind: unfinished now, submitted in total, and finished in the last hour."""
+    """What the queue says about one kind."""
 
     unfinished: int = 0
     submitted_ever: int = 0
-    completed_hour: int = 0
-    failed_hour: int = 0
+    excused: int = 0  # failed jobs that do not use up its `total`
     since_added: float = math.inf  # seconds since the populator last added some
+    whole: SeriesState = field(default_factory=SeriesState)  # without a trigger, the failures of the kind as a whole
     series: Mapping[str, SeriesState] = field(default_factory=dict)  # by key; without a trigger, those with trouble
+
+    @property
+    def used(self) -> int:
+        """How much of its `total` is used up."""
+        return self.submitted_ever - self.excused
 
     def with_held(self, key: str, why: str) -> KindCounts:
         return replace(self, series={**self.series, key: replace(self.series.get(key, SeriesState()), held=why)})
@@ -87,25 +103,26 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
     lacking = max(rule.pending - have.unfinished, 0)
     why = f"{have.unfinished} of {rule.pending} in the queue"
     if total is not None:
-        why += f", {have.submitted_ever} of {total} ever"
-        lacking = min(lacking, max(total - have.submitted_ever, 0))
-    if have.since_added < rule.every_seconds and not force:
-        lacking, why = 0, f"{why}, next in {rule.every_seconds - have.since_added:.0f} s"
-    # A combination that always fails is paused alone, and its failures do not count against the others.
-    paused = {key: state for key, state in have.series.items() if rule.vary and state.failures >= PAUSE_AFTER_FAILURES}
-    failed_otherwise = have.failed_hour - sum(state.failures for state in paused.values())
-    if failed_otherwise >= PAUSE_AFTER_FAILURES and have.completed_hour == 0 and not force:
-        return Wanted(name, [], f"paused: all {have.failed_hour} of the last hour failed", is_paused=True)
-    room = {key: int(not state.delay_left and not state.has_unfinished) for key, state in paused.items() if not force}
+        why += f", {have.used} of {total} ever"
+        lacking = min(lacking, max(total - have.used, 0))
+    if (left := time_left(rule.every_seconds, have.since_added)) and not force:
+        lacking, why = 0, f"{why}, {next_in(left)}"
+    is_paused = have.whole.is_paused and not force
+    if is_paused:
+        lacking = min(lacking, int(not have.whole.pause_left))
+        why = f"paused: {have.whole.pause_in_words}; {why}"
+    # A combination that always fails is paused alone, and the others get its share.
+    variants = have.series if rule.vary and not force else {}
+    room = {key: int(not state.pause_left) for key, state in variants.items() if state.is_paused}
     room |= {key: 0 for key, state in have.series.items() if state.held}
     jobs = _next_jobs(name, kind, rule, have.submitted_ever, min(lacking, MAX_ADDED_AT_ONCE), room)
     troubles = {
         key: trouble
         for key, state in have.series.items()
-        if (trouble := _trouble(state, counts_failures=bool(rule.vary)))
+        if (trouble := _trouble(state, counts_failures=bool(rule.vary), pauses=True))
     }
     notes = [_about(name, key, trouble) for key, trouble in sorted(troubles.items())]
-    return Wanted(name, jobs, _explained([why, *notes]), problems=tuple(notes))
+    return Wanted(name, jobs, _explained([why, *notes]), is_paused=is_paused, problems=tuple(notes))
 
 
 def _next_jobs(
@@ -137,10 +154,10 @@ def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: 
     notes = dict.fromkeys(states, "")
     # The series that has waited longest comes first, so that none gets all of a `total`.
     for key, state in sorted(states.items(), key=lambda entry: -entry[1].since_added):
-        number = have.submitted_ever + len(jobs)
-        wait = f"{number} of {total} ever" if total is not None and number >= total else _wait(state, rule, force)
+        used = have.used + len(jobs)
+        wait = f"{used} of {total} ever" if total is not None and used >= total else _wait(state, rule, force)
         if not wait:
-            jobs.append(job_of(name, kind, combinations[key], number))
+            jobs.append(job_of(name, kind, combinations[key], have.submitted_ever + len(jobs)))
         notes[key] = _about(name, key, wait or "a job was submitted")
     problems = (_about(name, key, trouble) for key, state in states.items() if (trouble := _trouble(state)))
     return Wanted(name, jobs, _explained(list(notes.values())), problems=tuple(problems))
@@ -156,14 +173,15 @@ def _wait(state: SeriesState, rule: Populate, force: bool) -> str:
         return " and ".join(f"{has} of {needs} new versions of {name}" for name, has, needs in lacking)
     if state.held:
         return f"waits, because {state.held}"
-    if state.delay_left and not force:
-        return f"{state.failures_in_words}, next in {math.ceil(state.delay_left)} s"
-    if state.since_added < rule.every_seconds and not force:
-        return f"next in {rule.every_seconds - state.since_added:.0f} s"
+    interval_left = time_left(rule.every_seconds, state.since_added)
+    if (left := delay_left(state.failures, state.since_failed)) and not force:
+        return f"{state.failures_in_words}, {next_in(max(left, interval_left))}"
+    if interval_left and not force:
+        return next_in(interval_left)
     return ""
 
 
-def _trouble(state: SeriesState, *, counts_failures: bool = True) -> str:
+def _trouble(state: SeriesState, *, counts_failures: bool = True, pauses: bool = False) -> str:
     """What an operator should know about a series, or ""."""
     if state.held:
         return f"waits, because {state.held}"
@@ -171,7 +189,9 @@ def _trouble(state: SeriesState, *, counts_failures: bool = True) -> str:
         return ""  # no work is due
     if state.stale_starts >= REPORT_AFTER_FAILURES:
         return f"{count(state.stale_starts, 'job')} in a row had a stale start, and published nothing"
-    return state.failures_in_words if counts_failures and state.failures >= REPORT_AFTER_FAILURES else ""
+    if not counts_failures or state.failures < REPORT_AFTER_FAILURES:
+        return ""
+    return state.pause_in_words if pauses and state.is_paused else state.failures_in_words
 
 
 def _about(kind: str, key: str, text: str) -> str:

@@ -10,6 +10,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any, TypeVar
@@ -18,9 +19,9 @@ from pydantic import ValidationError
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs import newer_keys
+from coordination.jobs import due_times, newer_keys
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.schedules import Schedule, ScheduleRecord
+from coordination.jobs.schedules import Schedule, ScheduleRecord, zone_named
 from coordination.jobs.validation import join, validated
 from coordination.leader import older_voters, quota_rules
 from coordination.leader.dispatcher import Dispatcher
@@ -37,6 +38,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 FILE, API = "file", "api"
 LATE_MS = 60_000  # a run that is this late was missed, not merely slow
+CORRECTED = "the clock has gone back, so the next run is earlier"
 
 
 class Scheduler:
@@ -48,6 +50,7 @@ class Scheduler:
         self._following = asyncio.Lock()
         self._skipped: dict[str, str] = {}  # messages about the schedules of jobs.yaml that could not be stored
         self._unsubmitted: dict[str, str] = {}  # likewise, about those whose last run could not be submitted
+        self._checked_minute = 0  # when the due times were last compared with the clock
 
     @property
     def leads(self) -> bool:
@@ -191,6 +194,9 @@ class Scheduler:
         """Submits the jobs that are due, and returns their number."""
         first = await self._dispatcher.ask_again(QueueReader.next_schedule_ms)
         now = self._dispatcher.now_ms()
+        if first is not None and now // 60_000 != self._checked_minute:
+            await self._correct_due_times(now)
+            self._checked_minute = now // 60_000
         if first is None or first > now:
             return 0
         due = await self._dispatcher.ask(lambda reader: reader.due_schedules(now))
@@ -198,6 +204,12 @@ class Scheduler:
         for name, due_ms, body in due:
             n += await self._run(name, due_ms, body, now)
         return n
+
+    async def _correct_due_times(self, now: int) -> None:
+        """Brings forward the due times that were chosen while a leader's clock was ahead."""
+        for command in await self._dispatcher.ask(partial(_corrections, now)):
+            log.warning("schedule %s: %s", command.name, command.note)
+            await self._dispatcher.propose(command)
 
     async def _run(self, name: str, due_ms: int, body: str, now: int) -> int:
         jobs: tuple[c.NewJob, ...] = ()
@@ -227,6 +239,15 @@ class Scheduler:
     def _note_problem(self, name: str, problem: str) -> None:
         if name in self._dispatcher.kinds.schedules:
             self._unsubmitted[name] = f"schedule {name} {problem}"
+
+
+def _corrections(now: int, reader: QueueReader) -> list[c.RunSchedule]:
+    commands = []
+    for name, due_ms, cron, zone, has_run in reader.schedule_times():
+        with suppress(ValueError):  # this node lacks the time zone, which the schedule's next run reports
+            if (next_ms := due_times.corrected(cron, zone_named(zone), due_ms, now, has_run=has_run)) != due_ms:
+                commands.append(c.RunSchedule(now, name, due_ms, next_ms, (), CORRECTED, corrects=True))
+    return commands
 
 
 def _text_of(schedule: Schedule) -> str:

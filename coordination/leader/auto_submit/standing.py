@@ -8,55 +8,84 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from coordination.errors import InvalidInput
-from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs import definition_digests
+from coordination.jobs.kinds import MAX_TIMEOUT_SECONDS, Kind, Kinds
+from coordination.jobs.series import PAUSE_AFTER_FAILURES
 from coordination.jobs.states import FINISHED
+from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, longest_step
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
 from coordination.leader.keeper import Held
-from coordination.queue.state_machine import CLOCK_STEP_MS
 from coordination.reads.reader import QueueReader
 from coordination.reads.series import SeriesRow
 
 
 @dataclass(frozen=True)
 class Standing:
-    """`changed_ms` is when the definition came into force. It may be a fix, so earlier failures cause no delay."""
+    """`changed_ms` is when the definition came into force. It may be a fix, so earlier failures cause no delay.
+    The queue `has_series` once no voter runs release 0.5.0."""
 
     kinds: Kinds
     now_ms: int
     changed_ms: int
     held: Sequence[Held]
+    has_series: bool = True
 
-    def read(self, reader: QueueReader) -> tuple[dict[str, KindCounts], dict[str, int]]:
-        """The counts of each populated kind, and the total number of failed jobs of each kind."""
+    def read(self, reader: QueueReader) -> dict[str, KindCounts]:
+        """The counts of each populated kind."""
         unfinished = Counter[str]()
         for state, kind, _group, jobs in reader.counts():
             unfinished[kind] += 0 if state in FINISHED else jobs
-        hour = Counter[tuple[str, str]]()
-        for _minute, kind, what, jobs in reader.ends_since(self.now_ms // 60_000 - 59):
-            hour[kind, what] += jobs
         totals = reader.totals()
-        counts = {
-            name: KindCounts(
+        counts = {}
+        for name, kind in self.kinds.by_name.items():
+            if kind.populate is None:
+                continue
+            submitted = totals.get((name, "submitted"), 0)
+            # A user may have retried an excused job.
+            most_excused = max(submitted - totals.get((name, "completed"), 0) - unfinished[name], 0)
+            counts[name] = KindCounts(
                 unfinished=unfinished[name],
-                submitted_ever=totals.get((name, "submitted"), 0),
-                completed_hour=hour[name, "completed"],
-                failed_hour=hour[name, "failed"],
-                since_added=self._since(reader.series.populated_ms(name)),
-                series=self._with_triggers(reader, name, kind)
-                if kind.trigger
-                else self._with_trouble(reader, name, kind),
+                submitted_ever=submitted,
+                excused=min(reader.series.excused(name), most_excused),
+                since_added=self._since_added(reader, name, kind.populate.every_seconds),
+                whole=replace(self._whole(reader, name), has_unfinished=unfinished[name] > 0),
+                series=(self._with_triggers if kind.trigger else self._with_trouble)(reader, name, kind),
             )
-            for name, kind in self.kinds.by_name.items()
-            if kind.populate is not None
-        }
-        return counts, {kind: jobs for (kind, what), jobs in totals.items() if what == "failed"}
+        return counts
+
+    def _since_added(self, reader: QueueReader, name: str, wait: float) -> float:
+        """A time that one series has from a wrong clock must not hide those of the others."""
+        until_ms = self.now_ms + round(min(longest_step(wait), MAX_TIMEOUT_SECONDS) * 1000)
+        return self._since(reader.series.populated_ms(name, until_ms))
+
+    def _whole(self, reader: QueueReader, name: str) -> SeriesState:
+        if not self.has_series:
+            return self._whole_by_minutes(reader, name)
+        row = reader.series.rows(name, least_failures=PAUSE_AFTER_FAILURES).get(name, SeriesRow())
+        since_added = self._since_added(reader, name, LONGEST_DELAY_SECONDS)
+        return replace(self._state(reader, name, name, row), since_added=since_added)
+
+    def _whole_by_minutes(self, reader: QueueReader, name: str) -> SeriesState:
+        """An estimate from the counters of the last hour, in which each minute with failures counts as one try."""
+        now = self.now_ms // 60_000
+        ends = [
+            (minute, what, jobs)
+            for minute, kind, what, jobs in reader.ends_since(max(now - 59, self.changed_ms // 60_000))
+            if kind == name and minute <= now + 1
+        ]
+        completed = max((minute for minute, what, _ in ends if what == "completed"), default=0)
+        failed = {minute: jobs for minute, what, jobs in ends if what == "failed" and minute > completed}
+        if sum(failed.values()) < PAUSE_AFTER_FAILURES:
+            return SeriesState()
+        failures = min(sum(failed.values()), PAUSE_AFTER_FAILURES + len(failed) - 1)
+        return SeriesState(failures=failures, since_failed=self._since((max(failed) + 1) * 60_000), since_added=0.0)
 
     def _with_trouble(self, reader: QueueReader, name: str, kind: Kind) -> dict[str, SeriesState]:
         """Leaves out the series of earlier definitions."""
         rows = {held.series: SeriesRow() for held in self.held if held.kind == name}
         rows |= reader.series.rows(name, least_failures=1)
         present = {kind.series(name, params).key for params in kind.combinations()} if rows else set()
-        return {key: self._state(key, row) for key, row in rows.items() if key in present}
+        return {key: self._state(reader, name, key, row) for key, row in rows.items() if key in present}
 
     def _with_triggers(self, reader: QueueReader, name: str, kind: Kind) -> dict[str, SeriesState]:
         rows, triggered = reader.series.rows(name), reader.series.triggered(name)
@@ -71,25 +100,25 @@ class Standing:
             # After a change of the params of `vary`, a job of an earlier series may be using the same versions.
             earlier_job = next((job.id for job in triggered if job.axes != series.axes), "")
             states[series.key] = replace(
-                self._state(series.key, rows.get(series.key, SeriesRow())),
+                self._state(reader, name, series.key, rows.get(series.key, SeriesRow())),
                 triggered_job=own_jobs.get(series.key, earlier_job),
                 unused={files: (has, trigger[files]) for files, has in reader.series.unused(series, trigger).items()},
             )
         return states
 
-    def _state(self, key: str, row: SeriesRow) -> SeriesState:
+    def _state(self, reader: QueueReader, name: str, key: str, row: SeriesRow) -> SeriesState:
+        failed = reader.series.marked_job(row.failed_job) if row.failures else None
+        is_outdated = failed is not None and failed.definition != definition_digests.of_kind(self.kinds, name)
         return SeriesState(
-            failures=row.failures,
+            failures=0 if is_outdated else row.failures,
             failed_job=row.failed_job,
             stale_starts=row.stale_starts,
-            since_failed=self._since(row.failed_ms) if row.failed_ms > self.changed_ms else math.inf,
+            since_failed=self._since(row.failed_ms) if row.failed_ms >= self.changed_ms else math.inf,
             since_added=self._since(row.populated_ms),
             has_unfinished=row.has_unfinished,
             held=next((held.why for held in self.held if held.series == key), ""),
         )
 
     def _since(self, at_ms: int | None) -> float:
-        """In seconds. A time far in the future is from a clock that has since been corrected, and delays nothing."""
-        if at_ms is None or at_ms > self.now_ms + CLOCK_STEP_MS:
-            return math.inf
-        return max(self.now_ms - at_ms, 0) / 1000
+        """In seconds, and negative if the clock has gone back."""
+        return math.inf if at_ms is None else (self.now_ms - at_ms) / 1000

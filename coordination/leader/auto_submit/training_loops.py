@@ -13,17 +13,21 @@ from typing import Any
 
 from coordination.causes import broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
+from coordination.jobs.definition_digests import of_definition
 from coordination.jobs.training_loops import MAX_JOBS, TrainingLoop, name_of
 from coordination.leader.auto_submit import iterations
+from coordination.leader.auto_submit.delays import next_in, time_left
+from coordination.leader.auto_submit.population import REPORT_AFTER_FAILURES
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import REPORTED_MS
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
+from coordination.wording import count
 
 KEPT_VERSIONS = 5
 AGAIN_SECONDS = 0.5
 REPORTED_SECONDS = 60.0  # by this time in a term, the nodes have reported their files
-REMEDY = "retry it unchanged, or repeat the iteration with the present definition: p2pctl jobs populate --force"
+REMEDY = "retry it unchanged, apply a changed definition, or repeat the iteration: p2pctl jobs populate --force"
 _ENDED = {"failed": "failed", "cancelled": "been cancelled"}
 
 
@@ -37,6 +41,7 @@ class TrainingLoopRunner:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         self._kept: dict[str, str] = {}  # loop -> the job whose outputs became its state
+        self._definition = ""  # the digest of the one whose loops the present turn advances
         self.why: dict[str, str] = {}  # status message by group
         self.paused: list[str] = []  # a message for each loop that needs an operator
         self._awaited: dict[str, str] = {}  # loop -> the last job of the iteration that is under way
@@ -55,6 +60,7 @@ class TrainingLoopRunner:
             return 0
         added, self.paused = 0, []
         self._reached.clear()
+        self._definition = of_definition(self._dispatcher.kinds)
         for name, loop in sorted(self._dispatcher.kinds.loops.items()):
             try:
                 added += await self._advance(name, loop, force=force)
@@ -86,14 +92,42 @@ class TrainingLoopRunner:
                 return await self._advance(name, loop, force=force)
         if last is not None and step is iterations.Step.PAUSED:
             trouble = await self._what_failed(last.record)
-        if step is iterations.Step.START or (trouble and force):
-            return await self._start(name, loop, progress, last)
-        if trouble:
-            self._pause(name, f"is paused in iteration {progress.iteration + 1}: {trouble}")
-        else:
-            self.why[name_of(name)] = progress.in_words(loop, is_over=step is iterations.Step.OVER)
-            if last is not None and step is not iterations.Step.OVER:
-                self._awaited[name], self._reached[name_of(name)] = last.id, progress.iteration
+        if step is iterations.Step.START:
+            return await self._start(name, loop, progress, last, iterations.Try(self._definition))
+        if last is not None and trouble:
+            return await self._after_failure(name, loop, progress, last, trouble, force=force)
+        self.why[name_of(name)] = progress.in_words(loop, is_over=step is iterations.Step.OVER)
+        if last is not None and step is not iterations.Step.OVER:
+            self._awaited[name], self._reached[name_of(name)] = last.id, progress.iteration
+        return 0
+
+    async def _after_failure(
+        self,
+        name: str,
+        loop: TrainingLoop,
+        progress: iterations.Progress,
+        last: iterations.LastJob,
+        trouble: str,
+        *,
+        force: bool,
+    ) -> int:
+        """Repeats the iteration, or says why the loop waits."""
+        applied, failed = self._dispatcher.definitions.applied, iterations.Try.of(last.batch)
+        now = self._dispatcher.now_ms()
+        left = iterations.repeat_in(loop, last, self._definition, applied.at_ms if applied else 0, now)
+        if force or left == 0:
+            if progress.is_enough(loop):  # the changed definition has a lower `until`
+                self.why[name_of(name)] = progress.in_words(loop, is_over=True)
+                return 0
+            return await self._start(name, loop, progress, last, failed.next(self._definition))
+        if left is None:
+            remedy = f"; {REMEDY}" if last.state != "completed" else ""
+            self._pause(name, f"is paused in iteration {last.iteration}: {trouble}{remedy}")
+            return 0
+        why = f"has failed {count(failed.number, 'time')} in iteration {last.iteration}, {next_in(left)}: {trouble}"
+        self.why[name_of(name)] = why
+        if failed.number >= REPORT_AFTER_FAILURES:
+            self._pause(name, why)
         return 0
 
     async def _keep(self, name: str, loop: TrainingLoop, last: iterations.LastJob, version: int) -> str:
@@ -102,7 +136,8 @@ class TrainingLoopRunner:
         if left is None:
             return f"job {last.id} wrote nothing to $P2P_OUTPUT_DIR"
         if not self._dispatcher.files.holders(left["root"]):
-            is_new = self._dispatcher.now_ms() - (last.record["finished_at"] or 0) * 1000 < REPORTED_MS
+            age = self._dispatcher.now_ms() / 1000 - (last.record["finished_at"] or 0)
+            is_new = time_left(REPORTED_MS / 1000, age) > 0
             if is_new:  # a busy node reports a moment late
                 asyncio.get_running_loop().call_later(AGAIN_SECONDS, self.on_ready)
             if is_new or self._dispatcher.led_for_seconds() < REPORTED_SECONDS:
@@ -146,10 +181,15 @@ class TrainingLoopRunner:
             except Refused as refused:
                 return f"{found['id']} cannot be retried: {refused}"
         why = (found.get("error") or found["reason"] or "no reason is known").strip().splitlines()[-1]
-        return f"{found['id']} has {_ENDED[found['state']]}: {why[:200]}; {REMEDY}"
+        return f"{found['id']} has {_ENDED[found['state']]}: {why[:200]}"
 
     async def _start(
-        self, name: str, loop: TrainingLoop, progress: iterations.Progress, last: iterations.LastJob | None
+        self,
+        name: str,
+        loop: TrainingLoop,
+        progress: iterations.Progress,
+        last: iterations.LastJob | None,
+        this_try: iterations.Try,
     ) -> int:
         """Submits the next iteration, after cancelling the rest of an abandoned one."""
         for job in loop.jobs:
@@ -160,17 +200,19 @@ class TrainingLoopRunner:
             left = await self._dispatcher.ask(lambda reader: reader.holders(keys))
             if left:
                 await self._dispatcher.operator.cancel([*left.values()], "its loop started another iteration", key="")
-        added = await self._submit(name, loop, progress, after=last.id if last is not None else "new")
+        added = await self._submit(name, loop, progress, this_try, after=last.id if last is not None else "new")
         self.why[name_of(name)] = progress.in_words(loop)
         self._reached[name_of(name)] = progress.iteration
         return added
 
-    async def _submit(self, name: str, loop: TrainingLoop, progress: iterations.Progress, *, after: str) -> int:
+    async def _submit(
+        self, name: str, loop: TrainingLoop, progress: iterations.Progress, this_try: iterations.Try, *, after: str
+    ) -> int:
         """`after` is the last job of the previous iteration. It keeps the keys unique even if a restarted loop reaches
         the same iteration and version again."""
         batch = f"{name_of(name)}/{progress.iteration + 1}/{after}"
         answer = await self._dispatcher.submitter.submit(
-            iterations.jobs_of(name, loop, batch, progress),
+            iterations.jobs_of(name, loop, batch + this_try.suffix, progress),
             batch=True,
             key=batch,
             digest="",
@@ -180,7 +222,7 @@ class TrainingLoopRunner:
         newest = self._awaited[name] = answer["ids"][-1]
         if not any(answer["created"]) and not await self._dispatcher.ask(lambda reader: reader.states([newest])):
             # The key is remembered for a day, but in a busy queue its jobs may be deleted sooner.
-            return await self._submit(name, loop, progress, after=newest)
+            return await self._submit(name, loop, progress, this_try, after=newest)
         return sum(answer["created"])
 
 

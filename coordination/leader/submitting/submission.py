@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, provenance
+from coordination.jobs import definition_digests, fields, provenance
 from coordination.jobs.experiments import halving
 from coordination.jobs.features import TRUSTED, needed_by
 from coordination.jobs.field_types import exit_codes
@@ -250,6 +250,8 @@ class Submission:
         if self._indirect:
             carried[provenance.INDIRECT] = True
         if mark := named_files.mark_of(spec, name, kind, self._by):
+            if mark["by"] == "populator":
+                mark["definition"] = definition_digests.of_kind(self._kinds, name)
             carried[MARK] = mark
             if "after" in mark:
                 values["unique_key"] = kind.series(name, spec.params).unique_key

@@ -56,6 +56,9 @@ class ScheduleTable:
         known = self._run("SELECT due_ms FROM schedules WHERE name = ?", (command.name,)).fetchone()
         if known is None or known[0] != command.due_ms:
             return 0  # dropped, changed, or already run by the previous leader
+        if command.corrects:
+            self._run("UPDATE schedules SET due_ms = ? WHERE name = ?", (command.next_ms, command.name))
+            return 0
         made, holder = self._make_jobs(command.jobs)
         self._run(
             self._q["ran_schedule"],

@@ -29,19 +29,9 @@ def note_submitted(run: Run, kind: str, mark: Mark, now_ms: int) -> None:
         run("UPDATE series SET populated_ms = ? WHERE key = ?", (now_ms, mark["key"]))
 
 
-def note_failed(run: Run, mark: Mark, job: str, now_ms: int) -> None:
-    run(
-        "UPDATE series SET failures = failures + 1, failed_ms = ?, failed_job = ? WHERE key = ?",
-        (now_ms, job, mark["key"]),
-    )
-
-
 def note_completed(run: Run, kind: str, mark: Mark, *, was_stale: bool) -> None:
-    """Clears the failures, and uses up the job's trigger."""
-    run(
-        "UPDATE series SET failures = 0, stale_starts = iif(?, stale_starts + 1, 0) WHERE key = ?",
-        (was_stale, mark["key"]),
-    )
+    """Uses up the job's trigger."""
+    run("UPDATE series SET stale_starts = iif(?, stale_starts + 1, 0) WHERE key = ?", (was_stale, mark["key"]))
     if was_stale or is_superseded(run, kind, mark):
         return
     columns = (mark["key"], series_of(kind, mark).axes, json.dumps(mark["params"]))

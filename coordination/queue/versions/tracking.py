@@ -14,7 +14,7 @@ from coordination.jobs.states import JobState
 from coordination.queue import origins, specs
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import StoredSpec
-from coordination.queue.versions import choosing, series
+from coordination.queue.versions import choosing, failures, series
 from coordination.queue.versions.choosing import Gone, Window
 
 # The outcomes of ``tracked_jobs``. That of an unfinished job is empty.
@@ -104,8 +104,9 @@ class Tracking:
         self.ended += "after" in mark
         if state == JobState.COMPLETED:
             series.note_completed(self._run, kind, mark, was_stale=WAS_STALE in spec)
+            failures.note_completed(self._run, kind, mark, id)
         elif state == JobState.FAILED:
-            series.note_failed(self._run, mark, id, now_ms)
+            failures.note_failed(self._run, kind, mark, id, now_ms)
 
     def _spec(self, seq: int) -> bytes:
         spec: bytes = self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchall()[0][0]

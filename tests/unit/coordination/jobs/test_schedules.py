@@ -182,6 +182,47 @@ async def test_runs_missed_in_an_outage_are_coalesced_into_one(leader: LocalLead
     assert await scheduler.run_due() == 2, "late by less than a minute is not missed"
 
 
+async def test_outage_that_ends_in_the_repeated_hour_makes_one_run(leader: LocalLeader, scheduler: Scheduler) -> None:
+    leader.clock.now = ms("2027-10-31T00:20:00+00:00")
+    await scheduler.put("s", {**HOURLY, "cron": "30 2 * * *", "timezone": "Europe/Berlin", "overlap": True})
+    leader.clock.now = ms("2027-10-31T01:10:00+00:00")
+    assert [await scheduler.run_due() for _ in range(3)] == [1, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("cron", "back_minutes", "next_run"),
+    [
+        ("* * * * *", 2, "2026-01-31T12:01"),
+        ("* * * * *", 480, "2026-01-31T04:01"),
+        ("0 * * * *", 30, "2026-01-31T13:00"),
+        ("0 * * * *", 150, "2026-01-31T10:00"),
+        ("0 12 * * *", 150, "2026-02-01T12:00"),
+        ("0 12 * * *", 365 * 1_440 + 60, "2025-01-31T12:00"),
+    ],
+)
+async def test_step_back_repeats_no_run_if_it_is_small_and_stops_none_if_it_is_large(
+    leader: LocalLeader, scheduler: Scheduler, cron: str, back_minutes: int, next_run: str
+) -> None:
+    leader.clock.now = ms("2026-01-31T11:59:30+00:00")
+    await scheduler.put("s", {**HOURLY, "cron": cron, "overlap": True})
+    leader.clock.advance(31_000)
+    assert await scheduler.run_due() == 1
+    leader.clock.now -= back_minutes * 60_000
+    assert await scheduler.run_due() == 0
+    row = await scheduler.row("s")
+    assert (row["next_due_at"] * 1000, row["runs"], row["skipped"]) == (ms(f"{next_run}+00:00"), 1, 0)
+    leader.clock.now = ms(f"{next_run}+00:00")
+    assert await scheduler.run_due() == 1
+
+
+async def test_new_leader_with_an_earlier_clock_misses_no_first_run(leader: LocalLeader, scheduler: Scheduler) -> None:
+    leader.clock.now = FIRST + 60_000
+    await scheduler.put("s", HOURLY)
+    leader.clock.now = FIRST - 60_000
+    await Scheduler(leader.dispatcher).run_due()
+    assert (await scheduler.row("s"))["next_due_at"] == FIRST / 1000
+
+
 async def test_due_time_makes_one_job_though_two_leaders_run_it(leader: LocalLeader, scheduler: Scheduler) -> None:
     """The old leader proposed the run, and the new leader read the due time before that entry was applied."""
     await scheduler.put("s", {**HOURLY, "overlap": True})

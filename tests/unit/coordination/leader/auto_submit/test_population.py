@@ -7,12 +7,23 @@ from typing import Any
 import pytest
 
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.auto_submit.population import MAX_ADDED_AT_ONCE, KindCounts, Wanted, targets, wanted_of
+from coordination.leader.auto_submit.population import (
+    MAX_ADDED_AT_ONCE,
+    KindCounts,
+    SeriesState,
+    Wanted,
+    targets,
+    wanted_of,
+)
 
 
 def plan(rule: dict[str, Any], *, force: bool = False, totals: dict[str, int] | None = None, **have: Any) -> Wanted:
     kind = Kind.model_validate({"command": ["play"], "populate": rule})
     return wanted_of("play", kind, KindCounts(**have), force=force, totals=totals or {})
+
+
+def failing(failures: int, since_failed: float = 0.0, **more: Any) -> dict[str, Any]:
+    return {"whole": SeriesState(failures=failures, since_failed=since_failed, **more)}
 
 
 @pytest.mark.parametrize(
@@ -31,10 +42,18 @@ def plan(rule: dict[str, Any], *, force: bool = False, totals: dict[str, int] | 
         ({"pending": 8, "every_seconds": 60}, {"since_added": 59.9}, False, 0),
         ({"pending": 8, "every_seconds": 60}, {"since_added": 60.0}, False, 8),
         ({"pending": 8, "every_seconds": 60}, {"since_added": 1.0}, True, 8),
-        ({"pending": 8}, {"failed_hour": 9}, False, 8),
-        ({"pending": 8}, {"failed_hour": 10}, False, 0),
-        ({"pending": 8}, {"failed_hour": 10, "completed_hour": 1}, False, 8),
-        ({"pending": 8}, {"failed_hour": 10}, True, 8),
+        ({"pending": 8, "every_seconds": 60}, {"since_added": -60.0}, False, 0),  # the clock has gone back
+        ({"pending": 8, "every_seconds": 60}, {"since_added": -61.0}, False, 8),
+        ({"pending": 8, "every_seconds": 86_400}, {"since_added": -3_600.0}, False, 0),
+        ({"pending": 8}, {"since_added": -1.0}, False, 8),
+        ({"pending": 8}, failing(9), False, 8),
+        ({"pending": 8}, failing(10), False, 0),
+        ({"pending": 8}, failing(10), True, 8),
+        ({"pending": 8}, failing(10, since_failed=10), False, 1),
+        ({"pending": 8}, failing(500, since_failed=3_600), False, 1),
+        ({"pending": 8}, failing(500, since_failed=-28_800), False, 1),
+        ({"pending": 8}, failing(10, since_failed=10, has_unfinished=True, since_added=3_599), False, 0),
+        ({"pending": 8}, failing(10, since_failed=10, has_unfinished=True, since_added=3_600), False, 1),
     ],
 )
 def test_how_many_are_added(rule: dict[str, Any], have: dict[str, Any], force: bool, added: int) -> None:
@@ -58,7 +77,7 @@ def test_targets_lists_only_stocked_kinds() -> None:
 
 def test_plan_explains_its_decision() -> None:
     assert plan({"pending": 8, "total": 10}, unfinished=2, submitted_ever=9).why == "2 of 8 in the queue, 9 of 10 ever"
-    assert plan({"pending": 8}, failed_hour=12).why == "paused: all 12 of the last hour failed"
+    assert plan({"pending": 8}, **failing(12)).why.startswith("paused: 12 jobs in a row failed, next in 40 s")
     assert plan({"pending": 8, "every_seconds": 60}, since_added=18.0).why.endswith("next in 42 s")
 
 

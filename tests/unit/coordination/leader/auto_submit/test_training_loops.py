@@ -265,6 +265,43 @@ async def test_a_failed_iteration_pauses_until_it_is_forced(site: Site) -> None:
     assert site.tags == ["iteration-1"]
 
 
+async def test_loop_with_retry_repeats_an_iteration_after_a_growing_delay_across_leaders(site: Site) -> None:
+    site.loops["x"] = TrainingLoop.model_validate({**LOOP, "on_failure": "retry"})
+    await site.lead()
+    await site.keeper.turn()
+    for delays in ((10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 3_600, 3_600), (10,)):
+        for delay in delays:
+            site.run_one(ok=False)
+            await site.lead()
+            site.clock.advance(delay * 1_000 - 1_000)
+            assert await site.keeper.turn() == 0
+            assert "next in 1 s: " in site.keeper.why["loops/x"]
+            assert bool(site.keeper.paused) == (delay >= 160)
+            site.clock.advance(1_000)
+            assert await site.keeper.turn() == 2
+        site.run_all()
+        assert await site.keeper.turn() == 2
+    assert site.tags == ["iteration-2", "iteration-1"]
+
+
+@pytest.mark.parametrize("is_applied_before_the_failure", [False, True])
+async def test_changed_definition_repeats_a_failed_iteration_once(site: Site, is_applied_before_the_failure) -> None:
+    await site.keeper.turn()
+    if not is_applied_before_the_failure:
+        site.run_one(ok=False)
+        assert await site.keeper.turn() == 0
+    site.loops["x"] = TrainingLoop.model_validate({"jobs": [{"command": ["fixed"]}]})
+    await site.lead()
+    if is_applied_before_the_failure:
+        site.run_one(ok=False)
+    assert await site.keeper.turn() == 1
+    assert site.commands("pending") == ["fixed"]
+    site.run_one(ok=False)
+    site.clock.advance(86_400_000)
+    await site.lead()
+    assert await site.keeper.turn() == 0
+
+
 async def test_retrying_the_last_job_resumes_the_loop(site: Site) -> None:
     await site.keeper.turn()
     site.run_one()

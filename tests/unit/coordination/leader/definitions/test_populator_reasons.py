@@ -51,7 +51,8 @@ async def test_populator_stays_healthy_while_a_kind_is_paused(fleet):
     await fleet.turn()
     health = await fleet.health()
     assert (health["is_healthy"], health["message"]) == (True, "populating")
-    assert health["details"]["problems"] == ["kind own: paused: all 10 of the last hour failed"]
+    (problem,) = health["details"]["problems"]
+    assert problem.startswith("kind own: paused: 10 jobs in a row failed")
 
 
 async def test_health_without_targets_does_not_read_the_queue(fleet, monkeypatch):
