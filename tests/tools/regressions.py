@@ -312,9 +312,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "a fixed kind stays paused": Fault(
         "569780bc",
-        "coordination/unified_queue_populator.py",
-        "self._failed_earlier = None",
-        "pass",
+        "coordination/leader/auto_submit/standing.py",
+        "0 if is_outdated else row.failures",
+        "row.failures",
         "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_failing_kind_pauses_until_another_definition_is_applied",
     ),
     "a trial publishes the fleet's model": Fault(

@@ -56,8 +56,9 @@ class SeriesState:
     def pause_in_words(self) -> str:
         if not self.pause_left:
             return f"{self.failures_in_words}, and one more is due"
-        unfinished = ", or sooner if its unfinished jobs end" if self.has_unfinished else ""
-        return f"{self.failures_in_words}, {next_in(self.pause_left)}{unfinished}"
+        if self.has_unfinished:
+            return f"{self.failures_in_words}, waits for its unfinished jobs, {next_in(self.pause_left)} at the latest"
+        return f"{self.failures_in_words}, {next_in(self.pause_left)}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -33,8 +33,8 @@ class Standing:
     def read(self, reader: QueueReader) -> dict[str, KindCounts]:
         """The counts of each populated kind."""
         unfinished = Counter[str]()
-        for state, kind, _group, jobs in reader.counts():
-            unfinished[kind] += 0 if state in FINISHED else jobs
+        for state, name, _group, jobs in reader.counts():
+            unfinished[name] += 0 if state in FINISHED else jobs
         totals = reader.totals()
         counts = {}
         for name, kind in self.kinds.by_name.items():

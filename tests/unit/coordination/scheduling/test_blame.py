@@ -219,6 +219,13 @@ async def test_automatic_cordon_expires(leader: LeaderWithWorkers) -> None:
     assert (cordoned(leader), leader.reported[-1]) == (set(), ("n1", ""))
 
 
+async def test_automatic_cordon_does_not_outlast_a_corrected_clock(leader: LeaderWithWorkers) -> None:
+    await leader.run("n1", *"abcde", ok=False)
+    leader.clock.now -= 365 * 86_400_000
+    await later(leader, 2_000)
+    assert cordoned(leader) == set()
+
+
 async def test_cordon_duration_doubles_until_a_job_succeeds(leader: LeaderWithWorkers) -> None:
     def pause() -> int:
         mark = leader.dispatcher.maintenance.marks["n1"]

@@ -13,9 +13,11 @@ from coordination.daemon_types import DaemonState
 from coordination.errors import OutcomeUnknown
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import TrainingLoop
+from coordination.leader.auto_submit import iterations
 from coordination.leader.auto_submit.training_loops import KEPT_VERSIONS, REMEDY, REPORTED_SECONDS, TrainingLoopRunner
 from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
+from coordination.queue.tables.definition import Applied
 from coordination.queue.tables.files import Outputs
 from coordination.reads.files.names import Version
 from coordination.unified_queue_populator import EXAMPLE, Populator
@@ -300,6 +302,15 @@ async def test_changed_definition_repeats_a_failed_iteration_once(site: Site, is
     site.clock.advance(86_400_000)
     await site.lead()
     assert await site.keeper.turn() == 0
+
+
+async def test_iteration_of_release_0_5_is_repeated_after_a_later_definition_is_applied(site: Site) -> None:
+    jobs = iterations.jobs_of("x", site.loops["x"], "loops/x/1/new", iterations.Progress())
+    await site.dispatcher.submitter.submit(jobs, batch=True, key="", digest="", user="loop x")
+    site.run_one(ok=False)
+    for after_ms, added in ((-1_000, 0), (1_000, 2)):
+        site.dispatcher.definitions.applied = Applied(1, site.clock.now + after_ms, None, "", {})
+        assert await site.keeper.turn() == added
 
 
 async def test_retrying_the_last_job_resumes_the_loop(site: Site) -> None:

@@ -116,6 +116,12 @@ async def test_newer_key_is_rejected_while_a_voter_is_older(fleet, newer):
         await fleet.define(OLD.replace("params", f"{newer}, params"))
 
 
+async def test_on_failure_of_a_loop_is_rejected_while_a_voter_is_older(fleet):
+    with_older_voter(fleet)
+    with pytest.raises(Refused, match=r"no support for loops\.main\.on_failure .* older release: n3"):
+        await fleet.define("kinds: {}\nloops: {main: {on_failure: pause, jobs: [{command: [x]}]}}")
+
+
 async def test_only_the_kinds_with_newer_keys_wait_in_the_file_of_a_node(fleet):
     await fleet.elect(LEARNING + OLD.removeprefix("kinds:\n"))
     with_older_voter(fleet)
