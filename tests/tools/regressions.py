@@ -2408,7 +2408,7 @@ FAULTS: dict[str, Fault] = {
     "an automatically cordoned node stays cordoned forever": Fault(
         "41a2b0d",
         "coordination/leader/node_maintenance.py",
-        "if _is_own(mark) and now_ms >= _until_ms(mark)",
+        "if _is_own(mark) and _has_expired(mark, now_ms)",
         "if False",
         "tests/unit/coordination/scheduling/test_blame.py::test_automatic_cordon_expires",
     ),
