@@ -312,9 +312,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "a fixed kind stays paused": Fault(
         "569780bc",
-        "coordination/unified_queue_populator.py",
-        "self._failed_earlier = None",
-        "pass",
+        "coordination/leader/auto_submit/standing.py",
+        "0 if is_outdated else row.failures",
+        "row.failures",
         "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_failing_kind_pauses_until_another_definition_is_applied",
     ),
     "a trial publishes the fleet's model": Fault(
@@ -2408,7 +2408,7 @@ FAULTS: dict[str, Fault] = {
     "an automatically cordoned node stays cordoned forever": Fault(
         "41a2b0d",
         "coordination/leader/node_maintenance.py",
-        "if _is_own(mark) and now_ms >= _until_ms(mark)",
+        "if _is_own(mark) and _has_expired(mark, now_ms)",
         "if False",
         "tests/unit/coordination/scheduling/test_blame.py::test_automatic_cordon_expires",
     ),

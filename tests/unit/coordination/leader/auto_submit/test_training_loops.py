@@ -13,9 +13,11 @@ from coordination.daemon_types import DaemonState
 from coordination.errors import OutcomeUnknown
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import TrainingLoop
+from coordination.leader.auto_submit import iterations
 from coordination.leader.auto_submit.training_loops import KEPT_VERSIONS, REMEDY, REPORTED_SECONDS, TrainingLoopRunner
 from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
+from coordination.queue.tables.definition import Applied
 from coordination.queue.tables.files import Outputs
 from coordination.reads.files.names import Version
 from coordination.unified_queue_populator import EXAMPLE, Populator
@@ -263,6 +265,52 @@ async def test_a_failed_iteration_pauses_until_it_is_forced(site: Site) -> None:
     site.run_all()
     assert await site.keeper.turn() == 2
     assert site.tags == ["iteration-1"]
+
+
+async def test_loop_with_retry_repeats_an_iteration_after_a_growing_delay_across_leaders(site: Site) -> None:
+    site.loops["x"] = TrainingLoop.model_validate({**LOOP, "on_failure": "retry"})
+    await site.lead()
+    await site.keeper.turn()
+    for delays in ((10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 3_600, 3_600), (10,)):
+        for delay in delays:
+            site.run_one(ok=False)
+            await site.lead()
+            site.clock.advance(delay * 1_000 - 1_000)
+            assert await site.keeper.turn() == 0
+            assert "next in 1 s: " in site.keeper.why["loops/x"]
+            assert bool(site.keeper.paused) == (delay >= 160)
+            site.clock.advance(1_000)
+            assert await site.keeper.turn() == 2
+        site.run_all()
+        assert await site.keeper.turn() == 2
+    assert site.tags == ["iteration-2", "iteration-1"]
+
+
+@pytest.mark.parametrize("is_applied_before_the_failure", [False, True])
+async def test_changed_definition_repeats_a_failed_iteration_once(site: Site, is_applied_before_the_failure) -> None:
+    await site.keeper.turn()
+    if not is_applied_before_the_failure:
+        site.run_one(ok=False)
+        assert await site.keeper.turn() == 0
+    site.loops["x"] = TrainingLoop.model_validate({"jobs": [{"command": ["fixed"]}]})
+    await site.lead()
+    if is_applied_before_the_failure:
+        site.run_one(ok=False)
+    assert await site.keeper.turn() == 1
+    assert site.commands("pending") == ["fixed"]
+    site.run_one(ok=False)
+    site.clock.advance(86_400_000)
+    await site.lead()
+    assert await site.keeper.turn() == 0
+
+
+async def test_iteration_of_release_0_5_is_repeated_after_a_later_definition_is_applied(site: Site) -> None:
+    jobs = iterations.jobs_of("x", site.loops["x"], "loops/x/1/new", iterations.Progress())
+    await site.dispatcher.submitter.submit(jobs, batch=True, key="", digest="", user="loop x")
+    site.run_one(ok=False)
+    for after_ms, added in ((-1_000, 0), (1_000, 2)):
+        site.dispatcher.definitions.applied = Applied(1, site.clock.now + after_ms, None, "", {})
+        assert await site.keeper.turn() == added
 
 
 async def test_retrying_the_last_job_resumes_the_loop(site: Site) -> None:
