@@ -92,10 +92,20 @@ DAEMON_STOPPED = AlertType("daemon_stopped:DAEMON", "stopped_daemon", 9, INFO, 6
     "A background loop that jobs depend on was stopped by hand.", "Run `p2pctl nodes daemons start` on that node.")
 POPULATOR_STALLED = AlertType("populator_stalled", "work", 14, INFO, 600,
     "A kind, loop or schedule is paused, cannot be submitted, or waits for a reader of its versions. Or a series keeps "
-    "failing. Or the leader's populator is stopped, or is switched off although the applied definition needs it.",
+    "starting from stale versions. Or the leader's populator is stopped, or is switched off although the applied "
+    "definition needs it.",
     "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-4-the-populator-does-not-run).")
 KIND_FAILING = AlertType("kind_failing:KIND", "work", 13, INFO, 600,
-    "Within an hour, five jobs in a row have failed of a kind that defines its command. The message has their error.",
+    "Five jobs in a row have failed of a kind that defines its command, or of one combination of its `vary`. Or a "
+    "populated kind has [stayed undone](../operating/alerts.md#recurring-work) for two days. The message has the "
+    "cause.", "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails).")
+SCHEDULE_FAILING = AlertType("schedule_failing:SCHEDULE", "work", 13, INFO, 600,
+    "Three runs in a row have failed or were skipped, or the schedule has "
+    "[stayed undone](../operating/alerts.md#recurring-work) for two days. The message has the cause.",
+    "Correct the cause, or cancel the job that does not finish. The next successful run clears the alert.")
+LOOP_FAILING = AlertType("loop_failing:LOOP", "work", 13, INFO, 600,
+    "Three iterations in a row have failed, or the loop has [stayed undone](../operating/alerts.md#recurring-work) for "
+    "two days. The message has the cause.",
     "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails).")
 GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
     "The node cannot read its GPUs, or new processes cannot use them. It offers none.",

@@ -20,7 +20,7 @@ import re
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass
 from typing import Annotated, Any
 
@@ -114,6 +114,7 @@ class AlertBook:
         self._lock = threading.RLock()
         self._standing: dict[str, Alert] = {}
         self._shadow: dict[str, Alert] = {}
+        self._inherited: set[str] = set()  # the previous leader's alerts that this one has not confirmed
         self._over_since: dict[str, float] = {}  # start of the quiet period of each resolved condition
         self._raised_at: dict[str, deque[float]] = {}
         self.changes = 0  # a version counter, for detecting outdated copies
@@ -139,14 +140,20 @@ class AlertBook:
         self.raise_alert(name, message, now_ms, severity=SEVERITIES[level], source=entry.source)
 
     def reconcile(
-        self, source: str, breaches: Mapping[AlertName, str], now_ms: int, *, severity: str | None = None
+        self,
+        source: str,
+        breaches: Mapping[AlertName, str],
+        now_ms: int,
+        *,
+        severity: str | None = None,
+        undecided: Collection[str] = (),
     ) -> None:
         """Makes `breaches` (name -> message) the active alerts of `source`. Its other alerts are cleared after their
-        quiet period. `severity` overrides that of the catalogue."""
+        quiet period, except those that are `undecided`. `severity` overrides that of the catalogue."""
         for name, message in breaches.items():
             self.update(name, message, now_ms, severity=severity)
         with self._lock:
-            known = [name for name, alert in self._standing.items() if alert.source == source]
+            known = [name for name, alert in self._standing.items() if alert.source == source and name not in undecided]
             over = [name for name in known if name not in breaches and self._may_clear(name)]
         for finished in over:
             self.clear_alert(finished, now_ms)
@@ -157,6 +164,7 @@ class AlertBook:
         """Raises an operator's alert; nodes use `update`. Returns whether it is new or has become more severe."""
         with self._lock:
             self._over_since.pop(name, None)
+            self._inherited.discard(name)
             standing = self._standing.get(name)
             if standing is not None:
                 standing.message = message
@@ -194,6 +202,7 @@ class AlertBook:
         describes the problem in the present tense."""
         with self._lock:
             alert = self._standing.pop(name, None)
+            self._inherited.discard(name)
             self._over_since.pop(name, None)
             if alert is None:
                 return False
@@ -263,6 +272,16 @@ class AlertBook:
         with self._lock:
             return [alert.kept() for alert in self._standing.values() if alert.source in SHARED]
 
+    def shadow(self) -> list[StandingAlert]:
+        """This node's copy of the leader's alerts."""
+        with self._lock:
+            return [self._shown(alert) for alert in self._shadow.values()]
+
+    def inherited(self) -> dict[str, float]:
+        """The previous leader's alerts that this one has not confirmed, each with its `since`."""
+        with self._lock:
+            return {name: alert.since for name, alert in self._standing.items() if name in self._inherited}
+
     def replace_shadow(self, rows: Iterable[Any]) -> None:
         """Replaces the shadow by the alerts that the leader reports now."""
         alerts = [alert for alert in map(Alert.parse, rows) if alert is not None and alert.source in SHARED]
@@ -277,6 +296,7 @@ class AlertBook:
         with self._lock:
             restored = [alert for name, alert in self._shadow.items() if name not in self._standing]
             self._standing.update((alert.alert, alert) for alert in restored)
+            self._inherited.update(alert.alert for alert in restored)
             self._shadow = {}
             self._changed()
         unsent = [self._event(E.ALERT_RAISED, alert, now_ms, was=alert.was) for alert in restored if not alert.told]

@@ -56,6 +56,7 @@ from coordination.leader.leases import Lease, Verdict
 from coordination.leader.monitoring import snapshot_warnings, work_at_risk
 from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import MINUTES, History, QueueStats, history
+from coordination.leader.monitoring.recurring_work import unsubmitted
 from coordination.leader.monitoring.stalls import Stalls
 from coordination.queue.keys import new_key
 from coordination.reads import component_rows, notifications
@@ -701,7 +702,7 @@ class Operations:
         daemon = self._supervisor.daemons.get(DaemonType.QUEUE_POPULATOR)
         state, error = (daemon.state, daemon.last_error) if daemon is not None else (DaemonState.STOPPED, None)
         health = await self._populator.health(state, error, with_targets=with_targets)
-        health["details"]["problems"] += self._scheduler.problems
+        health["details"]["problems"] += [*self._scheduler.problems, *unsubmitted(await self._scheduler.rows())]
         return health
 
     async def populate(self, force: Any = False) -> results.Added:

@@ -148,6 +148,7 @@ class Populator:
     async def _populate(self, *, force: bool, by_hand: bool) -> int:
         if self.leads:
             await self._dispatcher.keeper.run(at_once=by_hand)
+            await self._dispatcher.declare_work()
         added = await self.loops.turn(force=force)
         kinds = self._dispatcher.kinds
         counts = await self._counts()

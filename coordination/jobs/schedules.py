@@ -32,6 +32,7 @@ MACROS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+UNSUBMITTED = "cannot be submitted: "  # starts a stored note, which leaders of other releases read
 _REFERENCE = datetime(2024, 1, 1, tzinfo=UTC)
 
 

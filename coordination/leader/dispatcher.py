@@ -37,6 +37,7 @@ from coordination.leader.retention import Retention
 from coordination.leader.snapshots.recorder import SnapshotRecorder
 from coordination.leader.submitting.definition_in_force import Definitions, stored_definition
 from coordination.leader.submitting.submitter import Submitter
+from coordination.leader.submitting.watched_work import WatchedWork
 from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.planner import PlanPolicy
@@ -84,6 +85,7 @@ class Dispatcher(LeaderCore):
         self.waiting.components = Admission(self)
         self.following = Following(self)
         self.keeper = Keeper(self)
+        self.watched_work = WatchedWork(self)
         self.grants = Grants(self, self.following.roots)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)
 
@@ -130,6 +132,11 @@ class Dispatcher(LeaderCore):
         self.rounds.close()
         self._reset()
         self.maintenance.end_term()
+
+    async def declare_work(self) -> None:
+        """Precedes automatic submissions, so that the queue knows under which definition they are made."""
+        if not self.definitions.unreadable:
+            await self.watched_work.declare()
 
     def on_events(self, batch: list[tuple[int, Event]]) -> None:
         """Called on the apply thread, before the commands that caused the events return."""

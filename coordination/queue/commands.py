@@ -65,8 +65,9 @@ FLAWS = 30  # `KeepSnapshots.knows_flaws`
 SITE_SNAPSHOTS = 31  # `KeepSnapshots.also_keeps`
 SERIES = 32  # `coordination.queue.versions`
 FILE_TIMES = 33  # `Finish.times` and `PutFiles.times`
+STREAKS = 34  # `Watch` and `RunSchedule.is_counted`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(FILE_TIMES, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(STREAKS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},
@@ -98,6 +99,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
         "times": FILE_TIMES,
     },
     "DropFiles": {"user": TEAMS, "only_own": TEAMS, "by_hand": SERIES},
+    "RunSchedule": {"is_counted": STREAKS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
     "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
@@ -713,7 +715,7 @@ class DropSchedule:
 class RunSchedule:
     """Submits a schedule's jobs for the due time `due_ms`, and sets the next due time. The command is ignored unless
     `due_ms` is the current due time, so each run happens once across leaders. Without jobs, the run is skipped and
-    `note` gives the reason."""
+    `note` gives the reason. With `is_counted`, the run's outcome goes into the schedule's streak (`tables.streaks`)."""
 
     at_ms: int
     name: str
@@ -721,6 +723,29 @@ class RunSchedule:
     next_ms: int
     jobs: tuple[NewJob, ...]
     note: str
+    is_counted: bool = False
+
+
+class Watched(NamedTuple):
+    """A kind or a loop, with a digest of its definition. A new streak starts from the remaining fields."""
+
+    type: str
+    name: str
+    digest: str
+    failures: int = 0
+    failed_ms: int | None = None
+    job: str = ""
+    worker: str = ""
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Watch:
+    """Sets the kinds and loops whose failures in a row are counted (`tables.streaks`). If a digest has changed, the
+    jobs that exist are of an earlier definition. Needs the level `STREAKS`."""
+
+    at_ms: int
+    items: tuple[Watched, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -863,7 +888,7 @@ Command = (
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
-    | PinImage | NoteWaiting | Trim
+    | PinImage | NoteWaiting | Trim | Watch
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -881,6 +906,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "NoteAttempts": (1, AttemptNote),
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
+    "Watch": (1, Watched),
     "Audit": (1, AuditRecord),
     "SettleNotifications": (1, Settled),
 }

@@ -227,3 +227,20 @@ CREATE INDEX IF NOT EXISTS version_times_by_root ON version_times (root) WHERE r
 CREATE TRIGGER IF NOT EXISTS times_follow_their_version AFTER DELETE ON files BEGIN
     DELETE FROM version_times WHERE name = old.name AND version = old.version;
 END;
+-- What recurring work has left undone since it last succeeded (coordination/queue/tables/streaks).
+CREATE TABLE IF NOT EXISTS streaks (
+    type TEXT NOT NULL, name TEXT NOT NULL,
+    kind TEXT NOT NULL DEFAULT '', params TEXT NOT NULL DEFAULT '{}',  -- of a series
+    digest TEXT NOT NULL DEFAULT '',           -- of the definition of a kind or loop
+    defined_seq INTEGER NOT NULL DEFAULT 0,    -- jobs with lower numbers are of earlier definitions
+    failures INTEGER NOT NULL DEFAULT 0, skips INTEGER NOT NULL DEFAULT 0,
+    usual_skips INTEGER NOT NULL DEFAULT 0,    -- the skips that the last successful run of a schedule caused
+    first_ms INTEGER, failed_ms INTEGER, succeeded_ms INTEGER,
+    job TEXT NOT NULL DEFAULT '', worker TEXT NOT NULL DEFAULT '', error TEXT NOT NULL DEFAULT '',
+    PRIMARY KEY (type, name)
+) WITHOUT ROWID;
+-- The unfinished jobs and arrays of each schedule, and its last one if that `has_failed`, because it may be retried.
+CREATE TABLE IF NOT EXISTS scheduled_jobs (
+    seq INTEGER PRIMARY KEY, schedule TEXT NOT NULL, has_failed INTEGER NOT NULL DEFAULT 0
+);
+CREATE INDEX IF NOT EXISTS scheduled_jobs_by_schedule ON scheduled_jobs (schedule, has_failed);

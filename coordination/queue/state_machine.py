@@ -69,6 +69,7 @@ from coordination.queue.tables.files import FileTable, without_project, without_
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
+from coordination.queue.tables.streaks import Ended, Streaks
 from coordination.queue.versions import keeping
 from coordination.queue.versions.choosing import Gone, Window
 from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
@@ -179,7 +180,6 @@ class QueueState:
         self._q = statements()
         self._change_numbers = count(1)  # of lanes; see `PendingLanes`
         self._restore()
-        self._schedules = ScheduleTable(self._run, self._q, self._make_scheduled)
         self._snapshots = SnapshotTable(self._run)
         self._handlers: dict[type[Any], Callable[[int, Any], Any]] = {
             c.Submit: self._on_submit,
@@ -200,9 +200,10 @@ class QueueState:
             c.MarkNode: self._on_mark_node,
             c.RetryMany: self._on_retry_many,
             c.RetryArray: self._on_retry_array,
-            c.PutSchedule: lambda _, command: self._schedules.put(command, self.now_ms),
+            c.PutSchedule: lambda _, command: self._schedules.put(command, self.now_ms, self.next_number),
             c.DropSchedule: lambda _, command: self._schedules.drop(command),
-            c.RunSchedule: lambda _, command: self._schedules.run(command),
+            c.RunSchedule: lambda _, command: self._schedules.run(command, self.now_ms, self.next_number),
+            c.Watch: lambda _, command: self._streaks.watch(command, self.next_number),
             c.Lay: self._on_lay,
             c.PutFiles: lambda _, command: self._files.put(command, self.now_ms),
             c.DropFiles: lambda _, command: self._files.drop(command),
@@ -233,7 +234,9 @@ class QueueState:
         self._components = Components(self._run, self._arrays, self._deps)
         self.parts = Parts(self._run)
         self._files = FileTable(self._run)
-        self._tracking = Tracking(self._run)
+        self._streaks = Streaks(self._run)
+        self._tracking = Tracking(self._run, self._streaks)
+        self._schedules = ScheduleTable(self._run, self._q, self._make_scheduled, self._streaks)
         self._notifications = NotificationTable(self._run)
         # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.
         self.applied_index = self._index = meta["applied"]
@@ -452,6 +455,8 @@ class QueueState:
             self._tracking.retried(row.seq)
         elif new in FINISHED and row.seq in self._tracking.unfinished:
             self._tracking.finished(row.seq, row.id, row.kind, new, self.now_ms)
+        if new in FINISHED:
+            self._streaks.job_ended(row.seq, row.kind, row.group, state, self.now_ms)
         if traits.is_component(lane := self.lanes.requires[row.shape]):
             self._components.moved(row.id, row.seq, lane, row.state, state, self._index + 1)
 
@@ -829,6 +834,8 @@ class QueueState:
             self._run("DELETE FROM deps WHERE seq = ?", (array.seq,))
             self._arrays.save(array)
             self._notifications.on_array_finished(array)
+            ended = Ended(array.seq, array.kind, array.state, self.now_ms)
+            self._streaks.array_ended(ended, array.id, array.size, array.reason or "")
             self._components.note(array.id, self._arrays.template(array).requires)
             self._settle_dependents(array.seq, array.id, S(array.state))
         self._arrays.note_work(array)
@@ -1238,7 +1245,7 @@ class QueueState:
         """A bulk version of `_begin` and `_end`, for results that pass `_ends_plainly`."""
         now, written, begun, completed = self.now_ms, [], [], []
         for row, item in ends:
-            seq, id, kind, _, state, _, attempt, _, _, _, _, worker, _, _, started_ms = row
+            seq, id, kind, group, state, _, attempt, _, _, _, _, worker, _, _, started_ms = row
             begins = state == "claimed"
             if begins:
                 started_ms = item.started_ms or None  # None: the run time is unknown
@@ -1247,6 +1254,7 @@ class QueueState:
             completed.append((id, kind, attempt, worker, None if started_ms is None else max(now - started_ms, 0)))
             if item.outputs is not None:
                 self._files.publish(seq, item, -1, now)
+            self._streaks.job_ended(seq, kind, group, "completed", now)
         self._bulk.complete(written, now)
         alike = Counter([(row.state, row.kind, row.group, row.shape, item.worker) for row, item in ends])
         for (state, kind, group, shape, worker), n in alike.items():

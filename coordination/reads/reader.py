@@ -80,6 +80,7 @@ from coordination.reads.saved_work import standings
 from coordination.reads.series import SeriesReads
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
+from coordination.reads.streaks import StreakReads
 from coordination.reads.timeline.stored import TimelineReads
 from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
 
@@ -195,6 +196,7 @@ class QueueReader:
         self.retention = RetentionReads(self._execute)
         self.sources = SourceReads(self._execute)
         self.series = SeriesReads(self._execute)
+        self.streaks = StreakReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
         self.timelines = TimelineReads(self._execute, self.array_row)

@@ -68,6 +68,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         applied_index=lambda: node.driver.applied_index,
         history=node.history,
         alerts=node.alerts.standing,
+        copied_alerts=node.alerts.shadow,
         drift=node.drift,
         leader_events=node.leader_events,
         node_status=node.status.summary,

@@ -20,7 +20,7 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs import newer_keys
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.schedules import Schedule, ScheduleRecord
+from coordination.jobs.schedules import UNSUBMITTED, Schedule, ScheduleRecord
 from coordination.jobs.validation import join, validated
 from coordination.leader import older_voters, quota_rules
 from coordination.leader.dispatcher import Dispatcher
@@ -47,7 +47,7 @@ class Scheduler:
         self._followed: tuple[Kinds, int] | None = None  # the definition that the schedules match, and in which term
         self._following = asyncio.Lock()
         self._skipped: dict[str, str] = {}  # messages about the schedules of jobs.yaml that could not be stored
-        self._unsubmitted: dict[str, str] = {}  # likewise, about those whose last run could not be submitted
+        self._waiting: dict[str, str] = {}  # likewise, about any schedule that is due and must wait
 
     @property
     def leads(self) -> bool:
@@ -55,8 +55,8 @@ class Scheduler:
 
     @property
     def problems(self) -> list[str]:
-        """Why schedules of jobs.yaml do not run as written."""
-        return [*self._skipped.values(), *self._unsubmitted.values()]
+        """Why schedules do not run as written, beyond what their notes in the queue say."""
+        return [*self._skipped.values(), *self._waiting.values()]
 
     async def rows(self) -> list[ScheduleRecord]:
         """Every schedule with its next and its last run."""
@@ -161,6 +161,7 @@ class Scheduler:
         dispatcher = self._dispatcher
         async with self._following:
             await dispatcher.definitions.refresh_if_changed()
+            await dispatcher.declare_work()
             current = (dispatcher.kinds, dispatcher.terms_begun)
             if self.leads and current != self._followed and not dispatcher.definitions.unreadable:
                 await self.sync(dispatcher.kinds.schedules)
@@ -171,7 +172,6 @@ class Scheduler:
         unchanged keeps its next due time."""
         existing = {row["name"]: row for row in await self.rows()}
         self._skipped.clear()
-        self._unsubmitted.clear()
         for name, schedule in from_file.items():
             body = schedule.model_dump(mode="json", exclude_unset=True)
             known = existing.get(name)
@@ -192,8 +192,10 @@ class Scheduler:
         first = await self._dispatcher.ask_again(QueueReader.next_schedule_ms)
         now = self._dispatcher.now_ms()
         if first is None or first > now:
+            self._waiting.clear()
             return 0
         due = await self._dispatcher.ask(lambda reader: reader.due_schedules(now))
+        self._waiting = {name: self._waiting[name] for name, _, _ in due if name in self._waiting}
         n = 0
         for name, due_ms, body in due:
             n += await self._run(name, due_ms, body, now)
@@ -206,9 +208,9 @@ class Scheduler:
             schedule = await self._aside(partial(Schedule.model_validate_json, body))
             next_ms = schedule.due_after(now)
             if why := self._dispatcher.keeper.why_job_waits(schedule.job):
-                self._note_problem(name, f"waits, because {why}")
+                self._waiting[name] = f"schedule {name} waits, because {why}"
                 return 0  # it stays due
-            self._unsubmitted.pop(name, None)
+            self._waiting.pop(name, None)
             if now - due_ms >= LATE_MS and not schedule.catch_up:
                 note = f"missed by {span((now - due_ms) / 1000)} and not made up for (catch_up: false)"
             else:
@@ -217,16 +219,13 @@ class Scheduler:
             if isinstance(error, Refused) and error.status != HTTPStatus.CONFLICT:
                 raise  # the run stays due, unless an older voter lacks what it needs
             # Its kind was removed or changed. The schedule stays active, so that it runs once that is fixed.
-            note = f"cannot be submitted: {error}"
+            note = f"{UNSUBMITTED}{error}"
             next_ms = next_ms or now + LATE_MS
             log.error("schedule %s %s", name, note)
-            self._note_problem(name, note)
-        submitted = await self._dispatcher.propose(c.RunSchedule(now, name, due_ms, next_ms, jobs, note))
+        submitted = await self._dispatcher.propose(
+            c.RunSchedule(now, name, due_ms, next_ms, jobs, note, is_counted=True)
+        )
         return int(submitted)
-
-    def _note_problem(self, name: str, problem: str) -> None:
-        if name in self._dispatcher.kinds.schedules:
-            self._unsubmitted[name] = f"schedule {name} {problem}"
 
 
 def _text_of(schedule: Schedule) -> str:

@@ -14,6 +14,7 @@ from coordination.jobs.states import JobState
 from coordination.queue import origins, specs
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import StoredSpec
+from coordination.queue.tables.streaks import Ended, Streaks
 from coordination.queue.versions import choosing, series
 from coordination.queue.versions.choosing import Gone, Window
 
@@ -38,8 +39,9 @@ def may_be_tracked(spec: bytes) -> bool:
 class Tracking:
     """On the state machine's connection. Any thread may read `ended`, which counts the triggered jobs that finish."""
 
-    def __init__(self, run: Callable[..., Any]) -> None:
+    def __init__(self, run: Callable[..., Any], streaks: Streaks) -> None:
         self._run = run
+        self._streaks = streaks
         self.unfinished = {seq for (seq,) in run("SELECT seq FROM tracked_jobs WHERE outcome = ''").fetchall()}
         self.ended = 0
 
@@ -102,6 +104,7 @@ class Tracking:
         if mark is None or mark["by"] != "populator":
             return
         self.ended += "after" in mark
+        self._streaks.populated_job_ended(mark, Ended(seq, kind, state, now_ms))
         if state == JobState.COMPLETED:
             series.note_completed(self._run, kind, mark, was_stale=WAS_STALE in spec)
         elif state == JobState.FAILED:

@@ -7,13 +7,13 @@ alerts, concurrently and with a short timeout so that an unhealthy node cannot b
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, NotRequired, cast
 
 from aiohttp import web
 from pydantic import Field
 from typing_extensions import TypedDict
 
-from coordination.alert_catalogue import Severity
+from coordination.alert_catalogue import SHARED, Severity
 from coordination.alerts import StandingAlert
 from coordination.jobs.field_types import StrictModel, Text
 from coordination.operation_results import AlertCleared, AlertRaised
@@ -29,6 +29,8 @@ routes = Routes()
 
 THIS_NODE_ONLY = flag("here", "1: only the alerts of this node")
 MAX_ASKED = 16
+MAX_COPIES_ASKED = 3
+HERE = "/alerts?here=1"
 PRINTED = dict.fromkeys(("name", "message"), "it has printable characters only")
 
 
@@ -57,26 +59,27 @@ class NodeAlert(StandingAlert):
 class Alerts(TypedDict):
     alerts: Annotated[list[NodeAlert], says("oldest first")]
     unreachable: Annotated[list[str], says("nodes that have alerts but did not respond")]
+    copied: NotRequired[Annotated[list[NodeAlert], says("with `here`: this node's copy of the leader's alerts")]]
     as_of: AsOf
 
 
 @routes.get("/alerts", Policy(VIEWER, LOCAL))
 @operation("listAlerts", fresh(), query=(THIS_NODE_ONLY,))
 async def standing(request: web.Request) -> Json[Alerts]:
-    """Lists the active alerts of all nodes, oldest first."""
+    """Lists the active alerts of all nodes, oldest first. While no leader responds, the list has a voter's copy of the
+    leader's alerts."""
     node_context = context(request)
-    alerts = _rows(node_context.settings.node_id, node_context.alerts())
-    unreachable: list[str] = []
-    if not THIS_NODE_ONLY.of(request):
-        others = _nodes_with_alerts(node_context)
-        found, silent = await gather(
-            node_context, others[:MAX_ASKED], "/alerts?here=1", lambda node, body: _rows(node, body["alerts"])
-        )
-        alerts += [row for rows in found.values() for row in rows]
-        unreachable = [*silent, *others[MAX_ASKED:]]
-    alerts.sort(key=lambda row: (row["since"], row["node"], row["alert"]))
+    own_id = node_context.settings.node_id
     as_of = node_context.as_of("stale")  # alerts are not in the journal, so the list is never linearizable
-    return answer(request, {"alerts": alerts, "unreachable": unreachable, "as_of": as_of}, as_of=as_of)
+    listed = Alerts(alerts=_rows(own_id, node_context.alerts()), unreachable=[], as_of=as_of)
+    copied = _rows(own_id, node_context.copied_alerts()) if node_context.has_copy() else []
+    if not THIS_NODE_ONLY.of(request):
+        others, listed["unreachable"] = await _of_other_nodes(node_context, copied)
+        listed["alerts"] += others
+    elif copied:
+        listed["copied"] = copied
+    listed["alerts"].sort(key=lambda row: (row["since"], row["node"], row["alert"]))
+    return answer(request, listed, as_of=as_of)
 
 
 @routes.post("/alerts", Policy(ADMIN))
@@ -91,6 +94,36 @@ async def raise_alert(request: web.Request, body: AlertBody) -> Json[AlertRaised
 async def clear_alert(request: web.Request, body: AlertName) -> Json[AlertCleared]:
     """Clears an alert that a user or a script raised."""
     return answer(request, await context(request).operations.clear_alert(body.name))
+
+
+async def _of_other_nodes(node_context: Context, copied: list[NodeAlert]) -> tuple[list[NodeAlert], list[str]]:
+    """Their alerts, and the nodes that have some but did not respond. `copied` is this node's copy of the leader's."""
+    own_id, leader = node_context.settings.node_id, node_context.leadership.leader.node
+    leads, with_alerts = node_context.dispatcher.leads, _nodes_with_alerts(node_context)
+    asked = with_alerts[:MAX_ASKED]
+    if leader is not None and leader not in (own_id, *asked) and (copied or not node_context.has_copy()):
+        asked.append(leader)  # gossip is slow to report the alerts that a new leader has taken over
+    found, _ = await gather(node_context, asked, HERE, _own_and_copied)
+    rows = [row for own, _ in found.values() for row in own]
+    if leader in found:
+        copied = found[leader][1]  # a leader has copies until it has taken them over
+    elif not leads and not node_context.has_copy():
+        copied = await _copy_of_a_voter(node_context)
+    names = {row["alert"] for row in rows}
+    rows += [row for row in copied if row["alert"] not in names]
+    return rows, [node for node in with_alerts if node not in found]
+
+
+async def _copy_of_a_voter(node_context: Context) -> list[NodeAlert]:
+    members = node_context.cluster.members()
+    voters = sorted(str(member.node) for member in members if member.state.here and member.meta.get("copy"))
+    found, _ = await gather(node_context, voters[:MAX_COPIES_ASKED], HERE, _own_and_copied)
+    copies = ([*copied, *(row for row in own if row["source"] in SHARED)] for own, copied in found.values())
+    return max(copies, key=len, default=[])
+
+
+def _own_and_copied(node: str, body: Mapping[str, Any]) -> tuple[list[NodeAlert], list[NodeAlert]]:
+    return _rows(node, body["alerts"]), _rows(node, body.get("copied", ()))
 
 
 def _nodes_with_alerts(node_context: Context) -> list[str]:

@@ -69,6 +69,7 @@ class Context:
     bus: EventBus
     history: UsageHistory
     alerts: Callable[[], list[StandingAlert]]  # this node's active alerts
+    copied_alerts: Callable[[], list[StandingAlert]]  # its copy of the leader's
     drift: DriftWatch
     leader_events: LeaderEvents
     node_status: Callable[[], NodeSummary]

@@ -160,12 +160,13 @@ def schedules(data: JsonObject) -> Shown:
                 clock(due) if due else "never",
                 str(row["runs"]),
                 row["last_job"] or "-",
+                row.get("last_state") or ("deleted" if row["last_job"] and "last_state" in row else "-"),
                 row["origin"],
                 body["job"].get("user") or "-",
                 row["note"] or "-",
             ]
         )
-    head = ("NAME", "CRON", "ZONE", "NEXT", "RUNS", "LAST JOB", "FROM", "USER", "NOTE")
+    head = ("NAME", "CRON", "ZONE", "NEXT", "RUNS", "LAST JOB", "STATE", "FROM", "USER", "NOTE")
     table = Table(head, rows, wide=("NOTE",), spare=("FROM", "RUNS", "ZONE", "NOTE"))
     return [table if any(row["schedule"]["job"].get("user") for row in data["schedules"]) else table.without({"USER"})]
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 
 from config.settings import Settings
-from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH, AlertName
+from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Verdict
+from coordination.leader.monitoring import recurring_facts, recurring_work, takeover
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.operation_results import QueueFigures
 from coordination.operations import Operations
-from coordination.reads.reader import QueueReader
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors import idle_fleet
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
@@ -86,32 +86,21 @@ class HealthMonitorLoop(Loop):
         )
 
     async def _look_at_jobs(self, status: QueueFigures, now_ms: int) -> None:
-        """Raises the alerts about individual jobs, kinds and the populator, and reports stalled jobs."""
+        """Raises the alerts about individual jobs and recurring work, and reports stalled jobs."""
         stalled = await self._operations.stalls.now(int(self._stuck_seconds * 1000))
         waiting = await self._operations.pending_reasons() if status["pending"] else []
-        failing = await self._failing_kinds(now_ms) if status["failed_hour"] else {}
-        is_applied = self._dispatcher.definitions.applied is not None
-        populator_health = await self._operations.populator(with_targets=False)
-        populator = idle_fleet.stalled_populator(self._node, populator_health, is_applied=is_applied)
+        populator = await self._operations.populator(with_targets=False)
+        recurring = recurring_work.check(await recurring_facts.gather(self._dispatcher, populator, self._node))
+        name = await self._name_of(stalled[0].lease.job) if stalled else ""
         if self._dispatcher.leads:
-            name = await self._name_of(stalled[0].lease.job) if stalled else ""
             slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())
             workers, hung = status["active_workers"], self._dispatcher.leases.suspected()
             breaches = work_alerts(
                 waiting, stalled, workers=workers, name=name, lacking=self._lacking(), slow=slow, hung=hung
             )
-            self._alerts.reconcile(FITS_NOWHERE.source, breaches | failing | populator, now_ms)
+            undecided = takeover.undecided(self._dispatcher, self._alerts, populator, self._stuck_seconds)
+            self._alerts.reconcile(FITS_NOWHERE.source, breaches | recurring, now_ms, undecided=undecided)
         self._report(stalled, now_ms)
-
-    async def _failing_kinds(self, now_ms: int) -> dict[AlertName, str]:
-        kinds = {name for name, kind in self._dispatcher.kinds.by_name.items() if kind.command is not None}
-        minute = now_ms // 60_000 - 59
-
-        def read(reader: QueueReader) -> dict[AlertName, str]:
-            failed = reader.failed_since(minute * 60_000, idle_fleet.FAILURES_LOOKED_AT)
-            return idle_fleet.failing_kinds(kinds, failed, reader.ends_since(minute))
-
-        return await self._dispatcher.ask(read)
 
     async def _name_of(self, job: str) -> str:
         record = await self._dispatcher.ask(lambda reader: reader.job(job, history=False))

@@ -252,6 +252,8 @@ def test_monitoring_continues_when_leaders_die(cluster: Watched, tmp_path: Path)
         before = {node.node_id: samples(node) for node in others}
 
         leader.kill()
+        for node in (w, *others):
+            assert "drill" in [row["alert"] for row in cluster.ask(node, "GET", "/alerts")["alerts"]], node.node_id
         successor = cluster.leader(other_than=leader)
         wait_until(lambda: "drill" in [row["alert"] for row in cluster.ask(w, "GET", "/work_queue_status")["alerts"]])
         turns = successor.status()["loops"]["HealthMonitorLoop"]["runs"]

@@ -35,6 +35,8 @@ TABLES = (
     "used_versions",
     "output_times",
     "version_times",
+    "streaks",
+    "scheduled_jobs",
     "access",
     "audit",
     "counts",

@@ -1,0 +1,100 @@
+"""Reads the facts that `recurring_work` checks."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+from coordination.daemon_types import DaemonState
+from coordination.errors import InvalidInput
+from coordination.jobs.grids import param_text
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.series import Series
+from coordination.jobs.training_loops import name_of
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.monitoring.recurring_work import JOBS_IN_A_ROW, Facts, unsubmitted
+from coordination.leader.submitting.watched_work import uncounted_streaks
+from coordination.queue.tables.streaks import SERIES
+from coordination.reads.reader import QueueReader
+from coordination.reads.streaks import Streak
+from coordination.unified_queue_populator import NOTHING_RUNS, PopulatorHealth
+
+MOST_EXPLAINED = 20  # pending jobs, because each is compared with every node
+
+
+async def gather(dispatcher: Dispatcher, populator: PopulatorHealth, node: str = "the leader") -> Facts:
+    """On the leader, which is `node`. The problems of `populator` include those of the scheduler."""
+    kinds, now_ms = dispatcher.kinds, dispatcher.now_ms()
+    facts = await dispatcher.ask(partial(read, kinds, now_ms, populates=populator["details"]["enabled"]))
+    from_queue = unsubmitted(facts.schedules)
+    problems = _obstacles(populator, is_applied=dispatcher.definitions.applied is not None)
+    pending = [row["last_job"] for row in facts.schedules if row["last_job"] and row["last_state"] == "pending"]
+    oldest_first = sorted(facts.unstarted, key=lambda work: work.created_ms)
+    return replace(
+        facts,
+        leader=node,
+        led_seconds=dispatcher.led_for_seconds(),
+        obstacles=[problem for problem in problems if problem not in from_queue],
+        why_pending=await _why_pending(dispatcher, [*pending, *(work.job for work in oldest_first)]),
+    )
+
+
+def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> Facts:
+    """`populates` is false if the populator is switched off, so that no kind or loop is due."""
+    streaks = reader.streaks.all() + ([] if reader.streaks.digests() else uncounted_streaks(now_ms, reader))
+    populated = {name for name, kind in kinds.by_name.items() if kind.populate and populates}
+    loops = sorted(kinds.loops) if populates else []
+    unstarted = [work for work in reader.streaks.unstarted_of_series() if work.kind in populated] if populated else []
+    totals = reader.totals()
+    return Facts(
+        now_ms=now_ms,
+        streaks=streaks,
+        unstarted=unstarted + [work for name in loops for work in reader.streaks.unstarted_of_loop(name_of(name))],
+        schedules=reader.schedules(),
+        loops=loops,
+        kinds_with_command={name for name, kind in kinds.by_name.items() if kind.command is not None},
+        due_series={
+            streak.name
+            for streak in streaks
+            if streak.type == SERIES
+            and streak.kind in populated
+            and _is_due(kinds, streak, totals.get((streak.kind, "submitted"), 0), reader)
+        },
+    )
+
+
+def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -> bool:
+    """Whether the definition still asks for the work of a series."""
+    kind, params = kinds.by_name[streak.kind], json.loads(streak.params)
+    rule = kind.populate
+    assert rule is not None
+    if params.keys() != rule.vary.keys() or any(
+        params[name] not in map(param_text, rule.vary[name]) for name in params
+    ):
+        return False
+    if rule.total is not None and submitted >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
+        return False  # it has worked, and its last jobs happened to fail
+    if not kind.trigger:
+        return rule.pending > 0
+    series = Series(streak.kind, tuple(sorted(params.items())))
+    try:
+        trigger = kind.trigger_of(series)
+    except InvalidInput:  # the populator reports that it cannot be submitted
+        return False
+    return all(unused >= trigger[name] for name, unused in reader.series.unused(series, trigger).items())
+
+
+def _obstacles(health: PopulatorHealth, *, is_applied: bool) -> list[str]:
+    """The populator may be switched off, unless an applied definition needs it."""
+    details = health["details"]
+    if details["enabled"] and details["daemon"] in (DaemonState.STOPPED, DaemonState.FAILED):
+        return [health["message"]]
+    return [problem for problem in details["problems"] if is_applied or problem != NOTHING_RUNS]
+
+
+async def _why_pending(dispatcher: Dispatcher, jobs: Sequence[str]) -> dict[str, str]:
+    records = await dispatcher.ask(lambda reader: [reader.job(job, history=False) for job in jobs[:MOST_EXPLAINED]])
+    pending = (record for record in records if record is not None and record["state"] == "pending")
+    return {record["id"]: dispatcher.waiting.why_pending(record) for record in pending}

@@ -1,0 +1,74 @@
+"""Queries about recurring work that stays undone (`coordination.queue.tables.streaks`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+_STREAKS = (
+    "SELECT type, name, kind, params, failures, skips, usual_skips, first_ms, failed_ms, succeeded_ms, job, worker, "
+    "error FROM streaks WHERE first_ms IS NOT NULL ORDER BY type, name"
+)
+_OLDEST_OF_SERIES = (
+    "SELECT t.series, j.kind, j.id, j.created_ms, "
+    "(SELECT succeeded_ms FROM streaks WHERE type = 'series' AND name = t.series) "
+    "FROM (SELECT series, min(seq) AS seq FROM tracked_jobs WHERE outcome = '' AND series <> '' GROUP BY series) t "
+    "JOIN jobs j USING (seq) WHERE j.state = 'pending' AND j.attempt = 0 ORDER BY t.series"
+)
+_OLDEST_OF_LOOP = (
+    "SELECT grp, kind, id, created_ms, state, attempt FROM jobs INDEXED BY jobs_of_loops WHERE grp = ? "
+    "AND grp >= 'loops/' AND grp < 'loops0' AND state IN ('pending', 'claimed', 'running') "
+    "ORDER BY state = 'pending', seq LIMIT 1"
+)
+
+
+class Streak(NamedTuple):
+    """What one kind, series, schedule or loop has left undone since it last succeeded."""
+
+    type: str
+    name: str
+    kind: str = ""  # of a series
+    params: str = "{}"  # of a series, as JSON
+    failures: int = 0  # includes the runs of a schedule that were missed or could not be submitted
+    skips: int = 0  # runs that were due while the previous one was unfinished
+    usual_skips: int = 0
+    first_ms: int = 0  # of the first failure or skip
+    failed_ms: int | None = None  # of the last failure
+    succeeded_ms: int | None = None
+    job: str = ""  # of the last failure, like `worker` and `error`
+    worker: str = ""
+    error: str = ""
+
+
+class Unstarted(NamedTuple):
+    """The oldest unfinished job of a series or loop, which has never started."""
+
+    name: str  # the key of the series, or the group of the loop
+    kind: str
+    job: str
+    created_ms: int
+    succeeded_ms: int | None = None  # when another job of the series last completed
+
+
+class StreakReads:
+    """On the connection of a `QueueReader`. `run` executes a statement there."""
+
+    def __init__(self, run: Callable[..., Any]) -> None:
+        self._run = run
+
+    def all(self) -> list[Streak]:
+        """Leaves out the work whose last job has succeeded."""
+        return [Streak(*row) for row in self._run(_STREAKS, ())]
+
+    def digests(self) -> dict[tuple[str, str], str]:
+        """By type and name, as of the last `Watch`."""
+        rows = self._run("SELECT type, name, digest FROM streaks WHERE digest <> ''", ())
+        return {(type, name): digest for type, name, digest in rows}
+
+    def unstarted_of_series(self) -> list[Unstarted]:
+        return [Unstarted(*row) for row in self._run(_OLDEST_OF_SERIES, ())]
+
+    def unstarted_of_loop(self, group: str) -> list[Unstarted]:
+        """Empty while any of its jobs runs."""
+        rows = self._run(_OLDEST_OF_LOOP, (group,))
+        return [Unstarted(*job) for *job, state, attempt in rows if state == "pending" and not attempt]
