@@ -92,8 +92,7 @@ DAEMON_STOPPED = AlertType("daemon_stopped:DAEMON", "stopped_daemon", 9, INFO, 6
     "A background loop that jobs depend on was stopped by hand.", "Run `p2pctl nodes daemons start` on that node.")
 POPULATOR_STALLED = AlertType("populator_stalled", "work", 14, INFO, 600,
     "A kind, loop or schedule is paused, cannot be submitted, or waits for a reader of its versions. Or a series keeps "
-    "starting from stale versions. Or the leader's populator is stopped, or is switched off although the applied "
-    "definition needs it.",
+    "failing. Or the leader's populator is stopped, or is switched off although the applied definition needs it.",
     "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-4-the-populator-does-not-run).")
 KIND_FAILING = AlertType("kind_failing:KIND", "work", 13, INFO, 600,
     "Five jobs in a row have failed of a kind that defines its command, or of one combination of its `vary`. Or a "

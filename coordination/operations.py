@@ -48,6 +48,7 @@ from coordination.jobs.records import (
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
 from coordination.leader import stop_signals
+from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.definitions.applying import Applier
 from coordination.leader.dispatcher import Dispatcher
@@ -69,7 +70,7 @@ from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
 from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader, WorkerCounts
 from coordination.scheduling.quotas import OVER_QUOTA
-from coordination.unified_queue_populator import Populator, PopulatorHealth
+from coordination.unified_queue_populator import Populator
 
 DEFAULT_STUCK_SECONDS = 3600.0
 FAILURES_LOOKED_AT, SHAPES_LOOKED_AT, MOST_REASONS = 2_000, 10, 20

@@ -99,10 +99,10 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
         "times": FILE_TIMES,
     },
     "DropFiles": {"user": TEAMS, "only_own": TEAMS, "by_hand": SERIES},
-    "RunSchedule": {"is_counted": STREAKS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
     "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
+    "RunSchedule": {"corrects": SERIES, "is_counted": STREAKS},
     "NoteResume": {"details": WARNINGS},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS, "details": WARNINGS},
@@ -715,7 +715,8 @@ class DropSchedule:
 class RunSchedule:
     """Submits a schedule's jobs for the due time `due_ms`, and sets the next due time. The command is ignored unless
     `due_ms` is the current due time, so each run happens once across leaders. Without jobs, the run is skipped and
-    `note` gives the reason. With `is_counted`, the run's outcome goes into the schedule's streak (`tables.streaks`)."""
+    `note` gives the reason. With `corrects`, there is no run and no skip: the clock has gone back. With
+    `is_counted`, the run's outcome goes into the schedule's streak (`tables.streaks`)."""
 
     at_ms: int
     name: str
@@ -723,6 +724,7 @@ class RunSchedule:
     next_ms: int
     jobs: tuple[NewJob, ...]
     note: str
+    corrects: bool = False
     is_counted: bool = False
 
 

@@ -13,13 +13,13 @@ from coordination.jobs.grids import param_text
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.series import Series
 from coordination.jobs.training_loops import name_of
+from coordination.leader.auto_submit.health import NOTHING_RUNS, PopulatorHealth
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring.recurring_work import JOBS_IN_A_ROW, Facts, unsubmitted
 from coordination.leader.submitting.watched_work import uncounted_streaks
 from coordination.queue.tables.streaks import SERIES
 from coordination.reads.reader import QueueReader
 from coordination.reads.streaks import Streak
-from coordination.unified_queue_populator import NOTHING_RUNS, PopulatorHealth
 
 MOST_EXPLAINED = 20  # pending jobs, because each is compared with every node
 
@@ -74,7 +74,8 @@ def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -
         params[name] not in map(param_text, rule.vary[name]) for name in params
     ):
         return False
-    if rule.total is not None and submitted >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
+    used = submitted - reader.series.excused(streak.kind)
+    if rule.total is not None and used >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
         return False  # it has worked, and its last jobs happened to fail
     if not kind.trigger:
         return rule.pending > 0

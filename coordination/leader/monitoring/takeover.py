@@ -9,10 +9,10 @@ from __future__ import annotations
 from coordination import alert_catalogue as catalogue
 from coordination.alerts import AlertBook
 from coordination.daemon_types import DaemonState
+from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.dispatcher import Dispatcher
 from coordination.scheduling.failing_nodes import WINDOW_MS
 from coordination.scheduling.safety_net import REPORTED_MS
-from coordination.unified_queue_populator import PopulatorHealth
 
 REPORTS_SECONDS = 90.0  # by this time in a term, the workers have reported their capacities, files and hung jobs
 

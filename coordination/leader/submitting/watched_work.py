@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from functools import partial
-from hashlib import blake2b
 
+from coordination.jobs import definition_digests
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import name_of
 from coordination.leader.core import LeaderCore
@@ -16,7 +15,6 @@ from coordination.reads.reader import QueueReader
 from coordination.reads.streaks import Streak
 
 FAILURES_LOOKED_AT = 200
-_NOT_OF_JOBS = {"description", "aliases", "floor", "keep", "populate"}  # a change of these cannot break a job
 
 
 class WatchedWork:
@@ -51,18 +49,12 @@ def _watch(kinds: Kinds, now_ms: int, reader: QueueReader) -> c.Watch | None:
 
 
 def _digests(kinds: Kinds) -> dict[tuple[str, str], str]:
-    parts: dict[tuple[str, str], object] = {
-        (KIND, name): [
-            kind.model_dump(mode="json", exclude=_NOT_OF_JOBS, exclude_defaults=True),
-            kinds.folders.get(kind.working_dir or "", {}).get("working_dir"),
-        ]
+    digests = {
+        (KIND, name): definition_digests.of_kind(kinds, name)
         for name, kind in kinds.by_name.items()
         if kind.command is not None or kind.populate is not None
     }
-    for name, loop in kinds.loops.items():
-        parts[LOOP, name_of(name)] = [job.model_dump(mode="json", exclude_unset=True) for job in loop.jobs]
-    texts = {key: json.dumps(part, sort_keys=True) for key, part in parts.items()}
-    return {key: blake2b(text.encode(), digest_size=8).hexdigest() for key, text in texts.items()}
+    return digests | {(LOOP, name_of(name)): definition_digests.of_loop(loop) for name, loop in kinds.loops.items()}
 
 
 def uncounted_streaks(now_ms: int, reader: QueueReader) -> list[Streak]:

@@ -13,10 +13,10 @@ from coordination.daemon_manager import DaemonRecord
 from coordination.daemon_types import DaemonType
 from coordination.health import from_a_copy
 from coordination.jobs.field_types import KindName, Number, ShortWord, StrictModel, Text, Whole
+from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.monitoring.queue_stats import MINUTES, History
 from coordination.operations import DEFAULT_STUCK_SECONDS
 from coordination.responses import AsOf
-from coordination.unified_queue_populator import PopulatorHealth
 from p2p.api.server import owner_filter, ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import CONSISTENCY, FRESHNESS, Json, Relayed, fresh, integer, number, operation, string
