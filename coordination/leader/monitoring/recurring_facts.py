@@ -14,6 +14,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.series import Series
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, PopulatorHealth
+from coordination.leader.auto_submit.iterations import Progress
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring.recurring_work import JOBS_IN_A_ROW, Facts, unsubmitted
 from coordination.leader.submitting.watched_work import uncounted_streaks
@@ -45,7 +46,7 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
     """`populates` is false if the populator is switched off, so that no kind or loop is due."""
     streaks = reader.streaks.all() + ([] if reader.streaks.digests() else uncounted_streaks(now_ms, reader))
     populated = {name for name, kind in kinds.by_name.items() if kind.populate and populates}
-    loops = sorted(kinds.loops) if populates else []
+    loops = [name for name in sorted(kinds.loops) if populates and not _is_over(kinds, name, reader)]
     unstarted = [work for work in reader.streaks.unstarted_of_series() if work.kind in populated] if populated else []
     totals = reader.totals()
     return Facts(
@@ -63,6 +64,11 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
             and _is_due(kinds, streak, totals.get((streak.kind, "submitted"), 0), reader)
         },
     )
+
+
+def _is_over(kinds: Kinds, name: str, reader: QueueReader) -> bool:
+    loop = kinds.loops[name]
+    return Progress.of(loop, reader.files.find(name_of(name), 0)).is_enough(loop)
 
 
 def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -> bool:

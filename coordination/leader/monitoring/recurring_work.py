@@ -38,7 +38,7 @@ class Facts:
     streaks: Sequence[Streak] = ()
     unstarted: Sequence[Unstarted] = ()
     schedules: Sequence[ScheduleRecord] = ()
-    loops: Collection[str] = ()
+    loops: Collection[str] = ()  # those that have not reached their `until`
     kinds_with_command: Collection[str] = ()  # the jobs of other kinds are unrelated to each other
     due_series: Collection[str] = ()  # the keys of those, among the streaks, that still have work to do
     obstacles: Sequence[str] = ()  # why the leader submits nothing for some work, such as a pause
@@ -140,7 +140,7 @@ def _failures(subject: str, unit: str, streak: Streak) -> str:
         failed = f"the last {unit} of {subject} failed"
     error = last_line(streak.error) or "no error message"
     if not streak.job:
-        return f"{failed}: the newest was not started ({error})"
+        return f"{failed}; the newest was not started ({error})"
     where = f" on {streak.worker}" if streak.worker else ""
     return f"{failed}; the newest{where} with: {error}. Read it: p2pctl logs {streak.job}"
 

@@ -246,6 +246,7 @@ class Box:
             applied_index=lambda: queue.state.applied_index,
             history=UsageHistory(),
             alerts=alerts.standing,
+            copied_alerts=list,
             drift=DriftWatch(settings, self.cluster, self.dispatcher, self.peers, lambda node: False),  # type: ignore[arg-type]
             leader_events=self.leader_events,
             node_status=lambda: {"not_ready": None},

@@ -198,6 +198,17 @@ async def test_paused_loop_is_reported_and_repeated_failures_name_the_job_at_fau
     assert "loop_failing:main" not in await alerts(fleet)
 
 
+async def test_failures_of_a_loop_are_no_problem_once_it_has_reached_its_end(fleet):
+    await fleet.define(LOOP)
+    fleet.put("loops/main", "state", tags=("iteration-4",))
+    await fleet.populate()
+    fail(fleet, fleet.ids("command")[0])
+    fleet.clock.advance(2 * DAY)
+    assert "loop_failing:main" in await alerts(fleet)
+    await fleet.define(LOOP.replace("{jobs:", "{until: {iteration: 4}, jobs:"))
+    assert "loop_failing:main" not in await alerts(fleet)
+
+
 async def test_populator_may_be_switched_off_unless_an_applied_definition_needs_it(fleet):
     await fleet.elect(BOARDS)
     assert "not running" in (await alerts(fleet, DaemonState.STOPPED))["populator_stalled"]
