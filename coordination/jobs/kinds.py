@@ -53,11 +53,7 @@ class Populate(StrictModel):
         max_length=100,
         description="instead of `pending`: submit one job when each of these names has this many unused versions",
     )
-    total: Whole | None = Field(
-        None,
-        ge=0,
-        description="total number of jobs to submit, without failures that delay or pause the kind; null: no limit",
-    )
+    total: Whole | None = Field(None, ge=0, description="total number of jobs to submit; null: no limit")
     every_seconds: Number = Field(0.0, ge=0, description="minimum interval between two refills of this kind")
     vary: dict[ShortWord, Annotated[list[Scalar], Field(min_length=1)]] = Field(
         default_factory=dict, description="lists of param values, which successive jobs cycle through"

@@ -16,7 +16,6 @@ KEY_PREFIX = "after:"  # of the unique key of a triggered job
 MARK: Final = "series"  # its key in a job's spec
 WAS_STALE: Final = "was_stale"  # likewise: the job has completed from a stale start, and so has used nothing
 PAUSE_AFTER_FAILURES = 10  # in a row, of a kind with `pending`; more jobs would only waste resources
-EXCUSED = "excused"  # among a kind's totals: the failed jobs that do not use up its `populate.total`
 
 # Who has submitted a job: the populator, a loop or a schedule, or anyone else.
 Submitter = Literal["populator", "recurring", "user"]

@@ -45,7 +45,6 @@ from coordination.jobs.records import (
     add_warnings,
 )
 from coordination.jobs.schedules import ScheduleRecord
-from coordination.jobs.series import EXCUSED
 from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
@@ -795,7 +794,7 @@ class QueueReader:
 
     def totals(self) -> dict[tuple[str, str], int]:
         """(kind, what) -> jobs since the queue was made; what as in `ends_since`."""
-        return {(kind, what): n for kind, what, n in self._all("totals") if what != EXCUSED}
+        return {(kind, what): n for kind, what, n in self._all("totals")}
 
     def oldest_pending_ms(self) -> int | None:
         return self._number("oldest_pending")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
-from coordination.jobs.series import EXCUSED, KEY_PREFIX, Series
+from coordination.jobs.series import KEY_PREFIX, Series
 from coordination.queue.versions import keeping
 from coordination.queue.versions.failures import marked_job
 from coordination.queue.versions.series import count_unused, last_used
@@ -61,10 +61,6 @@ class SeriesReads:
         query = "SELECT max(populated_ms) FROM series WHERE kind = ? AND populated_ms <= ?"
         at_ms: int | None = self._run(query, (kind, until_ms)).fetchall()[0][0]
         return at_ms
-
-    def excused(self, kind: str) -> int:
-        """The number of failed jobs that do not use up the kind's `total`."""
-        return sum(jobs for (jobs,) in self._run("SELECT n FROM totals WHERE kind = ? AND what = ?", (kind, EXCUSED)))
 
     def triggered(self, kind: str) -> list[Triggered]:
         return [Triggered(*row) for row in self._run(_TRIGGERED, (KEY_PREFIX + kind, kind))]

@@ -67,15 +67,9 @@ class KindCounts:
 
     unfinished: int = 0
     submitted_ever: int = 0
-    excused: int = 0  # failed jobs that do not use up its `total`
     since_added: float = math.inf  # seconds since the populator last added some
     whole: SeriesState = field(default_factory=SeriesState)  # without a trigger, the failures of the kind as a whole
     series: Mapping[str, SeriesState] = field(default_factory=dict)  # by key; without a trigger, those with trouble
-
-    @property
-    def used(self) -> int:
-        """How much of its `total` is used up."""
-        return self.submitted_ever - self.excused
 
     def with_held(self, key: str, why: str) -> KindCounts:
         return replace(self, series={**self.series, key: replace(self.series.get(key, SeriesState()), held=why)})
@@ -104,8 +98,8 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
     lacking = max(rule.pending - have.unfinished, 0)
     why = f"{have.unfinished} of {rule.pending} in the queue"
     if total is not None:
-        why += f", {have.used} of {total} ever"
-        lacking = min(lacking, max(total - have.used, 0))
+        why += f", {have.submitted_ever} of {total} ever"
+        lacking = min(lacking, max(total - have.submitted_ever, 0))
     if (left := time_left(rule.every_seconds, have.since_added)) and not force:
         lacking, why = 0, f"{why}, {next_in(left)}"
     is_paused = have.whole.is_paused and not force
@@ -155,10 +149,10 @@ def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: 
     notes = dict.fromkeys(states, "")
     # The series that has waited longest comes first, so that none gets all of a `total`.
     for key, state in sorted(states.items(), key=lambda entry: -entry[1].since_added):
-        used = have.used + len(jobs)
-        wait = f"{used} of {total} ever" if total is not None and used >= total else _wait(state, rule, force)
+        number = have.submitted_ever + len(jobs)
+        wait = f"{number} of {total} ever" if total is not None and number >= total else _wait(state, rule, force)
         if not wait:
-            jobs.append(job_of(name, kind, combinations[key], have.submitted_ever + len(jobs)))
+            jobs.append(job_of(name, kind, combinations[key], number))
         notes[key] = _about(name, key, wait or "a job was submitted")
     problems = (_about(name, key, trouble) for key, state in states.items() if (trouble := _trouble(state)))
     return Wanted(name, jobs, _explained(list(notes.values())), problems=tuple(problems))

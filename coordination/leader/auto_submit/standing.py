@@ -40,13 +40,9 @@ class Standing:
         for name, kind in self.kinds.by_name.items():
             if kind.populate is None:
                 continue
-            submitted = totals.get((name, "submitted"), 0)
-            # A user may have retried an excused job.
-            most_excused = max(submitted - totals.get((name, "completed"), 0) - unfinished[name], 0)
             counts[name] = KindCounts(
                 unfinished=unfinished[name],
-                submitted_ever=submitted,
-                excused=min(reader.series.excused(name), most_excused),
+                submitted_ever=totals.get((name, "submitted"), 0),
                 since_added=self._since_added(reader, name, kind.populate.every_seconds),
                 whole=replace(self._whole(reader, name), has_unfinished=unfinished[name] > 0),
                 series=(self._with_triggers if kind.trigger else self._with_trouble)(reader, name, kind),

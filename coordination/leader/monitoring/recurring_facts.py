@@ -80,8 +80,7 @@ def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -
         params[name] not in map(param_text, rule.vary[name]) for name in params
     ):
         return False
-    used = submitted - reader.series.excused(streak.kind)
-    if rule.total is not None and used >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
+    if rule.total is not None and submitted >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
         return False  # it has worked, and its last jobs happened to fail
     if not kind.trigger:
         return rule.pending > 0

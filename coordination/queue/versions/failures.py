@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from coordination.jobs.series import EXCUSED, MARK, PAUSE_AFTER_FAILURES, Mark
+from coordination.jobs.series import MARK, PAUSE_AFTER_FAILURES, Mark
 from coordination.queue import specs
 
 Run = Callable[..., Any]  # executes a statement
@@ -36,20 +36,17 @@ def marked_job(run: Run, id: str) -> MarkedJob | None:
 
 
 def note_failed(run: Run, kind: str, mark: Mark, id: str, now_ms: int) -> None:
-    """Also counts the failures that do not use up the kind's `total`: those that cause a delay or a pause."""
     job = marked_job(run, id)
     assert job is not None
     own = _count(run, mark["key"], job)
-    excused = _add(run, mark["key"], own, job, now_ms)
-    if "after" in mark:
-        excused = 1
-    elif mark["key"] != kind:
+    if own is None:
+        return
+    _add(run, mark["key"], own, job, now_ms)
+    if "after" not in mark and mark["key"] != kind:
         run("INSERT OR IGNORE INTO series (key, kind, axes) VALUES (?1, ?1, '')", (kind,))
         whole = _count(run, kind, job)
-        if own and whole and (not own.failures or whole.failures >= PAUSE_AFTER_FAILURES):
-            excused = max(excused, _add(run, kind, whole, job, now_ms))
-    if excused:
-        run("INSERT INTO totals VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE SET n = n + ?3", (kind, EXCUSED, excused))
+        if whole and (not own.failures or whole.failures >= PAUSE_AFTER_FAILURES):
+            _add(run, kind, whole, job, now_ms)
 
 
 def note_completed(run: Run, kind: str, mark: Mark, id: str) -> None:
@@ -70,12 +67,8 @@ def _count(run: Run, key: str, job: MarkedJob) -> _Count | None:
     return _Count() if last.seq < job.seq else None
 
 
-def _add(run: Run, key: str, count: _Count | None, job: MarkedJob, now_ms: int) -> int:
-    """Returns how many failures are excused by this one."""
-    if count is None:
-        return 1
+def _add(run: Run, key: str, count: _Count, job: MarkedJob, now_ms: int) -> None:
     is_paused = count.failures >= PAUSE_AFTER_FAILURES
     # Jobs that were already in the queue are no further tries, and must not lengthen the delay.
     failures = count.failures + (not is_paused or job.created_ms > count.failed_ms)
     run("UPDATE series SET failures = ?, failed_ms = ?, failed_job = ? WHERE key = ?", (failures, now_ms, job.id, key))
-    return 1 if is_paused else failures * (failures == PAUSE_AFTER_FAILURES)

@@ -11,7 +11,7 @@ HOUR = 3_600_000
 
 
 @pytest.mark.parametrize("text", [PLAY, VARIED], ids=["plain", "varied"])
-async def test_paused_kind_is_tried_after_a_growing_delay_and_keeps_its_total(fleet, text):
+async def test_paused_kind_is_tried_after_a_growing_delay_and_reaches_its_total(fleet, text):
     await fleet.define(text)
     assert await fleet.populate() == 30
     for delay in (10, 20, 40, 80, 160, 320, 640, 1_280, 2_560, 3_600, 3_600):
@@ -24,11 +24,11 @@ async def test_paused_kind_is_tried_after_a_growing_delay_and_keeps_its_total(fl
     while jobs := fleet.finish_all():
         completed += len(jobs)
         await fleet.populate()
-    assert completed == 50
+    assert completed == 50 - 30 - 10
     assert await fleet.problems() == []
 
 
-async def test_failures_that_cause_no_pause_use_up_the_total(fleet):
+async def test_failures_use_up_the_total(fleet):
     await fleet.define(PLAY.replace("50", "3"))
     await fleet.populate()
     fleet.finish_all(ok=False)
@@ -55,7 +55,8 @@ async def test_failures_under_an_earlier_definition_do_not_pause_the_fix(fleet):
     await fleet.define(PLAY)
     fleet.finish_all(ok=False)
     await fleet.elect()
-    assert await fleet.populate() == 30
+    assert await fleet.why("play") == "0 of 30 in the queue, 30 of 50 ever"
+    assert len(fleet.ids("play")) == 20
 
 
 async def test_kind_pauses_and_comes_back_while_a_voter_runs_an_older_release(fleet):
