@@ -52,7 +52,9 @@ DIVERGED = AlertType("diverged", "cluster", 2, CRITICAL, None,
 CLONED_DISK = AlertType("cloned_disk", "cluster", 2, CRITICAL, None,
     "Two running nodes have the same disk id.", "Stop the clone and start it with `--adopt`.")
 DISK_LOW = AlertType("disk_low", "disk", 3, CRITICAL, None,
-    "Free disk space is below `queue.min_free_disk_mb`.", "Free space with `p2pctl jobs rm` or `p2pctl nodes clean`.")
+    "Free disk space is below `queue.min_free_disk_mb`, or fewer than 10,000 inodes are free (a tenth on a small "
+    "disk). While the node leads, submissions are rejected.",
+    "Free space with `p2pctl jobs rm` or `p2pctl nodes clean`.")
 NODE_REFUSED = AlertType("node_refused:NODE", "members", 4, WARNING, None,
     "A node cannot join because it was removed, or because its token, clock or protocol differs.",
     "Stop a removed node, or run `p2pctl nodes readmit`. Correct any other cause on that node.")
@@ -151,8 +153,13 @@ SNAPSHOTS_FAILING = AlertType("snapshots_failing", "snapshots", UNRANKED, WARNIN
     "[full](../concepts/files.md#when-disks-are-full). An interruption would lose the job's recent work.",
     "Free space with `p2pctl jobs rm` or `p2pctl files drop`, raise `files.disk_share`, or add a node.")
 OUTPUTS_EXPIRING = AlertType("outputs_expiring", "retention", UNRANKED, WARNING, None,
-    "Results that were never fetched [will be deleted](../concepts/files.md#retention) after a day.",
-    "Run `p2pctl fetch` or `p2pctl jobs keep`.")
+    "Results that were never fetched [will be deleted](../concepts/files.md#retention) after a day. The message "
+    "says when the disks will be full.", "Run `p2pctl fetch` or `p2pctl jobs keep`, or set the kind's `keep`.")
+SPACE_RUNNING_OUT = AlertType("space_running_out", "retention", UNRANKED, WARNING, None,
+    "The disks' bytes or inodes, or the limit of 100,000 versions, "
+    "[will be used up](../concepts/files.md#the-forecast) within a week, and deleting results cannot prevent that. "
+    "Or they are used up, and jobs cannot store their results.",
+    "Set the kind's `keep`, free space with `p2pctl jobs rm` or `p2pctl files drop`, or add a node.")
 OUTPUTS_DELETED = AlertType("outputs_deleted", "pruning", UNRANKED, WARNING, None,
     "Results that were never fetched have been deleted. The alert clears a day after the last deletion.",
     "Fetch results sooner, or raise `queue.keep_finished`.")

@@ -1,28 +1,35 @@
 """Deletes the files of finished jobs when nodes need the space, and warns before unfetched outputs are deleted.
 
-Each node reports how many bytes it lacks beyond what it can drop itself (`p2p.filestore.freeing.keeper`). The start
-of a warning is stored in the queue, so a change of leader does not restart its day. For an explicit count limit, the
+Each node reports its space (`p2p.filestore.freeing.keeper`), and `coordination.space.fleet_plan` decides. The start of
+a warning is stored in the queue, so a change of leader does not restart its day. For an explicit count limit, the
 warning starts when jobs are close to the limit, and a second alert names those that were deleted unfetched.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection, Sequence
 from functools import partial
+from itertools import groupby
 
 from config.settings import QueueSettings
 from coordination.alert_catalogue import OUTPUTS_DELETED
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.files import space_survey
+from coordination.leader.proposals import entry_slices
 from coordination.leader.retention import HOUR_MS, PAGE
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import UNWARN, WARN, WARNING_MS, FinishedJob
 from coordination.reads.reader import QueueReader
+from coordination.space import fleet_plan
+from coordination.space.fleet_plan import Deletion, FleetPlan
 from coordination.wording import few
 
 REPORT_SECONDS = 660.0  # every node has measured its space twice within this time
 SHOWN = 20
-PAUSE_MS_PER_JOB = 20  # after a run that has read many jobs, so that the runs take a fixed share of the time
+# After a run that has read many jobs, so that the runs take a fixed share of the time.
+PAUSE_MS_PER_JOB, URGENT_PAUSE_MS_PER_JOB = 20, 2
+DELETED_AT_ONCE = 200
 ADVICE = "p2pctl job JOB shows when; p2pctl fetch JOB downloads them, and p2pctl jobs keep JOB prevents the deletion"
 NEAR_LIMIT = 0.8  # the alert names a job once this share of queue.keep_finished has finished after it
 
@@ -38,27 +45,33 @@ class FileExpiry:
         self._deleted_ms: int | None = None
         self._jobs_read = 0  # by the last run
         self._lacked_space = False  # in the last run, whose warnings the next one may have to withdraw
+        self._pressed_ms: int | None = None  # monotonic; when space was last short, or was expected to be
+        self.shortage: str | None = None  # the message of ``space_running_out``, as of the last run
 
     def pause_seconds(self) -> float:
-        """How long the next run can wait. A warning lasts for a day, but a node that lacks space cannot wait."""
-        if self._lacked_space or any(size > 0 for size in self._dispatcher.files.lacking_bytes.values()):
-            return 0.0
-        return min(self._jobs_read * PAUSE_MS_PER_JOB, HOUR_MS) / 1000
+        """How long the next run can wait. A warning lasts for a day, but a node that lacks space cannot wait long."""
+        is_urgent = self._lacked_space or any(store.lacking for store in self._dispatcher.files.space.values())
+        return min(self._jobs_read * (URGENT_PAUSE_MS_PER_JOB if is_urgent else PAUSE_MS_PER_JOB), HOUR_MS) // 1000
+
+    def knows_space(self, alive: Collection[str]) -> bool:
+        """Whether the nodes have reported their space to this leader. Those of older releases may never do."""
+        leader = self._dispatcher
+        return leader.files.space.keys() >= set(alive) or leader.led_for_seconds() >= REPORT_SECONDS
 
     async def run(self, alive: Collection[str]) -> str | None:
         """Deletes what is due. Returns the message of the alert if unfetched outputs are to be deleted."""
         leader, hours, count = self._dispatcher, self._policy.keep_finished_hours, self._policy.keep_finished
         if leader.level() < c.KEEPING:
             return None
-        lacking = {node: size for node in alive if (size := leader.files.lacking_bytes.get(node, 0)) > 0}
-        if len(alive) - len(lacking) >= min(self._copies, len(alive)) or leader.files.awaits_archive:
-            lacking = {}  # new files still find enough nodes
-        self._jobs_read = 0
-        self._lacked_space = bool(lacking)
-        causes, now = [], leader.now_ms()
-        expiring = await self._free(await self._read_all(_with_results), lacking) if lacking else []
-        if expiring:
-            causes.append(f"space is needed on {', '.join(sorted(lacking)[:SHOWN])}")
+        plan = await self._plan(alive)
+        await self._delete(plan.delete)
+        self._lacked_space, self.shortage = bool(plan.short), space_survey.shortage_in_words(plan)
+        causes, expiring, now = [], list(plan.warn), leader.now_ms()
+        if expiring and plan.filling is not None:
+            causes.append(space_survey.forecast_in_words(plan.filling))
+        if expiring and plan.short:
+            causes.append(f"space is needed on {', '.join(plan.short[:SHOWN])}")
+        advice = f"{ADVICE}. {space_survey.SUGGESTION}" if expiring else ADVICE
         if hours is not None:
             before = now + WARNING_MS - int(hours * HOUR_MS)
             if old := await self._unfetched_before(before):
@@ -67,13 +80,45 @@ class FileExpiry:
         if count is not None and (near := await self._near_count_limit(count)):
             causes.append(f"only the newest {count:,} finished jobs are kept (queue.keep_finished)")
             expiring += near
-        warned = await self._read_all(_warned)
-        if leader.led_for_seconds() < REPORT_SECONDS:  # the nodes may not have reported their space to this leader yet
+        warned = await self._warned()
+        if self._keeps_warnings(is_pressed=bool(plan.short or plan.filling)):
             expiring += [job for job in warned if job.has_results and job.warned_ms is not None and not job.is_pinned]
         by_id = {job.id: job for job in sorted(expiring, key=lambda job: job.finished_ms)}
         await leader.retention.mark([job.id for job in warned if job.id not in by_id], UNWARN)
         await leader.retention.mark([job.id for job in by_id.values() if job.warned_ms is None], WARN)
-        return f"{_after_a_day(list(by_id), causes)}. {ADVICE}" if by_id else None
+        return f"{_after_a_day(list(by_id), causes)}. {advice}" if by_id else None
+
+    def _keeps_warnings(self, *, is_pressed: bool) -> bool:
+        """Warnings are withdrawn only once space has not been a concern for a while. Their day would otherwise start
+        again whenever the forecast wavers, a node restarts, or a new leader has no reports yet."""
+        now = self._dispatcher.mono_ms()
+        if is_pressed:
+            self._pressed_ms = now
+        was_pressed = self._pressed_ms is not None and now - self._pressed_ms < REPORT_SECONDS * 1000
+        return was_pressed or self._dispatcher.led_for_seconds() < REPORT_SECONDS
+
+    async def _plan(self, alive: Collection[str]) -> FleetPlan:
+        leader = self._dispatcher
+        is_filling = fleet_plan.is_worth_planning(space_survey.stores(leader, alive).values())
+        results = await space_survey.results(leader) if is_filling else []
+        needs_names = is_filling or fleet_plan.are_many(await leader.ask(lambda reader: reader.growth.version_count()))
+        named = await space_survey.named(leader) if needs_names else []
+        self._jobs_read = len(results) + len(named)
+        stores = space_survey.stores(leader, alive)  # again, because reading takes a while
+        work = partial(fleet_plan.plan, stores, results, named, copies=self._copies, now_ms=leader.now_ms())
+        return await leader.submitter.validator.run(work, is_quick=self._jobs_read <= PAGE)
+
+    async def _delete(self, deletions: Sequence[Deletion]) -> None:
+        leader, space = self._dispatcher, self._dispatcher.files.space
+        for nodes, group in groupby(
+            sorted(deletions, key=lambda deletion: deletion.nodes), lambda deletion: deletion.nodes
+        ):
+            freed = {deletion.job: deletion.freed for deletion in group}
+            for ids in entry_slices(tuple(freed), DELETED_AT_ONCE):
+                command = c.DeleteFiles(leader.now_ms(), ids, f"space was needed on {', '.join(nodes)}")
+                for id in (await leader.propose(command)).ids:  # the others were pinned or retried meanwhile
+                    for node in freed[id].keys() & space.keys():  # until the node measures again
+                        space[node] = space[node].after_freeing(freed[id][node])
 
     async def _near_count_limit(self, count: int) -> list[FinishedJob]:
         """The jobs with unfetched results that the count limit deletes next."""
@@ -107,46 +152,14 @@ class FileExpiry:
         elif self._deleted_ms is not None and now - self._deleted_ms >= WARNING_MS:
             alerts.clear_alert(OUTPUTS_DELETED.name, now)
 
-    async def _read_all(self, read: Callable[[int, QueueReader], _Page]) -> list[FinishedJob]:
+    async def _warned(self) -> list[FinishedJob]:
         jobs: list[FinishedJob] = []
         after: int | None = 0
         while after is not None:
-            page, after = await self._dispatcher.ask(partial(read, after))
+            page, after = await self._dispatcher.ask(partial(_warned, after))
             jobs += page
         self._jobs_read += len(jobs)
         return jobs
-
-    async def _free(self, jobs: list[FinishedJob], lacking: dict[str, int]) -> list[FinishedJob]:
-        """Chooses jobs until no node lacks space, and deletes their files. Returns those that need a warning first."""
-        leader, now = self._dispatcher, self._dispatcher.now_ms()
-        left, counted, waiting = dict(lacking), set[str](), []
-        for job in sorted(jobs, key=lambda job: (not job.is_fetched, job.finished_ms, job.seq)):
-            if max(left.values()) <= 0:
-                break
-            sizes = await leader.ask(partial(_sizes, job.seq))
-            holders = {root: leader.files.holders(root) for root in sizes if root not in leader.files.archived}
-            full = sorted({node for nodes in holders.values() for node in nodes if left.get(node, 0) > 0})
-            if not full:
-                continue
-            freed = {
-                node: sum(sizes[root] for root, nodes in holders.items() if node in nodes and root not in counted)
-                for node in left
-            }
-            counted.update(holders)
-            if job.needs_warning(now):
-                waiting.append(job)
-            else:
-                command = c.DeleteFiles(now, (job.id,), f"space was needed on {', '.join(full)}")
-                if not (await leader.propose(command)).ids:
-                    continue  # it was pinned or retried meanwhile
-                for node, size in freed.items():  # until the node measures again
-                    leader.files.lacking_bytes[node] = leader.files.lacking_bytes.get(node, 0) - size
-            left = {node: size - freed[node] for node, size in left.items()}
-        return waiting
-
-
-def _with_results(after: int, reader: QueueReader) -> _Page:
-    return reader.retention.with_results(after, PAGE)
 
 
 def _warned(after: int, reader: QueueReader) -> _Page:
@@ -155,10 +168,6 @@ def _warned(after: int, reader: QueueReader) -> _Page:
 
 def _oldest(after: tuple[int, int], before_ms: int, reader: QueueReader) -> list[FinishedJob]:
     return reader.retention.oldest(after, before_ms, PAGE)
-
-
-def _sizes(seq: int, reader: QueueReader) -> dict[str, int]:
-    return reader.retention.sizes(seq)
 
 
 def _after_a_day(ids: list[str], causes: list[str]) -> str:

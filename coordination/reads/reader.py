@@ -67,6 +67,7 @@ from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, Failure, error_key
 from coordination.reads.experiments.runs import RunReads
 from coordination.reads.failed_attempts import failed_attempts
+from coordination.reads.files.growth import GrowthReads
 from coordination.reads.files.names import FileReads
 from coordination.reads.granted import GrantedReads
 from coordination.reads.graph import Graphs
@@ -193,6 +194,7 @@ class QueueReader:
         self.graphs = Graphs(self._execute, self.array_row)
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)
+        self.growth = GrowthReads(self._execute)
         self.sources = SourceReads(self._execute)
         self.series = SeriesReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)

@@ -11,7 +11,7 @@ RESERVE_INODES = 10_000
 LOW_SHARE = 0.1  # a node lacks space while less than this share of its room for files is free
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # never changed, but a frozen class takes three times as long to create
 class Space:
     """An amount of both resources of a disk. Either may be negative."""
 

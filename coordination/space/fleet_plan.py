@@ -70,6 +70,11 @@ def is_worth_planning(stores: Collection[StoreSpace]) -> bool:
     return any(store.lacking or store.capacity * (1 - TREND_SHARE) - store.room for store in stores)
 
 
+def are_many(versions: int) -> bool:
+    """Whether there are enough versions for a forecast about their limit."""
+    return versions >= MAX_VERSIONS * TREND_SHARE
+
+
 def plan(
     stores: Mapping[str, StoreSpace], results: Sequence[Result], named: Sequence[Named], *, copies: int, now_ms: int
 ) -> FleetPlan:

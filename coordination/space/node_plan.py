@@ -82,7 +82,7 @@ def headroom(stored: Space, room: Space) -> Space:
 
 
 def least_room(stored: Space, room: Space) -> Space:
-    """The room for which a node goes through `STEPS` without being asked. Below it, results are deleted next."""
+    """The room for which unneeded trees are deleted ahead of need. Below it, the leader deletes results."""
     return (stored + room).at_least(NOTHING) * LOW_SHARE
 
 
@@ -124,11 +124,11 @@ def surplus_own_snapshots(snapshots: Sequence[Mapping[str, int]], limit_bytes: f
 # -- caches ------------------------------------------------------------------------------------------------------------
 
 
-def cache_excess(disk: Disk, used_bytes: int, *, limit_bytes: int, reserve_bytes: int) -> Space:
+def cache_excess(disk: Disk, used: Space, *, limit_bytes: int, reserve_bytes: int) -> Space:
     """By how much the caches must shrink, because of their limit or because the disk is nearly full."""
     wanted = Space(min(int(disk.total.bytes * CACHE_SHORT_SHARE), CACHE_SHORT_BYTES))
-    lacking = wanted.at_least(Space(2 * reserve_bytes)) - disk.free
-    return lacking.at_least(Space(used_bytes - limit_bytes))
+    lacking = wanted.at_least(disk.reserve(2 * reserve_bytes)) - disk.free
+    return lacking.at_least(Space(used.bytes - limit_bytes))
 
 
 def cache_order(parts: Iterable[U], used_before: float) -> list[U]:

@@ -24,6 +24,7 @@ from coordination.leader.files.holders import ARCHIVE
 from coordination.leader.files.lost import Absence
 from coordination.leader.leases import AttemptId
 from coordination.scheduling.copies import Gap, Need
+from coordination.space.amounts import StoreSpace
 from p2p.cluster.cluster import Cluster
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.copying import bundles
@@ -145,7 +146,7 @@ class NodeFiles:
         self._spreading: dict[tuple[str, int], asyncio.Task[list[str]]] = {}  # by root and number of copies
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
         self._known: dict[str, _Known] = {}  # recently requested trees
-        self.lacking_bytes: int | None = None  # measured by the keeper, and not yet reported to the leader
+        self.unreported_space: StoreSpace | None = None  # measured by the keeper, for the leader
         self.cache_reports = CacheReports(store, leader, node)
         self.archive = archive
         self.reports = ReportSchedule(store, may_pause_reports)

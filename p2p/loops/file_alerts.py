@@ -21,6 +21,7 @@ from coordination.alert_catalogue import (
     FILES_OVER_SHARE,
     OUTPUTS_EXPIRING,
     SNAPSHOTS_FAILING,
+    SPACE_RUNNING_OUT,
 )
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
@@ -36,7 +37,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.system import disk_space
 
-EXPIRY_SECONDS = 60.0
+EXPIRY_SECONDS = 20.0
 INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
 PATIENCE_SECONDS = 300.0  # how long a shortage of copies or disk space may last without an alert
 UNPROTECTED_SECONDS = 30.0  # a worker has retried a failed snapshot a few times within this time
@@ -106,10 +107,14 @@ class FileAlertsLoop(Loop):
         if self._monotonic() - self._expired_at < max(EXPIRY_SECONDS, self._expiry.pause_seconds()):
             return
         self._expired_at = self._monotonic()
+        knows_space = self._expiry.knows_space(self._alive())
         message = await self._expiry.run(self._alive())
-        if self._dispatcher.leads:
-            breaches = {OUTPUTS_EXPIRING.name: message} if message else {}
-            self._alerts.reconcile(OUTPUTS_EXPIRING.source, breaches, self._dispatcher.now_ms())
+        if not self._dispatcher.leads:
+            return
+        found = {OUTPUTS_EXPIRING.name: message, SPACE_RUNNING_OUT.name: self._expiry.shortage}
+        breaches, now_ms = {name: text for name, text in found.items() if text}, self._dispatcher.now_ms()
+        if knows_space or SPACE_RUNNING_OUT.name not in self._alerts.names(SPACE_RUNNING_OUT.source):
+            self._alerts.reconcile(OUTPUTS_EXPIRING.source, breaches, now_ms)
 
     def _look_at_snapshots(self) -> bool:
         """Returns whether the snapshots of a job fail, or the alert about that is still active."""

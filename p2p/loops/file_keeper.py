@@ -1,4 +1,4 @@
-"""Deletes this node's unneeded files and fetches corrupt ones again. `Keeper` decides what may be deleted."""
+"""Deletes this node's unneeded files and fetches corrupt ones again. `Keeper` does the work."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
 INTERVAL_SECONDS = 300.0
+# While the node lacks space, the leader may delete results at any time. Each turn then asks it about every tree.
+SHORTEST_SECONDS, SECONDS_PER_TREE = 10.0, 0.01
 
 
 class FileKeeperLoop(Loop):
@@ -18,13 +20,12 @@ class FileKeeperLoop(Loop):
         super().__init__(INTERVAL_SECONDS, wake=files.space.trim_due)
         self._files = files
         self.keeper = files.space.keeper
-        self._has_lacked = False
 
-    async def _report_lack(self) -> None:
-        lacking = await self._files.run(self.keeper.lacking_bytes)
-        if lacking or self._has_lacked:
-            self._files.lacking_bytes, self._has_lacked = lacking, True
-            self._files.on_change()
+    async def _report_space(self) -> None:
+        self._files.unreported_space = space = await self._files.run(self.keeper.report)
+        soon = min(SHORTEST_SECONDS + SECONDS_PER_TREE * self._files.store.count, INTERVAL_SECONDS)
+        self.interval_seconds = soon if space.lacking or space.is_full else INTERVAL_SECONDS
+        self._files.on_change()
 
     async def turn(self) -> None:
         self.keeper.is_stopping = False
@@ -39,7 +40,7 @@ class FileKeeperLoop(Loop):
             await self._files.run(self._files.space.room.settle_loans)
             try:
                 self.stats["deleted"] += await self._files.run(self.keeper.tidy)
-                await self._report_lack()
+                await self._report_space()
             except NO_LEADER as error:
                 self._failed(error)  # nothing is deleted without a leader
             await self._files.run(self.keeper.loosen)

@@ -38,7 +38,7 @@ class FileReportLoop(Loop):
         await self._files.cache_reports.send()
         changed = self._files.reports.take_changed()
         whole = self._reported_to != (leader.term, leader.node)
-        is_same = shortage(free_bytes) == self._shortage and self._files.lacking_bytes is None
+        is_same = shortage(free_bytes) == self._shortage and self._files.unreported_space is None
         if not changed and not whole and is_same:
             return
         gained = store.roots() if whole else list(filter(store.has, changed))
@@ -47,6 +47,8 @@ class FileReportLoop(Loop):
         if await self._report(gained, lost, free_bytes, whole=whole):
             self._shortage = shortage(free_bytes)
             self._reported_to = (leader.term, leader.node)
+            if changed or whole:
+                await self._files.space.after_report(is_first=whole)
         else:
             self.poke()  # the leader missed a report, so send everything now
 
@@ -57,14 +59,14 @@ class FileReportLoop(Loop):
             more = end < max(len(gained), len(lost))
             self._number += 1
             # Sent once: the leader subtracts what it deletes, so a repetition would make it delete twice as much.
-            lacking_bytes, self._files.lacking_bytes = self._files.lacking_bytes, None
+            space, self._files.unreported_space = self._files.unreported_space, None
             found = map(self._files.store.find, gained[at:end])
             report = FilesReport(
                 *(self._node, self._life, self._number, tuple(gained[at:end]), tuple(lost[at:end])),
                 whole=whole and not at,
                 more=more,
                 free_bytes=free_bytes,
-                lacking_bytes=lacking_bytes,
+                space=space,
                 hole_bytes={held.root: held.hole_bytes for held in found if held is not None and held.hole_bytes},
             )
             if not await self._files.leader.report_files(report):

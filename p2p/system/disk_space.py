@@ -14,7 +14,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-RESERVE_INODES = 10_000
+from coordination.space.amounts import UNLIMITED, Disk, Space
+
 JOB_INODES = 16
 
 
@@ -71,15 +72,26 @@ def free_inodes(disk: os.statvfs_result) -> int | None:
     return disk.f_favail if disk.f_files > 0 and disk.f_favail >= 0 else None
 
 
-def lacking_inodes(folder: Path) -> int:
-    """How many files must be deleted to free `RESERVE_INODES`, or a tenth of a small disk's. Zero while a job's files
-    can be created, because some file systems always report that no inode is free."""
+def measure(folder: Path, *, learned: bool = True) -> Disk:
+    """The bytes of `usage`, and the inodes."""
+    size, (inodes, free) = usage(folder, learned=learned), _inodes(folder)
+    return Disk(Space(size.total, inodes), Space(size.free, free))
+
+
+def _inodes(folder: Path) -> tuple[int, int]:
+    """The total and the free number. Some file systems always report that none is free, so that figure is tested."""
     disk = os.statvfs(folder)
     free = free_inodes(disk)
-    reserve = min(RESERVE_INODES, disk.f_files // 10)
-    if free is None or free >= reserve or _takes_files(folder):
-        return 0
-    return reserve - free
+    if free is None or (free == 0 and _takes_files(folder)):
+        return UNLIMITED, UNLIMITED
+    return disk.f_files, free
+
+
+def lacking_inodes(folder: Path) -> int:
+    """How many files must be deleted to restore the reserve. Zero while a job's files can be created."""
+    disk = measure(folder)
+    lacking = (disk.reserve(0) - disk.free).inodes
+    return 0 if lacking <= 0 or _takes_files(folder) else lacking
 
 
 def _takes_files(folder: Path) -> bool:

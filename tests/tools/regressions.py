@@ -983,8 +983,8 @@ FAULTS: dict[str, Fault] = {
     "a learned quota deletes results": Fault(
         "e13f46bf",
         "p2p/filestore/freeing/keeper.py",
-        "self._room(learned=False)",
-        "self._room()",
+        "stored, room = self._store.used, self._space(learned=False)",
+        "stored, room = self._store.used, self._space()",
         "tests/unit/p2p/filestore/test_quota.py::test_learned_limit_deletes_no_results",
     ),
     "a learned quota deletes an only snapshot": Fault(
@@ -1003,9 +1003,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "a hopeless request deletes all finished folders": Fault(
         "1159b1c5",
-        "p2p/filestore/freeing/job_room.py",
-        ">= free_bytes else reserve",
-        ">= 0 else reserve",
+        "coordination/space/node_plan.py",
+        "wanted_free.bytes if is_enough else",
+        "wanted_free.bytes if True else",
         "tests/unit/p2p/worker/agent/test_disk_room.py::test_folders_are_deleted_only_if_that_meets_the_request",
     ),
     "a job completes with outputs that no node has": Fault(
@@ -1018,7 +1018,7 @@ FAULTS: dict[str, Fault] = {
     "the only copy of a result is deleted for space": Fault(
         "c1d318d8",
         "p2p/worker/folders/job_folders.py",
-        " if not (one.has_results or one.has_only_copy)]",
+        " if folder.is_disposable]",
         "]",
         "tests/unit/p2p/worker/folders/test_disposable_folders.py::test_only_copies_stay",
     ),
@@ -2450,8 +2450,8 @@ FAULTS: dict[str, Fault] = {
     ),
     "the folders of finished jobs fill the disk": Fault(
         "7a0a667",
-        "p2p/worker/folders/job_folders.py",
-        "if too_much <= 0:",
+        "coordination/space/node_plan.py",
+        "if not lacking:",
         "if True:",
         "tests/unit/p2p/worker/folders/test_job_folders.py::test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first",
     ),

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from coordination.leader.files.cached_trees import CachedTrees
 from coordination.leader.files.lost import Absence
 from coordination.scheduling.copies import CopyNode, keepers
+from coordination.space.amounts import StoreSpace
 
 ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archive; not a valid node id
 _NO_NODES = frozenset[str]()
@@ -22,9 +23,8 @@ class FilesReport(NamedTuple):
     """The changes on a node since its previous report. `life` identifies a run of its process, and `number` counts its
     reports. With `whole`, `gained` is a full list, which a report without `more` completes.
 
-    `free_bytes` is the node's free space for files. `lacking_bytes` is how much more it needs than it can free itself,
-    if it has measured that since its last report. `hole_bytes` has the gained trees that take less space than their
-    size, with the difference.
+    `free_bytes` is the node's free space for files. `space` is there if the node has measured it since its last report.
+    `hole_bytes` has the gained trees that take less space than their size, with the difference.
     """
 
     node: str
@@ -35,7 +35,7 @@ class FilesReport(NamedTuple):
     whole: bool = False
     more: bool = False
     free_bytes: int | None = None
-    lacking_bytes: int | None = None
+    space: StoreSpace | None = None
     hole_bytes: Mapping[str, int] = {}
 
 
@@ -56,7 +56,7 @@ class FileHolders:
         self.given: dict[str, dict[str, None]] = {}
         self.suspected: Set[str] = frozenset()  # nodes with jobs that have missed heartbeats; see `next_hosts`
         self.free_bytes: dict[str, int] = {}  # for files, by node
-        self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
+        self.space: dict[str, StoreSpace] = {}  # by node; see `file_expiry`
         self._hole_bytes: dict[str, int] = {}  # by root
         self.missing: Mapping[str, Absence] = {}  # needed trees that no live node had in the last survey
         self.may_be_new: Set[str] = frozenset()  # the missing trees whose node's report may still be on its way
@@ -78,8 +78,8 @@ class FileHolders:
         self._newest[report.node] = (report.life, report.number)
         if report.free_bytes is not None:
             self.free_bytes[report.node] = report.free_bytes
-        if report.lacking_bytes is not None:
-            self.lacking_bytes[report.node] = report.lacking_bytes
+        if report.space is not None:
+            self.space[report.node] = report.space
         if report.whole:
             self._unconfirmed[report.node] = self._by_node.setdefault(report.node, set()).copy()
         self._gain(report.node, report.gained)
@@ -99,7 +99,7 @@ class FileHolders:
         self._unconfirmed.pop(node, None)
         self.reported.discard(node)
         self.free_bytes.pop(node, None)
-        self.lacking_bytes.pop(node, None)
+        self.space.pop(node, None)
         if node in self._by_node:
             self._lose(node, self._by_node[node])
             del self._by_node[node]

@@ -58,9 +58,11 @@ _WITH_FILES = (
 _WARNED = "SELECT seq FROM kept_jobs WHERE warned_ms IS NOT NULL AND seq > ?1 ORDER BY seq LIMIT ?2"
 # A tree that also has a name or is an input would stay if the job gave it up.
 _SIZES = (
-    "SELECT root, max(size) FROM (SELECT root, size FROM outputs WHERE seq = ?1 UNION ALL "  # noqa: S608 - constants
-    f"SELECT t.root, t.size FROM {EARLIER_TREES} WHERE t.seq = ?1 UNION ALL "
-    "SELECT t.value ->> 'root', t.value ->> 'size' FROM snapshots s, json_each(CAST(s.body AS TEXT)) t "
+    "SELECT root, max(size), max(files) FROM ("  # noqa: S608 - constants
+    "SELECT root, size, files FROM outputs WHERE seq = ?1 UNION ALL "
+    f"SELECT t.root, t.size, 1 FROM {EARLIER_TREES} WHERE t.seq = ?1 UNION ALL "
+    "SELECT t.value ->> 'root', t.value ->> 'size', t.value ->> 'files' "
+    "FROM snapshots s, json_each(CAST(s.body AS TEXT)) t "
     "WHERE s.seq = ?1 AND t.type = 'object' AND t.value ->> 'root' IN (SELECT root FROM snapshot_trees r "
     "WHERE r.seq = ?1 AND (r.is_result OR (SELECT state FROM jobs WHERE seq = ?1) <> 'completed') "
     "AND r.n = (SELECT max(n) FROM snapshots WHERE seq = ?1))) o "
@@ -147,9 +149,9 @@ class RetentionReads:
         seqs = [seq for (seq,) in self._run(_WARNED, (after, limit))]
         return self._jobs(f"j.seq IN ({_WARNED})", (after, limit)), seqs[-1] if len(seqs) == limit else None
 
-    def sizes(self, seq: int) -> dict[str, int]:
-        """The trees that deleting a job's results may free, with their sizes."""
-        return dict(self._run(_SIZES, (seq,)))
+    def sizes(self, seq: int) -> dict[str, tuple[int, int]]:
+        """The trees that deleting a job's results may free, with their bytes and numbers of files."""
+        return {root: (size, files) for root, size, files in self._run(_SIZES, (seq,))}
 
     def pinned_failures(self, before_ms: int) -> int:
         """How many pinned jobs failed before this time."""

@@ -14,16 +14,16 @@ from contextlib import suppress
 from functools import partial
 
 from config.settings import FileSettings
+from coordination.space import node_plan
+from coordination.space.amounts import NOTHING, Space, of_tree, total
 from p2p.filestore.freeing.keeper import ASK_AT_ONCE, NO_LEADER
 from p2p.filestore.freeing.package_caches import Deletable, PackageCaches
 from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.filestore.storing.store import Missing, Store
 from p2p.system import disk_space
 
-MOST_ENTRIES = 10_000
 RECENT_SECONDS = 60.0  # the limit spares what was used within this time, so that a sweep builds its environment once
 SCRIPT_SECONDS = 3600.0  # the environment of a script is deleted after this long, if no process uses it
-SHORT_SHARE, SHORT_BYTES = 0.1, 5 << 30  # the disk is short while less than both is free
 ROUNDS = 3  # a tree and a package cache may share files, which count only when one of the two is gone
 
 
@@ -42,26 +42,28 @@ class CacheLimits:
     ) -> None:
         self._store, self._settings, self._needed, self._reserve = store, settings, needed, reserve_bytes
         self._lock = threading.Lock()
-        self._sizes: dict[str, int] = {}  # by root: the bytes that no more recently used entry has
-        self._package_bytes = 0
+        self._sizes: dict[str, Space] = {}  # by root: the space that no more recently used entry has
+        self._package_space = NOTHING
         self.limit_bytes = int(disk_space.usage(store.folder).total * settings.cache_disk_share)
         self._packages = packages
         self._knows_jobs = knows_jobs
 
     @property
     def used_bytes(self) -> int:
+        return self._used().bytes
+
+    def _used(self) -> Space:
         """Does not block. Trees that were added since the last measurement count in full."""
-        held = filter(None, map(self._store.find, self._store.cached.roots()))
-        return self._package_bytes + sum(self._sizes.get(one.root, one.data_bytes) for one in held)
+        trees = filter(None, map(self._store.find, self._store.cached.roots()))
+        return self._package_space + total(self._sizes.get(held.root, held.space) for held in trees)
 
     def trim(self) -> None:
         """Applies the limit, and gives way if the disk or the store is nearly full."""
-        disk = disk_space.usage(self._store.folder)
-        self.limit_bytes = int(disk.total * self._settings.cache_disk_share)
-        wanted_free = max(min(int(disk.total * SHORT_SHARE), SHORT_BYTES), 2 * self._reserve)
+        self.limit_bytes = int(disk_space.usage(self._store.folder).total * self._settings.cache_disk_share)
 
-        def lacking() -> int:
-            return max(self.used_bytes - self.limit_bytes, self._short_of(wanted_free))
+        def lacking() -> Space:
+            disk = disk_space.measure(self._store.folder)
+            return node_plan.cache_excess(disk, self._used(), limit_bytes=self.limit_bytes, reserve_bytes=self._reserve)
 
         self._shrink(lacking, recent_seconds=RECENT_SECONDS, script_seconds=SCRIPT_SECONDS)
 
@@ -70,15 +72,15 @@ class CacheLimits:
         bytes by which the caches have shrunk."""
         return self._shrink(partial(self._short_of, free_bytes))
 
-    def free(self, lacking: Callable[[], int]) -> None:
-        """Deletes until `lacking` returns no positive number of bytes, unless the caches are too small for that."""
-        if 0 < lacking() <= self.used_bytes:
+    def free(self, lacking: Callable[[], Space]) -> None:
+        """Deletes until nothing is `lacking`, unless the caches are too small for that."""
+        if (size := lacking()) and not size - self._used():
             self._shrink(lacking)
 
-    def _short_of(self, free_bytes: float) -> int:
-        return int(min(free_bytes, 1 << 62) - disk_space.usage(self._store.folder).free)
+    def _short_of(self, free_bytes: float) -> Space:
+        return Space(int(min(free_bytes, 1 << 62) - disk_space.usage(self._store.folder).free))
 
-    def _shrink(self, lacking: Callable[[], int], *, recent_seconds: float = 0.0, script_seconds: float = 0.0) -> int:
+    def _shrink(self, lacking: Callable[[], Space], *, recent_seconds: float = 0.0, script_seconds: float = 0.0) -> int:
         with self._lock:
             parts = self._measure()
             before = self.used_bytes
@@ -93,11 +95,11 @@ class CacheLimits:
                 parts = self._measure()
             return max(before - self.used_bytes, 0)
 
-    def _delete(self, parts: Collection[Deletable], size: int, used_before: float) -> bool:
+    def _delete(self, parts: Collection[Deletable], size: Space, used_before: float) -> bool:
         """Deletes parts of this total size, least recently used first. Returns whether it deleted any."""
-        surplus, deleted = len(parts) - MOST_ENTRIES, 0
-        for part in sorted(parts, key=lambda part: part.used_at):
-            if (size <= 0 and deleted >= surplus) or part.used_at > used_before:
+        surplus, deleted = len(parts) - node_plan.MOST_CACHE_ENTRIES, 0
+        for part in node_plan.cache_order(parts, used_before):
+            if not size and deleted >= surplus:
                 break
             with suppress(OSError, *NO_LEADER):
                 if part.delete():
@@ -106,7 +108,7 @@ class CacheLimits:
 
     def _measure(self) -> list[Deletable]:
         packages = self._packages.measure() if self._packages is not None else []
-        self._package_bytes = sum(one.size for one in packages)
+        self._package_space = total(cache.size for cache in packages)
         cached, since = self._store.cached, time.monotonic()
         in_use = {root for roots in cached.in_use for root in roots()}
         entries = sorted(cached.by_id().values(), key=lambda entry: (entry.root not in in_use, -entry.used_at))
@@ -115,16 +117,17 @@ class CacheLimits:
         verdicts = _Verdicts([entry.root for entry in reversed(unused)], self._needed)
         sizes = dict(self._sizes)  # a tree counts for its most recently used entry
         evict = partial(self._evict, verdicts=verdicts, idle_since=since)
-        return packages + [Deletable(one.used_at, sizes.pop(one.root, 0), partial(evict, one)) for one in unused]
+        return packages + [Deletable(one.used_at, sizes.pop(one.root, NOTHING), partial(evict, one)) for one in unused]
 
     def _measure_trees(self, roots: list[str]) -> None:
         if roots == list(self._sizes):
             return
-        seen, sizes = set[str](), dict.fromkeys(roots, 0)
+        seen, sizes = set[str](), dict.fromkeys(roots, NOTHING)
         for root in roots:
             with suppress(Missing):
                 new = self._store.object_bytes(self._store.tree(root))
-                sizes[root] = sum(size for id, size in new.items() if id not in seen)
+                own = [size for id, size in new.items() if id not in seen]
+                sizes[root] = of_tree(sum(own), len(own))
                 seen.update(new)
         self._sizes = sizes
 

@@ -1,4 +1,4 @@
-"""Chooses the local trees that may be evicted under disk pressure, because the archive has them. Blocks."""
+"""Verifies the local trees that may be evicted under disk pressure, because the archive has them. Blocks."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterator
 
+from coordination.space.node_plan import idle_trees
 from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.filestore.backup.bucket import BucketError
 from p2p.filestore.storing.store import Held, Missing, Store
@@ -13,8 +14,6 @@ from p2p.transfer.parts import Part, Parts
 
 log = logging.getLogger(__name__)
 
-IN_USE_SECONDS = 10.0  # a tree that has just been fetched is about to be used
-MOUNTED_SECONDS = 3600.0  # a tree that a job has mounted is touched more often than this
 RESPONSE_SECONDS = 30.0  # arriving files wait meanwhile, and a driver may retry for minutes
 ASK_AT_ONCE = 1_000
 
@@ -23,13 +22,7 @@ def evictable(store: Store, archive: Archive, archived: Callable[[Collection[str
     """Yield trees, least recently used first. `archived` asks the leader which roots the newest manifest names.
 
     The local copy may be the last one. So each tree is first read back from the archive, and repaired there."""
-    now = time.time()
-
-    def is_idle(held: Held) -> bool:
-        is_shared = (store.folder / "folders" / held.root).exists()
-        return now - held.used_at >= (MOUNTED_SECONDS if is_shared else IN_USE_SECONDS)
-
-    idle = sorted(filter(is_idle, store.held()), key=lambda held: held.used_at)
+    idle = idle_trees(((held, (store.folders / held.root).exists()) for held in store.held()), time.time())
     for at in range(0, len(idle), ASK_AT_ONCE):
         page = idle[at : at + ASK_AT_ONCE]
         roots = archived([held.root for held in page])

@@ -25,6 +25,8 @@ from itertools import takewhile
 from typing import Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
+from coordination.space import node_plan
+from coordination.space.amounts import Disk, Space
 from p2p.filestore.freeing.keeper import Keeper, size_text
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Missing, Store
@@ -38,7 +40,6 @@ MARGIN_SHARE, MARGIN_BYTES = 0.05, 4 << 30  # the smaller is kept free for what 
 BUSY_SECONDS, CALM_SECONDS = 0.1, 1.0  # between looks at the disk
 CALM_BYTES = 20 << 30  # with this much to spare, no program can fill the disk between two looks
 WRITE_BYTES = 2 << 20  # when this much less is free, something is writing
-LEAST_RESERVE_BYTES = 2 << 20  # so that a job can start
 FUTILE_SHARE = 0.05  # of the time is spent on trying again, while not enough room can be made
 
 
@@ -67,7 +68,7 @@ class Finished(Protocol):
 
     def size(self) -> int: ...
     def estimate(self, other_bytes: int) -> int: ...
-    def delete(self, size: int) -> int: ...
+    def delete(self, disk: Disk, wanted_free: Space, reserve_bytes: int) -> int: ...
 
 
 class JobRoom:
@@ -178,17 +179,21 @@ class JobRoom:
                     self._store.sweep()
             return self._lacking(size) <= 0
 
-    def free_folders(self, free_bytes: int) -> None:
-        """Deletes the folders of finished attempts until this much is free. If they cannot meet the request, they are
-        deleted only to restore the reserve."""
+    def free_folders(self, wanted_free: Space) -> None:
+        """Deletes the folders of finished attempts until this much is free (`node_plan.lack_for_folders`)."""
         with self._deleting_folders:
-            free = self._free()
-            if self.finished is None or free >= free_bytes:
+            disk = disk_space.measure(self._store.folder)
+            if self.finished is None or not wanted_free - disk.free:
                 return
-            reserve = max(self._reserve, LEAST_RESERVE_BYTES)
-            goal = free_bytes if free + self.finished.size() >= free_bytes else reserve
-            if goal > free and (deleted := self.finished.delete(goal - free)):
-                log.warning("the disk is short of space, so %d folders of finished attempts were deleted", deleted)
+            if deleted := self.finished.delete(disk, wanted_free, self._reserve):
+                resource = "space" if wanted_free.bytes > disk.free.bytes else "inodes"
+                log.warning(
+                    "the disk is short of %s, so %d folders of finished attempts were deleted", resource, deleted
+                )
+
+    def free_inodes(self, files: int = 0) -> None:
+        """Deletes the folders of finished attempts for the running jobs, and for one with this many input files."""
+        self.free_folders(node_plan.inodes_for_jobs(disk_space.measure(self._store.folder), files))
 
     def attainable_bytes(self, cache_bytes: int) -> int:
         """The room that this node could make for a job's files. It counts all trees and caches, although some are

@@ -1,4 +1,4 @@
-"""Deletes a node's unneeded trees and scrubs the others. Blocks.
+"""Deletes a node's unneeded trees as `coordination.space.node_plan` chooses, and scrubs the others. Blocks.
 
 The leader reports which trees a name, job or array needs. Other trees, and surplus copies, are deleted after
 `keep_unused_hours`, or earlier in LRU order when space is short. A surplus copy of a named tree is deleted only for
@@ -31,10 +31,12 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
-from operator import attrgetter
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.space import node_plan
+from coordination.space.amounts import NOTHING, Space, StoreSpace, store_space, total
+from coordination.space.node_plan import Step
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Held, Store
@@ -43,7 +45,6 @@ from p2p.transfer import packs
 from p2p.transfer.download import Pace
 from p2p.transfer.holes import LEAST_BYTES
 
-YOUNG_SECONDS = 3600.0
 SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long
 SILENCE_SECONDS = 900.0  # after this long without a query, there may have been no leader
 SWEEP_SECONDS = 3600.0
@@ -51,8 +52,7 @@ RECHECK_SECONDS = 86_400.0  # between sweeps that read every tree
 FEW_TREES = 1_000  # a node with more does not sweep when it starts
 WEEK_SECONDS = 7 * 86_400.0
 READ_BYTES_PER_SECOND = 50e6
-HEADROOM = 0.25  # archived trees are evicted ahead of need, until this share of the space for files is free
-LOW_SPACE = 0.1  # with less than this share free, the leader is asked to delete the files of finished jobs
+NEWS_SHARE, NEWS_SECONDS = 0.02, 5.0  # a larger change of the room is reported early, but no more often than this
 REFUSED_SECONDS = 2 * 86_400.0  # room for a refused tree is requested for longer than a deletion warning takes
 ASK_AT_ONCE = 1_000
 FRUITFUL_SHARE = 0.02  # if this much of a page was deleted, the next page follows in the same turn
@@ -76,8 +76,8 @@ class Keeper:
     """`needed` queries the leader for needed trees, and raises one of `NO_LEADER` without one.
 
     `surplus` queries which of them enough other nodes keep, optionally including named trees. `reserve_bytes` of the
-    disk are left for other uses, and `free_disk` deletes caches outside the store until that many bytes are free.
-    `free_caches` evicts cached trees and packages until its argument returns no positive number of bytes.
+    disk are left for other uses, and `free_disk` deletes caches outside the store until that much is free.
+    `free_caches` evicts cached trees and packages until its argument returns that nothing is lacking.
     """
 
     def __init__(
@@ -87,8 +87,8 @@ class Keeper:
         needed: Callable[[Collection[str]], set[str]],
         *,
         reserve_bytes: int = 0,
-        free_disk: Callable[[int], object] = lambda size: None,
-        free_caches: Callable[[Callable[[], int]], None] = lambda lacking: None,
+        free_disk: Callable[[Space], object] = lambda size: None,
+        free_caches: Callable[[Callable[[], Space]], None] = lambda lacking: None,
         surplus: Callable[[Collection[str], bool], set[str]] = lambda roots, named: set(),
         evictable: Callable[[], Iterable[Held]] = tuple,
         snapshots: SnapshotSpace | None = None,
@@ -108,6 +108,9 @@ class Keeper:
         self._to_read = 0.0  # the scrubbing budget in bytes; negative after a large file
         self._place = store.folder / "read"  # names the object that was read last
         self._refused = (0, float("-inf"))  # the size and time of the last tree that did not fit
+        self._dropped = 0
+        self._reported: tuple[Space, Space] | None = None  # the capacity and the room at the last `report`
+        self._reported_at = 0.0
         self.for_jobs = 0  # bytes of the disk that running jobs are expected to write
         self.is_stopping = False
 
@@ -123,14 +126,16 @@ class Keeper:
                 self._sweep()
             elif self._now() - self._swept_at >= SWEEP_SECONDS:
                 self._sweep()
-            dropped = self._drop_expired()
-            if dropped:
+            before = self._dropped
+            if self._drop_expired():
                 self._sweep()
-            headroom = int(HEADROOM * (self._store.used_bytes + self._room()))
+            headroom = node_plan.headroom(self._store.used, self._space())
             self._free_superseded(headroom)
-            dropped += self._drop_until(lambda: headroom - self._room(), self._evictable())
-            over = self._store.used_bytes - self.share_bytes()
-            return dropped + (self._free(lambda: self._store.used_bytes - self.share_bytes()) if over > 0 else 0)
+            self._drop_until(headroom, self._evictable())
+            self._drop_until(node_plan.least_room(self._store.used, self._space()), self._unneeded())
+            if self._lacking(NOTHING):
+                self._free_unneeded(NOTHING)
+            return self._dropped - before
 
     def _start(self) -> None:
         """Finds how much space the store uses, the first time."""
@@ -144,15 +149,15 @@ class Keeper:
 
     def _drop_expired(self) -> int:
         if not self._unasked:
-            self._unasked = self._unused_for(max(self._settings.keep_unused_hours * 3600, YOUNG_SECONDS))
-        total = 0
+            self._unasked = self._unused(self._settings.keep_unused_hours)
+        count = 0
         while True:
             page = self._unasked[-ASK_AT_ONCE:]
             del self._unasked[-ASK_AT_ONCE:]
             dropped = sum(map(self._drop, self._unneeded_of(page, is_pressed=False)))
-            total += dropped
+            count += dropped
             if not self._unasked or dropped < FRUITFUL_SHARE * len(page) or self.is_stopping:
-                return total
+                return count
 
     def share_bytes(self) -> int:
         """The number of bytes that the store may use."""
@@ -166,7 +171,7 @@ class Keeper:
         if size <= 0 or (self._swept_at > float("-inf") and wanted <= self._room()):
             return
         with self._lock:
-            why = self._free_unneeded(wanted)
+            why = self._free_unneeded(Space(wanted))
             self._free_spare(wanted)
             if wanted > (room := self._room()):
                 # A huge upload must not displace everything else, and jobs need their room only while they run.
@@ -182,36 +187,45 @@ class Keeper:
         """Deletes up to `size` bytes that no job or name needs."""
         with self._lock:
             wanted, free = self._room() + size, disk_space.usage(self._store.folder).free
-            self._free_unneeded(wanted)
-            self._free_disk(free + size)  # the room may be limited by the store's share instead
+            self._free_unneeded(Space(wanted))
+            self._free_disk(Space(free + size))  # the room may be limited by the store's share instead
 
     def free_spare(self, size: int) -> None:
         with self._lock:
             self._free_spare(self._room() + size)
 
-    def _free_unneeded(self, wanted: int) -> str:
-        """Deletes until there is room for `wanted` bytes. Returns why no more can be deleted."""
+    def _free_unneeded(self, wanted: Space) -> str:
+        """Deletes until there is this much room. Returns why no more can be deleted."""
         self._start()
-        self._free_superseded(wanted)
-        if wanted > self._room():
-            self._store.ready.discard()
-            if any(one.touched_at < time.time() - COMING_SECONDS for one in self._store.arrivals()):
-                self._store.sweep(abandoned_seconds=COMING_SECONDS)
-        self._free_disk(wanted + self._reserve)
-        if wanted > self._room():
-            try:
-                self._free(lambda: wanted - self._room())
-            except NO_LEADER:
-                return "there is no leader to confirm that others can be deleted"
-            self._free_disk(wanted + self._reserve)  # folders are deleted only if that is enough
-            if not self._is_settled():
-                return "it is not yet known whether others can be deleted"
+        try:
+            for step in node_plan.STEPS:
+                if self._lacking(wanted):
+                    self._carry_out(step, wanted)
+        except NO_LEADER:
+            return "there is no leader to confirm that others can be deleted"
+        if not self._is_settled():
+            return "it is not yet known whether others can be deleted"
         return "the others are needed, or were used within the last hour"
 
-    def _free_superseded(self, wanted: int) -> None:
+    def _carry_out(self, step: Step, wanted: Space) -> None:
+        match step:
+            case Step.SUPERSEDED_SNAPSHOTS:
+                self._free_superseded(wanted)
+            case Step.INTERRUPTED_TRANSFERS:
+                self._store.ready.discard()
+                if any(arrival.touched_at < time.time() - COMING_SECONDS for arrival in self._store.arrivals()):
+                    self._store.sweep(abandoned_seconds=COMING_SECONDS)
+            case Step.FINISHED_FOLDERS:
+                self._free_disk(wanted + disk_space.measure(self._store.folder).reserve(self._reserve))
+            case Step.UNNEEDED_TREES:
+                self._drop_until(wanted, chain(self._unneeded(), self._evictable()))
+            case Step.CACHES:
+                self._free_caches(lambda: self._lacking(wanted))
+
+    def _free_superseded(self, wanted: Space) -> None:
         """`old_trees` drops most superseded snapshots, but rarely sweeps. That sweep needs no leader."""
         self._sweep_for(wanted)
-        if self._snapshots is not None and wanted > self._room():
+        if self._snapshots is not None and self._lacking(wanted):
             with suppress(*NO_LEADER):
                 self._snapshots.drop_superseded()
             self._sweep_for(wanted)
@@ -220,41 +234,57 @@ class Keeper:
         if self._snapshots is not None and (lacking := wanted - self._room()) > 0:
             with suppress(*NO_LEADER):
                 self._snapshots.drop_spare(lacking)
-            self._sweep_for(wanted)
+            self._sweep_for(Space(wanted))
 
-    def _sweep_for(self, wanted: int) -> None:
-        if self._store.has_garbage and wanted > self._room():
+    def _sweep_for(self, wanted: Space) -> None:
+        if self._store.has_garbage and self._lacking(wanted):
             self._sweep()
 
     def free_bytes(self) -> int:
         """How many more bytes fit without deleting anything."""
         return max(self._room(self.for_jobs), 0)
 
-    def lacking_bytes(self) -> int:
-        """How much space only the deletion of needed trees can free. A learned quota may be wrong, so it does not
-        count. Raises one of `NO_LEADER`."""
-        room = self._room(learned=False)
+    def report(self) -> StoreSpace:
+        """What the leader needs to know to delete results. A learned quota may be wrong, so it does not count. Raises
+        one of `NO_LEADER`."""
+        stored, room = self._store.used, self._space(learned=False)
+        self._reported, self._reported_at = (stored + room, room), time.monotonic()
         refused, refused_at = self._refused
-        if room >= refused or self._now() - refused_at >= REFUSED_SECONDS:
+        if room.bytes >= refused or self._now() - refused_at >= REFUSED_SECONDS:
             refused, self._refused = 0, (0, refused_at)
-        lacking = max(int(LOW_SPACE * (self._store.used_bytes + room)), refused) - room
-        if lacking <= 0:
-            return 0
-        # Unneeded trees count even if they are too young to be dropped yet.
-        held = list(self._store.held())
+        wanted = node_plan.headroom(stored, room).at_least(Space(refused))
+        return store_space(stored, room, unneeded=self._unneeded_space(wanted - room), refused_bytes=refused)
+
+    def has_news(self) -> bool:
+        """Whether the room has changed much since the last `report`."""
+        if self._reported is None or time.monotonic() - self._reported_at < NEWS_SECONDS:
+            return False
+        capacity, room = self._reported
+        change = self._space(learned=False) - room
+        return bool(change.at_least(change * -1) - capacity.at_least(NOTHING) * NEWS_SHARE)
+
+    def _unneeded_space(self, enough: Space) -> Space:
+        """Measures the unneeded trees until it has found `enough`. They count even if they are too young to go yet."""
+        held, found = self._store.held() if enough else [], NOTHING
         for at in range(0, len(held), ASK_AT_ONCE):
             page = held[at : at + ASK_AT_ONCE]
-            needed = self._needed([one.root for one in page])
+            needed = self._needed([tree.root for tree in page])
             needed -= self._surplus(needed, True) if needed else needed
-            lacking -= sum(one.data_bytes for one in page if one.root not in needed)
-            if lacking <= 0:
-                return 0
-        return lacking
+            found += total(tree.space for tree in page if tree.root not in needed)
+            if not enough - found:
+                break
+        return found
 
-    def _room(self, kept: int = 0, *, learned: bool = True) -> int:
-        disk = disk_space.usage(self._store.folder, learned=learned)
-        share = int(disk.total * self._settings.disk_share)
-        return min(disk.free - self._reserve - kept, share - self._store.used_bytes)
+    def _lacking(self, wanted: Space) -> Space:
+        return wanted - self._space()
+
+    def _room(self, kept: int = 0) -> int:
+        return self._space(kept).bytes
+
+    def _space(self, kept: int = 0, *, learned: bool = True) -> Space:
+        """The room for more files, if `kept` bytes stay free for jobs."""
+        disk = disk_space.measure(self._store.folder, learned=learned)
+        return disk.room(self._store.used, share=self._settings.disk_share, reserve_bytes=self._reserve + kept)
 
     def coming_bytes(self, *, but: int = 0) -> int:
         """The bytes that other arrivals still need. The caller's own arrival, which lacks `but` bytes, is excluded."""
@@ -264,40 +294,29 @@ class Keeper:
             coming.remove(but)
         return sum(coming)
 
-    def _free(self, lacking: Callable[[], int]) -> int:
-        """Deletes trees in LRU order until nothing is lacking, and returns their number."""
-        dropped = self._drop_until(lacking, chain(self._unneeded(), self._evictable()))
-        self._free_caches(lacking)
-        return dropped
-
-    def _drop_until(self, lacking: Callable[[], int], trees: Iterable[Held]) -> int:
-        dropped, unneeded = 0, iter(trees)
-        while (least := lacking()) > 0:
-            some = 0
-            for held in unneeded:
-                if self._drop(held):
-                    dropped += 1
-                    some += held.data_bytes
-                if some >= least:
+    def _drop_until(self, wanted: Space, trees: Iterable[Held]) -> None:
+        """Drops these trees in their order until there is this much room."""
+        dropped = filter(self._drop, trees)
+        while lacking := self._lacking(wanted):
+            before = self._dropped
+            for held in dropped:
+                if not (lacking := lacking - held.space):
                     break
-            if not some:
+            if self._dropped == before:
                 break
             self._sweep()  # shared objects stay, so this may not have freed enough
-        return dropped
 
     def _unneeded(self) -> Iterator[Held]:
         """The trees that may be deleted for space, least recently used first."""
-        old = self._unused_for(YOUNG_SECONDS)
+        old = self._unused()
         for at in range(0, max(len(old), 1), ASK_AT_ONCE):  # at least once, to check for a leader
             yield from self._unneeded_of(old[at : at + ASK_AT_ONCE], is_pressed=True)
             if not self._is_settled():
                 return
 
-    def _unused_for(self, seconds: float) -> list[Held]:
-        """The trees outside the cache that were not used for this long, least recently used first."""
-        since = self._now() - seconds
-        old = (held for held in self._store.held() if held.used_at <= since)
-        return sorted((held for held in old if not self._store.cached.has_root(held.root)), key=attrgetter("used_at"))
+    def _unused(self, keep_hours: float = 0.0) -> list[Held]:
+        outside_cache = (held for held in self._store.held() if not self._store.cached.has_root(held.root))
+        return node_plan.unused_trees(outside_cache, self._now(), keep_hours)
 
     def _unneeded_of(self, page: list[Held], *, is_pressed: bool) -> list[Held]:
         needed = self._ask([held.root for held in page])
@@ -322,7 +341,9 @@ class Keeper:
 
     def _drop(self, held: Held) -> bool:
         """Drops a tree unless it was used since the leader was queried."""
-        return self._store.drop(held.root, unused_since=held.used_at)
+        is_dropped = self._store.drop(held.root, unused_since=held.used_at)
+        self._dropped += is_dropped
+        return is_dropped
 
     def _sweep(self) -> None:
         self._store.sweep()

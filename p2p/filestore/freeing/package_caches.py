@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.space.amounts import Space
 from p2p.system import locks
 from p2p.transfer.durable import delete
 
@@ -32,7 +33,7 @@ class Deletable(NamedTuple):
     """A part of the caches. `delete` returns False if it is in use."""
 
     used_at: float  # unix seconds
-    size: int  # the bytes that its deletion frees
+    size: Space  # what its deletion frees
     delete: Callable[[], bool]
 
 
@@ -53,7 +54,7 @@ class PackageCaches:
         found = [Deletable(*measure_folder(cache), partial(_empty_uv_cache, cache)) for cache in self._of_jobs]
         for cache in self._of_builds.glob("*"):
             found.append(Deletable(*measure_folder(cache), partial(self._delete_build_cache, cache)))
-        return [cache for cache in (*found, *self._of_users()) if cache.size]
+        return [cache for cache in (*found, *self._of_users()) if cache.size.bytes]
 
     def _delete_build_cache(self, cache: Path) -> bool:
         with _locked(self._build_lock) as is_idle:
@@ -127,9 +128,10 @@ def _age(path: Path) -> float:
         return 0.0
 
 
-def measure_folder(folder: Path) -> tuple[float, int]:
-    """When something was last added to a folder, and the bytes of the files that have no hard link outside it."""
+def measure_folder(folder: Path) -> tuple[float, Space]:
+    """When something was last added to a folder, and the space of the files that have no hard link outside it."""
     changed_at, size, links, waiting = 0.0, 0, Counter[int](), [str(folder)]
+    inodes = 0
     while waiting:
         with suppress(OSError), os.scandir(waiting.pop()) as entries:  # an installer may be moving it
             for entry in entries:
@@ -137,10 +139,12 @@ def measure_folder(folder: Path) -> tuple[float, int]:
                 if stat.S_ISDIR(status.st_mode):
                     changed_at = max(changed_at, status.st_mtime)
                     waiting.append(entry.path)
+                    inodes += 1
                     continue
                 if entry.name in _MARKERS or entry.is_symlink():
                     continue
                 links[status.st_ino] += 1
                 if links[status.st_ino] == status.st_nlink:
                     size += status.st_size
-    return changed_at, size
+                    inodes += 1
+    return changed_at, Space(size, inodes)

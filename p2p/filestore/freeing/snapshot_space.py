@@ -6,13 +6,13 @@ a node that restarts forgets them. Spare snapshots are still recorded, so the le
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 
 from coordination.leader.snapshots.recorder import OldSnapshots
 from coordination.queue.commands import SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
+from coordination.space.node_plan import spare_snapshots
 from p2p.filestore.storing.store import Missing, Store
 
 
@@ -37,7 +37,7 @@ class SnapshotSpace:
     def drop_spare(self, lacking: int) -> None:
         """Drops the least valuable spare snapshots that free `lacking` bytes, or none if all of them would not."""
         spares = self._old().spare
-        if chosen := choose(self._own_objects(spares), lacking) if spares else []:
+        if chosen := spare_snapshots(self._own_objects(spares), lacking) if spares else []:
             self._give_up([spares[at].snapshot for at in chosen])
             self._drop({root for at in chosen for root in spares[at].roots})
 
@@ -59,26 +59,3 @@ class SnapshotSpace:
             with suppress(Missing):
                 sizes |= self._store.object_bytes(self._store.tree(root))
         return sizes
-
-
-def choose(snapshots: Sequence[Mapping[str, int]], lacking: int) -> list[int]:
-    """The positions of the first snapshots that together free `lacking` bytes, without those that free nothing. Each
-    snapshot is given as the sizes of its objects, and an object is freed with the last snapshot that has it."""
-    users, freed = Counter(id for objects in snapshots for id in objects), 0
-    for last, objects in enumerate(snapshots):
-        users.subtract(objects.keys())
-        freed += sum(size for id, size in objects.items() if not users[id])
-        if freed >= lacking:
-            return _necessary(snapshots[: last + 1], {id for id, count in users.items() if not count}, freed - lacking)
-    return []
-
-
-def _necessary(snapshots: Sequence[Mapping[str, int]], freed: set[str], surplus: int) -> list[int]:
-    """Spares the snapshots without which enough is still freed, the most valuable first."""
-    chosen = []
-    for at, objects in reversed(list(enumerate(snapshots))):
-        if (size := sum(objects[id] for id in freed.intersection(objects))) <= surplus:
-            freed, surplus = freed.difference(objects), surplus - size
-        else:
-            chosen.append(at)
-    return chosen[::-1]

@@ -9,6 +9,7 @@ from typing import Protocol, TypeVar
 from config.settings import FileSettings
 from coordination.errors import Refused, in_words
 from coordination.http.link import Address
+from coordination.space.amounts import Space
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.freeing.cache_limits import CacheLimits
@@ -36,6 +37,7 @@ class Files(Protocol):
     peers: PeerAddresses
     archive: Archive | None
 
+    async def run(self, work: Callable[[], T]) -> T: ...
     def addresses(self, nodes: Iterable[str]) -> list[Address]: ...
     async def holders(self, root: str) -> list[str]: ...
     async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]: ...
@@ -48,7 +50,7 @@ class FileSpace:
         self._files = files
         self._jobs = jobs
         self._event_loop = asyncio.get_running_loop()
-        self.trim_due = asyncio.Event()  # the caches have outgrown their limit
+        self.trim_due = asyncio.Event()  # the caches have outgrown their limit, or the leader needs a new measurement
         self.caches = CacheLimits(
             files.store,
             files.settings,
@@ -79,9 +81,14 @@ class FileSpace:
         if self.caches.used_bytes > self.caches.limit_bytes:
             self.trim_due.set()
 
-    def _free_disk(self, size: int) -> None:
-        self._jobs.free_copies(size)
-        self.room.free_folders(size)
+    async def after_report(self, *, is_first: bool) -> None:
+        """Has the keeper measure again for a new leader, and if the disk fills faster than its turns would notice."""
+        if is_first or await self._files.run(self.keeper.has_news):
+            self.trim_due.set()
+
+    def _free_disk(self, wanted_free: Space) -> None:
+        self._jobs.free_copies(wanted_free.bytes)
+        self.room.free_folders(wanted_free)
 
     def _needed(self, roots: Collection[str]) -> set[str]:
         return self._from_thread(lambda: self._files.leader.needed_files(list(roots)))

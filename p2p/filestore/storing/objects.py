@@ -65,6 +65,7 @@ class ObjectFiles:
         self._lock = threading.Lock()  # held while objects appear, disappear or are measured, but never during a flush
         self.used_bytes = 0  # without holes; complete from the first `measure` on
         self._loose_bytes: Counter[str] = Counter()  # by prefix
+        self._loose_files: Counter[str] = Counter()
         self._prefixes: set[str] = set()  # whose folders are known to be durable
         self._unflushed: dict[str, str] = {}  # the objects whose names are not durable yet, with their earlier paths
         for pack in self._folder.iterdir():
@@ -250,7 +251,7 @@ class ObjectFiles:
                 (self._loose / id[:2]).mkdir(mode=0o700, exist_ok=True)
                 os.replace(path, self.name(id))
             self._unflushed[id] = path
-            self._count(id[:2], (size if size < LEAST_BYTES else self._space(id)) - freed)
+            self._count(id[:2], (size if size < LEAST_BYTES else self._space(id)) - freed, int(replaced is None))
         if replaced is not None:
             with suppress(FileNotFoundError):
                 os.unlink(path)  # a rename onto the same file leaves both names
@@ -279,18 +280,24 @@ class ObjectFiles:
             freed = self._space(id)
             with suppress(FileNotFoundError):
                 dispose(self.name(id))
-                self._count(id[:2], -freed)
+                self._count(id[:2], -freed, -1)
 
     def measure(self) -> None:
         """Corrects `used_bytes` by the size of every file."""
         for prefix in {entry.name for entry in os.scandir(self._loose)}.union(self._loose_bytes):
             with self._lock:
-                size = 0
+                sizes = []
                 with suppress(FileNotFoundError), os.scandir(self._loose / prefix) as entries:
-                    size = sum(data_bytes_at(entry.path, entry.stat()) for entry in entries)
-                self._count(prefix, size - self._loose_bytes[prefix])
+                    sizes = [data_bytes_at(entry.path, entry.stat()) for entry in entries]
+                self._count(prefix, sum(sizes) - self._loose_bytes[prefix], len(sizes) - self._loose_files[prefix])
 
-    def _count(self, prefix: str, size: int) -> None:
+    @property
+    def used_inodes(self) -> int:
+        with self._lock:
+            return self._loose_files.total() + len(self._packs)
+
+    def _count(self, prefix: str, size: int, files: int) -> None:
+        self._loose_files[prefix] += files
         self._loose_bytes[prefix] += size
         self.used_bytes += size
 

@@ -37,6 +37,7 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.space.amounts import Space, of_tree
 from p2p.filestore.storing.cache_entries import CacheEntries
 from p2p.filestore.storing.decoded_trees import DecodedTrees
 from p2p.filestore.storing.drafts import Content, TreeDrafts
@@ -78,6 +79,10 @@ class Held(NamedTuple):
     @property
     def data_bytes(self) -> int:
         return self.size - self.hole_bytes
+
+    @property
+    def space(self) -> Space:
+        return of_tree(self.data_bytes, self.files)
 
 
 class Store:
@@ -153,6 +158,11 @@ class Store:
     def used_bytes(self) -> int:
         """By objects; known from the first `measure` or `sweep` on."""
         return self.content.used_bytes
+
+    @property
+    def used(self) -> Space:
+        """As `used_bytes`, with the inodes of objects and lists."""
+        return Space(self.used_bytes, self.content.used_inodes + self.count)
 
     def take_changes(self) -> tuple[list[str], list[str]]:
         """The roots that were added, and those that were dropped, since the last call. For one caller; never blocks."""

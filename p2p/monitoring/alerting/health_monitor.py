@@ -18,6 +18,7 @@ from coordination.reads.reader import QueueReader
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors import idle_fleet
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
+from p2p.monitoring.alerting.detectors.low_disk import low_disk
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 from p2p.system import disk_space
 
@@ -72,18 +73,10 @@ class HealthMonitorLoop(Loop):
         await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
         stopped = idle_fleet.stopped_daemons(self._node, await self._operations.daemons(), now_ms)
         self._alerts.reconcile(DAEMON_STOPPED.source, stopped, now_ms)
-        free_mb = (await asyncio.to_thread(disk_space.usage, self._data_dir)).free >> 20
-        self._dispatcher.submitter.disk_low = free_mb < self._min_free_disk_mb
-        low = (
-            f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
-            f"{self._min_free_disk_mb} MB jobs are rejected. Look with p2pctl files usage, or with "
-            f"du -shD {self._data_dir}/* on the node. "
-            f"Delete the folders of finished jobs: p2pctl nodes clean {self._node}; "
-            "or delete a job with its outputs: p2pctl jobs rm JOB"
-        )
-        self._alerts.reconcile(
-            DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.submitter.disk_low else {}, now_ms
-        )
+        disk = await asyncio.to_thread(disk_space.measure, self._data_dir)
+        low = low_disk(self._node, self._data_dir, disk, self._min_free_disk_mb, leads=self._dispatcher.leads)
+        self._dispatcher.submitter.disk_low = bool(low)
+        self._alerts.reconcile(DISK_LOW.source, low, now_ms)
 
     async def _look_at_jobs(self, status: QueueFigures, now_ms: int) -> None:
         """Raises the alerts about individual jobs, kinds and the populator, and reports stalled jobs."""

@@ -9,6 +9,8 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from coordination.space.amounts import Disk, Space, total
+from coordination.space.node_plan import lack_for_folders
 from p2p.filestore.freeing.job_room import CALM_SECONDS, JobRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.quota.ballast import BALLAST_BYTES
@@ -51,8 +53,8 @@ class DiskGuard(AttemptHook):
                 cache_bytes = files.caches.used_bytes
                 self._allocations.disk_room = await files.run(self._room.attainable_bytes, cache_bytes)
                 seconds = time.monotonic() - began
+                await files.run(self._room.free_inodes)
                 if self._allocations.awaits_room:
-                    await files.run(self._finished.free_inodes)
                     await files.run(files.make_room, JOB_BYTES + BALLAST_BYTES)
                 elif self._allocations.disk_full:
                     await files.run(files.make_room, JOB_BYTES)
@@ -113,20 +115,14 @@ class FinishedFolders:
 
     def size(self) -> int:
         with self._lock:
-            return sum(self._folders.disposable(self._allocations.busy_folders()).values())
+            return total(self._folders.disposable(self._allocations.busy_folders()).values()).bytes
 
-    def delete(self, size: int) -> int:
-        """Frees `size` bytes, and returns how many folders that took. Logs that are not stored yet stay."""
+    def delete(self, disk: Disk, wanted_free: Space, reserve_bytes: int) -> int:
+        """Returns how many folders were deleted. Logs that are not stored yet stay."""
         with self._lock:
             sizes = self._folders.disposable(self._allocations.busy_folders())
-            return self._folders.dispose(sizes, size, self._unstored_logs())
-
-    def free_inodes(self) -> None:
-        with self._lock:
-            folders = self._folders.disposable(self._allocations.busy_folders())
-            deleted = self._folders.free_inodes(folders, self._unstored_logs())
-        if deleted:
-            log.warning("the disk is short of inodes, so %d folders of finished attempts were deleted", deleted)
+            lacking = lack_for_folders(disk, wanted_free, total(sizes.values()), reserve_bytes)
+            return self._folders.dispose(sizes, lacking, self._unstored_logs())
 
     def _unstored_logs(self) -> dict[str, tuple[str, ...]]:
         unstored = [self._allocations.attempt_folder(*key) for key in list(self._logs.unstored)]

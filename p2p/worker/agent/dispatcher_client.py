@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, fields, replace
+from dataclasses import astuple, dataclass, fields, replace
 from functools import partial
 from itertools import chain, repeat
 from typing import Any, ClassVar, Generic, ParamSpec, TypeVar, cast
@@ -43,6 +43,7 @@ from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCh
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
+from coordination.space.amounts import Space, StoreSpace
 from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 
@@ -272,16 +273,27 @@ def _pin(row: list[Any] | None) -> Pin | None:
 
 
 def _encode_files(report: FilesReport) -> Body:
-    """An older leader expects seven fields."""
-    body = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
+    """An older leader expects seven fields, and reads only `lacking_bytes` of the node's space."""
+    body: dict[str, Any] = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": None}
+    if (space := report.space) is not None:
+        amounts = [astuple(amount) for amount in (space.capacity, space.room, space.lacking)]
+        body |= {"lacking_bytes": space.lacking.bytes, "space": [*amounts, space.is_full]}
     return {**body, "hole_bytes": dict(report.hole_bytes)} if report.hole_bytes else body
 
 
 def _decode_files(body: Body) -> dict[str, FilesReport]:
     report = _row(FilesReport, str, str, int, tuple, tuple, bool, bool)(body["report"])
-    space = {key: int(body[key]) for key in ("free_bytes", "lacking_bytes") if body.get(key) is not None}
+    free_bytes = None if body.get("free_bytes") is None else int(body["free_bytes"])
     holes = {str(root): int(size) for root, size in dict(body.get("hole_bytes", ())).items()}
-    return {"report": report._replace(**space, hole_bytes=holes)}
+    return {"report": report._replace(free_bytes=free_bytes, space=_decode_space(body), hole_bytes=holes)}
+
+
+def _decode_space(body: Body) -> StoreSpace | None:
+    if body.get("space") is not None:
+        *amounts, is_full = body["space"][:4]
+        capacity, room, lacking = (Space(int(size), int(inodes)) for size, inodes in amounts)
+        return StoreSpace(capacity, room, lacking, bool(is_full))
+    return None if body.get("lacking_bytes") is None else StoreSpace(lacking=Space(int(body["lacking_bytes"])))
 
 
 def _encode_offers(offers: Sequence[SnapshotOffer]) -> Body:

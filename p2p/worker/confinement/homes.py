@@ -49,7 +49,7 @@ def too_large(homes: Path) -> list[str]:
     """A message for each home that takes much of the disk. It has no exact size, because a change is gossiped."""
     with suppress(OSError):
         limit = int(disk_space.usage(homes).total * LARGE_SHARE)
-        large = (one for one in sorted(homes.iterdir()) if measure_folder(one)[1] > limit)
+        large = (one for one in sorted(homes.iterdir()) if measure_folder(one)[1].bytes > limit)
         return [
             f"a member's /tmp, {one}, takes more than {size_text(limit)}, and is emptied only after a reboot"
             if one.name.startswith(TEMPORARY)

@@ -1,4 +1,4 @@
-"""Retention of the folders of finished attempts. Blocks.
+"""Measures the folders of finished attempts, and deletes those that `coordination.space.node_plan` chooses. Blocks.
 
 The folder's own metadata records the outcome, which survives restarts and costs no inode. Its mtime is the finish time,
 the sticky bit means that the attempt failed, and the set-user-ID bit that it holds results that were too large to keep.
@@ -15,11 +15,14 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, NamedTuple, NotRequired
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
 from coordination.responses import says
+from coordination.space import node_plan
+from coordination.space.amounts import Space
+from coordination.space.node_plan import Folder
 from p2p.system import disk_space
 from p2p.transfer.durable import delete
 from p2p.worker.folders import folder_paths
@@ -30,8 +33,6 @@ WINDOW_COPIES = ".window-copies"  # likewise: see `p2p.worker.agent.inputs.windo
 _NO_ATTEMPTS = (INPUT_COPIES, WINDOW_COPIES, folder_paths.OF_CONFINED)
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 LARGE_BYTES = 1 << 20
-PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
-SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
 
 
 class Cleaned(TypedDict):
@@ -42,16 +43,6 @@ class Cleaned(TypedDict):
     cache_freed_bytes: NotRequired[Annotated[int, says("size of the caches that were deleted")]]
     cache_bytes: NotRequired[Annotated[int, says("size of the caches afterwards")]]
     free_mb: Annotated[int, says("free disk space afterwards")]
-
-
-class Ended(NamedTuple):
-    """The folder of a finished attempt."""
-
-    at: float  # unix seconds
-    name: str
-    failed: bool
-    has_results: bool = False
-    has_only_copy: bool = False
 
 
 def note_end(folder: str | Path, *, failed: bool, has_only_copy: bool = False) -> None:
@@ -85,15 +76,15 @@ class FolderSizes:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._lock = threading.Lock()
-        self._known: dict[Ended, int] = {}
+        self._known: dict[Folder, Space] = {}
 
-    def of(self, folder: Ended) -> int:
+    def of(self, folder: Folder) -> Space:
         with self._lock:
             if folder not in self._known:
-                self._known[folder] = _bytes_in(f"{self._root}/{folder.name}")
+                self._known[folder] = _space_of(f"{self._root}/{folder.name}")
             return self._known[folder]
 
-    def forget_all_but(self, folders: Collection[Ended]) -> None:
+    def forget_all_but(self, folders: Collection[Folder]) -> None:
         with self._lock:
             self._known = {folder: self._known[folder] for folder in folders if folder in self._known}
 
@@ -109,39 +100,34 @@ class JobFolders:
         """Deletes folders that are too old, too many or too large, and returns how many. Folders not named in `busy`
         may use `disk_share` of the disk. Reads every folder, which is slow."""
         found = self._ended(busy)
-        cutoff = time.time() - hours * 3600
-        recent = sorted((ended for ended in found if ended.at >= cutoff), key=lambda ended: not ended.has_results)
-        return self._keep_only(found, self._within(recent[:keep], disk_share))
+        recent = node_plan.recent_folders(found, time.time(), keep=keep, hours=hours)
+        doomed = set(found).difference(recent)
+        if recent:
+            disk = disk_space.measure(self._root, learned=False)
+            doomed.update(node_plan.folders_over_share(self._measure(recent), disk, disk_share))
+        return self._delete_all(doomed)
 
     def make_room(self, busy: Collection[str], free_bytes: int) -> int:
-        """Deletes folders not named in `busy` until `free_bytes` are free, and returns how many. Even the newest are
-        deleted, because they may be what fills the disk."""
-        disk = disk_space.usage(self._root)
-        found = self._ended(busy, youngest_seconds=0.0)
-        kept = _without(self._measure(found), free_bytes - disk.free)
-        return self._keep_only(found, kept) + self.free_inodes(kept, {})
+        """Deletes folders not named in `busy` until `free_bytes` and the reserve of inodes are free, and returns how
+        many. Even the newest are deleted, because they may be what fills the disk."""
+        disk = disk_space.measure(self._root)
+        sizes = self._measure(self._ended(busy, youngest_seconds=0.0))
+        return self._delete_all(node_plan.folders_to_free(sizes, disk.reserve(free_bytes) - disk.free))
 
-    def free_inodes(self, folders: Collection[Ended], spared: Mapping[str, tuple[str, ...]]) -> int:
-        """As `dispose`, for the inodes that the disk lacks."""
-        lacking = disk_space.lacking_inodes(self._root)
-        if not lacking:
-            return 0
-        counts = {folder: sum(1 for _ in _statuses(self._root / folder.name)) for folder in folders}
-        return self.dispose(counts, lacking, spared)
+    def disposable(self, busy: Collection[str]) -> dict[Folder, Space]:
+        """The folders without an only copy, newest first, and what deleting each would free. A folder of the last
+        second may be that of a job which was claimed after `busy` was read."""
+        sizes = self._measure([folder for folder in self._ended(busy, youngest_seconds=1.0) if folder.is_disposable])
+        large = {folder: size for folder, size in sizes.items() if size.bytes >= LARGE_BYTES}
+        return sizes | {
+            folder: Space(_own_bytes(self._root / folder.name), size.inodes) for folder, size in large.items()
+        }
 
-    def disposable(self, busy: Collection[str]) -> dict[Ended, int]:
-        """The folders without an only copy, newest first, and the bytes that deleting each would free. A folder of the
-        last second may be that of a job which was claimed after `busy` was read."""
-        found = [one for one in self._ended(busy, youngest_seconds=1.0) if not (one.has_results or one.has_only_copy)]
-        sizes = self._measure(found)
-        return sizes | {one: _own_bytes(self._root / one.name) for one in found if sizes[one] >= LARGE_BYTES}
-
-    def dispose(self, sizes: dict[Ended, int], lacking: int, spared: Mapping[str, tuple[str, ...]]) -> int:
-        """Frees `lacking` bytes of these `disposable` folders, and returns how many that took. A folder that is named
-        in `spared` keeps the files whose names have one of those prefixes."""
-        kept = _without(sizes, lacking)
+    def dispose(self, sizes: dict[Folder, Space], lacking: Space, spared: Mapping[str, tuple[str, ...]]) -> int:
+        """Frees what is `lacking` from these `disposable` folders, and returns how many that took. A folder that is
+        named in `spared` keeps the files whose names have one of those prefixes."""
         freed = set()
-        for name in (ended.name for ended in sizes if ended not in kept):
+        for name in (folder.name for folder in node_plan.folders_to_free(sizes, lacking)):
             if not spared.get(name):
                 _delete(self._root / name)
                 freed.add(name)
@@ -153,15 +139,14 @@ class JobFolders:
                     freed.add(name)
         return len(freed)
 
-    def _keep_only(self, found: list[Ended], kept: Collection[Ended]) -> int:
-        doomed = [ended.name for ended in found if ended not in kept]
-        for name in doomed:
-            _delete(self._root / name)
-        return len(doomed)
+    def _delete_all(self, folders: Collection[Folder]) -> int:
+        for folder in folders:
+            _delete(self._root / folder.name)
+        return len(folders)
 
-    def _ended(self, busy: Collection[str], *, youngest_seconds: float = YOUNGEST_SECONDS) -> list[Ended]:
+    def _ended(self, busy: Collection[str], *, youngest_seconds: float = YOUNGEST_SECONDS) -> list[Folder]:
         """The folders that are not in use, newest first."""
-        found: list[Ended] = []
+        found: list[Folder] = []
         youngest = time.time() - youngest_seconds
         with suppress(FileNotFoundError), os.scandir(self._root) as entries:
             for entry in entries:
@@ -169,36 +154,12 @@ class JobFolders:
                     status = entry.stat()
                     if entry.name not in busy and entry.name not in _NO_ATTEMPTS and status.st_mtime <= youngest:
                         marks = (bool(status.st_mode & bit) for bit in (stat.S_ISVTX, stat.S_ISUID, stat.S_ISGID))
-                        found.append(Ended(status.st_mtime, entry.name, *marks))
+                        found.append(Folder(status.st_mtime, entry.name, *marks))
         self._sizes.forget_all_but(found)
         return sorted(found, reverse=True)
 
-    def _within(self, ended: list[Ended], disk_share: float) -> Collection[Ended]:
-        """The folders that fit into this share of the disk, newest first."""
-        if not ended:
-            return ()
-        disk = disk_space.usage(self._root, learned=False)
-        sizes = self._measure(ended)
-        is_short = disk.free < disk.total * SHORT_DISK_SHARE
-        used = sum(size for folder, size in sizes.items() if is_short or not folder.has_results)
-        return _without(sizes, used - int(disk.total * disk_share))
-
-    def _measure(self, ended: list[Ended]) -> dict[Ended, int]:
+    def _measure(self, ended: list[Folder]) -> dict[Folder, Space]:
         return {folder: self._sizes.of(folder) for folder in ended}
-
-
-def _without(sizes: dict[Ended, int], too_much: int) -> Collection[Ended]:
-    """The folders that remain after freeing `too_much` bytes. The oldest go first, then recent failures, and folders
-    with results last."""
-    failures = [folder for folder in sizes if folder.failed and not folder.has_results][:PROTECTED_FAILURES]
-    protected = [folder for folder in sizes if folder.has_results] + failures
-    deleted_last = set(protected)
-    kept = dict(sizes)
-    for folder in (*(folder for folder in reversed(sizes) if folder not in deleted_last), *reversed(protected)):
-        if too_much <= 0:
-            break
-        too_much -= kept.pop(folder)
-    return kept
 
 
 def delete_attempts(root: Path, may_go: Callable[[str, int], bool]) -> int:
@@ -239,9 +200,14 @@ def _withdraw_work(folder: Path) -> None:
         (folder / WORK).rename(folder / ".deleted")
 
 
-def _bytes_in(folder: str) -> int:
-    """The disk space that a folder takes. A log with a hole at its beginning takes less than its size."""
-    return sum(status.st_blocks * 512 for status in _statuses(folder))
+def _space_of(folder: str) -> Space:
+    """The disk space that a folder takes. A log with a hole at its beginning takes less than its size. A file with
+    another hard link, such as a stored output, keeps its inode when the folder is deleted."""
+    size, inodes = 0, 1
+    for status in _statuses(folder):
+        size += status.st_blocks * 512
+        inodes += status.st_nlink == 1 or stat.S_ISDIR(status.st_mode)
+    return Space(size, inodes)
 
 
 def _statuses(folder: Path | str) -> Iterator[os.stat_result]:

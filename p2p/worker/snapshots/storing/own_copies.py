@@ -11,6 +11,7 @@ import time
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from coordination.space.node_plan import surplus_own_snapshots
 from p2p.filestore.freeing.job_room import JobRoom
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.storing.capture import Capture
@@ -78,11 +79,12 @@ class OwnCopies:
         deleted, limit = self._store.loans.deleted(), 0 if is_short else self._capture.saves.size * (1 + ALIKE)
         gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary
         replaces_newest = coming and not self._job.spec.component
-        for at, oldest in enumerate(snapshots if replaces_newest else snapshots[:-1]):
-            sizes = {id: size for one in snapshots[at:] for id, size in one.large.items()}
-            extra = sum(size for id, size in sizes.items() if id in deleted or self._store.content.size(id))
-            if coming + extra <= limit:
-                break
+        extra = [
+            {id: size for id, size in snapshot.large.items() if id in deleted or self._store.content.size(id)}
+            for snapshot in snapshots
+        ]
+        surplus = surplus_own_snapshots(extra, limit - coming)
+        for at, oldest in enumerate((snapshots if replaces_newest else snapshots[:-1])[:surplus]):
             later = {root for one in snapshots[at + 1 :] for root in one.roots}
             if not all(self._room.give_up(root, gang) for root in oldest.roots - later):
                 self._retry_at = time.monotonic() + AGAIN_SECONDS

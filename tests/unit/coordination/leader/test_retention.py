@@ -18,6 +18,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.kept_jobs import FETCHED, PIN, UNPIN
 from coordination.queue.tables.snapshots import Snapshot
+from coordination.space.amounts import Space, StoreSpace, store_space
 from tests.unit.coordination.drive import DAY, new_job
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 
@@ -47,7 +48,9 @@ class Leader(LocalLeader):
 
     def lack(self, size):
         roots = tuple(f"{seq:064x}" for seq in range(10))
-        self.dispatcher.files.report(FilesReport("n", "life", 1, roots, whole=True, lacking_bytes=size))
+        self.dispatcher.files.report(
+            FilesReport("n", "life", 1, roots, whole=True, space=StoreSpace(lacking=Space(size)))
+        )
 
     async def mark(self, mark, *ids):
         return await self.dispatcher.retention.mark(ids, mark)
@@ -168,6 +171,36 @@ async def test_warning_starts_again_after_the_pressure_has_ended(leader):
     leader.lack(50)
     assert "model" in await leader.expire()
     assert leader.deleted("model") == []
+
+
+@pytest.mark.parametrize(("room", "resource"), [(Space(3_000, 1 << 40), "space"), (Space(1 << 40, 60), "inodes")])
+async def test_warning_from_the_forecast_keeps_its_day_through_a_gap_in_the_reports(
+    leader, monkeypatch, room, resource
+):
+    ids = [f"game{number}" for number in range(10)]
+    for id in ids:
+        leader.run(id, 100)
+    space, stored = leader.dispatcher.files.space, Space(1_000, 20)
+    leader.dispatcher.files.report(FilesReport("n", "life", 1, tuple(f"{seq:064x}" for seq in range(11)), whole=True))
+    space["n"] = store_space(stored, room)
+    monkeypatch.setattr(file_expiry, "REPORT_SECONDS", 660)
+    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
+    message = await expiry.run(["n"])
+    assert resource in message and "will be used up in about 30 s" in message and "set keep" in message
+    assert "will be used up" in expiry.shortage
+
+    leader.clock.advance(DAY - 2)
+    space["n"] = store_space(stored, Space(room.bytes, 0) if resource == "inodes" else Space(0, room.inodes))
+    await expiry.run(["n"])
+    assert leader.deleted(*ids) == []
+    assert "jobs that store results are stopped" in expiry.shortage
+    full = space.pop("n")  # the node restarts
+    leader.clock.advance(1)
+    assert "game0" in await expiry.run(["n"])
+    space["n"] = full
+    leader.clock.advance(1)
+    await FileExpiry(leader.dispatcher, QueueSettings(), 1).run(["n"])
+    assert leader.deleted(*ids) == ["game0"]
 
 
 async def test_explicit_count_limit_warns_about_unfetched_outputs_and_reports_their_deletion(leader, caplog):

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from config.settings import FileSettings
+from coordination.space import node_plan
 from p2p.filestore.freeing import cache_limits
 from p2p.filestore.freeing.cache_limits import CacheLimits
 from p2p.filestore.freeing.keeper import NoRoom
@@ -43,7 +44,7 @@ class Caches(KeptStore):
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Caches:
     monkeypatch.setattr(cache_limits, "RECENT_SECONDS", 0.0)
-    monkeypatch.setattr(cache_limits, "SHORT_BYTES", 0)
+    monkeypatch.setattr(node_plan, "CACHE_SHORT_BYTES", 0)
     return Caches(tmp_path)
 
 

@@ -23,7 +23,7 @@ A, B, C, D = "a", "b", "c", "d"
 class Node:
     """Node n1, with a leader that receives its reports unless `drops_reports` is set."""
 
-    lacking_bytes: int | None = None
+    unreported_space = None
 
     def __init__(self) -> None:
         self.trees: list[str] = []
@@ -32,6 +32,7 @@ class Node:
         self.store, self.taken, self.listings, self.size, self.now = self, set(), 0, 1, 0.0
         self.led = SimpleNamespace(leader=SimpleNamespace(node="n2", term=1))
         self.cache_reports = SimpleNamespace(send=lambda: asyncio.sleep(0))
+        self.space = SimpleNamespace(after_report=lambda is_first: asyncio.sleep(0))
         self.reports = ReportSchedule(self, lambda: True, lambda: self.now)
         self.loop = FileReportLoop(self, self.led, "n1")  # type: ignore[arg-type]
 

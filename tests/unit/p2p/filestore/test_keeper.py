@@ -15,9 +15,10 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.errors import Refused
+from coordination.space.node_plan import YOUNG_SECONDS
 from p2p.filestore.freeing import keeper
 from p2p.filestore.freeing.job_use import NO_JOBS
-from p2p.filestore.freeing.keeper import SETTLED_SECONDS, YOUNG_SECONDS, Keeper
+from p2p.filestore.freeing.keeper import SETTLED_SECONDS, Keeper
 from p2p.filestore.freeing.space import FileSpace
 from p2p.filestore.storing.store import Store
 from p2p.loops.file_keeper import FileKeeperLoop
@@ -172,6 +173,7 @@ async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Pat
         settings=FileSettings(),
         leader=SimpleNamespace(needed_files=needed_files),
         run=run,
+        on_change=lambda: None,
         fetch_soon=fetched.append,
     )
     files.space = FileSpace(files, NO_JOBS, None, reserve_bytes=0)
@@ -195,9 +197,9 @@ async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Pat
 def test_space_is_lacking_only_if_unneeded_trees_cannot_free_it(tmp_path: Path) -> None:
     node = KeptStore(tmp_path, room=3_100)
     node.needed = {node.add(name) for name in "abc"}
-    assert node.keeper.lacking_bytes() == pytest.approx(210, abs=2)
+    assert node.keeper.report().lacking.bytes == pytest.approx(210, abs=2)
     with pytest.raises(OSError, match="no room"):
         node.keeper.make_room(1_000)
-    assert node.keeper.lacking_bytes() == pytest.approx(900, abs=2)
+    assert node.keeper.report().lacking.bytes == pytest.approx(900, abs=2)
     node.needed.pop()
-    assert node.keeper.lacking_bytes() == 0
+    assert node.keeper.report().lacking.bytes == 0

@@ -147,7 +147,7 @@ def test_learned_limit_deletes_no_results(volume, monkeypatch):
     (folder / "model").write_bytes(bytes(SIZE // 2))
     volume.fill()
     assert volume.quota.check()
-    assert (keeper.free_bytes(), keeper.lacking_bytes()) == (0, 0)
+    assert (keeper.free_bytes(), keeper.report().lacking.bytes) == (0, 0)
     later = time.time() + 120
     monkeypatch.setattr(time, "time", lambda: later)
     assert JobFolders(folder.parent).prune((), keep=9, hours=9, disk_share=0.2) == 0

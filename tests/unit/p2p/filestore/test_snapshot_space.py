@@ -15,8 +15,9 @@ from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
+from coordination.space.node_plan import spare_snapshots
 from p2p.filestore.freeing.keeper import Keeper
-from p2p.filestore.freeing.snapshot_space import SnapshotSpace, choose
+from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.transfer.sending.scan import scan
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.p2p.filestore.test_keeper import KeptStore
@@ -90,7 +91,7 @@ def test_a_rejected_arrival_does_not_keep_the_files_that_it_shares(node, tmp_pat
     ],
 )
 def test_only_snapshots_whose_content_is_freed_are_chosen(snapshots, chosen):
-    assert choose(snapshots, 10) == chosen
+    assert spare_snapshots(snapshots, 10) == chosen
 
 
 async def test_the_leader_lists_the_old_snapshots_that_a_node_still_has(tmp_path):

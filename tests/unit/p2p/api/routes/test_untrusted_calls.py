@@ -160,7 +160,7 @@ async def test_node_is_no_holder_and_its_lack_of_space_deletes_nothing(rented: R
     report = ["rented", "life", 1, [rented.other.root], [], True, False]
     await rented.call("files", {"report": report, "free_bytes": 0, "lacking_bytes": 1 << 40})
     files = rented.leader.files
-    assert (files.ever_had(rented.other.root), files.lacking_bytes) == (set(), {})
+    assert (files.ever_had(rented.other.root), files.space) == (set(), {})
     assert not files.is_on("rented", rented.other.root)
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
+from coordination.space.amounts import Space
 from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.freeing.keeper import Keeper
 from p2p.filestore.storing.store import Store
@@ -39,7 +40,9 @@ async def node(tmp_path, monkeypatch):
     async with asyncio.timeout(HUNG):
         while not (allocations.disk_room or running.done()):
             await asyncio.sleep(0.001)
-    yield SimpleNamespace(free_folders=room.free_folders, room=allocations.disk_room, folder=folder, disk=disk)
+    yield SimpleNamespace(
+        free_folders=lambda size: room.free_folders(Space(size)), room=allocations.disk_room, folder=folder, disk=disk
+    )
     running.cancel()
 
 

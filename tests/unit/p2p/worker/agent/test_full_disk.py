@@ -10,7 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.scheduling.fit import Offer
+from coordination.space.node_plan import inodes_for_jobs
 from p2p.filestore.quota.ballast import BALLAST_BYTES, Ballast
+from p2p.system import disk_space
 from p2p.worker.agent.disk_guard import FinishedFolders
 from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.attempt.allocations import Allocations
@@ -83,7 +85,8 @@ def test_inodes_are_freed_but_an_only_copy_waits_for_nodes_clean(node, disk, has
     os.utime(folder, (1, 1))
     disk.look()
     assert node.disk_full
-    FinishedFolders(node, SimpleNamespace(unstored=())).free_inodes()
+    measured = disk_space.measure(folder)
+    FinishedFolders(node, SimpleNamespace(unstored=())).delete(measured, inodes_for_jobs(measured), 0)
     assert folder.exists() == has_only_copy
     node.make_room(0)
     disk.look()

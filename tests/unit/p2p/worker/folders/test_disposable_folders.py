@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.space.amounts import Space, total
 from p2p.worker.folders.job_folders import JobFolders, note_end, protect
 
 MB = 1 << 20
@@ -26,14 +27,14 @@ def root(tmp_path: Path) -> Path:
 
 def test_only_space_that_deleting_would_free_counts(root: Path) -> None:
     folders = JobFolders(root)
-    assert sum(folders.disposable({"running.1"}).values()) == 2 * MB
+    assert total(folders.disposable({"running.1"}).values()).bytes == 2 * MB
     (root.parent / "object").unlink()
-    assert sum(folders.disposable({"running.1"}).values()) == 4 * MB
+    assert total(folders.disposable({"running.1"}).values()).bytes == 4 * MB
 
 
 def test_only_copies_stay(root: Path) -> None:
     folders = JobFolders(root)
-    folders.dispose(folders.disposable({"running.1"}), 50 * MB, {})
+    folders.dispose(folders.disposable({"running.1"}), Space(50 * MB), {})
     assert {one.name for one in root.iterdir()} == {"only-copy.1", "running.1"}
 
 
@@ -51,6 +52,6 @@ def test_a_folder_keeps_only_its_logs_while_the_full_disk_cannot_store_them(root
     (folder / "elsewhere").symlink_to(root / "running.1")
     os.utime(folder, (1, 1))
     folders = JobFolders(root)
-    folders.dispose(folders.disposable({"running.1"}), 4 * MB, {folder.name: ("stderr",)})
+    folders.dispose(folders.disposable({"running.1"}), Space(4 * MB), {folder.name: ("stderr",)})
     assert {one.name for one in folder.iterdir()} == {"stderr", "stderr.old"}
     assert (root / "running.1/model.pt").exists()

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from coordination.scheduling.fit import Offer
+from coordination.space import node_plan
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.disk_guard import FinishedFolders
@@ -39,7 +40,7 @@ def test_pruning_and_the_disk_guard_share_their_measurements(tmp_path: Path, mon
     place = Allocations("n", Offer(node="n", cpus=1), tmp_path, 4)
     ended(tmp_path, "old.1", ago=1_000)
     place.prune(keep=1, hours=24)
-    monkeypatch.setattr(job_folders, "_bytes_in", lambda folder: pytest.fail("measured twice"))
+    monkeypatch.setattr(job_folders, "_space_of", lambda folder: pytest.fail("measured twice"))
     assert FinishedFolders(place, None).size() > 0
 
 
@@ -89,7 +90,7 @@ def test_running_attempt_does_not_count_towards_the_disk_share(tmp_path: Path) -
 
 
 def test_newest_failures_are_deleted_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(job_folders, "PROTECTED_FAILURES", 2)
+    monkeypatch.setattr(node_plan, "PROTECTED_FAILURES", 2)
     for n in range(1, 4):
         ended(tmp_path, f"bad{n}.1", ago=2_000 - n, failed=True)
         ended(tmp_path, f"good{n}.1", ago=1_000 - n)
@@ -141,9 +142,9 @@ def test_folder_with_results_is_deleted_last(tmp_path: Path, monkeypatch: pytest
     folders = JobFolders(tmp_path)
     assert folders.prune((), keep=3, hours=24, disk_share=1.0) == 1
     assert names(tmp_path) == ["new", "old", "results"]
-    monkeypatch.setattr(job_folders, "SHORT_DISK_SHARE", 0.0)
+    monkeypatch.setattr(node_plan, "SHORT_DISK_SHARE", 0.0)
     assert prune(folders, tmp_path, kb=256) == 0, "it is exempt from the share while the disk has free space"
-    monkeypatch.setattr(job_folders, "SHORT_DISK_SHARE", 1.0)
+    monkeypatch.setattr(node_plan, "SHORT_DISK_SHARE", 1.0)
     ended(tmp_path, "failed", ago=300.0, failed=True)
     assert prune(folders, tmp_path, kb=550) == 3
     assert names(tmp_path) == ["results"]
