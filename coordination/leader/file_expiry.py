@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from functools import partial
 from itertools import groupby
+from operator import attrgetter
 
 from config.settings import QueueSettings
 from coordination.alert_catalogue import OUTPUTS_DELETED
@@ -110,9 +111,8 @@ class FileExpiry:
 
     async def _delete(self, deletions: Sequence[Deletion]) -> None:
         leader, space = self._dispatcher, self._dispatcher.files.space
-        for nodes, group in groupby(
-            sorted(deletions, key=lambda deletion: deletion.nodes), lambda deletion: deletion.nodes
-        ):
+        its_nodes = attrgetter("nodes")
+        for nodes, group in groupby(sorted(deletions, key=its_nodes), its_nodes):
             freed = {deletion.job: deletion.freed for deletion in group}
             for ids in entry_slices(tuple(freed), DELETED_AT_ONCE):
                 command = c.DeleteFiles(leader.now_ms(), ids, f"space was needed on {', '.join(nodes)}")

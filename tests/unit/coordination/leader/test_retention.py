@@ -174,9 +174,7 @@ async def test_warning_starts_again_after_the_pressure_has_ended(leader):
 
 
 @pytest.mark.parametrize(("room", "resource"), [(Space(3_000, 1 << 40), "space"), (Space(1 << 40, 60), "inodes")])
-async def test_warning_from_the_forecast_keeps_its_day_through_a_gap_in_the_reports(
-    leader, monkeypatch, room, resource
-):
+async def test_early_warning_keeps_its_day_through_a_gap_in_the_reports(leader, monkeypatch, room, resource):
     ids = [f"game{number}" for number in range(10)]
     for id in ids:
         leader.run(id, 100)

@@ -25,7 +25,7 @@ def stores(stored, capacity):
 
 
 class Fleet:
-    """Two nodes that both store every result. It carries out the plan after each hour."""
+    """Two nodes that both store every result. It carries out the plan every three hours."""
 
     def __init__(self, capacity):
         self.capacity, self.results, self.now, self.made = capacity, {}, 0, 0
@@ -35,9 +35,9 @@ class Fleet:
         return SIZE * len(self.results)
 
     def run(self, hours, *, jobs_per_hour=1):
-        for _ in range(hours):
-            self.now += HOUR_MS
-            for _ in range(jobs_per_hour):
+        for _ in range(hours // 3):
+            self.now += 3 * HOUR_MS
+            for _ in range(3 * jobs_per_hour):
                 self.made += 1
                 if self.stored() + SIZE - self.capacity:
                     self.rejected += 1
@@ -76,10 +76,10 @@ def test_steady_fleet_never_stops_on_disks_that_hold_a_week(capacity, resource):
 def test_burst_that_the_forecast_missed_deletes_nothing_before_its_day():
     fleet = Fleet(SIZE * WEEK)
     fleet.run(24)
-    fleet.run(1, jobs_per_hour=WEEK)
-    fleet.run(23)
+    fleet.run(3, jobs_per_hour=WEEK)
+    fleet.run(21)
     assert (fleet.deleted, fleet.plan.full) == (0, ["a", "b"])
-    fleet.run(2)
+    fleet.run(6)
     assert fleet.deleted and not fleet.plan.full
 
 

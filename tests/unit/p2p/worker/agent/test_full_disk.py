@@ -9,9 +9,15 @@ from types import SimpleNamespace
 
 import pytest
 
+from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
+from coordination.space.amounts import Space
 from coordination.space.node_plan import inodes_for_jobs
+from p2p.filestore.freeing.job_room import JobRoom
+from p2p.filestore.freeing.keeper import Keeper
 from p2p.filestore.quota.ballast import BALLAST_BYTES, Ballast
+from p2p.filestore.storing.store import Store
+from p2p.monitoring.alerting.detectors.low_disk import low_disk
 from p2p.system import disk_space
 from p2p.worker.agent.disk_guard import FinishedFolders
 from p2p.worker.agent.full_disk import FullDisk
@@ -20,6 +26,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.job_folders import note_end
 from tests.support.platforms.small_disks import fill, small_disk
+from tests.unit.p2p.transfer.trees import kept
 
 NO_PROCESS = 1 << 23  # above the kernel's largest pid
 
@@ -117,3 +124,31 @@ def test_idle_node_does_not_use_the_rest_of_its_quota_for_ballast(node, tmp_path
     assert disk.needs_early_ballast()
     monkeypatch.setattr(os, "posix_fallocate", allocate)
     assert not disk.needs_early_ballast()
+
+
+def test_finished_folders_give_their_inodes_to_the_inputs_of_the_next_job(node, tmp_path):
+    store = Store(tmp_path / "files")
+    room = JobRoom(store, Keeper(store, FileSettings(), set), lambda root, apart_from: [], 0)
+    room.finished = FinishedFolders(node, SimpleNamespace(unstored=()))
+    for age, name in enumerate("abc", 1):
+        (folder := node.attempt_folder(name, 1)).mkdir()
+        for number in range(80):
+            (folder / str(number)).touch()
+        os.utime(folder, (age, age))
+    room.free_inodes()
+    assert len(list(node.folder.iterdir())) == 3
+    room.free_inodes(files=100)
+    assert [folder.name for folder in node.folder.iterdir()] == ["c.1"]
+
+
+def test_lack_of_inodes_is_reported_to_the_leader_and_named_in_disk_low(node, tmp_path):
+    store = Store(tmp_path / "files")
+    kept(store, tmp_path / "games", {str(number): b"%d" % number for number in range(20)})
+    keeper = Keeper(store, FileSettings(), set)
+    assert not keeper.report().lacking
+    for number in range(os.statvfs(tmp_path).f_favail - 30):
+        (node.folder / str(number)).touch()
+    space = keeper.report()
+    assert (space.lacking, space.is_full) == (Space(0, 11), True)
+    [message] = low_disk("n1", tmp_path, disk_space.measure(tmp_path), 1, leads=True).values()
+    assert "30 inodes are free" in message and "the populator is stopped" in message

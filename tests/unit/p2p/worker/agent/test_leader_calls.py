@@ -33,6 +33,7 @@ from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
+from coordination.space.amounts import Space, StoreSpace
 from p2p.worker.agent import dispatcher_client
 from p2p.worker.agent.dispatcher_client import DispatcherClient, serve
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -209,6 +210,14 @@ CASES = [
         True,
         {"taken": True},
         {"report": FILES, "free_bytes": 9, "lacking_bytes": None},
+    ),
+    Case(
+        "report_files",
+        "files",
+        {"report": FilesReport(*FILES, 9, StoreSpace(Space(90, 80), Space(7, 6), Space(2, 2), True))},
+        True,
+        {"taken": True},
+        {"report": FILES, "free_bytes": 9, "lacking_bytes": 2, "space": [[90, 80], [7, 6], [2, 2], True]},
     ),
     Case(
         "report_cache",
