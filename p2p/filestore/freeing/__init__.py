@@ -1,4 +1,4 @@
-"""Frees space on this node's disk. `space` builds the parts.
+"""Frees space on this node's disk. `coordination.space.node_plan` chooses what goes, and `space` builds the parts.
 
 - `keeper` deletes the trees that nothing needs, and verifies the others. `old_trees` deletes replaced snapshots from
   all nodes immediately.
