@@ -20,7 +20,7 @@ HEADROOM = 0.25  # superseded and archived trees go ahead of need, until this sh
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
 SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
 LEAST_RESERVE_BYTES = 2 << 20  # so that a job can start
-JOB_RESERVES = 2  # finished folders give way until this many reserves of inodes are free
+MARGIN_SHARE, MARGIN_BYTES = 0.15, 256 << 20  # the largest margin above the reserve, which finished folders leave free
 CACHE_SHORT_SHARE, CACHE_SHORT_BYTES = 0.1, 5 << 30  # caches give way while less than both is free
 MOST_CACHE_ENTRIES = 10_000
 
@@ -175,15 +175,17 @@ def folders_over_share(sizes: Mapping[Folder, Space], disk: Disk, share: float) 
     return folders_to_free(sizes, used - disk.total * share)
 
 
+def free_for_jobs(disk: Disk, reserve_bytes: int, files: int = 0) -> Space:
+    """What finished folders leave free, so that they never stop the populator or a job. A job may be about to get this
+    many input `files`, each of which may take an inode in the store and another in the job's folder."""
+    reserve = disk.reserve(reserve_bytes)
+    margin = min(reserve_bytes, MARGIN_BYTES, int(disk.total.bytes * MARGIN_SHARE))
+    return reserve + Space(margin, reserve.inodes + 2 * files)
+
+
 def lack_for_folders(disk: Disk, wanted_free: Space, disposable: Space, reserve_bytes: int) -> Space:
     """How much of the `disposable` folders goes so that `wanted_free` is free. If they have too few bytes for that,
-    they only restore the reserve, because the request is then rejected anyway. No request is rejected for inodes."""
+    they only restore `free_for_jobs`, because the request is then rejected anyway. None is rejected for inodes."""
     is_enough = disk.free.bytes + disposable.bytes >= wanted_free.bytes
-    goal = wanted_free.bytes if is_enough else max(reserve_bytes, LEAST_RESERVE_BYTES)
+    goal = wanted_free.bytes if is_enough else max(free_for_jobs(disk, reserve_bytes).bytes, LEAST_RESERVE_BYTES)
     return Space(goal, wanted_free.inodes) - disk.free
-
-
-def inodes_for_jobs(disk: Disk, files: int = 0) -> Space:
-    """What should be free for running jobs, and for one that is about to get this many input files. Each of those may
-    take an inode in the store and another in the job's folder."""
-    return Space(0, JOB_RESERVES * disk.reserve(0).inodes + 2 * files)

@@ -24,6 +24,7 @@ class FileReportLoop(Loop):
         self._files, self._leadership, self._node = files, leadership, node
         self._life, self._number = secrets.token_hex(8), 0
         self._reported_to: tuple[object, ...] | None = None  # the leader that received the last report
+        self._measured_for: int | None = None  # the term whose leader the keeper was last woken for
         self._shortage = 0  # as last reported
 
     async def clean_up(self) -> None:
@@ -38,6 +39,8 @@ class FileReportLoop(Loop):
         await self._files.cache_reports.send()
         changed = self._files.reports.take_changed()
         whole = self._reported_to != (leader.term, leader.node)
+        await self._files.space.look(is_new_leader=self._measured_for != leader.term)
+        self._measured_for = leader.term
         is_same = shortage(free_bytes) == self._shortage and self._files.unreported_space is None
         if not changed and not whole and is_same:
             return
@@ -47,8 +50,6 @@ class FileReportLoop(Loop):
         if await self._report(gained, lost, free_bytes, whole=whole):
             self._shortage = shortage(free_bytes)
             self._reported_to = (leader.term, leader.node)
-            if changed or whole:
-                await self._files.space.after_report(is_first=whole)
         else:
             self.poke()  # the leader missed a report, so send everything now
 

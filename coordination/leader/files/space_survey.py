@@ -80,9 +80,10 @@ def forecast_in_words(forecast: Forecast) -> str:
 
 def shortage_in_words(plan: FleetPlan) -> str | None:
     """The message of ``space_running_out``."""
-    problems = [forecast_in_words(forecast) for forecast in plan.running_out]
+    forecasts = [forecast for forecast in plan.running_out if not plan.full or forecast.resource == "versions"]
+    problems = list(map(forecast_in_words, forecasts))
     if plan.full:
-        problems.insert(0, f"there is no room for files on {few(plan.full)}, so jobs that store results are stopped")
+        problems.insert(0, f"there is no room for more files on {few(plan.full)}, so jobs with results fail or wait")
     if not problems:
         return None
     return (

@@ -191,9 +191,9 @@ class JobRoom:
                     "the disk is short of %s, so %d folders of finished attempts were deleted", resource, deleted
                 )
 
-    def free_inodes(self, files: int = 0) -> None:
+    def free_for_jobs(self, files: int = 0) -> None:
         """Deletes the folders of finished attempts for the running jobs, and for one with this many input files."""
-        self.free_folders(node_plan.inodes_for_jobs(disk_space.measure(self._store.folder), files))
+        self.free_folders(node_plan.free_for_jobs(disk_space.measure(self._store.folder), self._reserve, files))
 
     def attainable_bytes(self, cache_bytes: int) -> int:
         """The room that this node could make for a job's files. It counts all trees and caches, although some are

@@ -81,9 +81,9 @@ class FileSpace:
         if self.caches.used_bytes > self.caches.limit_bytes:
             self.trim_due.set()
 
-    async def after_report(self, *, is_first: bool) -> None:
+    async def look(self, *, is_new_leader: bool) -> None:
         """Has the keeper measure again for a new leader, and if the disk fills faster than its turns would notice."""
-        if is_first or await self._files.run(self.keeper.has_news):
+        if is_new_leader or await self._files.run(self.keeper.has_news):
             self.trim_due.set()
 
     def _free_disk(self, wanted_free: Space) -> None:

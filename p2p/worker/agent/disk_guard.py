@@ -53,7 +53,7 @@ class DiskGuard(AttemptHook):
                 cache_bytes = files.caches.used_bytes
                 self._allocations.disk_room = await files.run(self._room.attainable_bytes, cache_bytes)
                 seconds = time.monotonic() - began
-                await files.run(self._room.free_inodes)
+                await files.run(self._room.free_for_jobs)
                 if self._allocations.awaits_room:
                     await files.run(files.make_room, JOB_BYTES + BALLAST_BYTES)
                 elif self._allocations.disk_full:

@@ -124,7 +124,7 @@ class WorkFolders:
             for needed in filter(None, [root, job.spec.project, *inputs.values(), *in_place.values()]):
                 await self._files.ensure(needed)
             await self._windows.fetch(its_windows.values())
-            await self._files.run(self._free_inodes, [root, *inputs.values(), *in_place.values()])
+            await self._files.run(self._make_room, [root, *inputs.values(), *in_place.values()])
             stop = threading.Event()
             try:
                 await self._files.run(self._lay_out, job, root)
@@ -158,9 +158,9 @@ class WorkFolders:
         found = filter(None, map(self._files.store.find, inputs.values()))
         return any(held.data_bytes >= copies.LARGE_BYTES for held in found)
 
-    def _free_inodes(self, roots: Iterable[str | None]) -> None:
+    def _make_room(self, roots: Iterable[str | None]) -> None:
         trees = filter(None, map(self._files.store.find, filter(None, roots)))
-        self._files.room.free_inodes(sum(held.files for held in trees))
+        self._files.room.free_for_jobs(sum(held.files for held in trees))
 
     def _lay_out(self, job: LocalJob, root: str | None) -> None:
         store, work = self._files.store, job.work

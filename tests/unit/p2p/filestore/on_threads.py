@@ -57,6 +57,7 @@ class FilesOnThreads:
         self.errands: Any = None  # serves the `ask` of other nodes
         self.fetches = SimpleNamespace(left={}, end_unwanted=lambda root: None)
         self.make_room: Callable[[int], None] = lambda size: None
+        self.room = SimpleNamespace(free_for_jobs=lambda files: None)
         self.on_change = self.on_cached = lambda: None
 
     async def run(self, work: Callable[..., Any], *arguments: Any) -> Any:

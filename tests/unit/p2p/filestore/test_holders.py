@@ -32,7 +32,7 @@ class Node:
         self.store, self.taken, self.listings, self.size, self.now = self, set(), 0, 1, 0.0
         self.led = SimpleNamespace(leader=SimpleNamespace(node="n2", term=1))
         self.cache_reports = SimpleNamespace(send=lambda: asyncio.sleep(0))
-        self.space = SimpleNamespace(after_report=lambda is_first: asyncio.sleep(0))
+        self.space = SimpleNamespace(look=lambda is_new_leader: asyncio.sleep(0))
         self.reports = ReportSchedule(self, lambda: True, lambda: self.now)
         self.loop = FileReportLoop(self, self.led, "n1")  # type: ignore[arg-type]
 

@@ -41,7 +41,7 @@ async def node(tmp_path, monkeypatch):
         while not (allocations.disk_room or running.done()):
             await asyncio.sleep(0.001)
     yield SimpleNamespace(
-        free_folders=lambda size: room.free_folders(Space(size)), room=allocations.disk_room, folder=folder, disk=disk
+        free_folders=lambda size: room.free_folders(Space(size)), free_for_jobs=room.free_for_jobs, room=allocations.disk_room, folder=folder, disk=disk
     )
     running.cancel()
 
@@ -60,6 +60,12 @@ async def test_folders_are_deleted_only_if_that_meets_the_request(node):
 async def test_folders_are_deleted_below_the_reserve_even_if_that_is_not_enough(node):
     node.disk.free = 100 * MB
     node.free_folders(30 * GB)
+    assert not node.folder.exists()
+
+
+async def test_folders_are_deleted_before_they_stop_the_populator(node):
+    node.disk.free = 300 * MB
+    node.free_for_jobs()
     assert not node.folder.exists()
 
 

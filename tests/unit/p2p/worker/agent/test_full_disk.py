@@ -12,7 +12,7 @@ import pytest
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
 from coordination.space.amounts import Space
-from coordination.space.node_plan import inodes_for_jobs
+from coordination.space.node_plan import free_for_jobs
 from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.freeing.keeper import Keeper
 from p2p.filestore.quota.ballast import BALLAST_BYTES, Ballast
@@ -93,7 +93,7 @@ def test_inodes_are_freed_but_an_only_copy_waits_for_nodes_clean(node, disk, has
     disk.look()
     assert node.disk_full
     measured = disk_space.measure(folder)
-    FinishedFolders(node, SimpleNamespace(unstored=())).delete(measured, inodes_for_jobs(measured), 0)
+    FinishedFolders(node, SimpleNamespace(unstored=())).delete(measured, free_for_jobs(measured, 0), 0)
     assert folder.exists() == has_only_copy
     node.make_room(0)
     disk.look()
@@ -135,9 +135,9 @@ def test_finished_folders_give_their_inodes_to_the_inputs_of_the_next_job(node, 
         for number in range(80):
             (folder / str(number)).touch()
         os.utime(folder, (age, age))
-    room.free_inodes()
+    room.free_for_jobs()
     assert len(list(node.folder.iterdir())) == 3
-    room.free_inodes(files=100)
+    room.free_for_jobs(files=100)
     assert [folder.name for folder in node.folder.iterdir()] == ["c.1"]
 
 
