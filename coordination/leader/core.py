@@ -57,7 +57,7 @@ class Hooks:
     job_waits: list[Callable[[], None]] = field(default_factory=list)  # see `WaitingJobs.wake_due`
     job_completed: list[Callable[[str], None]] = field(default_factory=list)
     files_put: list[Callable[[], None]] = field(default_factory=list)  # a user has added a version
-    trimmed: list[Callable[[Trimmed], None]] = field(default_factory=list)  # a kind's `keep` has deleted these
+    trimmed: list[Callable[[Trimmed], None]] = field(default_factory=list)  # by `keep`, or for space
     missing_files_changed: list[Callable[[], None]] = field(default_factory=list)
     # Each gets the distinct (user, `notify`) of a submission, and returns more fields for the response.
     describe_notify: list[Callable[[Iterable[tuple[str | None, tuple[str, ...]]]], Mapping[str, Any]]] = field(

@@ -21,6 +21,7 @@ from coordination.leader.proposals import entry_slices
 from coordination.leader.retention import HOUR_MS, PAGE
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import UNWARN, WARN, WARNING_MS, FinishedJob
+from coordination.queue.versions.keeping import Trimmed
 from coordination.reads.reader import QueueReader
 from coordination.space import fleet_plan
 from coordination.space.fleet_plan import Deletion, FleetPlan
@@ -116,7 +117,10 @@ class FileExpiry:
             freed = {deletion.job: deletion.freed for deletion in group}
             for ids in entry_slices(tuple(freed), DELETED_AT_ONCE):
                 command = c.DeleteFiles(leader.now_ms(), ids, f"space was needed on {', '.join(nodes)}")
-                for id in (await leader.propose(command)).ids:  # the others were pinned or retried meanwhile
+                deleted = await leader.propose(command)
+                for hook in leader.hooks.trimmed:  # a node would keep a tree for an hour after its last use
+                    hook(Trimmed(0, {}, deleted.roots))
+                for id in deleted.ids:  # the others were pinned or retried meanwhile
                     for node in freed[id].keys() & space.keys():  # until the node measures again
                         space[node] = space[node].after_freeing(freed[id][node])
 

@@ -94,6 +94,12 @@ class _Attempt:
     accepted: Collection[str] = ()  # the large objects of the last snapshot that one of them has taken
     is_futile: bool = False  # its gang has lost a member, so that its newer files are in no snapshot
     results: set[str] = field(default_factory=set)  # trees that its result is about to publish
+    last_taken: Taken | None = None  # set on a file thread, also if `watching` was cancelled meanwhile
+
+    def step(self, due_in: float) -> tuple[float, Taken | None]:
+        delay, taken = self.watcher.step(due_in)
+        self.last_taken = taken or self.last_taken
+        return delay, taken
 
     @property
     def is_copying(self) -> bool:
@@ -306,7 +312,7 @@ class JobSnapshots:
             attempt.watcher.capture.other_nodes = self.other_nodes()
             if attempt.own is not None and attempt.own.lacks_newest and not attempt.is_copying:
                 attempt.watcher.is_wanted = True
-            delay, taken = await self._files.run(attempt.watcher.step, due_in)
+            delay, taken = await self._files.run(attempt.step, due_in)
             attempt.job.progress.saved_at = attempt.watcher.saved_at
             if taken is not None:
                 slot = FOLLOWED_SLOT_SECONDS if attempt.job.spec.followed else SLOT_SECONDS
@@ -531,6 +537,8 @@ class JobSnapshots:
         if (attempt := self._attempts.pop(job.key, None)) is not None:
             attempt.watching = attempt.copying = None  # a cancelled task's traceback would keep the attempt alive
             attempt.new_work.close()
+            if attempt.last_taken is not None:
+                attempt.copies.note_stored(attempt.last_taken)
             if attempt.copies.has_trees:
                 self._spawn(attempt.copies.discard_old(is_over=True), job)
 

@@ -106,6 +106,10 @@ class SnapshotCopies:
             self._own.note(_roots([taken.snapshot]), taken.large)
         self._files.on_change()
 
+    def note_stored(self, taken: Taken) -> None:
+        """Has `discard_old` cover a snapshot that may have been stored just as its job finished."""
+        self._made |= _roots([taken.snapshot])
+
     def note_restored(self, large: Mapping[str, int]) -> None:
         """The job starts with these large objects of its newest snapshot."""
         if self._own is not None and self._job.spec.snapshots:

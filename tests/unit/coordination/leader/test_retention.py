@@ -195,10 +195,12 @@ async def test_early_warning_keeps_its_day_through_a_gap_in_the_reports(leader, 
     full = space.pop("n")  # the node restarts
     leader.clock.advance(1)
     assert "game0" in await expiry.run(["n"])
-    space["n"] = full
+    space["n"], freed = full, []
+    leader.dispatcher.hooks.trimmed.append(lambda trimmed: freed.extend(trimmed.roots))
     leader.clock.advance(1)
     await FileExpiry(leader.dispatcher, QueueSettings(), 1).run(["n"])
     assert leader.deleted(*ids) == ["game0"]
+    assert freed == [f"{leader.reader.job('game0')['number']:064x}"]
 
 
 async def test_explicit_count_limit_warns_about_unfetched_outputs_and_reports_their_deletion(leader, caplog):

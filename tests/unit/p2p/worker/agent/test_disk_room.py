@@ -41,7 +41,11 @@ async def node(tmp_path, monkeypatch):
         while not (allocations.disk_room or running.done()):
             await asyncio.sleep(0.001)
     yield SimpleNamespace(
-        free_folders=lambda size: room.free_folders(Space(size)), free_for_jobs=room.free_for_jobs, room=allocations.disk_room, folder=folder, disk=disk
+        free_folders=lambda size: room.free_folders(Space(size)),
+        free_for_jobs=room.free_for_jobs,
+        room=allocations.disk_room,
+        folder=folder,
+        disk=disk,
     )
     running.cancel()
 

@@ -200,6 +200,18 @@ async def test_replaced_snapshots_are_deleted(node):
     assert node.discarded == {tree.root for one in node.recorded[:2] for tree in one.trees.values()}
 
 
+async def test_snapshot_that_is_stored_just_as_its_job_finishes_is_deleted(node):
+    job = node.add("a")
+    job.phase, job.started_ms = Phase.RUNNING, 5
+    (job.checkpoints_folder / "step-1").write_text("weights")
+    attempt = await node.snapshots._attempt(job)
+    while (taken := attempt.step(0)[1]) is None:  # the task that awaited it was cancelled
+        await asyncio.sleep(0.005)
+    node.snapshots.reported(job)
+    await asyncio.gather(*node.snapshots._tasks)
+    assert taken.snapshot.whole.root in node.discarded
+
+
 async def test_a_tree_that_a_job_is_about_to_record_is_in_use(node):
     await node.save(node.add("a"), name="step-1")
     assert all(map(node.snapshots.is_in_use, node.copied))
