@@ -24,6 +24,7 @@ class FileReportLoop(Loop):
         self._files, self._leadership, self._node = files, leadership, node
         self._life, self._number = secrets.token_hex(8), 0
         self._reported_to: tuple[object, ...] | None = None  # the leader that received the last report
+        self._measured_for: int | None = None  # the term whose leader the keeper was last woken for
         self._shortage = 0  # as last reported
 
     async def clean_up(self) -> None:
@@ -38,7 +39,9 @@ class FileReportLoop(Loop):
         await self._files.cache_reports.send()
         changed = self._files.reports.take_changed()
         whole = self._reported_to != (leader.term, leader.node)
-        is_same = shortage(free_bytes) == self._shortage and self._files.lacking_bytes is None
+        await self._files.space.look(is_new_leader=self._measured_for != leader.term)
+        self._measured_for = leader.term
+        is_same = shortage(free_bytes) == self._shortage and self._files.unreported_space is None
         if not changed and not whole and is_same:
             return
         gained = store.roots() if whole else list(filter(store.has, changed))
@@ -57,14 +60,14 @@ class FileReportLoop(Loop):
             more = end < max(len(gained), len(lost))
             self._number += 1
             # Sent once: the leader subtracts what it deletes, so a repetition would make it delete twice as much.
-            lacking_bytes, self._files.lacking_bytes = self._files.lacking_bytes, None
+            space, self._files.unreported_space = self._files.unreported_space, None
             found = map(self._files.store.find, gained[at:end])
             report = FilesReport(
                 *(self._node, self._life, self._number, tuple(gained[at:end]), tuple(lost[at:end])),
                 whole=whole and not at,
                 more=more,
                 free_bytes=free_bytes,
-                lacking_bytes=lacking_bytes,
+                space=space,
                 hole_bytes={held.root: held.hole_bytes for held in found if held is not None and held.hole_bytes},
             )
             if not await self._files.leader.report_files(report):
