@@ -68,7 +68,7 @@ OTHER_CODE = AlertType("other_code", "other_code", 7, INFO, 600,
     "Nodes with the same version run different code.", "Install the same code, or run `p2pctl fleet upgrade`.")
 JOBS_FILE_INVALID = AlertType("jobs_file_invalid", "members", 7, WARNING, None,
     "A node's jobs.yaml has become invalid or unreadable. The message has the line. The node keeps what it has read.",
-    "Correct the file before the node restarts.")
+    "Correct the file. Without an applied definition, the node cannot start with it.")
 JOBS_FILE_DIFFERS = AlertType("jobs_file_differs", "members", 7, INFO, 600,
     "An edit of a node's jobs.yaml is not in force: the node has not read it, the node does not vote, or a definition "
     "was applied before the edit. Comments, descriptions and layout do not count.",

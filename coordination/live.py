@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 from coordination.answers import Answer
 from coordination.http.connection import Connection, Policy, new_key
-from coordination.http.target import Target, resolve
+from coordination.http.target import Target, resolve, with_own_token
 
 TIMEOUT_SECONDS, RESEND_SECONDS = 60.0, 30.0
 
@@ -148,7 +148,7 @@ def backend() -> Backend:
     """The backend to use: the live objects inside a node, else the cluster of the variables or the context."""
     if _live is not None:
         return _live
-    return _http_backend(resolve())
+    return _http_backend(with_own_token(resolve()))
 
 
 @lru_cache(maxsize=1)

@@ -294,7 +294,7 @@ class Populator:
 
     def _problems(self, stalled_kinds: set[str]) -> list[str]:
         if unreadable := self._dispatcher.definitions.unreadable:
-            return [f"the leader cannot read the applied definition: {unreadable}"]
+            return [f"the leader cannot read the definition in force: {unreadable}"]
         kinds = self._dispatcher.kinds
         populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
         if not self.enabled:

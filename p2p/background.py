@@ -56,6 +56,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return code
     if start.warning:
         print(start.warning, file=sys.stderr)  # noqa: T201
+    if start.founding_objection:
+        print(start.founding_objection, file=sys.stderr)  # noqa: T201
     founding = founding_note(settings)
     log = log_file(settings, flags)
     for warning in filter(
@@ -97,7 +99,10 @@ def _wait(node: subprocess.Popen[bytes], flags: Sequence[str], settings: Setting
             return _fail(1, f"process {node.pid} does not respond on {host}:{settings.port}; {why}")
         return _fail(1, f"the node exited immediately. The end of {log}:\n{_tail(log)}")
     _start_respawn(node.pid, flags, settings, log)
-    _print_state(settings, host, log, node.pid)
+    ready = _wait_until_ready(node, settings)
+    if node.poll() is not None:
+        return _fail(1, f"the node has exited. The end of {log}:\n{_tail(log)}")
+    _print_state(settings, host, log, node.pid, ready)
     return 0
 
 
@@ -142,14 +147,19 @@ def _answers(node: subprocess.Popen[bytes], settings: Settings) -> bool:
     return False
 
 
-def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
+def _wait_until_ready(node: subprocess.Popen[bytes], settings: Settings) -> tuple[int, dict[str, Any]] | None:
+    """Returns the node's last response to ``/ready``."""
     deadline = time.monotonic() + READY_SECONDS
     ready = _ask(settings, "/ready")
-    while (ready is None or ready[0] == 503) and time.monotonic() < deadline:
+    while (ready is None or ready[0] == 503) and time.monotonic() < deadline and node.poll() is None:
         if ready and settings.peers and not any(words in str(ready[1].get("reason")) for words in PASSING_REASONS):
             break  # it is waiting for other nodes, which may take long
         time.sleep(LOOK_SECONDS)
         ready = _ask(settings, "/ready")
+    return ready
+
+
+def _print_state(settings: Settings, host: str, log: Path, pid: int, ready: tuple[int, dict[str, Any]] | None) -> None:
     if ready is None:
         state = "runs, but is slow to respond; for its state: p2pctl status"
     elif ready[0] == 401:  # `local_reads` is off, and no token is sent to a port that anyone could hold

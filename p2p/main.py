@@ -12,22 +12,25 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
-from typing import TextIO
 
 from config.access import SettingsError
 from config.settings import ROOT, Settings
 from coordination.errors import CoordinationError
 from p2p.features.on_node import FEATURES
 from p2p.node import ClusterLost, Node, StartError, version
+from p2p.node.output import NodeLog
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
 from p2p.startup import allocator, start_folder, stored_node
 from p2p.startup.start_warnings import founding_note, new_cluster_warning, unencrypted_warning
+from p2p.system import temporary
 from p2p.system.patient_loop import PatientLoop
+from p2p.system.tasks import cancel_all
 from p2p.worker.machine.resources import ResourcesError
 
 log = logging.getLogger("p2p")
 ROOM_SECONDS = 2.0  # between two attempts to start on a full disk
+REPAIR_SECONDS = 2.0  # between two checks of the log file and the temporary folder
 SWITCH_SECONDS = 0.001  # how long another thread may hold the interpreter while the event loop waits
 # The garbage collector's threshold (default: 700). Few objects are in cycles, and a full collection blocks the event
 # loop of a leader with 1,000 workers for a tenth of a second.
@@ -36,7 +39,8 @@ OBJECTS_A_COLLECTION = 20_000
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Starts a node and returns its exit code when it has stopped."""
-    logging.basicConfig(level=logging.INFO, handlers=[log_handler(sys.stderr)])
+    output = NodeLog(sys.stderr)
+    logging.basicConfig(level=logging.INFO, handlers=[output])
     sys.setswitchinterval(SWITCH_SECONDS)
     gc.set_threshold(OBJECTS_A_COLLECTION)
     allocator.share_arenas()
@@ -54,7 +58,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         log.warning("%s", start.warning)
     try:
         with asyncio.Runner(loop_factory=PatientLoop) as runner:
-            runner.run(_run(start.settings, start.flags))
+            runner.run(_run_and_repair(start, output))
     except (StartError, StorageError, CoordinationError, ResourcesError) as error:
         print(f"p2p_orchestrator: cannot start: {error}", file=sys.stderr)  # noqa: T201 - a person's terminal
         return 1
@@ -66,20 +70,28 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
-class _Log(logging.StreamHandler[TextIO]):
-    def handleError(self, record: logging.LogRecord) -> None:
-        """Prints no traceback for a line that a full disk did not take: it would fill the next free space."""
-        if not is_full(sys.exc_info()[1]):
-            super().handleError(record)
+async def _run_and_repair(start: start_folder.Start, output: NodeLog) -> None:
+    """Runs the node, and meanwhile repairs what it has inherited from its login. A node that logs nothing would
+    otherwise hold on to a deleted log, and running jobs would lack their temporary folder."""
+
+    def repair() -> None:
+        output.follow_rotation()
+        temporary.repair()
+
+    async def keep_repairing() -> None:
+        while True:
+            await asyncio.sleep(REPAIR_SECONDS)
+            await asyncio.to_thread(repair)
+
+    repair()
+    repairs = asyncio.create_task(keep_repairing(), name="repairs")
+    try:
+        await _run(start.settings, start.flags, start.founding_objection)
+    finally:
+        await cancel_all([repairs])
 
 
-def log_handler(stream: TextIO) -> logging.Handler:
-    handler = _Log(stream)
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(name)s %(message)s"))
-    return handler
-
-
-async def _run(settings: Settings, flags: Sequence[str] = ()) -> None:
+async def _run(settings: Settings, flags: Sequence[str] = (), founding_objection: str = "") -> None:
     def ready(node: Node) -> None:
         # `asyncio.Runner` waits for this thread.
         asyncio.get_running_loop().run_in_executor(None, stored_node.record_start, settings, flags, os.environ, ROOT)
@@ -98,11 +110,13 @@ async def _run(settings: Settings, flags: Sequence[str] = ()) -> None:
         log.warning("%s", warning)
     if warning := new_cluster_warning(settings.data_dir, settings.peers):
         log.warning("%s", warning)
-    if note := founding_note(settings):
+    if founding_objection:
+        log.warning("%s", founding_objection)
+    elif note := founding_note(settings):
         log.info("%s", note)
     reported = False
     while True:
-        node = Node(settings, FEATURES)
+        node = Node(settings, FEATURES, founding_objection)
         try:
             return await node.run(ready=ready)
         except (OSError, StorageError) as error:

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
-from config import contexts, fleet_host
+from config import contexts, fleet_host, own_token
 from config.access import DEFAULT_PORT, SettingsError, read_token
 from config.contexts import Context
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
@@ -185,6 +185,17 @@ def resolve(
     given = tuple(f"https://{url}" if uses_tls and "//" not in url else url for url in given)
     target = Target(given or stored.urls, token or stored.token, ca, stored.name or None, stored_token=not token)
     return replace(target, any_order=bool(stored.name) and not given)
+
+
+def with_own_token(target: Target) -> Target:
+    """Gives a target without a token the one that ``config/cluster.yaml`` names, if the target is that file's node on
+    this machine. Another port may belong to another cluster, or to a tunnel. Raises InvalidInput."""
+    if target.token or target.context or (own := own_token.find()) is None:
+        return target
+    if all(str(node.port) == own.port and is_this_machine(node.host) for node in target.nodes):
+        with suppress(SettingsError):  # a user who cannot read the file can still read from a local node
+            return replace(target, token=read_token({}, own.file))
+    return target
 
 
 def split_urls(urls: Urls) -> tuple[str, ...]:

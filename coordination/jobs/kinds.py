@@ -196,6 +196,7 @@ class Kinds:
         }
         self.text = ""  # of the file, as it was written
         self.path: Path | None = None  # of the file, unless it was applied
+        self.is_placeholder = False  # for a file that was invalid when its node started
         self.folders: dict[str, Mapping[str, Any]] = {}  # the job fields of each uploaded `working_dir`
 
     @classmethod

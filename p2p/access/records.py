@@ -32,6 +32,7 @@ log = logging.getLogger(__name__)
 LEADER_ONLY = frozenset(
     {"secret", "secret_key", "invite", "pool", "machine", "past_machine", "machine_counter", DEFINITION}
 )
+FILE = "access.json"
 REQUEST_SECONDS = 2.0
 MOST_DELETED = 1_024
 UNREACHED = (PeerUnreachable, PeerRefused, Deposed)
@@ -82,7 +83,7 @@ class AccessRecords:
         peers: PeerClient,
         cluster: Callable[[], str],
     ) -> None:
-        self._file, self._cluster = folder / "access.json", cluster
+        self._file, self._cluster = folder / FILE, cluster
         self._dispatcher, self._leadership, self._peers = dispatcher, leadership, peers
         self.copy = Copy("", 0, {})
         self._subscribers: list[Callable[[], None]] = []

@@ -97,6 +97,12 @@ def too_many(me: Hello, replies: Mapping[str, Hello | str]) -> bool:
     return len(to_ask(me, replies)) > MAX_CLOSURE
 
 
+def are_all_blank(me: Hello, replies: Mapping[str, Hello | str]) -> bool:
+    """Whether every peer has replied and none has a cluster, so that one of them is about to found one."""
+    hellos = {address: hello for address, hello in replies.items() if isinstance(hello, Hello)}
+    return to_ask(me, replies) <= hellos.keys() and not any(hello.cluster for hello in hellos.values())
+
+
 def decide(me: Hello, replies: Mapping[str, Hello | str]) -> Decision:
     """`replies` maps each address to its reply, or to the reason why there was none."""
     hellos = {address: hello for address, hello in replies.items() if isinstance(hello, Hello)}

@@ -24,11 +24,18 @@ FOUNDING_SECONDS = 4.0  # the deadline for founding, counted from the request fo
 ATTEMPT_SECONDS = 0.5  # the pause between two attempts
 LOG_EVERY_SECONDS = 5.0
 REQUEST_SECONDS = 2.0
+OBJECTING_SECONDS = 3.0  # a node that objects still responds for this long, so that its peers can stop as well
+OBJECTS = "it must not found the cluster, because the data of another host name is beside its own"
+
+
+class WouldFound(Exception):
+    """This node has an objection to a new cluster, and there is none to join. The message is the objection."""
 
 
 class Bootstrapper:
     """`hello` describes this node. `on_member` is called once the replica has persisted the cluster id.
-    `before_founding` blocks."""
+    `before_founding` blocks. With an `objection`, the node may join a cluster, but neither founds one nor agrees that
+    another node does."""
 
     def __init__(
         self,
@@ -40,10 +47,13 @@ class Bootstrapper:
         driver: Callable[[], Driver],
         on_member: Callable[[ClusterId], None],
         before_founding: Callable[[ClusterId], None] = lambda cluster: None,
+        objection: str = "",
     ) -> None:
         self._hello, self._address, self._max_clock_skew_seconds = hello, address, max_clock_skew_seconds
         self._peers, self._driver, self._on_member = peers, driver, on_member
         self._before_founding = before_founding
+        self._objection = objection
+        self._objects_until: float | None = None  # monotonic; set once all peers have turned out to be blank
         self.waiting_for: str | None = None if hello().cluster else "querying its peers"  # why it is in no cluster yet
         self._agreed_at = float("-inf")  # monotonic
         self._founding = False
@@ -51,10 +61,12 @@ class Bootstrapper:
         self.founders: tuple[NodeId, ...] = ()  # if this process founded the cluster: this node and those that agreed
 
     async def run(self) -> None:
-        """Returns when this node belongs to a cluster, however long that takes."""
+        """Returns when this node belongs to a cluster, however long that takes. Raises WouldFound."""
         logged, logged_at = "", 0.0
         while not self._hello().cluster:
             if not self._hello().addresses:
+                if self._objection:
+                    raise WouldFound(self._objection)
                 await self._found([self._hello().node])
                 break
             why = await self.attempt()
@@ -67,9 +79,18 @@ class Bootstrapper:
         self.waiting_for = None
 
     async def attempt(self) -> str:
-        """Tries once to found or join a cluster. Returns the reason for a failure, or ""."""
+        """Tries once to found or join a cluster. Returns the reason for a failure, or "". Raises WouldFound."""
         self._rejection = ""
-        match bootstrap.decide(self._hello(), await self._ask_everybody()):
+        replies = await self._ask_everybody()
+        decision = bootstrap.decide(self._hello(), replies)
+        if self._objection and not isinstance(decision, bootstrap.Join):
+            if bootstrap.are_all_blank(self._hello(), replies):
+                self._objects_until = self._objects_until or time.monotonic() + OBJECTING_SECONDS
+            if self._objects_until is not None:
+                if time.monotonic() >= self._objects_until:
+                    raise WouldFound(self._objection)
+                return OBJECTS
+        match decision:
             case bootstrap.Wait(why) | bootstrap.Refuse(why):
                 return self._rejection or why
             case bootstrap.Join(cluster, through):
@@ -84,6 +105,8 @@ class Bootstrapper:
     async def confirms(self, members: list[tuple[str, str]]) -> str:
         """Returns an objection, or "" as a promise not to found a cluster for AGREED_SECONDS."""
         me = self._hello().node
+        if self._objection and not self._hello().cluster:
+            return f"{me} says: {OBJECTS}"
         if self._founding:
             return f"{me} is about to found a cluster itself"
         replies = {} if self._hello().cluster else await self._ask_everybody()

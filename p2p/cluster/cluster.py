@@ -30,7 +30,7 @@ from coordination.events import EventType as E
 from p2p.cluster import bootstrap
 from p2p.cluster.address_book import AddressBook, own_address
 from p2p.cluster.autopilot import LEAVING_PRIORITY
-from p2p.cluster.bootstrapper import Bootstrapper
+from p2p.cluster.bootstrapper import Bootstrapper, WouldFound
 from p2p.cluster.clocks import Clocks
 from p2p.cluster.founding import Founding
 from p2p.cluster.leader_tracker import Leader, LeaderTracker
@@ -109,6 +109,7 @@ class Cluster:
         version: str,
         callbacks: ClusterCallbacks,
         tls: ssl.SSLContext | None = None,
+        founding_objection: str = "",
     ) -> None:
         self.settings, self.peers, self.leadership = settings, peers, leadership
         self._bus, self._clock, self._version, self._callbacks = bus, clock, version, callbacks
@@ -170,6 +171,7 @@ class Cluster:
             driver=self._replica,
             on_member=self._belong,
             before_founding=self.founding.begin,
+            objection=founding_objection,
         )
         self._downloader = SnapshotDownloader(
             self.snapshots, peers=peers, tunnel=self.tunnel, address_of=self.address_of
@@ -580,7 +582,11 @@ class Cluster:
 
     async def _join(self) -> None:
         """Founds or joins a cluster, then starts gossip."""
-        await self._bootstrapper.run()
+        try:
+            await self._bootstrapper.run()
+        except WouldFound as error:
+            self._callbacks.refused(str(error))
+            return
         await self.gossip.start()
         seeds = [*self.settings.peers, *(a for n, a in self._book.addresses.items() if n != node_of(self.me))]
         if any(seed != self.address for seed in seeds):

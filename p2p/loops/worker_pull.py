@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -23,6 +24,7 @@ from coordination.leader.leases import Notice
 from p2p.loops.base import ErrorCount, Loop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
+from p2p.system import temporary
 from p2p.system.tasks import cancel_all
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.attempt_results import ResultOutbox
@@ -522,6 +524,8 @@ class WorkerPullLoop(Loop):
         with_input = list(filter(has_input_files, jobs))
         if with_input:
             await asyncio.to_thread(write_input_files, with_input)
+        if temporary.VARIABLE in os.environ:
+            await asyncio.to_thread(temporary.repair)
         jobs = [job for job in jobs if job.phase in UNSENT]  # some may have been stopped or sent meanwhile
         await self._send_to_runner(jobs)
         if confined := [job.folder for job in jobs if job.spec.confined and job.spec.folder]:

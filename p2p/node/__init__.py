@@ -2,7 +2,7 @@
 
 Each step is a function in this package that adds its parts to `parts.NodeParts` and registers how to stop them.
 `leadership_change` handles the gain and loss of leadership, and `shutdown` handles requests to stop. Jobs continue
-under the runner while the node is down, and the next start adopts them.
+under the runner while the node is down, and the next start adopts them. `output` writes the node's log.
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ __all__ = ["ClusterLost", "Node", "StartError", "version"]
 class Node(NodeParts):
     """One node, from start to stop. Callers need only `run`; tests also use `start` and `stop`."""
 
-    def __init__(self, settings: Settings, features: Sequence[NodeFeature]) -> None:
+    def __init__(self, settings: Settings, features: Sequence[NodeFeature], founding_objection: str = "") -> None:
         super().__init__(settings)
+        self.founding_objection = founding_objection
         self._features = features
 
     async def start(self) -> None:

@@ -27,7 +27,7 @@ from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
-from p2p.node import credentials
+from p2p.node import credentials, start_kinds
 from p2p.node.leadership_change import LeadershipChange
 from p2p.node.parts import NodeParts, StartError, log, version
 from p2p.raft.driver import Driver, NotLeader, Stopped, Unknown, boot_seconds, die
@@ -44,7 +44,6 @@ HIDDEN_PRIORITY = -10_000  # a voter that accepts no connections leads only unti
 async def open_queue(node: NodeParts) -> None:
     """Opens the journal and the queue state, which is restored from a snapshot if it is corrupt."""
     settings = node.settings
-    kinds = Kinds.load(settings.jobs_file)
     node.tls = await asyncio.to_thread(_read_tls, settings)
     node.peers = PeerClient(
         node.token.current,
@@ -54,6 +53,7 @@ async def open_queue(node: NodeParts) -> None:
     )
     await node.peers.start()
     node.on_stop.append(node.peers.stop)
+    kinds = await start_kinds.read(node)
     node.journal, loaded, state = await asyncio.to_thread(
         open_stores, settings.data_dir, NodeId(settings.node_id), adopt=settings.adopt
     )
@@ -87,7 +87,8 @@ async def join_cluster(node: NodeParts) -> None:
     await node.cluster.start(node.driver)
     node.driver.start()
     node.on_stop += [node.cluster.stop, node.cluster.resign]
-    if not node.settings.peers:
+    is_stopping = node.founding_objection and not node.cluster.cluster
+    if not node.settings.peers and not is_stopping:
         await node.leadership_change.wait_for_first(node.cluster.is_sole_voter, node.shutdown)
 
 
@@ -108,7 +109,7 @@ def _read_tls(settings: Settings) -> Tls | None:
 
 def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
     def on_rejected(why: str) -> None:
-        log.critical("stopping: %s", why)
+        log.critical("stopping: %s", why.partition("\n")[0])  # `main` prints all of it
         node.rejection = why
         if node.settings.cluster.lost_seconds is not None:
             node.lost = why
@@ -134,6 +135,7 @@ def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
             broken=die,  # the supervisor restarts the node, and its jobs continue under the runner
         ),
         tls=node.tls.client if node.tls else None,
+        founding_objection=node.founding_objection,
     )
 
 

@@ -106,6 +106,7 @@ class NodeParts:
         self.on_stop: list[Callable[[], Any]] = []  # called in reverse order; each may return a coroutine
         self.shutdown = Shutdown(settings.work, in_pool=settings.pool is not None, has_keeper=is_keeper(os.getppid()))
         self.rejection = ""  # why the cluster has rejected this node
+        self.founding_objection = ""  # why this node must stop instead of founding a cluster
         self.lost = ""  # why this node has given up on the cluster (`cluster.lost_seconds`)
         self.clock = SystemClock()
         self.bus = EventBus(first=time.time_ns() // 1_000)

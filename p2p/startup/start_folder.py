@@ -4,6 +4,9 @@ Invariant: a start with no data directory, settings, node id or port of its own 
 node whose data is in its checkout. It runs as if after ``cd CHECKOUT``, or stops with the command that starts that
 node. It never leaves data of the current folder behind for the checkout's.
 
+A node that is named after its host never founds a cluster beside the data of another host name, with or without peers.
+Only its peers can tell whether it would, so such a start has a `founding_objection`, and may still join a cluster.
+
 A running node counts like a stopped one, because it may be about to exit. The new process then waits for its lock. An
 installed package has neither data nor a cluster.yaml beside its code, so its nodes stay in the current folder.
 
@@ -14,6 +17,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import socket
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -21,14 +25,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from config.access import SettingsError, with_home
-from config.settings import ROOT, Settings, load, parser
+from config.settings import ROOT, Settings, default_node_id, load, parser
 from p2p.startup import stored_node
-from p2p.startup.start_line import TOKEN, TOKEN_FILE
+from p2p.startup.start_line import GPU_VARIABLES, TOKEN, TOKEN_FILE
 from p2p.startup.stored_node import StoredNode
 
 FILE_FLAGS = ("--config", "--jobs-file", "--auth-token-file", "--resources", "--tls-cert", "--tls-key", "--tls-ca")
 FOLDER_FLAGS = ("--data-dir", "--log-dir")
 CLUSTER_FILE, JOBS_FILE = Path("config/cluster.yaml"), Path("config/jobs.yaml")
+LISTED_NODES = 5
 
 
 class AmbiguousStart(Exception):
@@ -41,6 +46,7 @@ class Start(NamedTuple):
     env: Mapping[str, str]
     folder: Path | None = None  # None: the current one
     warning: str | None = None
+    founding_objection: str = ""  # the message with which the node stops if it has no cluster to join
 
 
 def enter(flags: Sequence[str]) -> Start:
@@ -54,7 +60,9 @@ def enter(flags: Sequence[str]) -> Start:
 
 def choose(flags: Sequence[str], env: Mapping[str, str], checkout: Path = ROOT) -> Start:
     """Raises SettingsError or AmbiguousStart."""
-    return _Choice(list(flags), env, checkout.resolve()).make()
+    choice = _Choice(list(flags), env, checkout.resolve())
+    start = choice.make()
+    return start._replace(founding_objection=choice.founding_objection(start))
 
 
 class _Choice:
@@ -83,6 +91,35 @@ class _Choice:
         elif node is not None and node.others and node.last_start is None:  # which does not say what its file was
             self._check_replaces(node, there.settings.port)
         return self._here()
+
+    def founding_objection(self, start: Start) -> str:
+        """Empty unless the node has no cluster yet, and may be a stopped node whose host had another name. The node
+        never takes that data by itself, because hosts may share a checkout."""
+        settings = start.settings
+        is_named = self._given.node_id or self._env.get("P2P_NODE_ID") or settings.node_id != default_node_id()
+        if is_named or self._given.data_dir or settings.data_dir.name != settings.node_id:
+            return ""
+        members = [node for node in stored_node.all_in(settings.data_dir.parent) if node.addresses]
+        if any(node.data_dir == settings.data_dir for node in members):
+            return ""
+        others = [node for node in members if node.port == settings.port and _may_be_renamed(node)]
+        if not others:
+            return ""
+        folder = start.folder or _real(Path())
+
+        def command(*flags: str) -> str:
+            return _command(folder, [*start.flags, *flags], _variables(start.env))
+
+        listed = others[:LISTED_NODES]
+        names = ", ".join(node.node_id for node in listed) + " and others" * (len(others) > len(listed))
+        lines = [
+            f"node {settings.node_id} may join a cluster, but does not found one, because "
+            f"{settings.data_dir.parent} has the data of another host name: {names}.",
+            *(f"If this host was {node.node_id}, run: {command(*_flags_of(node))}" for node in listed),
+            "Later starts need that --node-id too, or node_id in the host's settings.",
+            f"For a new, empty cluster, run: {command('--data-dir', str(settings.data_dir))}",
+        ]
+        return "\n".join(lines)
 
     def _here(self) -> Start:
         return Start(load(self._flags, self._env), self._flags, self._env)
@@ -168,7 +205,7 @@ class _Choice:
         if local is None:
             return here
         both = f"both {local.data_dir} and {node.data_dir} have the data of a node"
-        command = self._command(there.flags, {})
+        command = _command(self._checkout, there.flags, {})
         is_stray = (bool(node.others), node.used_ns) > (bool(local.others), local.used_ns)
         if is_stray and here.settings.port == there.settings.port and not self._given.data_dir:
             raise AmbiguousStart(
@@ -188,11 +225,11 @@ class _Choice:
     def _check_replaces(self, node: StoredNode, port: int) -> None:
         """Stops a start that would found a cluster on this node's port."""
         if node.port == port and not node.runs_on_another_machine() and self._founds_here():
-            data_dir = shlex.quote(str(self._here().settings.data_dir))
+            flags = [*self._flags, "--data-dir", str(self._here().settings.data_dir)]
             raise AmbiguousStart(
                 f"this start would found a new cluster, but {node.data_dir} has the data of node {node.node_id}, "
                 f"which used port {port}.\n{self._restart_advice(node)}\n"
-                f"For a separate cluster, add --data-dir {data_dir}"
+                f"For a separate cluster, run: {_command(_real(Path()), flags, _variables(self._env))}"
             )
 
     def _restart_advice(self, node: StoredNode) -> str:
@@ -201,14 +238,32 @@ class _Choice:
         if not any(flag.startswith("--node-id") for flag in flags):
             flags += ["--node-id", node.node_id]
         if last is None:
-            return f"To start that node, add any other flags that it had, and run: {self._command(flags, {})}"
+            command = _command(self._checkout, flags, {})
+            return f"To start that node, add any other flags that it had, and run: {command}"
         needs = f"set {TOKEN} and " if last.has_token_in_variable else ""
-        return f"To start that node, {needs}run: {self._command(flags, last.variables)}"
+        return f"To start that node, {needs}run: {_command(self._checkout, flags, last.variables)}"
 
-    def _command(self, flags: Sequence[str], variables: Mapping[str, str]) -> str:
-        assignments = "".join(f"{name}={shlex.quote(value)} " for name, value in variables.items())
-        words = shlex.join([sys.executable, "-m", "p2p", "node", "start", *flags])
-        return f"cd {shlex.quote(str(self._checkout))} && {assignments}{words}"
+
+def _may_be_renamed(node: StoredNode) -> bool:
+    """Data without a record of its start may be of any host name."""
+    if node.last_start is None:
+        return True
+    return node.last_start.hostname != socket.gethostname() and not node.runs_on_another_machine()
+
+
+def _flags_of(node: StoredNode) -> list[str]:
+    moved = [] if node.data_dir.name == node.node_id else ["--data-dir", str(node.data_dir)]
+    return ["--node-id", node.node_id, *moved]
+
+
+def _variables(env: Mapping[str, str]) -> dict[str, str]:
+    return {name: env[name] for name in (TOKEN_FILE, *GPU_VARIABLES) if name in env}
+
+
+def _command(folder: Path, flags: Sequence[str], variables: Mapping[str, str]) -> str:
+    assignments = "".join(f"{name}={shlex.quote(value)} " for name, value in variables.items())
+    words = shlex.join([sys.executable, "-m", "p2p", "node", "start", *flags])
+    return f"cd {shlex.quote(str(folder))} && {assignments}{words}"
 
 
 def _anchored_flags(flags: Sequence[str], checkout: Path) -> Iterator[str]:

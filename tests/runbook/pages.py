@@ -65,7 +65,8 @@ class Page:
     def check(self) -> None:
         """Checks that the page uses p2pctl, assumes no checkout path, shows little output and has valid links."""
         assert len([block for block in self.all if block.language == OUTPUT]) <= 2
-        assert not re.findall(r"pkill|python -c|~/p2p-orchestrator", self.text)
+        assert not re.findall(r"python -c|~/p2p-orchestrator", self.text)
+        assert all(block.text.startswith("ssh ") for block in self.all if "pkill" in block.text)
         for target, anchor in re.findall(r"\]\(([\w./-]*)#([^)]+)\)", self.text):
             assert anchor in _anchors(self.path.parent / target if target else self.path), (target, anchor)
         for target in re.findall(r"\]\(([\w./-]+\.md)\)", self.text):

@@ -435,6 +435,10 @@ def restart_a_node(d: Deployment) -> Steps:
     restart.check()
     yield
     restart.check()
+    d.environment |= {"HOST": "gpu-box-2", "CHECKOUT": d.project.name}
+    done = yield
+    restart.check()
+    assert '{"ready":true}' in done.output
     done = yield RELEASED
     assert "none was running" not in done.output
     restart.check()

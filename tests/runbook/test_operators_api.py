@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import json
 import os
 import signal
+import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -19,15 +21,18 @@ from coordination.alerts import clear_alert, emit_alert
 from coordination.daemon_manager import get_daemon_manager
 from coordination.daemon_types import DaemonType
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
+from coordination.http.target import Target, with_own_token
 from coordination.unified_queue_populator import get_queue_populator
 from coordination.work_queue import get_work_queue
 from p2p.features.on_node import FEATURES
 from p2p.loops.base import LoopHandle
 from p2p.loops.job_loops import JobReaperConfig, JobReaperLoop, WorkerPullLoop
 from p2p.node import Node
+from tests.runbook.pages import PREAMBLE
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
+from tests.support.sources import documents
 
 QUICK = {
     "queue": {"heartbeat_seconds": 0.1},
@@ -385,3 +390,25 @@ async def test_api_works_from_other_threads_inside_a_node(inside: Node) -> None:
     assert len(set(ids)) == 8
     assert await asyncio.to_thread(q.get_pending_count) == 8
     assert os.environ["P2P_URL"] == "http://127.0.0.1:1"
+
+
+def test_calls_use_the_token_that_the_settings_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So does the runbooks' shell, although another file is called config/token."""
+    (tmp_path / "config").mkdir()
+    for name in ("secret", "token"):
+        (tmp_path / "config" / name).write_text(f"made-up-{name}-for-tests")
+        (tmp_path / "config" / name).chmod(0o600)
+    node = NodeProcess(tmp_path, ["--no-populate", "--no-worker", "--host", "127.0.0.1"])
+    node.settings = {"auth_token_file": "config/secret", "port": node.port}
+    node.token = "made-up-secret-for-tests"
+    (tmp_path / "config/cluster.yaml").write_text(json.dumps(node.settings))
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("P2P_URL", node.url)
+    with node:
+        get_work_queue().add_job(command=["true"])
+        assert get_work_queue().get_pending_count() == 1
+        cancel = 'node_curl -H "Content-Type: application/json" -d {} "$P2P_URL/work_queue/clear"'
+        documents.run(f"{PREAMBLE}{cancel}", tmp_path, P2P_URL=node.url)
+        assert get_work_queue().get_pending_count() == 0
+    assert with_own_token(Target.of(f"127.0.0.1:{free_port()}")).token is None

@@ -32,6 +32,6 @@ def test_page_follows_the_runbook_rules() -> None:
     PAGE.check()
 
 
-def test_the_runbooks_have_one_nohup_recipe() -> None:
+def test_the_runbooks_have_nohup_recipes_in_one_section() -> None:
     blocks = [block for path in PAGE.path.parent.glob("*.md") for block in pages.Page(path).all]
-    assert [block.section for block in blocks if "nohup" in block.text] == ["Restart a node"]
+    assert {block.section for block in blocks if "nohup" in block.text} == {"Restart a node"}

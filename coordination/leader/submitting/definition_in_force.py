@@ -27,10 +27,17 @@ class Definitions:
         self.from_file = leader.kinds
         self.file = leader.kinds.path
         self.applied: Applied | None = None
-        self.unreadable = ""  # why this node cannot use the applied definition, which a later release may have written
+        self._applied_error = ""  # why this node cannot read the applied definition, which may be of a later release
         self.on_change: list[Callable[[], None]] = []
         self._body = ""  # of the record from which `applied` was read
         self._refreshing = asyncio.Lock()
+
+    @property
+    def unreadable(self) -> str:
+        """Why this node cannot use the definition in force. It then has no kinds, and leaves the schedules alone."""
+        if self.applied is None and self.from_file.is_placeholder:
+            return f"{self.file} was invalid when the node started; correct it, and restart queue_populator"
+        return self._applied_error
 
     @property
     def origin(self) -> str:
@@ -75,7 +82,7 @@ class Definitions:
             if body == self._body:
                 return
             applied = Applied.of(body) if body else None
-            kinds, self.unreadable = await self._parse(applied) if applied else (self.from_file, "")
+            kinds, self._applied_error = await self._parse(applied) if applied else (self.from_file, "")
             self._body = body
             self.applied = applied
             self._use(kinds)

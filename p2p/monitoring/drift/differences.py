@@ -80,7 +80,8 @@ class Comparison:
     def _invalid(self, report: Report) -> Iterator[Cause]:
         if report.file.error:
             is_unneeded = report.file.is_missing and self.applied_ms is not None
-            fix = f"Correct the file before the node restarts; to see the error: {_APPLY} --dry-run"
+            when = "the node restarts" if self.applied_ms is None else "you reset the applied definition"
+            fix = f"Correct the file before {when}; to see the error: {_APPLY} --dry-run"
             yield Cause(None if is_unneeded else JOBS_FILE_INVALID.name, report.file.error, fix)
 
     def _file(self, report: Report) -> Iterator[Cause]:

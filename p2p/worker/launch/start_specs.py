@@ -21,6 +21,7 @@ from p2p.access.job_credentials import Claim
 from p2p.runner.client import StartSpec
 from p2p.runner.confinement.policy import Policy
 from p2p.runner.environment import Environment
+from p2p.system import temporary
 from p2p.system.job_user import acting
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec, Gang, Input, Shape
@@ -133,6 +134,12 @@ class StartSpecs:
         own = self._own_environment(job, cwd, shared)
         return Environment(shared, own if job.launch.view is None else job.launch.view.variables(own, shared))
 
+    def _replaced_temporary_folder(self, shared: Mapping[str, str]) -> dict[str, str]:
+        """The node's present ``TMPDIR``, if the job would inherit one that `temporary` has replaced since."""
+        first, present = self._environment.get(temporary.VARIABLE), os.environ.get(temporary.VARIABLE)
+        is_stale = first is not None and shared.get(temporary.VARIABLE) == first != present
+        return {temporary.VARIABLE: present} if present and is_stale else {}
+
     def _own_environment(self, job: LocalJob, cwd: str, shared: Mapping[str, str]) -> dict[str, str]:
         """The variables that extend or override the `shared` environment."""
         spec, folder = job.spec, job.directory
@@ -142,6 +149,7 @@ class StartSpecs:
         defaults |= job.launch.gang_interface
         env = {
             **{name: value for name, value in defaults.items() if name not in shared},
+            **self._replaced_temporary_folder(shared),
             # Lightning would not start a process for each GPU if it found LOCAL_RANK.
             **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if spec.gang and len(job.gpus) <= 1 else {}),
             **thread_limits(spec),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from config.settings import load
@@ -16,5 +18,6 @@ def test_a_probe_that_times_out_is_repeated_and_then_reported(tmp_path, monkeypa
     monkeypatch.setattr(background, "_ask", lambda settings, path: next(responses, (200, {})))
     monkeypatch.setattr(background, "READY_SECONDS", seconds)
     settings = load(["--node-id", "n1", "--data-dir", str(tmp_path)])
-    background._print_state(settings, "localhost", tmp_path / "log", 1)
+    ready = background._wait_until_ready(Mock(poll=lambda: None), settings)
+    background._print_state(settings, "localhost", tmp_path / "log", 1, ready)
     assert capsys.readouterr().out.startswith(f"node n1 {state}\n")

@@ -21,6 +21,7 @@ from coordination.event_log import RotatingFile
 from p2p import main
 from p2p.features.on_node import FEATURES
 from p2p.node import Node
+from p2p.node.output import NodeLog
 from p2p.raft.effects import Config, SnapshotMeta, StateDigest
 from p2p.raft.journal import checkpoints, snapshot
 from p2p.raft.replica import Applied, InstallFailed
@@ -273,7 +274,7 @@ class Starting:
     def __init__(self, *starts: Callable[[], None], told: bool = False) -> None:
         self.starts, self.told, self.count = iter(starts), told, 0
 
-    def __call__(self, settings: Settings, features: object) -> Starting:
+    def __call__(self, settings: Settings, features: object, founding_objection: str) -> Starting:
         return self
 
     async def run(self, *, ready: Any) -> None:
@@ -363,7 +364,7 @@ def test_log_write_on_a_full_disk_prints_no_traceback(capsys: pytest.CaptureFixt
         def write(self, text: str, /) -> int:
             raise NO_ROOM
 
-    log = main.log_handler(Full())
+    log = NodeLog(Full())
     log.handle(logging.makeLogRecord({"msg": "a line"}))
     assert capsys.readouterr().err == ""
     log.handle(logging.makeLogRecord({"msg": "%d", "args": ("our own mistake",)}))

@@ -11,6 +11,7 @@ from config.documents import Unreadable
 from coordination.errors import InvalidInput, Refused
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.jobs.kinds import FILE_NAME, MAX_APPLIED_BYTES, Kinds
+from p2p.system import temporary
 from p2p.transfer.sending import tar_archive
 from p2p.transfer.sending.omitted import JOB_FILE
 from p2p.transfer.sending.sender import Sender
@@ -40,7 +41,7 @@ def _from_text(raw: bytes) -> Kinds:
 
 
 def _from_archive(raw: bytes, sender: Sender) -> Kinds:
-    with tempfile.TemporaryDirectory(prefix="p2p-") as place:
+    with tempfile.TemporaryDirectory(prefix="p2p-", dir=temporary.folder()) as place:
         top = Path(place).resolve()
         try:
             tar_archive.unpack(raw, top)

@@ -22,6 +22,7 @@ from p2p.cluster.releases import is_below, voters_below
 from p2p.filestore.fetching.tree_reader import TreeReader
 from p2p.filestore.storing.store import Missing
 from p2p.runner.stream import Stream
+from p2p.system import temporary
 from p2p.system.ids import NodeId
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.logs.log_trees import EmptyAttempt, StoredAttempt, written_in
@@ -117,7 +118,7 @@ async def read_restored(
     stored = await open_copy(node_context, job, copy)
 
     def restored() -> T:
-        with tempfile.TemporaryDirectory(prefix="p2p-logs-") as folder:
+        with tempfile.TemporaryDirectory(prefix="p2p-logs-", dir=temporary.folder()) as folder:
             stored.restore(Path(folder), names)
             return read(Path(folder))
 

@@ -13,6 +13,7 @@ from pydantic import Field
 from coordination.jobs.field_types import Argument, Seconds, StrictModel
 from coordination.pools.records import Listed
 from p2p.features.pools.providers.base import Provider, ProviderError
+from p2p.system import temporary
 
 MAX_SCRIPT_CHARS = 64 << 10
 Script = Annotated[Argument, Field(min_length=1, max_length=MAX_SCRIPT_CHARS)]
@@ -57,7 +58,7 @@ class CommandProvider(Provider):
 
 
 def _write(name: str, text: str) -> Path:
-    path = Path(tempfile.mkdtemp(prefix="p2p-pool-")) / name
+    path = Path(tempfile.mkdtemp(prefix="p2p-pool-", dir=temporary.folder())) / name
     path.write_text(text, encoding="utf-8")
     return path
 

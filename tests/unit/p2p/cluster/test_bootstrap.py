@@ -173,6 +173,7 @@ class Node:
             peers=Wire(net, name),  # type: ignore[arg-type]
             driver=lambda: disk,  # type: ignore[arg-type, return-value]
             on_member=self.belong,
+            objection=net.objections.get(name, ""),
         )
 
     def describe(self) -> Hello:
@@ -216,6 +217,7 @@ class Net:
         self.lists = lists
         self.cut: set[tuple[str, str]] = set()  # (from, to)
         self.loss = 0.0
+        self.objections: dict[str, str] = {}
         self.disks = {name: Disk() for name in lists}
         self.up: dict[str, Node] = {}
         self.tasks: dict[str, asyncio.Task[None]] = {}
@@ -469,3 +471,29 @@ async def test_invalid_hello_is_reported_with_a_clear_message(told: dict[str, An
     net.up["b"].hello = lambda: wrong  # type: ignore[method-assign, assignment, return-value]
     assert words in str(await net.up["a"].bootstrapper.ask("b:1"))
     assert words in await net.up["a"].bootstrapper.attempt()
+
+
+@pytest.mark.parametrize("objectors", ["a", "c", "abc"])
+async def test_no_cluster_is_founded_with_a_node_that_objects(objectors: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    net = Net({name: list("abc") for name in "abc"}, random.Random(0))
+    net.objections = dict.fromkeys(objectors, "old data")
+    monkeypatch.setattr(bootstrapper, "OBJECTING_SECONDS", 1e6)
+    for name in "abc":
+        net.start(name)
+    await net.turns(1_000)
+    assert not net.founders and {net.up[name].waiting_for for name in objectors} == {bootstrapper.OBJECTS}
+    await net.stop()
+
+
+async def test_node_that_objects_waits_for_an_unreachable_peer_and_joins_its_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    net = Net({"a": ["a"], "new": ["a"]}, random.Random(0))
+    net.objections, net.cut = {"new": "old data"}, {("new", "a")}
+    monkeypatch.setattr(bootstrapper, "OBJECTING_SECONDS", 0)
+    net.start("a")
+    net.start("new")
+    await net.until(lambda: bool(net.founders) and "cannot be reached" in str(net.up["new"].waiting_for))
+    net.cut.clear()
+    await net.until(lambda: net.up["new"].cluster == net.up["a"].cluster)
+    await net.stop()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shlex
 from pathlib import Path
 
@@ -144,6 +145,35 @@ def test_renamed_machine_stops_with_the_command_of_its_node(checkout, monkeypatc
     monkeypatch.setattr("socket.gethostname", lambda: "renamed")
     monkeypatch.chdir(folder)
     assert advised("--port 9001", checkout) == before
+
+
+@any_release
+@pytest.mark.parametrize("folder", [".", "repo"])
+def test_renamed_machine_with_peers_objects_with_a_command_for_each_choice(checkout, monkeypatch, folder, is_recorded):
+    write(checkout / "config/cluster.yaml", "{peers: ['b:8770'], auth_token_file: config/token}")
+    before = ran(checkout, is_recorded=is_recorded)
+    monkeypatch.setattr("socket.gethostname", lambda: "renamed")
+    write(checkout / "data/renamed/raft.db", "")  # from a start that has stopped already
+    monkeypatch.chdir(folder)
+    commands = [shlex.split(line) for line in re.findall("run: (.*)", choose([], {}, checkout).founding_objection)]
+    monkeypatch.chdir(commands[0][1])
+    old, new = (choose(words[words.index("start") + 1 :], {}, checkout) for words in commands)
+    assert (old.settings, new.settings.data_dir) == (before, checkout / "data/renamed")
+    assert not old.founding_objection and not new.founding_objection
+
+
+def test_neighbours_in_a_shared_checkout_cause_no_objection(checkout, monkeypatch):
+    def objection(flags=""):
+        return choose(f"--peers b:8770 {flags}".split(), {}, checkout).founding_objection
+
+    neighbour = ran(checkout, "--peers b:8770")
+    monkeypatch.setattr("socket.gethostname", lambda: "second")
+    monkeypatch.chdir(checkout)
+    assert objection() and not objection("--port 9001")
+    with locks.take(neighbour.data_dir / "node.lock"):
+        assert not objection()
+    (neighbour.data_dir / "members.json").unlink()  # it has never been in a cluster
+    assert not objection()
 
 
 @pytest.mark.parametrize(
