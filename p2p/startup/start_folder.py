@@ -219,7 +219,8 @@ class _Choice:
         """Stops a start that has lost its node id: the flag is missing, or the machine has been renamed."""
         if self._given.node_id or self._given.config or self._env.get("P2P_NODE_ID"):
             return
-        for node in stored_node.all_in(self._checkout / "data"):
+        nodes = stored_node.all_in(self._checkout / "data")
+        for node in sorted(nodes, key=lambda node: not node.addresses):  # a start that objected has left empty data
             self._check_replaces(node, port)
 
     def _check_replaces(self, node: StoredNode, port: int) -> None:

@@ -142,6 +142,7 @@ def test_first_start_moves_only_to_a_checkout_that_names_peers(checkout):
 @pytest.mark.parametrize("folder", [".", "repo"])
 def test_renamed_machine_stops_with_the_command_of_its_node(checkout, monkeypatch, folder, is_recorded):
     before = ran(checkout, "--port 9001", is_recorded=is_recorded)
+    (ran(checkout, "--port 9001 --node-id blank", at=2).data_dir / "members.json").unlink()
     monkeypatch.setattr("socket.gethostname", lambda: "renamed")
     monkeypatch.chdir(folder)
     assert advised("--port 9001", checkout) == before
