@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import os
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -524,7 +523,7 @@ class WorkerPullLoop(Loop):
         with_input = list(filter(has_input_files, jobs))
         if with_input:
             await asyncio.to_thread(write_input_files, with_input)
-        if temporary.VARIABLE in os.environ:
+        if temporary.is_named():
             await asyncio.to_thread(temporary.repair)
         jobs = [job for job in jobs if job.phase in UNSENT]  # some may have been stopped or sent meanwhile
         await self._send_to_runner(jobs)

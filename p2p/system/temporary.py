@@ -1,7 +1,7 @@
 """Keeps a node's temporary folder usable. A logout or a cleaner may remove the ``TMPDIR`` that the node started with.
 
 A folder of the node's user is created again with its mode, because running jobs know it by name. Any other is replaced
-with the system's default until the node restarts. Everything here blocks.
+with the system's default until the node restarts.
 """
 
 from __future__ import annotations
@@ -22,8 +22,13 @@ _own_modes: dict[Path, int] = {}  # of the folder in `VARIABLE`, if it has exist
 _repairing = threading.Lock()
 
 
+def is_named() -> bool:
+    """Whether jobs inherit a ``TMPDIR``. Does not block."""
+    return VARIABLE in os.environ
+
+
 def folder() -> str:
-    """Returns the temporary folder. Afterwards `tempfile` and ``TMPDIR`` both name a folder that exists."""
+    """Returns the temporary folder. Afterwards `tempfile` and ``TMPDIR`` both name a folder that exists. Blocks."""
     with _repairing:
         named = os.environ.get(VARIABLE)
         is_gone = bool(named) and not _exists(Path(str(named))) and not _create_again(Path(str(named)))

@@ -188,6 +188,7 @@ def _run(words: list[str]) -> int:
     sys.path.insert(0, "" if words[0] in ("-m", "-c") else os.path.dirname(words[0]))  # noqa: PTH120
     if words[0] == "-m":
         sys.argv = words[1:]
+        sys.modules.pop(words[1], None)  # runpy warns about a preloaded module
         runpy.run_module(words[1], run_name="__main__", alter_sys=True)
     elif words[0] == "-c":
         sys.argv = ["-c", *words[2:]]

@@ -184,3 +184,15 @@ async def test_leader_that_cannot_read_the_definition_leads_without_its_file_and
     await fleet.turn()
     assert [job["command"] for job in fleet.finish_all()] == [["tick", "1"]]
     assert "of_a_later_release" in (await fleet.health())["message"]
+
+
+async def test_leader_that_started_without_its_file_keeps_the_schedules_until_it_reads_one(fleet):
+    await fleet.elect(numbered(1))
+    await fleet.turn()
+    await fleet.elect()
+    fleet.dispatcher.definitions.from_file.is_placeholder = True
+    await fleet.turn()
+    assert await fleet.scheduler.rows()
+    assert "was invalid when the node started" in (await fleet.health())["message"]
+    assert await fleet.applier.read_file_again() == []
+    assert not await fleet.scheduler.rows()
