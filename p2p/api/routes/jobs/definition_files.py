@@ -13,6 +13,7 @@ from config.documents import Unreadable
 from coordination.errors import InvalidInput, Refused
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.jobs.kinds import FILE_NAME, MAX_APPLIED_BYTES, Kinds
+from p2p.system import temporary
 from p2p.transfer.sending import tar_archive
 from p2p.transfer.sending.archived import Archive, ArchivedDir
 from p2p.transfer.sending.sender import Sender
@@ -41,7 +42,7 @@ def _from_text(raw: bytes) -> Kinds:
 
 
 def _from_archive(raw: bytes, sender: Sender) -> Kinds:
-    with tempfile.TemporaryDirectory(prefix="p2p-") as place:
+    with tempfile.TemporaryDirectory(prefix="p2p-", dir=temporary.folder()) as place:
         try:
             archive = Archive(raw, Path(place).resolve())
         except BadTree as error:
