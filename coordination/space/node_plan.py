@@ -170,8 +170,10 @@ def recent_folders(folders: Collection[Folder], now: float, *, keep: int, hours:
 
 def folders_over_share(sizes: Mapping[Folder, Space], disk: Disk, share: float) -> list[Folder]:
     """The folders that go so that the others fit into ``work.keep_folders_disk_share``."""
-    is_short = bool(disk.total * SHORT_DISK_SHARE - disk.free)
-    used = total(size for folder, size in sizes.items() if is_short or not folder.has_results)
+    short = disk.total * SHORT_DISK_SHARE - disk.free
+    results = total(size for folder, size in sizes.items() if folder.has_results)
+    exempt = Space(0 if short.bytes > 0 else results.bytes, 0 if short.inodes > 0 else results.inodes)
+    used = total(sizes.values()) - exempt
     return folders_to_free(sizes, used - disk.total * share)
 
 

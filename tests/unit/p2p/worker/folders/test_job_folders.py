@@ -11,6 +11,7 @@ import pytest
 
 from coordination.scheduling.fit import Offer
 from coordination.space import node_plan
+from coordination.space.amounts import Disk, Space
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.disk_guard import FinishedFolders
@@ -149,3 +150,17 @@ def test_folder_with_results_is_deleted_last(tmp_path: Path, monkeypatch: pytest
     assert prune(folders, tmp_path, kb=550) == 3
     assert names(tmp_path) == ["results"]
     assert prune(folders, tmp_path, kb=256) == 1
+
+
+@pytest.mark.parametrize(
+    ("free", "size", "is_deleted"),
+    [
+        (Space(700, 200), Space(300, 2), False),
+        (Space(200, 700), Space(2, 300), False),
+        (Space(200, 700), Space(300, 2), True),
+        (Space(700, 200), Space(2, 300), True),
+    ],
+)
+def test_folder_with_results_goes_only_for_the_resource_that_is_short(free, size, is_deleted) -> None:
+    folder = node_plan.Folder(0.0, "model.1", failed=False, has_results=True)
+    assert node_plan.folders_over_share({folder: size}, Disk(Space(1_000, 1_000), free), 0.1) == [folder] * is_deleted
