@@ -65,7 +65,7 @@ FLAWS = 30  # `KeepSnapshots.knows_flaws`
 SITE_SNAPSHOTS = 31  # `KeepSnapshots.also_keeps`
 SERIES = 32  # `coordination.queue.versions`
 FILE_TIMES = 33  # `Finish.times` and `PutFiles.times`
-STREAKS = 34  # `Watch` and `RunSchedule.is_counted`
+STREAKS = 34  # `Watch`, `RunSchedule.corrects` and `RunSchedule.is_counted`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(STREAKS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
@@ -102,7 +102,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
     "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
-    "RunSchedule": {"corrects": SERIES, "is_counted": STREAKS},
+    "RunSchedule": {"corrects": STREAKS, "is_counted": STREAKS},
     "NoteResume": {"details": WARNINGS},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS, "details": WARNINGS},

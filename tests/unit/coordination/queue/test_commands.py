@@ -165,3 +165,8 @@ def test_unknown_version_error_names_the_supported_version() -> None:
     entry: Any = msgpack.packb((7, "Wake", 5, 5))
     with pytest.raises(c.UnknownCommand, match="'Wake' of version 7: this build knows 1"):
         c.decode(entry)
+
+
+def test_correction_of_a_due_time_is_readable_by_every_earlier_level() -> None:
+    plain = c.RunSchedule(1, "nightly", 2, 3, (), "")
+    assert c.encode(c.RunSchedule(1, "nightly", 2, 3, (), "", corrects=True), c.FILE_TIMES) == c.encode(plain)
