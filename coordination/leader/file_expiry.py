@@ -7,6 +7,7 @@ warning starts when jobs are close to the limit, and a second alert names those 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Sequence
 from functools import partial
 from itertools import groupby
@@ -20,6 +21,7 @@ from coordination.leader.files import space_survey
 from coordination.leader.proposals import entry_slices
 from coordination.leader.retention import HOUR_MS, PAGE
 from coordination.queue import commands as c
+from coordination.queue.state_machine import CLOCK_STEP_MS
 from coordination.queue.tables.kept_jobs import UNWARN, WARN, WARNING_MS, FinishedJob
 from coordination.queue.versions.keeping import Trimmed
 from coordination.reads.reader import QueueReader
@@ -47,7 +49,7 @@ class FileExpiry:
         self._deleted_ms: int | None = None
         self._jobs_read = 0  # by the last run
         self._lacked_space = False  # in the last run, whose warnings the next one may have to withdraw
-        self._pressed_ms: int | None = None  # monotonic; when space was last short, or was expected to be
+        self._calm_since: float = -math.inf  # monotonic ms; the first run since space was last a concern
         self.shortage: str | None = None  # the message of ``space_running_out``, as of the last run
 
     def pause_seconds(self) -> float:
@@ -87,17 +89,15 @@ class FileExpiry:
             expiring += [job for job in warned if job.has_results and job.warned_ms is not None and not job.is_pinned]
         by_id = {job.id: job for job in sorted(expiring, key=lambda job: job.finished_ms)}
         await leader.retention.mark([job.id for job in warned if job.id not in by_id], UNWARN)
-        await leader.retention.mark([job.id for job in by_id.values() if job.warned_ms is None], WARN)
+        await leader.retention.mark([job.id for job in by_id.values() if _lacks_warning(job, now)], WARN)
         return f"{_after_a_day(list(by_id), causes)}. {advice}" if by_id else None
 
     def _keeps_warnings(self, *, is_pressed: bool) -> bool:
         """Warnings are withdrawn only once space has not been a concern for a while. Their day would otherwise start
         again whenever the forecast wavers, a node restarts, or a new leader has no reports yet."""
         now = self._dispatcher.mono_ms()
-        if is_pressed:
-            self._pressed_ms = now
-        was_pressed = self._pressed_ms is not None and now - self._pressed_ms < REPORT_SECONDS * 1000
-        return was_pressed or self._dispatcher.led_for_seconds() < REPORT_SECONDS
+        self._calm_since = math.inf if is_pressed else min(self._calm_since, now)
+        return now - self._calm_since < REPORT_SECONDS * 1000 or self._dispatcher.led_for_seconds() < REPORT_SECONDS
 
     async def _plan(self, alive: Collection[str]) -> FleetPlan:
         leader = self._dispatcher
@@ -107,7 +107,8 @@ class FileExpiry:
         named = await space_survey.named(leader) if needs_names else []
         self._jobs_read = len(results) + len(named)
         stores = space_survey.stores(leader, alive)  # again, because reading takes a while
-        work = partial(fleet_plan.plan, stores, results, named, copies=self._copies, now_ms=leader.now_ms())
+        now, stepped_ms = leader.now_ms(), leader.retention.stepped_ms()
+        work = partial(fleet_plan.plan, stores, results, named, copies=self._copies, now_ms=now, stepped_ms=stepped_ms)
         return await leader.submitter.validator.run(work, is_quick=self._jobs_read <= PAGE)
 
     async def _delete(self, deletions: Sequence[Deletion]) -> None:
@@ -164,6 +165,11 @@ class FileExpiry:
             jobs += page
         self._jobs_read += len(jobs)
         return jobs
+
+
+def _lacks_warning(job: FinishedJob, now_ms: int) -> bool:
+    """A warning that a wrong clock has dated in the future starts again, because it might last for years."""
+    return job.warned_ms is None or job.warned_ms > now_ms + CLOCK_STEP_MS
 
 
 def _warned(after: int, reader: QueueReader) -> _Page:

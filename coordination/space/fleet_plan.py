@@ -76,16 +76,24 @@ def are_many(versions: int) -> bool:
 
 
 def plan(
-    stores: Mapping[str, StoreSpace], results: Sequence[Result], named: Sequence[Named], *, copies: int, now_ms: int
+    stores: Mapping[str, StoreSpace],
+    results: Sequence[Result],
+    named: Sequence[Named],
+    *,
+    copies: int,
+    now_ms: int,
+    stepped_ms: int = 0,
 ) -> FleetPlan:
-    """`stores` has every live node, and `copies` is ``files.copies``."""
+    """`stores` has every live node, and `copies` is ``files.copies``. The clock has recently stepped forward by
+    `stepped_ms`, which does not count towards a warning."""
     copies = min(copies, len(stores))
     short = _too_many([node for node, store in stores.items() if store.lacking], len(stores), copies)
     lacking = {node: stores[node].lacking for node in short}
     ordered = sorted(results, key=lambda result: (not result.job.is_fetched, result.job.finished_ms, result.job.seq))
     counted: set[str] = set()
-    delete = _cover(lacking, [result for result in ordered if not result.job.needs_warning(now_ms)], counted)
-    awaited = _cover(lacking, [result for result in ordered if result.job.needs_warning(now_ms)], counted)
+    steady_ms = now_ms - stepped_ms
+    delete = _cover(lacking, [result for result in ordered if not result.job.needs_warning(steady_ms)], counted)
+    awaited = _cover(lacking, [result for result in ordered if result.job.needs_warning(steady_ms)], counted)
 
     growth = _Growth(stores, results, named, copies, now_ms)
     chosen = {deletion.job for deletion in (*delete, *awaited)}

@@ -323,3 +323,50 @@ async def test_warning_about_space_is_withdrawn_without_a_pause(leader):
     leader.lack(0)
     assert expiry.pause_seconds() == 0
     assert await expiry.run(["n"]) is None
+
+
+@pytest.mark.parametrize("limits", [{}, {"keep_finished_hours": 1}], ids=["space", "age"])
+async def test_clock_that_steps_forward_does_not_shorten_a_warning(leader, limits):
+    leader.run("model", 100)
+    leader.lack(0 if limits else 50)
+
+    async def is_kept():
+        await leader.expire(**limits)
+        await leader.prune(**limits)
+        return bool(leader.known("model")) and not leader.deleted("model")
+
+    assert await is_kept()
+    leader.clock.now += 2 * DAY
+    assert await is_kept()
+    leader.clock.advance(DAY - 1)
+    assert await is_kept()
+    leader.clock.advance(1)
+    assert not await is_kept()
+
+
+async def test_warning_from_a_clock_that_was_ahead_starts_again(leader):
+    leader.run("model", 100)
+    leader.lack(50)
+    leader.clock.now += 400 * DAY
+    await leader.expire()
+    leader.clock.now -= 400 * DAY
+    await leader.expire()
+    leader.clock.advance(DAY - 1)
+    await leader.expire()
+    assert leader.deleted("model") == []
+    leader.clock.advance(1)
+    await leader.expire()
+    assert leader.deleted("model") == ["model"]
+
+
+async def test_one_calm_run_after_a_long_pause_withdraws_no_warning(leader, monkeypatch):
+    monkeypatch.setattr(file_expiry, "REPORT_SECONDS", 660)
+    leader.run("model", 100)
+    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
+    leader.lack(50)
+    assert await expiry.run(["n"])
+    leader.lack(0)
+    leader.clock.advance(retention.HOUR_MS)
+    assert await expiry.run(["n"])
+    leader.clock.advance(660_000)
+    assert await expiry.run(["n"]) is None
