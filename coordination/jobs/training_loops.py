@@ -14,6 +14,7 @@ from coordination.jobs.field_types import Number, StrictModel
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values import output_paths
 
+KEPT_VERSIONS = 5  # of a loop's state
 MAX_JOBS = 1_000
 STATE = "state"  # the path of the state in each job's folder
 ITERATION = "iteration"

@@ -154,9 +154,17 @@ class _Growth:
             tree.root: (result.job.finished_ms, tree, result.keep) for result in results for tree in result.trees
         }
         of_names = {version.tree.root: (version.at_ms, version.tree, version.keep) for version in named}
+        for resource in _OF_DISKS:  # one large upload, such as a data set, is no trend
+            sizes = {root: getattr(tree.size, resource) for root, (_, tree, keep) in of_names.items() if keep is None}
+            if sizes and sizes[largest := max(sizes, key=sizes.__getitem__)] >= self._large(resource):
+                del of_names[largest]
         self._deletable = _on_all_nodes([tree for _, tree, _ in of_results.values()])
         self._daily = self._per_day([*of_results.values(), *of_names.values()])
         self._daily_named = self._per_day(list(of_names.values()))
+
+    def _large(self, resource: Resource) -> float:
+        """For one copy."""
+        return float(getattr(self._capacity, resource) * TREND_SHARE / self._copies)
 
     def _usable(self, rooms: Sequence[Space]) -> Space:
         return Space(*(usable([getattr(room, resource) for room in rooms], self._copies) for resource in _OF_DISKS))

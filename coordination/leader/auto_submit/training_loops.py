@@ -14,7 +14,7 @@ from typing import Any
 from coordination.causes import broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.definition_digests import of_definition
-from coordination.jobs.training_loops import MAX_JOBS, TrainingLoop, name_of
+from coordination.jobs.training_loops import KEPT_VERSIONS, MAX_JOBS, TrainingLoop, name_of
 from coordination.leader.auto_submit import iterations
 from coordination.leader.auto_submit.delays import next_in, time_left
 from coordination.leader.auto_submit.population import REPORT_AFTER_FAILURES
@@ -24,7 +24,6 @@ from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
 from coordination.wording import count
 
-KEPT_VERSIONS = 5
 AGAIN_SECONDS = 0.5
 REPORTED_SECONDS = 60.0  # by this time in a term, the nodes have reported their files
 REMEDY = "retry it unchanged, apply a changed definition, or repeat the iteration: p2pctl jobs populate --force"

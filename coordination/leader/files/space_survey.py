@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from functools import partial
 
+from coordination.jobs.training_loops import KEPT_VERSIONS, name_of
 from coordination.leader.core import LeaderCore
 from coordination.queue.tables.files import MAX_VERSIONS
 from coordination.queue.tables.kept_jobs import FinishedJob
@@ -41,7 +42,8 @@ async def named(leader: LeaderCore) -> list[Named]:
     while page := await leader.ask(partial(_versions_after, after)):
         for version in page:
             tree = _tree(leader, version.root, version.size, version.files)
-            found.append(Named(version.at_ms, tree, _keep(leader, version.kind)))
+            keep = KEPT_VERSIONS if version.name.startswith(name_of("")) else _keep(leader, version.kind)
+            found.append(Named(version.at_ms, tree, keep))
         after = (page[-1].name, page[-1].version)
     return found
 

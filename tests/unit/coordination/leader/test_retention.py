@@ -370,3 +370,14 @@ async def test_one_calm_run_after_a_long_pause_withdraws_no_warning(leader, monk
     assert await expiry.run(["n"])
     leader.clock.advance(660_000)
     assert await expiry.run(["n"]) is None
+
+
+async def test_state_of_a_loop_is_not_growth(leader):
+    roots = tuple(f"{number:064x}" for number in range(5))
+    for root in roots:
+        leader.apply(c.PutFiles(leader.clock.now, "loops/main", root, 50, 1, "loop", (), 0, 5))
+    space = store_space(Space(250), Space(750, 1 << 40))
+    leader.dispatcher.files.report(FilesReport("n", "life", 1, roots, whole=True, space=space))
+    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
+    await expiry.run(["n"])
+    assert expiry.shortage is None

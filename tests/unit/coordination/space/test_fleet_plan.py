@@ -116,3 +116,16 @@ def test_node_that_has_not_reported_counts_as_having_room():
 def test_one_large_disk_cannot_hold_both_copies():
     assert usable([1_000, 10, 20], 2) == 60
     assert usable([30, 10, 20, -5], 2) == 60
+
+
+@pytest.mark.parametrize("share", [0.2, 0.6])
+def test_one_large_upload_is_not_growth(share):
+    dataset = Tree("dataset", SIZE * 100 * share, ("a", "b"))
+    found = plan(stores(dataset.size + SIZE, SIZE * 100), [result(1, 0)], [Named(0, dataset)], copies=2, now_ms=HOUR_MS)
+    assert (found.warn, found.running_out) == ([], [])
+
+
+def test_results_from_a_clock_that_was_ahead_are_not_a_burst():
+    results = [result(hour, hour * HOUR_MS) for hour in range(48)]
+    found = plan(stores(SIZE * 48, SIZE * WEEK), results, [], copies=2, now_ms=24 * HOUR_MS)
+    assert (found.warn, found.running_out) == ([], [])
