@@ -9,14 +9,21 @@ _STREAKS = (
     "SELECT type, name, kind, params, failures, skips, usual_skips, first_ms, failed_ms, succeeded_ms, job, worker, "
     "error FROM streaks WHERE first_ms IS NOT NULL ORDER BY type, name"
 )
+_SINCE = "coalesce((SELECT at_ms FROM history WHERE seq = j.seq ORDER BY n DESC LIMIT 1), j.created_ms)"
 _OLDEST_OF_SERIES = (
-    "SELECT t.series, j.kind, j.id, j.created_ms, "
+    f"SELECT t.series, j.kind, j.id, {_SINCE}, "  # noqa: S608 - constants
     "(SELECT succeeded_ms FROM streaks WHERE type = 'series' AND name = t.series) "
     "FROM (SELECT series, min(seq) AS seq FROM tracked_jobs WHERE outcome = '' AND series <> '' GROUP BY series) t "
-    "JOIN jobs j USING (seq) WHERE j.state = 'pending' AND j.attempt = 0 ORDER BY t.series"
+    "JOIN jobs j USING (seq) WHERE j.state = 'pending' ORDER BY t.series"
+)
+_OLDEST_OF_SCHEDULES = (
+    f"SELECT s.schedule, j.kind, j.id, {_SINCE}, "  # noqa: S608 - constants
+    "(SELECT succeeded_ms FROM streaks WHERE type = 'schedule' AND name = s.schedule) "
+    "FROM (SELECT schedule, min(seq) AS seq FROM scheduled_jobs WHERE NOT has_failed GROUP BY schedule) s "
+    "JOIN jobs j USING (seq) WHERE j.state = 'pending' ORDER BY s.schedule"
 )
 _OLDEST_OF_LOOP = (
-    "SELECT grp, kind, id, created_ms, state, attempt FROM jobs INDEXED BY jobs_of_loops WHERE grp = ? "
+    f"SELECT grp, kind, id, {_SINCE}, state FROM jobs j INDEXED BY jobs_of_loops WHERE grp = ? "  # noqa: S608
     "AND grp >= 'loops/' AND grp < 'loops0' AND state IN ('pending', 'claimed', 'running') "
     "ORDER BY state = 'pending', seq LIMIT 1"
 )
@@ -41,13 +48,13 @@ class Streak(NamedTuple):
 
 
 class Unstarted(NamedTuple):
-    """The oldest unfinished job of a series or loop, which has never started."""
+    """The oldest unfinished job of a series, schedule or loop, which waits for a node."""
 
-    name: str  # the key of the series, or the group of the loop
+    name: str  # the key of the series, the name of the schedule, or the group of the loop
     kind: str
     job: str
-    created_ms: int
-    succeeded_ms: int | None = None  # when another job of the series last completed
+    since_ms: int  # when it last became pending
+    succeeded_ms: int | None = None  # when another job of the series or schedule last completed
 
 
 class StreakReads:
@@ -68,7 +75,10 @@ class StreakReads:
     def unstarted_of_series(self) -> list[Unstarted]:
         return [Unstarted(*row) for row in self._run(_OLDEST_OF_SERIES, ())]
 
+    def unstarted_of_schedules(self) -> list[Unstarted]:
+        return [Unstarted(*row) for row in self._run(_OLDEST_OF_SCHEDULES, ())]
+
     def unstarted_of_loop(self, group: str) -> list[Unstarted]:
         """Empty while any of its jobs runs."""
         rows = self._run(_OLDEST_OF_LOOP, (group,))
-        return [Unstarted(*job) for *job, state, attempt in rows if state == "pending" and not attempt]
+        return [Unstarted(*job) for *job, state in rows if state == "pending"]

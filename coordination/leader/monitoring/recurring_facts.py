@@ -32,7 +32,7 @@ async def gather(dispatcher: Dispatcher, populator: PopulatorHealth, node: str =
     from_queue = unsubmitted(facts.schedules)
     problems = _obstacles(populator, is_applied=dispatcher.definitions.applied is not None)
     pending = [row["last_job"] for row in facts.schedules if row["last_job"] and row["last_state"] == "pending"]
-    oldest_first = sorted(facts.unstarted, key=lambda work: work.created_ms)
+    oldest_first = sorted(facts.unstarted, key=lambda work: work.since_ms)
     return replace(
         facts,
         leader=node,
@@ -53,6 +53,7 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
         now_ms=now_ms,
         streaks=streaks,
         unstarted=unstarted + [work for name in loops for work in reader.streaks.unstarted_of_loop(name_of(name))],
+        unstarted_runs=reader.streaks.unstarted_of_schedules(),
         schedules=reader.schedules(),
         loops=loops,
         kinds_with_command={name for name, kind in kinds.by_name.items() if kind.command is not None},

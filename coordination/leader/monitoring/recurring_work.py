@@ -37,6 +37,7 @@ class Facts:
     led_seconds: float = SETTLED_SECONDS
     streaks: Sequence[Streak] = ()
     unstarted: Sequence[Unstarted] = ()
+    unstarted_runs: Sequence[Unstarted] = ()  # of schedules
     schedules: Sequence[ScheduleRecord] = ()
     loops: Collection[str] = ()  # those that have not reached their `until`
     kinds_with_command: Collection[str] = ()  # the jobs of other kinds are unrelated to each other
@@ -86,9 +87,14 @@ def _of_kinds(facts: Facts) -> Iterator[tuple[AlertName, str]]:
 
 def _of_schedules(facts: Facts) -> Iterator[tuple[AlertName, str]]:
     streaks = {streak.name: streak for streak in facts.streaks if streak.type == SCHEDULE}
+    waits = {work.name: _long_wait(work, facts) for work in facts.unstarted_runs}
     for row in facts.schedules:
         name, streak = row["name"], streaks.get(row["name"])
-        if streak is None or row["next_due_at"] is None or not _is_too_long(streak, RUNS_IN_A_ROW, facts.now_ms):
+        if row["next_due_at"] is None:
+            continue
+        if streak is None or not _is_too_long(streak, RUNS_IN_A_ROW, facts.now_ms):
+            if wait := waits.get(name):  # with `overlap`, no run is ever skipped
+                yield SCHEDULE_FAILING.about(name), f"schedule {name} {wait}"
             continue
         causes = [_failures(f"schedule {name}", "run", streak)] if streak.failures else []
         if streak.skips:
@@ -116,14 +122,20 @@ def _unstarted(facts: Facts) -> Iterator[tuple[AlertName, str]]:
     """Work that neither fails nor is skipped, because it never gets a node."""
     loops = {name_of(name): name for name in facts.loops}
     for work in facts.unstarted:
-        waited_ms = facts.now_ms - max(work.created_ms, work.succeeded_ms or 0)
-        if waited_ms < PATIENCE_MS:
+        if not (cause := _long_wait(work, facts)):
             continue
-        cause = f"has made no progress for {span(waited_ms / 1000)}: {_unfinished(work.job, 'pending', facts)}"
         if work.name in loops:
             yield LOOP_FAILING.about(loops[work.name]), f"loop {loops[work.name]} {cause}"
         else:
             yield KIND_FAILING.about(work.kind), f"{_series_in_words(work.kind, work.name)} {cause}"
+
+
+def _long_wait(work: Unstarted, facts: Facts) -> str:
+    """Empty unless the job has waited for too long."""
+    waited_ms = facts.now_ms - max(work.since_ms, work.succeeded_ms or 0)
+    if waited_ms < PATIENCE_MS:
+        return ""
+    return f"has made no progress for {span(waited_ms / 1000)}: {_unfinished(work.job, 'pending', facts)}"
 
 
 def _is_too_long(streak: Streak, limit: int, now_ms: int) -> bool:

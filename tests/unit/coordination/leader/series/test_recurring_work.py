@@ -111,6 +111,26 @@ async def test_work_that_never_gets_a_node_is_reported(fleet, text, name):
     assert "is still pending (" in (await alerts(fleet))[name]
 
 
+async def test_job_that_gets_no_node_for_its_retry_is_reported(fleet):
+    await fleet.define("kinds:\n  play: {command: [./play], populate: {pending: 1}}")
+    fleet.start(id := await fleet.next("play"))
+    fleet.clock.advance(3 * DAY)
+    fleet.finish(id, ok=False, retryable=True)
+    fleet.clock.advance(HOUR)
+    await fleet.dispatcher.waiting.wake_due()
+    assert await alerts(fleet) == {}
+    fleet.clock.advance(2 * DAY)
+    assert f"its job {id} is still pending" in (await alerts(fleet))["kind_failing:play"]
+
+
+async def test_overlapping_runs_that_never_get_a_node_are_reported(fleet):
+    await fleet.scheduler.put("report", {"cron": "0 3 * * *", "overlap": True, "job": {"command": ["./report"]}})
+    for _ in range(3):
+        assert await alerts(fleet) == {}
+        await next_run(fleet)
+    assert "is still pending" in (await alerts(fleet))["schedule_failing:report"]
+
+
 @pytest.mark.parametrize("job", [{}, {"array": "1-2"}])
 async def test_nightly_failures_are_reported_until_a_run_succeeds(fleet, job):
     await schedule(fleet, **job)
