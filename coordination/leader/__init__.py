@@ -12,7 +12,8 @@
 6. `results` records how it finished, and `retry_decision` decides whether a failed job is retried.
 
 The other modules handle operators' commands (`operator_commands`, `node_maintenance`), jobs that the cluster submits
-itself (`auto_submit`), stored files (`files`, `file_queries`, `file_expiry`), `retention` and `monitoring`.
+itself (`auto_submit`), stored files (`files`, `file_queries`, `file_expiry`, `space_survey`), `retention` and
+`monitoring`.
 
 One event loop owns all of this, and its state is in memory only. A new leader rebuilds the state from the queue and
 from the workers' reports, so anything that must survive a failover has to be a command.

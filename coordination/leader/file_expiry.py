@@ -15,8 +15,8 @@ from operator import attrgetter
 from config.settings import QueueSettings
 from coordination.alert_catalogue import OUTPUTS_DELETED
 from coordination.alerts import AlertBook
+from coordination.leader import space_survey
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.files import space_survey
 from coordination.leader.proposals import entry_slices
 from coordination.leader.retention import HOUR_MS, PAGE
 from coordination.queue import commands as c

@@ -191,7 +191,7 @@ async def test_early_warning_keeps_its_day_through_a_gap_in_the_reports(leader, 
     space["n"] = store_space(stored, Space(room.bytes, 0) if resource == "inodes" else Space(0, room.inodes))
     await expiry.run(["n"])
     assert leader.deleted(*ids) == []
-    assert "jobs with results fail or wait" in expiry.shortage
+    assert "jobs may fail or wait" in expiry.shortage
     full = space.pop("n")  # the node restarts
     leader.clock.advance(1)
     assert "game0" in await expiry.run(["n"])

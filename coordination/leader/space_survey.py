@@ -83,7 +83,7 @@ def shortage_in_words(plan: FleetPlan) -> str | None:
     forecasts = [forecast for forecast in plan.running_out if not plan.full or forecast.resource == "versions"]
     problems = list(map(forecast_in_words, forecasts))
     if plan.full:
-        problems.insert(0, f"there is no room for more files on {few(plan.full)}, so jobs with results fail or wait")
+        problems.insert(0, f"there is no room for more files on {few(plan.full)}, so jobs may fail or wait")
     if not problems:
         return None
     return (
