@@ -19,6 +19,63 @@ class Fault(NamedTuple):
 
 
 FAULTS: dict[str, Fault] = {
+    # A fleet without an operator
+    "an applied archive loses what git ignores": Fault(
+        "d606026f",
+        "p2p/transfer/sending/choose.py",
+        "if self._is_archived and own is None and not takes:",
+        "if False:",
+        "tests/unit/p2p/transfer/sending/test_archived.py::test_job_sees_what_tar_extracts[25]",
+    ),
+    "a shell's variable in a kind needs a param": Fault(
+        "32f527d9",
+        "coordination/jobs/kinds.py",
+        '_SHELL_VARIABLE.sub("$", part)',
+        "part",
+        "tests/unit/coordination/jobs/test_kinds.py::test_shell_variable_passes_through_unless_it_is_a_param",
+    ),
+    "a schedule is due in the past": Fault(
+        "068ca26b",
+        "coordination/jobs/due_times.py",
+        "if moment > now]",
+        "if moment]",
+        "tests/unit/coordination/jobs/test_schedules.py::test_outage_that_ends_in_the_repeated_hour_makes_one_run",
+    ),
+    "a completion under an earlier definition ends a pause": Fault(
+        "068ca26b",
+        "coordination/queue/versions/failures.py",
+        "return _Count() if last.seq < job.seq else None",
+        "return _Count(failures, failed_ms)",
+        "tests/unit/coordination/leader/series/test_resuming.py::test_completion_under_an_earlier_definition_does_not_end_a_pause",
+    ),
+    "a completion under an earlier definition ends an alert": Fault(
+        "034eb714",
+        "coordination/queue/tables/streaks.py",
+        "defined_seq = ?9 WHERE",
+        "defined_seq = 0 * ?9 WHERE",
+        "tests/unit/coordination/leader/series/test_recurring_work.py::test_completion_under_an_earlier_definition_of_the_kind_proves_nothing",
+    ),
+    "a schedule is skipped for ever without an alert": Fault(
+        "034eb714",
+        "coordination/leader/auto_submit/schedules.py",
+        "is_counted=True",
+        "is_counted=False",
+        "tests/unit/coordination/leader/series/test_recurring_work.py::test_skips_are_reported_unless_the_last_success_caused_as_many",
+    ),
+    "renamed hosts found a new cluster": Fault(
+        "83851d52",
+        "p2p/cluster/bootstrapper.py",
+        "self._objection = objection",
+        'self._objection = ""',
+        "tests/unit/p2p/cluster/test_bootstrap.py::test_no_cluster_is_founded_with_a_node_that_objects",
+    ),
+    "the system's Python cannot start a node": Fault(
+        "83851d52",
+        "scripts/p2p_orchestrator.py",
+        "if not has_switched:",
+        "if False:",
+        "tests/cluster/nodes/test_surroundings.py::test_guides_line_for_a_reboot_switches_to_the_checkouts_python",
+    ),
     # Versions and triggers
     "a lost gate publishes its scratch files": Fault(
         "ad125589",

@@ -121,7 +121,7 @@ def test_cache_of_a_user_is_deleted_only_without_jobs_and_never_through_a_link(t
     (tmp_path / "homes/bob/.cache").symlink_to(tmp_path / "private")
     in_use = {str(tmp_path / "homes/ann")}
     (cache,) = homes.caches(tmp_path / "homes", lambda: in_use)
-    assert (cache.size, cache.delete()) == (1, False)
+    assert (cache.size.bytes, cache.delete()) == (1, False)
     in_use.clear()
     assert cache.delete()
     assert sorted(file.parent.name for file in tmp_path.rglob("file")) == ["bob", "private"]

@@ -106,7 +106,7 @@ def test_cache_of_a_user_is_not_deleted_while_that_user_has_a_job(tmp_path: Path
         written(folder, {"hub/blob": b"123"})
     jobs.remove(bob)
     parts = HubCaches(tmp_path, lambda: jobs).measure()
-    assert sorted((part.size, part.delete()) for part in parts) == [(3, False), (3, True)]
+    assert sorted((part.size.bytes, part.delete()) for part in parts) == [(3, False), (3, True)]
     assert list(map(os.path.exists, folders)) == [True, False]
 
 
