@@ -47,7 +47,7 @@ BY_HAND = {
     *("/peer/tunnel/{node}/{path}", "/ports/{node}/{job}/{attempt}/{port}/{connection}", "/trees/{root}/parts"),
     *("/peer/signal/{job}/{attempt}/{number}/{target}", "/trees/hold", "/trees/{root}/drop", "/trees/{root}/hold"),
     *("/trees/{root}/keep", "/trees/{root}/verify", "/trees/deposit", "/trees/{root}/deposit"),
-    *("/trees/{root}/deposited", "/trees/bundle", "/peer/config"),
+    *("/trees/{root}/deposited", "/trees/bundle", "/trees/drop", "/peer/config"),
 }
 # One route for each way of reading a body. They get every shape at full size.
 READERS = ("/jobs", "/retention/keep", "/worker/complete")

@@ -202,6 +202,14 @@ class NodeFiles:
         """The nodes that have a tree according to the leader, or all other nodes if it knows none or is absent."""
         return await self._known_holders(root) or self.others()
 
+    async def holders_of_any(self, roots: Sequence[str]) -> list[str]:
+        """The `holders` of several trees together."""
+        try:
+            known = await self.leader.holders(roots)
+        except (Refused, OutcomeUnknown):
+            known = {}
+        return sorted({node for root in roots for node in known.get(root) or self.others()})
+
     async def possible_holders(self, root: str) -> list[str]:
         """The nodes to try in turn for a read: the known holders, and then the others, since the leader learns of a new
         copy only a moment after it is stored. The others are left out if the archive has the tree."""

@@ -28,7 +28,7 @@ from p2p.runner.supervisor import ProcessSupervisor
 
 LOG_TURN_SECONDS = 0.05  # each iteration checks the next batch of attempts
 LOG_LOOKS_AT_ONCE = 256  # the batch size, which bounds the cost of many quiet jobs
-LOG_LOOK_SECONDS = 0.01  # between two checks of a quiet file, if there are few of them
+LOG_LOOK_SECONDS = 0.01  # between two checks of a large, quiet file, if there are few of them
 LOG_LOOK_EACH_SECONDS = 0.001  # the same per attempt, if there are many; a check costs 1 % of this
 ORPHAN_LOOK_SECONDS = 0.05
 ROUND_SECONDS = 1.0
@@ -119,7 +119,7 @@ class BackgroundTasks:
 
 
 def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
-    """Enforces the log caps for one iteration. Growing files are checked more often than quiet ones."""
+    """Enforces the log caps for one iteration. Growing and large files are checked more often than the others."""
     quiet = min(max(LOG_LOOK_SECONDS, LOG_LOOK_EACH_SECONDS * (len(attempts) + starting)), LOG_TURN_SECONDS)
     now = time.monotonic()
     end, due = now + LOG_TURN_SECONDS, dict.fromkeys(attempts, now)
@@ -127,7 +127,8 @@ def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
         for attempt, at in due.items():
             if at <= now:
                 logs = attempt.logs  # None if it has finished
-                due[attempt] = end if logs is None else now + min(logs.enforce(), quiet)
+                pause = LOG_TURN_SECONDS if logs is None else logs.enforce()
+                due[attempt] = now + (min(pause, quiet) if logs is not None and logs.is_large else pause)
         time.sleep(max(min(*due.values(), end) - time.monotonic(), LEAST_SECONDS))
         now = time.monotonic()
 

@@ -39,7 +39,7 @@ class StreamCap:
     quarter.
     """
 
-    __slots__ = ("_cap_bytes", "_cut", "_hole", "_holes", "_interval", "_lock", "_old_bytes", "_stream")
+    __slots__ = ("_cap_bytes", "_cut", "_hole", "_holes", "_interval", "_lock", "_old_bytes", "_stream", "is_large")
 
     def __init__(self, path: str, cap_bytes: int, *, holes: bool = True) -> None:
         self._stream = Stream(path)
@@ -49,6 +49,7 @@ class StreamCap:
         self._cut: Cut | None = None  # not read yet
         self._hole = 0  # where the live file's data begins, in its own offsets
         self._old_bytes = 0
+        self.is_large = False  # whether it has exceeded a quarter of the cap
         self._interval = AdaptiveInterval(0, least_seconds=LEAST_SECONDS, most_seconds=MOST_SECONDS)
 
     def written_bytes(self) -> int:
@@ -70,7 +71,9 @@ class StreamCap:
     def look(self) -> tuple[bool, float]:
         """Checks the size once. Returns whether something was dropped, and in how many seconds to check again."""
         size = size_of(self._stream.path)
-        if self._cut is None and (room := _certain_room(self._cap_bytes, size)) >= 0:
+        room = _certain_room(self._cap_bytes, size)
+        self.is_large = self.is_large or room < 0
+        if self._cut is None and room >= 0:
             self._interval.seen(size)
             return False, self._interval.pause(room)
         self._interval.seen(self._known_cut().live_from + size)
@@ -151,6 +154,10 @@ class LogPair:
     def __init__(self, directory: str, cap_bytes: int) -> None:
         self.stdout = StreamCap(directory + "/stdout", cap_bytes)
         self.stderr = StreamCap(directory + "/stderr", cap_bytes)
+
+    @property
+    def is_large(self) -> bool:
+        return self.stdout.is_large or self.stderr.is_large
 
     def enforce(self) -> float:
         """Checks both once; returns in how many seconds to check again."""

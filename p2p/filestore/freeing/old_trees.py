@@ -14,8 +14,9 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
+from p2p.filestore.copying.bundles import MOST_TREES
 from p2p.filestore.freeing.keeper import ASK_AT_ONCE
-from p2p.filestore.storing.store import Store
+from p2p.filestore.storing.store import Held, Store
 
 # A sweep runs after this many deleted bytes and for at most this share of the time.
 # A node that lacks space sweeps immediately (`Keeper.make_room`).
@@ -30,7 +31,7 @@ class Files(Protocol):
 
     def on_change(self) -> None: ...
     async def run(self, work: Callable[..., T], *arguments: Any) -> T: ...
-    async def holders(self, root: str) -> list[str]: ...
+    async def holders_of_any(self, roots: Sequence[str]) -> list[str]: ...
     def addresses(self, nodes: Iterable[str]) -> list[Address]: ...
 
 
@@ -54,32 +55,33 @@ class OldTrees:
         except (Refused, OutcomeUnknown):
             return set(roots)
         needed |= set(filter(self.is_in_use, roots))
-        for root in set(roots) - needed:
-            known = [*nodes, *await self._files.holders(root)]
-            await self.drop(root)
-            for address in self._files.addresses(known):
+        if unneeded := sorted(set(roots) - needed):
+            holders = await self._files.holders_of_any(unneeded)
+            await self.drop(unneeded)
+            for address in self._files.addresses([*nodes, *holders]):
                 with suppress(LinkBroken, LinkRefused):
-                    await self._files.run(_ask_to_drop, address, root)
+                    await self._files.run(_ask_to_drop, address, unneeded)
         return needed
 
-    async def drop(self, root: str) -> bool:
-        """Deletes the copy here unless something needs the tree; returns whether it did."""
+    async def drop(self, roots: Collection[str]) -> list[str]:
+        """Deletes the copies here of those trees that nothing needs, and returns their roots."""
         store = self._files.store
-        held = store.find(root)
+        here = [held for held in map(store.find, roots) if held is not None and not self.is_in_use(held.root)]
         try:
-            if held is None or self.is_in_use(root) or await self._needed([root]):
-                return False
+            needed = await self._needed([held.root for held in here]) if here else set()
         except (Refused, OutcomeUnknown):
-            return False  # there is no leader
-        if self.is_in_use(root) or not await self._files.run(partial(store.drop, root, unused_since=held.used_at)):
-            return False
+            return []  # there is no leader
+        unneeded = [held for held in here if held.root not in needed and not self.is_in_use(held.root)]
+        if not unneeded:
+            return []
+        dropped = await self._files.run(_drop_unused, store, unneeded)
         self._files.on_change()
-        self._unswept += held.data_bytes
+        self._unswept += sum(held.data_bytes for held in dropped)
         if self._unswept >= SWEEP_BYTES and (began := time.monotonic()) >= self._sweep_at:
             self._unswept = 0
             await self._files.run(store.sweep)
             self._sweep_at = began + (time.monotonic() - began) / SWEEP_SHARE
-        return True
+        return [held.root for held in dropped]
 
     async def free(self, roots: Collection[str]) -> tuple[int, bool]:
         """Deletes unneeded local copies and frees their space. Returns the bytes, and whether none had to be
@@ -109,6 +111,16 @@ class OldTrees:
         return max(before - after, 0), complete
 
 
-def _ask_to_drop(address: Address, root: str) -> None:
+def _drop_unused(store: Store, trees: Iterable[Held]) -> list[Held]:
+    return [held for held in trees if store.drop(held.root, unused_since=held.used_at)]
+
+
+def _ask_to_drop(address: Address, roots: Sequence[str]) -> None:
     with closing(Link(address)) as link:
-        link.post(f"/trees/{root}/drop")
+        try:
+            for at in range(0, len(roots), MOST_TREES):
+                link.post(f"/trees/drop?roots={','.join(roots[at : at + MOST_TREES])}")
+        except LinkRefused:  # the other node runs an older release, or this one is untrusted
+            for root in roots:
+                with suppress(LinkRefused):
+                    link.post(f"/trees/{root}/drop")

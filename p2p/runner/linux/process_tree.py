@@ -31,6 +31,26 @@ def members(roots: Mapping[int, T]) -> list[tuple[Stat, T]]:
     return found
 
 
+def descendants(roots: Mapping[int, T]) -> list[tuple[Stat, T]] | None:
+    """Like `members`, but reads only the processes of these roots. Blocks.
+
+    The kernel's lists of children can omit a process while another exits. The result is therefore None unless two
+    readings agree, and also if the kernel has no such lists."""
+    if not processes.lists_children() or (owners := _walk(roots)) != _walk(roots):
+        return None
+    return [(stat, owner) for pid, owner in sorted(owners.items()) if (stat := processes.read_stat(pid)) is not None]
+
+
+def _walk(roots: Mapping[int, T]) -> dict[int, T]:
+    owners, unread = dict(roots), list(roots)
+    while unread:
+        parent = unread.pop()
+        for child in processes.children_of_all_threads(parent) - owners.keys():
+            owners[child] = owners[parent]
+            unread.append(child)
+    return owners
+
+
 def _owner(stat: Stat, stats: Mapping[int, Stat], owners: dict[int, T | None]) -> T | None:
     """The owner of the nearest ancestor that has one. Caches the result in `owners`."""
     path, pid = [], stat.pid

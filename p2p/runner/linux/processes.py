@@ -154,6 +154,15 @@ def children_of_thread(pid: int, thread: int) -> list[int]:
         return []
 
 
+def children_of_all_threads(pid: int) -> set[int]:
+    """Empty if the process is gone, or the kernel does not list them."""
+    try:
+        threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
+    except OSError:
+        return set()
+    return {child for thread in threads for child in children_of_thread(pid, int(thread))}
+
+
 def live_threads(pid: int) -> set[int]:
     """The threads of a process that have not exited. Its main thread may exit before the others."""
     try:

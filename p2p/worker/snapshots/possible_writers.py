@@ -47,10 +47,14 @@ class PossibleWriters:
         others = {other.pid: other.key for other in self._running() if other.pid is not None and other.key != job.key}
         roots = dict.fromkeys(others, _Owner.ANOTHER_JOB) | {main.pid: _Owner.THIS_JOB}
         subreapers = {runner, main.parent} if runner else set()
-        if orphans := {pid for parent in subreapers for pid in processes.children(parent)} - roots.keys():
+        children = _children(subreapers)
+        if orphans := children - roots.keys():
             orphans -= _ancestors(list(roots))  # the processes around containers
             roots |= {pid: self._owner_of(pid, main, others.values()) for pid in orphans}
-        members = process_tree.members(roots)
+        candidates = {pid: owner for pid, owner in roots.items() if owner is not _Owner.ANOTHER_JOB}
+        members = process_tree.descendants(candidates) if runner else None
+        if members is None or not _children(subreapers) <= children:  # a process may have become an orphan meanwhile
+            members = process_tree.members(roots)
         self._unknown = {process.pid for process, owner in members if owner is _Owner.UNKNOWN}
         return [process for process, owner in members if owner is not _Owner.ANOTHER_JOB]
 
@@ -68,6 +72,10 @@ class PossibleWriters:
                 return _Owner.THIS_JOB
         process = processes.read_stat(orphan)
         return _Owner.THIS_JOB if process is not None and process.session == main.session else _Owner.UNKNOWN
+
+
+def _children(parents: Collection[int]) -> set[int]:
+    return {pid for parent in parents for pid in processes.children(parent)}
 
 
 def _ancestors(pids: Collection[int]) -> set[int]:

@@ -20,6 +20,7 @@ from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.copies import Completion, transience
+from p2p.filestore.copying import bundles
 from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
@@ -31,6 +32,7 @@ from p2p.worker.snapshots.taken import Taken
 OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share
 SMALL_BYTES = 16 << 20
 SHARDS_PER_NODE = 2
+WAITING_TREES, WAITING_BYTES, WAITING_FILES = 32, 4 << 20, 500  # replaced trees of one attempt that are not deleted yet
 
 
 class Withdrawn(Unavailable):
@@ -113,11 +115,18 @@ class SnapshotCopies:
             self._own.note({root for one in members for root in one["trees"]}, large)
 
     async def _send(self, snapshot: Snapshot, *, is_final: bool) -> None:
-        """The other trees repeat files of the whole one. They follow it to its node, and cost only round trips."""
+        """The other trees repeat files of the whole one. They follow it to its node, and cost only round trips. Small
+        ones share its request, once that node is known."""
         whole, *parts = dict.fromkeys(tree.root for tree in snapshot.trees.values())
         began = time.monotonic()
-        await self._replicate(whole, is_final=is_final)
-        copies = [asyncio.create_task(self._replicate(root, is_final=is_final, is_part=True)) for root in parts]
+        if len(self.nodes) > 1 and bundles.is_small(snapshot.whole):
+            together = [whole, *parts]
+        else:
+            await self._replicate(whole, is_final=is_final)
+            together = parts
+        copies = [
+            asyncio.create_task(self._replicate(root, is_final=is_final, is_part=root != whole)) for root in together
+        ]
         try:
             await asyncio.gather(*copies)
         finally:
@@ -187,8 +196,16 @@ class SnapshotCopies:
     async def discard_old(self, *, is_over: bool = False) -> None:
         """Deletes unrecorded trees on all nodes. The leader may still record the offers of a finished gang member."""
         old = self._made if is_over and self._job.nodes == 1 else self._made - self.in_use()
-        self._made = self._made - old
-        self._made |= await self._files.old.discard(old, self.nodes)
+        if is_over or not self._may_wait(old):
+            self._made = self._made - old
+            needed = await self._files.old.discard(old, self.nodes)
+            self._made |= needed
+
+    def _may_wait(self, old: Collection[str]) -> bool:
+        """Whether these trees take so little space that they can be deleted together with later ones."""
+        here = [held for held in map(self._files.store.find, old) if held is not None]
+        size, files = sum(held.size for held in here), sum(held.files for held in here)
+        return len(here) == len(old) <= WAITING_TREES and size <= WAITING_BYTES and files <= WAITING_FILES
 
 
 async def copy_places(files: NodeFiles, job: LocalJob, previous: Collection[str]) -> list[str]:

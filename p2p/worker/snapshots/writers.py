@@ -52,7 +52,7 @@ class JobWriters:
         self._user = user
 
     def at_present(self) -> JobWriters:
-        """The processes that exist now, for several queries. Finding them reads every process of the machine."""
+        """The processes that exist now, for several queries."""
         members = self.processes()
         return JobWriters(lambda: members, self._pauser, self._user, self.may_be_foreign)
 

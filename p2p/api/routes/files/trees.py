@@ -416,4 +416,10 @@ async def from_elsewhere(
 async def drop(request: web.Request) -> web.Response:
     """Deletes this node's copy unless a name or a job needs it. Responds with ``{"dropped"}``."""
     check_query(request)
-    return answer(request, {"dropped": await context(request).files.old.drop(root_of(request))})
+    return answer(request, {"dropped": bool(await context(request).files.old.drop([root_of(request)]))})
+
+
+@routes.post("/trees/drop", Policy(NODE, LOCAL))
+async def drop_several(request: web.Request) -> web.Response:
+    """Deletes this node's copies of those of ?roots= that no name or job needs. Responds with ``{"dropped"}``."""
+    return answer(request, {"dropped": await context(request).files.old.drop(_roots_of(request))})

@@ -228,7 +228,7 @@ class _Follower:
         self._has[offer.name] = offer
         if old is not None and self._files.peers.is_untrusted:  # on other nodes, the source has that done
             for root in set(old.roots) - set(offer.roots):
-                await self._files.old.drop(root)
+                await self._files.old.drop([root])
 
     def _fail(self, id: str, why: str) -> None:
         del self._coming[id]

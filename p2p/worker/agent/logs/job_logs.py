@@ -242,10 +242,10 @@ class JobLogs:
         while True:
             await asyncio.sleep(LOOK_SECONDS)
             await self._copy_running(everything=False)
-            for root, nodes in list(self._replaced.items()):
-                del self._replaced[root]
-                with suppress(*TRANSIENT_ERRORS):  # on failure it is deleted later, like any unused tree
-                    await self._files.old.discard([root], nodes)
+            replaced, self._replaced = self._replaced, {}
+            if replaced:
+                with suppress(*TRANSIENT_ERRORS):  # on failure they are deleted later, like any unused tree
+                    await self._files.old.discard(list(replaced), set[str]().union(*replaced.values()))
 
     async def _copy_running(self, *, everything: bool) -> None:
         """Schedules copies of the running attempts that have written something since their last one."""

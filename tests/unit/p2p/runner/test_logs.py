@@ -251,14 +251,19 @@ def test_log_trimmed_by_an_older_release_is_readable(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("has_ended", "starting", "wakes"), [(False, 0, 5), (True, 0, 1), (False, 100, 1)], ids=["quiet", "ended", "crowd"]
+    ("size", "has_ended", "starting", "wakes"),
+    [(0, False, 0, 1), (CAP // 2, False, 0, 5), (CAP // 2, True, 0, 1), (CAP // 2, False, 100, 1)],
+    ids=["small", "large", "ended", "crowd"],
 )
-def test_log_cap_thread_wakeups_per_iteration(tmp_path, monkeypatch, has_ended, starting, wakes):
+def test_log_cap_thread_wakeups_per_iteration(tmp_path, monkeypatch, size, has_ended, starting, wakes):
     slept: list[float] = []
     clock = SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept) * 1.001)  # no sleep is exact
     monkeypatch.setattr(background_tasks, "time", clock)
     attempt = Attempt.from_spec(StartSpec("job", 1, ["true"], {}, str(tmp_path)), "")
-    attempt.logs = None if has_ended else logs.LogPair(attempt.directory, CAP)
+    (tmp_path / "stdout").write_bytes(bytes(size))
+    pair = logs.LogPair(attempt.directory, CAP)
+    pair.enforce()  # the log does not grow after this
+    attempt.logs = None if has_ended else pair
     background_tasks._cap_for_a_turn([attempt], starting)
     assert len(slept) == wakes
 

@@ -30,7 +30,7 @@ from p2p.worker.agent.activity import activity_of
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.snapshots import job_snapshots
+from p2p.worker.snapshots import job_snapshots, snapshot_copies
 from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from tests.support.patience import HUNG
@@ -195,7 +195,20 @@ async def test_doubtful_exit_is_offered_after_the_last_good_save_and_only_to_a_l
     assert [bool(snapshot.doubt) for snapshot in node.recorded] == ([False, True] if ranks else [False])
 
 
-async def test_replaced_snapshots_are_deleted(node):
+async def test_small_replaced_snapshots_are_deleted_together_when_the_attempt_is_over(node):
+    job = node.add("a")
+    for step in range(4):
+        await node.save(job, name=f"step-{step}")
+        await node.turn()
+    assert len(node.recorded) == 4 and not node.discarded
+    node.snapshots.reported(job)
+    await asyncio.gather(*node.snapshots._tasks)
+    assert node.discarded == {tree.root for snapshot in node.recorded[:2] for tree in snapshot.trees.values()}
+
+
+@pytest.mark.parametrize("limit", ["WAITING_TREES", "WAITING_BYTES", "WAITING_FILES"])
+async def test_replaced_snapshots_are_deleted_immediately_beyond_a_limit(node, monkeypatch, limit):
+    monkeypatch.setattr(snapshot_copies, limit, 1)
     await node.inherited("step-1", "step-2", "step-3", "step-4")
     assert node.discarded == {tree.root for one in node.recorded[:2] for tree in one.trees.values()}
 

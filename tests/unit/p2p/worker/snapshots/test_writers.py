@@ -14,10 +14,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from p2p.runner.linux import processes
 from p2p.runner.linux.processes import children, mark_of, name_of, read_stat
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots import writers
+from p2p.worker.snapshots import possible_writers, writers
 from p2p.worker.snapshots.instant.pause_choice import PauseChoice
 from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.possible_writers import PossibleWriters
@@ -218,3 +219,20 @@ def test_daemon_is_a_possible_writer_unless_it_names_another_running_job(tmp_pat
         candidates = PossibleWriters(job, lambda: [job, other], lambda: runner.pid)
         found = {process.pid: candidates.may_be_foreign(process.pid) for process in candidates.find()}
     assert found == {job.pid: False, without_variables: True, with_wrong_ones: True}
+
+
+@pytest.mark.parametrize("is_overlooked", [False, True], ids=["steady", "overlooked once"])
+def test_all_processes_of_the_machine_are_read_only_if_the_lists_of_children_change(
+    tmp_path, monkeypatch, is_overlooked
+):
+    job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory=str(tmp_path))
+    scans, scan, listed = [], processes.scan, processes.children_of_all_threads
+    omissions = [set()] * is_overlooked
+    monkeypatch.setattr(processes, "scan", lambda: scans.append(1) or scan())
+    monkeypatch.setattr(processes, "children_of_all_threads", lambda pid: omissions.pop() if omissions else listed(pid))
+    with started(HAS_A_CHILD) as parent:
+        job.pid = parent.pid
+        monkeypatch.setattr(possible_writers, "_children", lambda parents: {parent.pid})
+        found = {process.pid for process in PossibleWriters(job, lambda: [job], os.getpid).find()}
+        assert found == {parent.pid, *children(parent.pid)} and len(found) == 2
+    assert bool(scans) == (is_overlooked or not processes.lists_children())
