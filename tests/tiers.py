@@ -46,6 +46,7 @@ PARTS = {
     "qemu": "a member's jobs on Debian's real Linux 6.1, in a virtual machine",
     "churn": "in the lab: machines are replaced at a fixed pace, and upgrades from the older releases",
     "unattended": "in the lab: a self-play fleet gets a new definition, loses its leader, and stalls in five ways",
+    "small-disks": "in the lab: a learning fleet passes 20 times its disks through them in an hour",
     "far-apart": "in the lab: a self-play fleet at three distant sites, with packet loss and power cuts",
     "power-cuts": "in the lab: power cuts under training frameworks, and under programs with open files",
     "trainers": "in the lab: eight public trainers continue on another host after a power cut",

@@ -33,6 +33,7 @@ jobs:
           - qemu
           - churn
           - unattended
+          - small-disks
           - far-apart
           - power-cuts
           - trainers

@@ -47,6 +47,7 @@ def make_image(spec: Spec, folder: Path, authorized_key: str) -> Path:
     keygen(tree / "etc/ssh/ssh_host_ed25519_key")
     subprocess.run(["chown", "-R", f"{spec.uid}:{spec.uid}", tree / spec.home.lstrip("/")], check=True)
     make = ["mkfs.ext4", "-q", "-m0", "-E", "lazy_itable_init=1,lazy_journal_init=1", "-d", tree]
+    make += ["-N", str(spec.inodes)] if spec.inodes else []
     subprocess.run([*make, image, f"{spec.disk_gb}G"], check=True, capture_output=True)
     shutil.rmtree(tree)
     return image

@@ -26,6 +26,7 @@ class Spec:
     ssh_port: int = 22
     mapped_ports: Mapping[int, int] = field(default_factory=dict)  # outside to inside, as on a rented container
     disk_gb: int = 20
+    inodes: int | None = None  # of its disk; by default, one for every 16 kB
     user_id: int | None = None  # by default, it differs on every machine
 
     @property
