@@ -21,7 +21,16 @@ from tests.lab.unattended_fleet.samples import MB
 Sample = Mapping[str, Mapping[str, float]]  # the figures of each host
 
 MOST_GROWTH = 0.1
-LITTLE = {"MB": 0.5, "resident MB": 3, "inodes": 15, "rows": 15, "descriptors": 6, "threads": 6, "processes": 6}
+LITTLE = {
+    "MB": 0.5,
+    "resident MB": 3,
+    "inodes": 15,
+    "rows": 15,
+    "minutes": 0,
+    "descriptors": 6,
+    "threads": 6,
+    "processes": 6,
+}
 EVENT_LOG_MB = (event_log.KEPT + 1) * event_log.ROTATE_BYTES / MB
 SQLITE_WAL_MB = 4.5  # SQLite starts its log over after 1,000 pages of 4 kB
 # These may take longer than the run to reach the limit that the source gives them on each host.
@@ -36,7 +45,7 @@ BOUNDS = {
     "runner/runner.db-wal, MB": SQLITE_WAL_MB,
     "data/gpus.db-wal, MB": SQLITE_WAL_MB,
     "table keys, rows": pruning.MAX_KEYS,
-    "table minutes, rows": pruning.KEPT_MINUTES,
+    "table minutes, minutes": pruning.KEPT_MINUTES,
     "table audit, rows": 2 * audit.KEPT,
 }
 

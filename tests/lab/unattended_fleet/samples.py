@@ -26,11 +26,16 @@ OPENED = {
     "state": ".local/state/p2p-jobs-*",
 }
 TEMPORARY = ("/tmp", "/var/tmp", "/dev/shm")
+DATED = "tables that keep a day, MB"
 
 
 def measure(host: Machine) -> dict[str, float]:
     """The figures by name. Each name ends with its unit."""
-    return {**_processes(host), **_disk(host), **_folders(host), **_rows(host)}
+    figures = {**_processes(host), **_disk(host), **_folders(host), **_queue(host)}
+    dated_mb = figures.pop(DATED, 0)  # these tables are judged by their rows
+    for name, copies in (("data/state.db, MB", 1), ("data/snapshots, MB", 2)):
+        figures[name] = max(figures.get(name, 0) - copies * dated_mb, 0)
+    return figures
 
 
 def cpu_seconds(host: Machine) -> dict[str, float]:
@@ -89,7 +94,7 @@ def _sizes(path: str, omitted: Container[str]) -> Iterator[int]:
                 yield from _sizes(f"{path}/{name}", omitted)
 
 
-def _rows(host: Machine) -> dict[str, float]:
+def _queue(host: Machine) -> dict[str, float]:
     """Reads the newest snapshot of the queue, because the node must be the only one to open state.db."""
     with suppress(OSError, ValueError, sqlite3.Error), closing(sqlite3.connect(":memory:")) as database:
         snapshots = host.path(f"p2p-fleet/data/{host.name}/snapshots").glob("state-*.db")
@@ -98,5 +103,16 @@ def _rows(host: Machine) -> dict[str, float]:
         database.deserialize(content)
         tables = [name for (name,) in database.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
         count = 'SELECT count(*) FROM "{}"'.format
-        return {f"table {table}, rows": database.execute(count(table)).fetchone()[0] for table in tables}
+        found = {f"table {table}, rows": database.execute(count(table)).fetchone()[0] for table in tables}
+        del found["table minutes, rows"]
+        (found["table minutes, minutes"],) = database.execute("SELECT count(DISTINCT minute) FROM minutes").fetchone()
+        free_before = _free_bytes(database)
+        database.executescript("DELETE FROM keys; DELETE FROM minutes")
+        return found | {DATED: (_free_bytes(database) - free_before) / MB}
     return {}
+
+
+def _free_bytes(database: sqlite3.Connection) -> int:
+    return database.execute(
+        "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size"
+    ).fetchone()[0]
