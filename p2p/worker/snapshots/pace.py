@@ -67,7 +67,8 @@ class ScanPace:
             return self.idle(due_in - LEAD_SECONDS)
         rhythm, now = self._activity.rhythm, self._clock()
         delay = min((series.quiet / 4 for series in rhythm.changed.values()), default=IDLE_SECONDS)
-        delay = min(delay, BUSY_SECONDS if now - self._activity.changed_at < IDLE_SECONDS else IDLE_SECONDS)
+        pause = now - self._activity.changed_at  # a longer one needs less precision
+        delay = min(delay, max(BUSY_SECONDS, pause / 4) if pause < IDLE_SECONDS else IDLE_SECONDS)
         if unsettled := rhythm.unsettled(now):
             delay = min(delay, max(series.settles_at for series in unsettled) - now)
         return max(delay, SHORTEST_SECONDS, self.least())
