@@ -53,6 +53,7 @@ _RESULTS = " UNION ".join(
     f"SELECT root FROM {table} WHERE {_OF_JOBS} AND root IS NOT NULL"  # noqa: S608 - constants
     for table in ("outputs", "output_times", "attempt_trees", "snapshot_trees", "saved_files", "stored_logs")
 )
+_TIMES = "SELECT root FROM version_times WHERE name = ? AND version = ? AND root IS NOT NULL"
 
 
 class Surplus(NamedTuple):
@@ -90,6 +91,7 @@ def delete(run: Run, found: Surplus, delete_jobs: Callable[[list[int]], None]) -
     numbers = (json.dumps(found.jobs),)
     attempts, roots = dict(run(_ATTEMPTS, numbers).fetchall()), {root for (root,) in run(_RESULTS, numbers)}
     for version in found.versions:
+        roots.update(root for (root,) in run(_TIMES, version))  # its job may have been deleted while it was read
         rows = run("DELETE FROM files WHERE name = ? AND version = ? RETURNING root", version)
         roots.update(root for (root,) in rows)
     delete_jobs(found.jobs)

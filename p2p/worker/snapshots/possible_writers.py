@@ -51,7 +51,7 @@ class PossibleWriters:
         if orphans := children - roots.keys():
             orphans -= _ancestors(list(roots))  # the processes around containers
             roots |= {pid: self._owner_of(pid, main, others.values()) for pid in orphans}
-        candidates = {pid: owner for pid, owner in roots.items() if owner is not _Owner.ANOTHER_JOB}
+        candidates: dict[int, _Owner] = {pid: owner for pid, owner in roots.items() if owner is not _Owner.ANOTHER_JOB}
         members = process_tree.descendants(candidates) if runner else None
         if members is None or not _children(subreapers) <= children:  # a process may have become an orphan meanwhile
             members = process_tree.members(roots)

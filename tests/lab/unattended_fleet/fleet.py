@@ -30,8 +30,13 @@ PLAYERS = 4
 RESULT = re.compile(
     rf"(?P<at>[0-9T:.-]{{23}}Z) \w+ (?P<event>{EventType.WORK_COMPLETED}|{EventType.WORK_FAILED}) job=(?P<job>\S+) .*"
 )
-# The only settings that differ from the defaults. The journal would otherwise be compacted only after some hours.
-SETTINGS = {"populator": {"enabled": True}, "cluster": {"snapshot_entries": 500, "keep_entries": 100}}
+SETTINGS = {
+    "populator": {"enabled": True},
+    "cluster": {"snapshot_entries": 500, "keep_entries": 100},  # by default, the journal is compacted only after hours
+    # The files that `keep` deletes during an outage stay for an hour, and the defaults leave no room for them here.
+    "files": {"disk_share": 0.75},
+    "queue": {"min_free_disk_mb": 64},
+}
 
 
 def definition(first_at: float) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from coordination import event_log
 from coordination.queue import database, pruning
 from coordination.queue.tables import audit
+from p2p.filestore import node_files
 from p2p.raft.storage import disk as journal
 from p2p.runner import daemon
 from p2p.startup import respawn
@@ -44,6 +45,7 @@ BOUNDS = {
     "data/raft.db-wal, MB": journal.KEPT_LOG_BYTES / MB,
     "runner/runner.db-wal, MB": SQLITE_WAL_MB,
     "data/gpus.db-wal, MB": SQLITE_WAL_MB,
+    "node, threads": node_files.THREADS + node_files.ASK_THREADS,  # its largest pools start a thread when they need it
     "table keys, rows": pruning.MAX_KEYS,
     "table minutes, minutes": pruning.KEPT_MINUTES,
     "table audit, rows": 2 * audit.KEPT,
@@ -91,7 +93,7 @@ def table(rows: Iterable[Figure]) -> str:
     for row in rows:
         verdict = "level" if row.is_level else "grows" if row.is_accepted else "GROWS"
         if row.name in BOUNDS:
-            verdict += f", at {row.largest / BOUNDS[row.name]:.1%} of its bound of {BOUNDS[row.name]:,.0f}"
+            verdict += f", at {row.largest / BOUNDS[row.name]:.1%} of its bound of {round(BOUNDS[row.name], 1):,}"
         if not (row.is_level and row.largest <= row.allowed) or row.name in BOUNDS:  # omits what stays tiny
             numbers = f"{row.early:>10.1f}{row.late:>10.1f}{row.allowed:>10.1f}{row.largest:>13.1f}"
             lines.append(f"{row.name:<48}{numbers}  {verdict}")

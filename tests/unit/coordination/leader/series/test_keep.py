@@ -4,6 +4,7 @@ import pytest
 
 from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
+from coordination.queue.tables import file_times
 from coordination.queue.tables.kept_jobs import PIN
 from p2p.loops.queue_populator import QueuePopulatorLoop
 from tests.unit.coordination.leader.series.conftest import INFERENCE, root_of
@@ -37,6 +38,18 @@ async def test_leader_learns_which_folders_and_trees_the_nodes_can_delete(fleet)
     await fleet.define(f"kinds:\n{PLAY}")
     ids = await play(fleet, *"abc")
     assert trimmed == [(2, {ids[0]: 1}, [root_of("a")])]
+
+
+async def test_times_of_a_version_are_freed_with_it_if_it_outlasts_its_job(fleet):
+    await fleet.define(f"kinds:\n{PLAY}")
+    await play(fleet, "a")
+    file_times.put_for_version(fleet.state._db.execute, "uploads", 1, f"tree:{root_of('times')}")
+    fleet.start(reader := await fleet.job(inputs={"batch": "uploads@last1"}))
+    await play(fleet, *"bc")
+    fleet.dispatcher.hooks.trimmed.append((trimmed := []).append)
+    fleet.finish(reader)
+    await fleet.populate()
+    assert trimmed == [(1, {}, sorted(map(root_of, ["a", "times"])))]
 
 
 async def test_failed_jobs_push_out_only_each_other(fleet):
