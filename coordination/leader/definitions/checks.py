@@ -53,6 +53,10 @@ def check(kinds: Kinds, now_ms: int) -> Requirements:
         except InvalidInput as error:
             raise kinds.error_at(sample.place, error.field, error.detail) from None
         required.warnings += [f"{join(*sample.place)}.{warning}" for warning in submission.warnings]
+        try:
+            submission.steps.check_within_batch()
+        except InvalidInput as error:  # only a warning, because release 0.5.0 applies such a file
+            required.warnings.append(f"{join(*sample.place)} cannot be submitted: {error}")
         pinned = filterfalse(choices.is_late, submission.named_files.keys() - states)
         for name in sorted(pinned) if sample.has_real_names else ():
             required.files.setdefault(name, join(*sample.place))

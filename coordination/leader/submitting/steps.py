@@ -5,7 +5,7 @@ It rejects what can be known to fail, and marks the jobs that `binding` has to c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.access.callers import CALLER, Role
@@ -69,16 +69,33 @@ class Steps:
         """Fills `awaited` and `warnings`. Raises InvalidInput, or Refused (403) for a name of another user."""
         for n, name in self._names.items():
             self._check_owner(reader, name, join(self._prefix(n), "publish"))
-        for n, sources in self._sources.items():
-            for path, source in sources.items():
-                field = join(self._prefix(n), "from")
-                self._check_source(reader, path, source, field if is_in_place(path) else join(field, path))
-                if self._is_service(reader, source["job"]):
-                    self._services.setdefault(n, set()).add(source["job"])
-                if "best" in source and len(self.warnings) < MOST_WARNINGS:
-                    self._check_metric(reader, source, join(self._prefix(n), "from", path, "best"))
+        self.check_within_batch()
+        for n, path, source, field in self._each_source():
+            if not source["job"].startswith("#"):
+                _check_source(path, source, field, *_size_and_outputs(reader, source["job"], field))
+            if self._is_service(reader, source["job"]):
+                self._services.setdefault(n, set()).add(source["job"])
+            if "best" in source and len(self.warnings) < MOST_WARNINGS:
+                self._check_metric(reader, source, join(self._prefix(n), "from", path, "best"))
         if self._unversioned and (self._names or reader.sources.any_publishes()):
             self._find_publishers(reader)
+
+    def check_within_batch(self) -> None:
+        """The part of `check` that needs no queue. Raises InvalidInput."""
+        for _, path, source, field in self._each_source():
+            if (at := self._in_batch(source["job"])) is not None:
+                job = self._jobs[at]
+                size = parse(job.array).size if job.array else 0
+                _check_source(path, source, field, size, parsed(job.spec).get("output_paths", []))
+            elif source["job"].startswith("#"):
+                raise InvalidInput(field, f"{source['job'][:20]!r} is not a job of this batch")
+
+    def _each_source(self) -> Iterator[tuple[int, str, Mapping[str, Any], str]]:
+        """Yields the position of a job, a path of its `from`, the source, and the field for errors."""
+        for n, sources in self._sources.items():
+            field = join(self._prefix(n), "from")
+            for path, source in sources.items():
+                yield n, path, source, field if is_in_place(path) else join(field, path)
 
     def _check_owner(self, reader: QueueReader, name: str, field: str) -> None:
         if not self._publisher.only_own:
@@ -90,36 +107,6 @@ class Steps:
             check_prefix(reader, name, self._publisher.user, field=field)
         elif owner != self._publisher.user:
             raise not_owner(f"the name {name}", owner, field=field)
-
-    def _check_source(self, reader: QueueReader, path: str, source: Mapping[str, Any], field: str) -> None:
-        job = source["job"]
-        if job.startswith("#") and self._in_batch(job) is None:
-            raise InvalidInput(field, f"{job[:20]!r} is not a job of this batch")
-        if (at := self._in_batch(job)) is not None:
-            size = parse(self._jobs[at].array).size if self._jobs[at].array else 0
-            outputs = parsed(self._jobs[at].spec).get("output_paths", [])
-        elif (record := reader.array_row(job) or reader.job(job, history=False)) is not None:
-            size, outputs = record["count"] if "counts" in record else 0, record["output_paths"]
-        else:
-            to_come = reader.member_to_come(job)
-            raise InvalidInput(field, no_job(job, to_come["array"]["id"] if to_come else None))
-        if "best" in source and not size:
-            raise InvalidInput(field, "best chooses a run of an array, but the source is a single job")
-        if "best" not in source and size > MAX_FOLDERS:
-            raise InvalidInput(
-                field, f"the array has {size:,} runs, and the limit is {MAX_FOLDERS:,}; take only the best one"
-            )
-        if size and "best" not in source:
-            if is_in_place(path):
-                raise InvalidInput(
-                    field, "the runs of an array would overwrite each other at '.'; name a folder, or take the best"
-                )
-        elif not is_in_place(path) and (output := next((one for one in outputs if contains(path, one)), None)):
-            raise InvalidInput(
-                field,
-                f"the source's output {output[:80]!r} would arrive at {f'{path}/{output}'[:160]!r}; "
-                f"use the path '.' to get it at {output[:80]!r}, or a folder with another name",
-            )
 
     def _is_service(self, reader: QueueReader, job: str) -> bool:
         if (at := self._in_batch(job)) is not None:
@@ -195,3 +182,31 @@ def _merged(parts: Sequence[Publishers]) -> Publishers:
         for name, ids in part.items():
             merged[name] = merged.get(name, frozenset()) | ids
     return merged
+
+
+def _size_and_outputs(reader: QueueReader, job: str, field: str) -> tuple[int, Sequence[str]]:
+    """Of a source in the queue. The size is that of its array, or 0. Raises InvalidInput."""
+    if (record := reader.array_row(job) or reader.job(job, history=False)) is None:
+        to_come = reader.member_to_come(job)
+        raise InvalidInput(field, no_job(job, to_come["array"]["id"] if to_come else None))
+    return record["count"] if "counts" in record else 0, record["output_paths"]
+
+
+def _check_source(path: str, source: Mapping[str, Any], field: str, size: int, outputs: Sequence[str]) -> None:
+    if "best" in source and not size:
+        raise InvalidInput(field, "best chooses a run of an array, but the source is a single job")
+    if "best" not in source and size > MAX_FOLDERS:
+        raise InvalidInput(
+            field, f"the array has {size:,} runs, and the limit is {MAX_FOLDERS:,}; take only the best one"
+        )
+    if size and "best" not in source:
+        if is_in_place(path):
+            raise InvalidInput(
+                field, "the runs of an array would overwrite each other at '.'; name a folder, or take the best"
+            )
+    elif not is_in_place(path) and (output := next((one for one in outputs if contains(path, one)), None)):
+        raise InvalidInput(
+            field,
+            f"the source's output {output[:80]!r} would arrive at {f'{path}/{output}'[:160]!r}; "
+            f"use the path '.' to get it at {output[:80]!r}, or a folder with another name",
+        )

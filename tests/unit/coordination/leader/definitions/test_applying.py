@@ -169,6 +169,13 @@ async def test_plan_warns_of_typos_that_would_keep_the_fleet_busy_in_vain(fleet)
     assert "publishes any more" in frozen and "did you mean `iteration`" in endless
 
 
+async def test_loop_whose_jobs_do_not_fit_together_gets_a_warning(fleet):
+    text = "kinds: {k: {command: [x], outputs: games}}\nloops: {a: {jobs: [kind: k, {command: [y], from: {%s: '#0'}}]}}"
+    assert (await fleet.define(text % "played"))["warnings"] == []
+    (warning,) = (await fleet.define(text % "games"))["warnings"]
+    assert warning.startswith("loops.a cannot be submitted: jobs[1].from.games: ") and "'games/games'" in warning
+
+
 async def test_nothing_is_applied_while_a_voter_might_ignore_it(fleet):
     fleet.dispatcher.level = lambda: c.DEFINITIONS - 1
     with pytest.raises(Refused):
