@@ -26,7 +26,7 @@ LITTLE = {
     "MB": 0.5,
     "resident MB": 3,
     "inodes": 15,
-    "rows": 15,
+    "rows": 60,  # all hosts copy the queue at the same few moments, when a running job may have several rows or none
     "minutes": 0,
     "descriptors": 6,
     "threads": 6,
