@@ -120,7 +120,7 @@ class PendingLanes:
         self._forget_old_changes()
 
     def _forget_old_changes(self) -> None:
-        """This must not wait for a query, because a follower gets none."""
+        """A follower never asks for the changes, so this cannot wait for `changed`."""
         if len(self._changed) > len(self.pending) + 2 * REMEMBERED_LANES:
             idle = [shape for shape in self._changed if shape not in self.pending][:-REMEMBERED_LANES]
             for shape in idle:
