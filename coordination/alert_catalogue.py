@@ -70,7 +70,7 @@ OTHER_CODE = AlertType("other_code", "other_code", 7, INFO, 600,
     "Nodes with the same version run different code.", "Install the same code, or run `p2pctl fleet upgrade`.")
 JOBS_FILE_INVALID = AlertType("jobs_file_invalid", "members", 7, WARNING, None,
     "A node's jobs.yaml has become invalid or unreadable. The message has the line. The node keeps what it has read.",
-    "Correct the file before the node restarts.")
+    "Correct the file. Without an applied definition, the node cannot start with it.")
 JOBS_FILE_DIFFERS = AlertType("jobs_file_differs", "members", 7, INFO, 600,
     "An edit of a node's jobs.yaml is not in force: the node has not read it, the node does not vote, or a definition "
     "was applied before the edit. Comments, descriptions and layout do not count.",
@@ -97,7 +97,16 @@ POPULATOR_STALLED = AlertType("populator_stalled", "work", 14, INFO, 600,
     "failing. Or the leader's populator is stopped, or is switched off although the applied definition needs it.",
     "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-4-the-populator-does-not-run).")
 KIND_FAILING = AlertType("kind_failing:KIND", "work", 13, INFO, 600,
-    "Within an hour, five jobs in a row have failed of a kind that defines its command. The message has their error.",
+    "Five jobs in a row have failed of a kind that defines its command, or of one combination of its `vary`. Or a "
+    "populated kind has [stayed undone](../operating/alerts.md#recurring-work) for two days. The message has the "
+    "cause.", "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails).")
+SCHEDULE_FAILING = AlertType("schedule_failing:SCHEDULE", "work", 13, INFO, 600,
+    "Three runs in a row have failed or were skipped, or the schedule has "
+    "[stayed undone](../operating/alerts.md#recurring-work) for two days. The message has the cause.",
+    "Correct the cause, or cancel the job that does not finish. The next successful run clears the alert.")
+LOOP_FAILING = AlertType("loop_failing:LOOP", "work", 13, INFO, 600,
+    "Three iterations in a row have failed, or the loop has [stayed undone](../operating/alerts.md#recurring-work) for "
+    "two days. The message has the cause.",
     "See [the runbook](../runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails).")
 GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
     "The node cannot read its GPUs, or new processes cannot use them. It offers none.",

@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field, model_validator
 
@@ -14,6 +14,7 @@ from coordination.jobs.field_types import Number, StrictModel
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values import output_paths
 
+KEPT_VERSIONS = 5  # of a loop's state
 MAX_JOBS = 1_000
 STATE = "state"  # the path of the state in each job's folder
 ITERATION = "iteration"
@@ -39,6 +40,11 @@ class TrainingLoop(StrictModel):
     until: Annotated[dict[NumberName, Number], Field(max_length=10)] = Field(
         default_factory=dict,
         description="stop when `iteration`, or a metric in the last job's result, reaches its value; empty: never",
+    )
+    on_failure: Literal["pause", "retry"] = Field(
+        "pause",
+        description="what follows a failed iteration; pause: wait for an operator or a changed definition; retry: "
+        "repeat it after a delay that doubles from 10 seconds to an hour",
     )
 
     @model_validator(mode="after")

@@ -81,6 +81,7 @@ from coordination.reads.saved_work import standings
 from coordination.reads.series import SeriesReads
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
+from coordination.reads.streaks import StreakReads
 from coordination.reads.timeline.stored import TimelineReads
 from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
 
@@ -197,6 +198,7 @@ class QueueReader:
         self.growth = GrowthReads(self._execute)
         self.sources = SourceReads(self._execute)
         self.series = SeriesReads(self._execute)
+        self.streaks = StreakReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
         self.timelines = TimelineReads(self._execute, self.array_row)
@@ -654,6 +656,10 @@ class QueueReader:
     def next_schedule_ms(self) -> int | None:
         """When the next schedule is due; None if none ever is."""
         return cast(int | None, self._all("next_schedule")[0][0])
+
+    def schedule_times(self) -> list[tuple[str, int, str, str, bool]]:
+        """(name, due time, cron, time zone, whether it has been due before) of each enabled schedule."""
+        return cast(list[tuple[str, int, str, str, bool]], self._all("schedule_times"))
 
     def due_schedules(self, now_ms: int) -> list[tuple[str, int, str]]:
         """(name, due time, body) of each due schedule."""

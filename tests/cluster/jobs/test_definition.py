@@ -79,6 +79,24 @@ def test_command_and_archive_change_the_code_of_new_jobs_alike(worker, project):
     assert worker.request("POST", "/jobs", {"kind": "play"})[0] == 422
 
 
+def test_archive_keeps_what_git_ignores_and_the_command_names_it(worker, project):
+    (project / "shared").mkdir()
+    (project / "shared/rules").write_text("rules\n")
+    (project / "game/shared").symlink_to("../shared")
+    files = {".gitignore": "*.bin", "book.bin": "book\n", ".netrc": "login", "target/CACHEDIR.TAG": ""}
+    for name, text in {**files, "play": "#!/bin/sh\ncat book.bin shared/rules | tee played"}.items():
+        (project / "game" / name).parent.mkdir(exist_ok=True)
+        (project / "game" / name).write_text(text)
+    said = apply(worker, project, "--dry-run", "config/jobs.yaml").err
+    assert all(name in said for name in ("'book.bin'", "'.netrc'", "'target/'", "shared -> "))
+
+    (warning,) = post(worker, project, "tar cz .")[1]["warnings"]
+    assert warning.startswith("the folder ../game: credentials not sent: '.netrc'")
+    (project / "shared/rules").unlink()
+    assert play(worker) == "book\nrules\n"
+    assert apply(worker, project, "--reset").code == DONE
+
+
 @pytest.mark.parametrize(
     ("command", "message"),
     [
@@ -118,7 +136,7 @@ def test_restart_of_the_populator_reads_the_file_again_unless_it_is_invalid(tmp_
     (file := tmp_path / "jobs.yaml").write_text("kinds: {}")
     with NodeProcess(tmp_path / "n1", ["--no-worker", "--jobs-file", str(file)]) as node:
         file.write_text("kinds: {play: {command: [play], inputs: [model], populate: {pending: 2}}}")
-        assert p2pctl("nodes", "daemons", "restart", "queue_populator", via=node).err == ""
+        assert "nothing publishes 'model'" in p2pctl("nodes", "daemons", "restart", "queue_populator", via=node).err
         file.write_text("kinds:\n  play: {comand: [other]}")
         assert f"{file}:2: " in p2pctl("nodes", "daemons", "restart", "queue_populator", via=node).err
         wait_until(lambda: "populator: kind play: cannot be submitted" in p2pctl("cluster", "doctor", via=node).out)

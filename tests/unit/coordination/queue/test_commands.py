@@ -59,6 +59,7 @@ EVERY_COMMAND = [
     c.NoteResume(1, "a.1", 2, ("--resume", "out/last.pt"), ""),
     c.ReachRungs(1, (c.Rung(2, 0.5), c.Rung(6, None)), "a.1", 1, "val", False, 3),
     c.NoteWaiting(1, ("a.0", "a.1"), 7),
+    c.Watch(1, (c.Watched("kind", "play", "0a1b"), c.Watched("kind", "train", "2c3d", 2, 1, "j1", "w", "boom"))),
     c.Trim(1, "play size=9", 5, (("games-9", 7),)),
     c.PinImage(1, "a", "a python:3", "[]", "", True),
     c.NoteHang(1, "a", 2, "it may be hung", True),
@@ -164,3 +165,8 @@ def test_unknown_version_error_names_the_supported_version() -> None:
     entry: Any = msgpack.packb((7, "Wake", 5, 5))
     with pytest.raises(c.UnknownCommand, match="'Wake' of version 7: this build knows 1"):
         c.decode(entry)
+
+
+def test_correction_of_a_due_time_is_readable_by_every_earlier_level() -> None:
+    plain = c.RunSchedule(1, "nightly", 2, 3, (), "")
+    assert c.encode(c.RunSchedule(1, "nightly", 2, 3, (), "", corrects=True), c.FILE_TIMES) == c.encode(plain)

@@ -58,6 +58,12 @@ async def test_cycle_can_start_from_an_upload_or_from_a_kind_that_users_submit(f
     assert (await fleet.define(text))["warnings"] == []
 
 
+async def test_shell_variable_is_a_warning_only_if_a_param_replaces_it(fleet):
+    text = "kinds: {play: {command: [sh, -c, '${HOME}/play ${size}'], populate: {pending: 1, vary: {size: [9]}}}}"
+    (warning,) = (await fleet.define(text))["warnings"]
+    assert warning.startswith("kinds.play.command: ${size} becomes")
+
+
 async def test_name_that_users_may_yet_upload_is_only_a_warning(fleet):
     (warning,) = (await fleet.define(INFERENCE))["warnings"]
     assert "nothing publishes 'uploads'" in warning
@@ -114,6 +120,12 @@ async def test_newer_key_is_rejected_while_a_voter_is_older(fleet, newer):
     await fleet.define(OLD)
     with pytest.raises(Refused, match=r"no support for kinds\.play\.\w+ .* older release: n3"):
         await fleet.define(OLD.replace("params", f"{newer}, params"))
+
+
+async def test_on_failure_of_a_loop_is_rejected_while_a_voter_is_older(fleet):
+    with_older_voter(fleet)
+    with pytest.raises(Refused, match=r"no support for loops\.main\.on_failure .* older release: n3"):
+        await fleet.define("kinds: {}\nloops: {main: {on_failure: pause, jobs: [{command: [x]}]}}")
 
 
 async def test_only_the_kinds_with_newer_keys_wait_in_the_file_of_a_node(fleet):
