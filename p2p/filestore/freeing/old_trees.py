@@ -14,13 +14,13 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
-from p2p.filestore.copying.bundles import MOST_TREES
 from p2p.filestore.freeing.keeper import ASK_AT_ONCE
 from p2p.filestore.storing.store import Held, Store
 
 # A sweep runs after this many deleted bytes and for at most this share of the time.
 # A node that lacks space sweeps immediately (`Keeper.make_room`).
 SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
+DROP_AT_ONCE = 100  # the most roots that a node accepts in a request line
 T = TypeVar("T")
 
 
@@ -118,8 +118,8 @@ def _drop_unused(store: Store, trees: Iterable[Held]) -> list[Held]:
 def _ask_to_drop(address: Address, roots: Sequence[str]) -> None:
     with closing(Link(address)) as link:
         try:
-            for at in range(0, len(roots), MOST_TREES):
-                link.post(f"/trees/drop?roots={','.join(roots[at : at + MOST_TREES])}")
+            for at in range(0, len(roots), DROP_AT_ONCE):
+                link.post(f"/trees/drop?roots={','.join(roots[at : at + DROP_AT_ONCE])}")
         except LinkRefused:  # the other node runs an older release, or this one is untrusted
             for root in roots:
                 with suppress(LinkRefused):
