@@ -26,11 +26,11 @@ WRITE_RISK = 3  # how much more often the leader is lost at a proposal than at a
 class Journal:
     """All nodes share this queue, and `Replica` stands for the copies of the other voters."""
 
-    def __init__(self, world: World, folder: Path) -> None:
+    def __init__(self, world: World, folder: Path, *, has_replica: bool = True) -> None:
         self._world = world
         self.state = open_queue(str(folder / "leader.db"))
         self.reader, self.bus = QueueReader(str(folder / "leader.db")), EventBus()
-        self.replica = Replica(world, str(folder / "replica.db"))
+        self.replica = Replica(world, str(folder / "replica.db")) if has_replica else None
         self.observers: list[Callable[[c.Command, Any, list[Event]], None]] = []
         self.leader: Access | None = None
         self.is_lost = asyncio.Event()
@@ -46,8 +46,11 @@ class Journal:
 
     def risk_leader(self, weight: float) -> None:
         if self.leader is not None and self._world.fault(weight * self._world.scenario.leader_loss):
-            self.leader = None
-            self.is_lost.set()
+            self.lose_leader()
+
+    def lose_leader(self) -> None:
+        self.leader = None
+        self.is_lost.set()
 
     def append(self, body: bytes) -> Future[Any]:
         future: Future[Any] = Future()
@@ -89,7 +92,8 @@ class Journal:
             for observer in self.observers:
                 observer(command, result, events)
         self.bus.publish(events)
-        self.replica.follow(entry, self.state)
+        if self.replica is not None:
+            self.replica.follow(entry, self.state)
         if entry[0] % CHECKPOINT_ENTRIES == 0:
             self.state.checkpoint()
         return result
@@ -97,7 +101,8 @@ class Journal:
     def close(self) -> None:
         self.reader.close()
         self.state.close()
-        self.replica.close()
+        if self.replica is not None:
+            self.replica.close()
 
 
 class Access:

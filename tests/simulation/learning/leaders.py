@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 
 from config.settings import QueueSettings
@@ -20,7 +21,6 @@ from p2p.loops.queue_populator import QueuePopulatorLoop
 from p2p.loops.scheduler import SchedulerLoop
 from p2p.system.tasks import wait_for_event
 from tests.simulation.learning.journal import Access, Journal
-from tests.simulation.learning.scenario import LEASE_SECONDS, TICK_SECONDS
 from tests.simulation.learning.world import World
 
 VOTERS = 3
@@ -30,6 +30,7 @@ class Node:
     """Keeps its memory between its terms, unless it crashes."""
 
     def __init__(self, world: World, journal: Journal) -> None:
+        self._world, scenario = world, world.scenario
         self.access = access = Access(world, journal)
         self.dispatcher = dispatcher = Dispatcher(
             journal=access,
@@ -38,20 +39,25 @@ class Node:
             kinds=Kinds({}, {}),
             clock=world.loop,
             bus=journal.bus,
-            lease_ms=LEASE_SECONDS * 1000,
-            suspect_ms=LEASE_SECONDS * 1000 // 2,
+            lease_ms=scenario.lease_seconds * 1000,
+            suspect_ms=scenario.lease_seconds * 1000 // 2,
         )
         dispatcher.submitter.validator.run = access.validate
-        scheduler, self.populator = Scheduler(dispatcher), Populator(dispatcher)
-        self.applier = Applier(dispatcher, scheduler, self.populator.warnings_about)
+        self.scheduler, self.populator = Scheduler(dispatcher), Populator(dispatcher)
+        self.applier = Applier(dispatcher, self.scheduler, self.populator.warnings_about)
         self._leads = asyncio.Event()
-        loops = (
-            SchedulerLoop(scheduler),
-            QueuePopulatorLoop(self.populator, TICK_SECONDS),
+        self._tasks: list[asyncio.Task[None]] = []
+        self.loops: list[Loop] = []
+        self.start(
+            SchedulerLoop(self.scheduler),
+            QueuePopulatorLoop(self.populator, scenario.tick_seconds),
             QueueMaintenanceLoop(dispatcher, QueueSettings()),
-            JobReaperLoop(dispatcher, JobReaperConfig(interval_seconds=TICK_SECONDS)),
+            JobReaperLoop(dispatcher, JobReaperConfig(interval_seconds=scenario.tick_seconds)),
         )
-        self._tasks = [world.spawn(self._run(loop)) for loop in loops]
+
+    def start(self, *loops: Loop) -> None:
+        self.loops += loops
+        self._tasks += [self._world.spawn(self._run(loop)) for loop in loops]
 
     async def _run(self, loop: Loop) -> None:
         """Like `Loop.run`, with the interval of the simulation."""
@@ -59,7 +65,7 @@ class Node:
             await self._leads.wait()
             with suppress(*TRANSIENT_ERRORS):
                 await loop.turn()
-            await wait_for_event(loop._poke, TICK_SECONDS)
+            await wait_for_event(loop._poke, self._world.scenario.tick_seconds)
             loop._poke.clear()
 
     async def lead(self) -> None:
@@ -77,10 +83,11 @@ class Node:
 
 
 class Leaders:
-    def __init__(self, world: World, journal: Journal) -> None:
-        self._world, self._journal = world, journal
-        self._nodes = [Node(world, journal) for _ in range(VOTERS)]
+    def __init__(self, world: World, journal: Journal, new_node: Callable[[World, Journal], Node] = Node) -> None:
+        self._world, self._journal, self._new_node = world, journal, new_node
+        self.nodes = [new_node(world, journal) for _ in range(VOTERS)]
         self._leader: Node | None = None
+        self.no_majority_until = 0.0  # delays the next election
 
     def current(self) -> Node:
         """Raises Refused (503) during an election."""
@@ -92,7 +99,7 @@ class Leaders:
         world, journal = self._world, self._journal
         while True:
             number = world.rng.randrange(VOTERS)
-            node = self._nodes[number]
+            node = self.nodes[number]
             journal.elect(node.access)
             await node.lead()
             self._leader, world.disturbed_at = node, world.now
@@ -101,10 +108,10 @@ class Leaders:
             if world.rng.random() < 0.5:
                 world.note("leader crashed")
                 node.crash()
-                self._nodes[number] = Node(world, journal)
+                self.nodes[number] = self._new_node(world, journal)
             else:
                 world.note("leader deposed")
                 await world.pause(1)  # until it notices
             node.step_down()
             journal.settle_lost_term()
-            await asyncio.sleep(world.rng.choice([0.5, 5, 60]))
+            await asyncio.sleep(max(world.rng.choice([0.5, 5, 60]), self.no_majority_until - world.now))

@@ -20,7 +20,6 @@ from coordination.scheduling.fit import Offer
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from tests.simulation.learning import programs
 from tests.simulation.learning.leaders import Leaders
-from tests.simulation.learning.scenario import HEARTBEAT_SECONDS, LEASE_SECONDS
 from tests.simulation.learning.world import World
 
 RETRY_SECONDS = 15
@@ -44,7 +43,7 @@ class Machine:
     def lose(self) -> None:
         """Its programs keep running unless the power is cut, so it may report their results much later."""
         world = self._world
-        self._back_at = world.now + LEASE_SECONDS * world.rng.choice([0.5, 1.3, 2, 4, 10])
+        self._back_at = world.now + world.scenario.lease_seconds * world.rng.choice([0.5, 1.3, 2, 4, 10])
         self._has_lost_power = world.rng.random() < POWER_CUT
         world.note("power cut" if self._has_lost_power else "machine unreachable", self.name)
 
@@ -61,15 +60,18 @@ class Machine:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _turn(self, leader: Dispatcher) -> None:
-        leader.files.report(FilesReport(self.name, "", 1, tuple(self._loop_states), whole=True))
+        self._report_files(leader)
         for step in self._world.rng.sample([self._report_results, self._send_heartbeat], 2):
             await step(leader)
         ends = [attempt.ends_at - self._world.now for attempt in self._attempts.values()]
-        seconds = max(min([HEARTBEAT_SECONDS, *ends]), 0.001)
+        seconds = max(min([self._world.scenario.heartbeat_seconds, *ends]), 0.001)
         if (free := self._world.scenario.slots - len(self._attempts)) > 0:
             await self._claim(leader, free, seconds)
         else:
             await asyncio.sleep(seconds)
+
+    def _report_files(self, leader: Dispatcher) -> None:
+        leader.files.report(FilesReport(self.name, "", 1, tuple(self._loop_states), whole=True))
 
     async def _report_results(self, leader: Dispatcher) -> None:
         ended = {key: one.result for key, one in self._attempts.items() if one.ends_at <= self._world.now}

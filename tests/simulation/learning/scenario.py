@@ -22,6 +22,9 @@ class Scenario(NamedTuple):
     leader_loss: float  # probability at each of the leader's calls
     failure: float  # probability that a program fails
     is_full_size: bool = False  # starts with the numbers of the guide's jobs.yaml, such as `keep: 2000`
+    tick_seconds: int = TICK_SECONDS  # the interval of the leader's loops
+    heartbeat_seconds: int = HEARTBEAT_SECONDS
+    lease_seconds: int = LEASE_SECONDS
 
 
 def draw(seed: int, seconds: float) -> Scenario:

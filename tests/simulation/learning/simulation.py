@@ -41,7 +41,7 @@ class Simulation:
         with (
             TemporaryDirectory() as folder,
             closing(Journal(self.world, Path(folder))) as self._journal,
-            _adapted_product(self.world.scenario.seed),
+            adapted_product(self.world.scenario.seed),
         ):
             self._oracle = Oracle(self.world, self._journal, self.ledger)
             self.world.run(self._main())
@@ -99,7 +99,7 @@ class Simulation:
 
 
 @contextmanager
-def _adapted_product(seed: int) -> Iterator[None]:
+def adapted_product(seed: int) -> Iterator[None]:
     """Job ids influence the delays of retries. The leader would log the errors that the faults cause."""
     logging.disable()
     try:

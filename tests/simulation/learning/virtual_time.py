@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from typing import Any
 
 from tests.simulation.world import Violation
 from tests.unit.coordination.drive import T0
@@ -28,6 +30,11 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def now_ms(self) -> int:
         return self._mono_ms + self.offset_ms
+
+    def run_in_executor(self, executor: object, work: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        future = self.create_future()
+        future.set_result(work(*args))
+        return future
 
     def select(self, timeout: float | None) -> tuple[()]:
         self._iterations = 0 if timeout else self._iterations + 1

@@ -1,0 +1,50 @@
+"""``python -m tests.simulation.year``: runs a fleet for a year, and prints a row for each month."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+
+from tests.simulation.copies.world import GB, MB
+from tests.simulation.learning.scenario import HOUR
+from tests.simulation.world import Violation
+from tests.simulation.year.simulation import Month, Plan, Simulation
+
+COLUMNS = ("month", "completed", "failures", "leaders", "alerts", "files, GB", "inodes", "queue, MB", "memory, MB")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seed", type=int, default=0, help="seed (default: 0)")
+    parser.add_argument("--months", type=int, default=12, help="duration (default: 12)")
+    parser.add_argument("--show", action="store_true", help="print the transcript")
+    asked = parser.parse_args()
+    story: list[str] = []
+
+    def print_month(month: Month) -> None:
+        sizes, seen = month
+        leaders = seen["leader crashed"] + seen["leader deposed"]
+        counts = (len(simulation.months), seen["completed"], seen["attempt failed"], leaders, seen["alert"])
+        files = (f"{sizes.bytes / GB:.1f}", f"{sizes.inodes:,.0f}")
+        _print_row(*map("{:,}".format, counts), *files, f"{sizes.database / MB:.2f}", f"{sizes.memory / MB:.2f}")
+
+    simulation = Simulation(Plan(asked.seed, asked.months), story if asked.show else None, print_month)
+    _print_row(*COLUMNS)
+    try:
+        simulation.run()
+    except Violation as violation:
+        print(*story, violation, sep="\n")
+        return 1
+    waits = (f"{work}: {seconds / HOUR:.0f} h" for work, seconds in simulation.progress.longest_wait.items())
+    print(*story, f"Longest time without a fault or a result: {'; '.join(waits)}", sep="\n")
+    print(f"No violation, {time.process_time():.0f} s of CPU time")
+    return 0
+
+
+def _print_row(*cells: str) -> None:
+    print(*(cell.rjust(11) for cell in cells), flush=True)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

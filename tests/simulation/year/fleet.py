@@ -1,0 +1,89 @@
+"""The jobs.yaml of the simulated fleets, and the work that it declares."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from tests.simulation.copies.world import MB
+from tests.simulation.learning.definitions import FOLDER, Definition
+from tests.simulation.learning.scenario import DAY, HOUR
+
+MACHINES, GPUS = 5, 5
+TIME_ZONE, NIGHTLY_CRON = "Europe/Berlin", "30 2 * * *"  # spring skips this time, and autumn repeats it
+NIGHTLY, LOOP = "nightly", "league"
+
+
+class Program(NamedTuple):
+    mean_seconds: float
+    size_bytes: int  # of its outputs
+    files: int
+
+
+# A job costs the real leader the same whatever its duration, so long jobs are what makes a year affordable.
+PROGRAMS = {
+    "selfplay": Program(6 * HOUR, 100 * MB, 100),
+    "training": Program(HOUR, 200 * MB, 4),
+    "gauntlet": Program(HOUR, 200 * MB, 4),
+    "report": Program(HOUR, 10 * MB, 10),
+    "match": Program(2 * HOUR, 10 * MB, 10),
+    "summary": Program(HOUR / 2, 10 * MB, 2),
+}
+# The self-play guide's file, with its counts divided by ten.
+GUIDE = Definition(players=30, window="last200", after=5, keeps=(200, 5, 5))
+
+
+class Work(NamedTuple):
+    """A series, a schedule or a loop. Without a fault, one of its jobs completes at least every `period_seconds`."""
+
+    name: str
+    kind: str
+    size: int | None
+    period_seconds: float
+
+    def __str__(self) -> str:
+        return self.name if self.size is None else f"{self.name} size={self.size}"
+
+
+def _series(kind: str, period_seconds: float) -> list[Work]:
+    return [Work(kind, kind, size, period_seconds) for size in GUIDE.sizes]
+
+
+SELFPLAY, TRAINING, GAUNTLET = _series("selfplay", 14 * HOUR), _series("training", DAY), _series("gauntlet", DAY)
+SCHEDULED, LOOPED = Work(NIGHTLY, "report", None, 31 * HOUR), Work(LOOP, "summary", None, 14 * HOUR)
+
+
+def declared_work(*, has_keep: bool) -> list[Work]:
+    return [*SELFPLAY, *TRAINING, *GAUNTLET, SCHEDULED, LOOPED] if has_keep else SELFPLAY
+
+
+def work_of(job: Mapping[str, Any], declared: list[Work]) -> Work | None:
+    """None for the loop's matches, whose success does not complete an iteration."""
+    size = int(job["command"][1])
+    return next((work for work in declared if work.kind == job["kind"] and work.size in (None, size)), None)
+
+
+def jobs_file(revision: int, *, has_keep: bool) -> str:
+    return json.dumps(_learning_fleet(revision) if has_keep else _plain_fleet(revision))
+
+
+def _learning_fleet(revision: int) -> dict[str, Any]:
+    kinds = {name: kind.as_yaml(revision) for name, kind in GUIDE.kinds.items()}
+    other = {"working_dir": FOLDER, "params": {"size": 9}, "outputs": ["out"], "keep": 5}
+    kinds |= {name: other | {"command": [f"./{name}", "{size}"]} for name in ("report", "match", "summary")}
+    kinds["report"] |= {"inputs": {"best": "best-9@latest"}, "publish": "report"}
+    for name, kind in kinds.items():
+        kind |= {"requires": {"gpus": 1}, "priority": 50 if name == "selfplay" else 60}
+    iteration = [{"kind": "match", "array": 2}, {"kind": "summary", "depends_on": ["#0"]}]
+    return {
+        "kinds": kinds,
+        "schedules": {NIGHTLY: {"cron": NIGHTLY_CRON, "timezone": TIME_ZONE, "job": {"kind": "report"}}},
+        "loops": {LOOP: {"jobs": iteration}},
+    }
+
+
+def _plain_fleet(revision: int) -> dict[str, Any]:
+    """Its outputs have no name and no `keep`, and nobody fetches them."""
+    players = GUIDE.kinds["selfplay"].as_yaml(revision) | {"requires": {"gpus": 1}}
+    return {"kinds": {"selfplay": {key: players[key] for key in players if key not in ("inputs", "publish", "keep")}}}

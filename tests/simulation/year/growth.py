@@ -1,0 +1,69 @@
+"""Measures what must not grow with age: the disks' bytes and inodes, the queue's database and the leader's memory."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+import sys
+from collections import Counter, deque
+from statistics import fmean
+from types import FunctionType, ModuleType
+from typing import NamedTuple
+
+from coordination.reads.reader import QueueReader
+from tests.simulation.world import Violation
+from tests.simulation.year.disks import Disks
+from tests.simulation.year.nodes import Node
+
+TOLERANCE = 0.1
+_FOREIGN = (type, ModuleType, asyncio.AbstractEventLoop, asyncio.Future, asyncio.Handle, logging.Logger)
+
+
+class Sizes(NamedTuple):
+    bytes: float
+    inodes: float
+    database: float  # bytes
+    memory: float  # bytes
+
+    @classmethod
+    def mean(cls, samples: list[Sizes]) -> Sizes:
+        return cls(*map(fmean, zip(*samples, strict=True)))
+
+
+def measure(disks: Disks, reader: QueueReader, leader: Node) -> Sizes:
+    """The database counts without its free pages, which only reflect its busiest day."""
+    ((database,),) = reader.query(
+        "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size",
+        (),
+    )
+    return Sizes(
+        sum(disk.used_bytes for disk in disks.existing()),
+        sum(disk.used_inodes for disk in disks.existing()),
+        database,
+        memory_by_owner(leader).total(),
+    )
+
+
+def memory_by_owner(leader: Node) -> Counter[str]:
+    """The bytes of the objects that the leader refers to, by the product's class that is nearest to each."""
+    sizes, seen = Counter[str](), set[int]()
+    waiting = deque((part, "") for part in (leader.dispatcher, *leader.loops))
+    while waiting:
+        item, owner = waiting.popleft()
+        module = type(item).__module__
+        if id(item) in seen or isinstance(item, _FOREIGN) or module.startswith("tests."):
+            continue
+        seen.add(id(item))
+        if module.startswith(("coordination.", "p2p.")) and not isinstance(item, tuple):
+            owner = type(item).__name__
+        sizes[owner] += sys.getsizeof(item)
+        parts = (item.__closure__ or ()) if isinstance(item, FunctionType) else gc.get_referents(item)
+        waiting.extend((part, owner) for part in (*parts, *(item if type(item) is dict else ())))
+    return sizes
+
+
+def compare(early: Sizes, late: Sizes) -> None:
+    for what, before, after in zip(Sizes._fields, early, late, strict=True):
+        if abs(after - before) > TOLERANCE * before:
+            raise Violation("growth", f"{what}: {before:,.0f} in the second month, and {after:,.0f} in the last")

@@ -1,0 +1,114 @@
+"""A leader of the learning simulation, with the real loops that copy files, free space and raise alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from config.settings import QueueSettings, Settings
+from coordination.alerts import AlertBook
+from coordination.daemon_types import DaemonState, DaemonType
+from coordination.events import EventBus
+from coordination.leader.file_expiry import FileExpiry
+from coordination.leader.monitoring.queue_stats import QueueStats
+from coordination.operations import Operations
+from coordination.queue.versions.keeping import Trimmed
+from p2p.cluster.membership.member import Member, State
+from p2p.loops.file_alerts import FileAlertsLoop
+from p2p.loops.file_copies import FileCopiesLoop
+from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
+from tests.simulation.copies.views import SETTINGS
+from tests.simulation.learning import leaders
+from tests.simulation.learning.journal import Journal
+from tests.simulation.learning.world import World
+from tests.simulation.year.disks import Disks
+
+NAME = "leader"  # it has no disk of its own
+
+
+class Node(leaders.Node):
+    def __init__(self, disks: Disks, settings: Settings, world: World, journal: Journal) -> None:
+        super().__init__(world, journal)
+        self._disks, self._journal = disks, journal
+        dispatcher, clock, peers = self.dispatcher, world.loop.time, _Peers(disks, settings.data_dir)
+        self.alerts = alerts = AlertBook(EventBus(), calm_seconds=settings.alerts.calm_seconds, monotonic=clock)
+        stats = QueueStats(lambda: journal.state.pending_total, world.loop.now_ms)
+        self._unsubscribe = journal.bus.subscribe(stats.on_events, joined=True)
+        operations = Operations(
+            dispatcher, self.populator, _DAEMONS, alerts, settings.health, _nothing, self.scheduler, queue_stats=stats
+        )
+        self.applier = operations.applier
+        dispatcher.members = lambda: list(disks.nodes)
+        dispatcher.hooks.trimmed.append(self._discard)
+        expiry = FileExpiry(dispatcher, QueueSettings(), SETTINGS.copies)
+        self.start(
+            FileCopiesLoop(peers, dispatcher, peers, NAME, monotonic=clock),
+            FileAlertsLoop(peers, dispatcher, alerts, node=NAME, expiry=expiry, monotonic=clock),
+            HealthMonitorLoop(operations, dispatcher, alerts, EventBus(), _DEAD_NODES, _PROBE, _PROBE, settings),
+        )
+
+    async def lead(self) -> None:
+        await super().lead()
+        self.alerts.on_leadership_gained(self.dispatcher.now_ms())
+
+    def step_down(self) -> None:
+        super().step_down()
+        self.alerts.on_leadership_lost()
+
+    def crash(self) -> None:
+        super().crash()
+        self._unsubscribe()
+
+    def _discard(self, trimmed: Trimmed) -> None:
+        """As `OldTrees.discard`. An absent node deletes its copy later."""
+        roots = set(trimmed.roots) - self._journal.reader.files.needed(trimmed.roots)
+        for disk in self._disks.existing():
+            self._disks.remove(roots if disk.is_up else (), disk)
+
+
+class _Peers:
+    """Stands for the leader's `NodeFiles` and its `Cluster`."""
+
+    settings = SETTINGS
+    network = SimpleNamespace(links_of=lambda node: SimpleNamespace(download_rate=None))
+
+    def __init__(self, disks: Disks, folder: Path) -> None:
+        self._disks, self.store = disks, SimpleNamespace(folder=folder, used_bytes=0)
+
+    def members(self) -> list[Member]:
+        return [
+            Member(disk.name, "", "", "", None, 0, 0, State.ALIVE if disk.is_up else State.DEAD)
+            for disk in self._disks.nodes.values()
+        ]
+
+    def others(self) -> list[str]:
+        return [disk.name for disk in self._disks.nodes.values() if disk.is_up]
+
+    def last_seen_age(self, node: str) -> float:
+        since = [since for (absent, _), since in self._disks.apart_since.items() if absent == node]
+        return self._disks.now - max(since)
+
+    def sites(self) -> dict[str, str]:
+        return dict.fromkeys(self._disks.nodes, "")
+
+    def voting(self) -> set[str]:
+        return {disk.name for disk in self._disks.existing()[: leaders.VOTERS]}
+
+    async def give(self, root: str, node: str, priority: object) -> str:
+        return "" if self._disks.fetch(root, self._disks.nodes[node]) else "it has no room, or cannot reach a holder"
+
+    async def give_bundle(self, roots: Sequence[str], node: str) -> set[str]:
+        return {root for root in roots if self._disks.fetch(root, self._disks.nodes[node])}
+
+
+async def _nothing(*args: Any, **options: Any) -> Any:
+    return {}
+
+
+# The parts of a node that watch processes and gossip.
+_RUNNING = SimpleNamespace(state=DaemonState.RUNNING, last_error=None)
+_DAEMONS: Any = SimpleNamespace(daemons={DaemonType.QUEUE_POPULATOR: _RUNNING}, as_json=dict)
+_DEAD_NODES: Any = SimpleNamespace(members=list, look=lambda now_ms: None)
+_PROBE: Any = SimpleNamespace(look=_nothing, how=None)

@@ -1,0 +1,118 @@
+"""One run: months of faults without an operator, under checks that run throughout."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+from config.settings import Settings
+from coordination.errors import Refused
+from tests.simulation.copies.world import GB
+from tests.simulation.learning.journal import Journal
+from tests.simulation.learning.leaders import Leaders
+from tests.simulation.learning.scenario import DAY, HOUR, MINUTE, Scenario
+from tests.simulation.learning.simulation import adapted_product
+from tests.simulation.learning.world import World
+from tests.simulation.year import fleet, growth
+from tests.simulation.year.deploys import Deploys
+from tests.simulation.year.disks import Disks
+from tests.simulation.year.faults import START, Faults
+from tests.simulation.year.growth import Sizes
+from tests.simulation.year.nodes import NAME, Node
+from tests.simulation.year.progress import Progress
+
+TICK_SECONDS, LEASE_SECONDS = 20 * MINUTE, 50 * MINUTE
+FAILURE, LEADER_LOSS = 0.02, 0.005  # probabilities, as in the learning simulation's `Scenario`
+
+
+class Plan(NamedTuple):
+    seed: int = 0
+    months: int = 12
+    month_days: float = 30.5
+    has_keep: bool = True
+    capacity: tuple[int, int] = (200 * GB, 1_000_000)  # of each disk, in bytes and inodes
+    faults: tuple[str, ...] | None = None  # those of each month; None: all
+
+
+class Month(NamedTuple):
+    sizes: Sizes  # the mean of its days
+    seen: Counter[str]
+
+
+class Simulation:
+    def __init__(self, plan: Plan, story: list[str] | None = None, on_month: Callable[[Month], None] = lambda _: None):
+        self._plan, self._on_month = plan, on_month
+        scenario = Scenario(plan.seed, 0, fleet.MACHINES, fleet.GPUS, 0, 0, LEADER_LOSS, FAILURE)
+        timing = {"tick_seconds": TICK_SECONDS, "heartbeat_seconds": TICK_SECONDS, "lease_seconds": LEASE_SECONDS}
+        self.world = world = World(scenario._replace(**timing), story)
+        world.has_faults, world.loop.offset_ms = False, round(START.timestamp() * 1000)
+        self.disks = Disks(plan.seed, world.loop)
+        self.progress = Progress(world, fleet.declared_work(has_keep=plan.has_keep))
+        self.months: list[Month] = []
+        self._samples: list[Sizes] = []
+
+    def run(self) -> list[Month]:
+        """Raises Violation."""
+        with (
+            TemporaryDirectory() as folder,
+            closing(Journal(self.world, Path(folder), has_replica=False)) as self.journal,
+            adapted_product(self._plan.seed),
+        ):
+            self.world.run(self._main(Settings(node_id=NAME, host="localhost", data_dir=folder)))
+        return self.months
+
+    async def _main(self, settings: Settings) -> None:
+        world, plan, journal = self.world, self._plan, self.journal
+        self.leaders = leaders = Leaders(world, journal, partial(Node, self.disks, settings))
+        deploys = Deploys(leaders, self.disks, has_keep=plan.has_keep)
+        faults = Faults(world, journal, leaders, self.disks, deploys, self.progress, plan.capacity)
+        journal.observers.append(self.progress.on_entry)
+        for _ in range(fleet.MACHINES):
+            faults.add_machine()
+        for part in (leaders.run(), self._watch(), self._measure(), faults.miss_the_repeated_hour()):
+            world.spawn(part)
+        await deploys.apply()
+        for month in range(plan.months):
+            # A new leader would hide what grows in memory, so the last one serves for half of the run.
+            faults.changes_leaders = month < plan.months / 2
+            await self._run_month(month, faults)
+        if plan.has_keep and plan.months > 2:
+            growth.compare(self.months[1].sizes, self.months[-1].sizes)
+
+    async def _run_month(self, month: int, faults: Faults) -> None:
+        """Every month has the same faults in another order, so that the months are comparable."""
+        world, seen_before, self._samples = self.world, self.world.seen.copy(), []
+        chosen = [(name, fault) for name, fault in faults.all().items() if name in (self._plan.faults or [name])]
+        world.rng.shuffle(chosen)
+        month_seconds = self._plan.month_days * DAY
+        for number, (name, fault) in enumerate(chosen, 1):
+            await asyncio.sleep(world.rng.uniform(0, 3 * HOUR))
+            world.note(name)
+            await fault()
+            await asyncio.sleep((month + number / len(chosen)) * month_seconds - world.now)
+        self.months.append(Month(Sizes.mean(self._samples), world.seen - seen_before))
+        self._on_month(self.months[-1])
+
+    async def _watch(self) -> None:
+        """Also copies the leader's alerts to the other voters, as `AlertWatchLoop` does."""
+        while True:
+            await asyncio.sleep(TICK_SECONDS)
+            alerts = None
+            with suppress(Refused):
+                leader = self.leaders.current()
+                alerts = leader.alerts.standing()
+                for node in self.leaders.nodes:
+                    node.alerts.replace_shadow(leader.alerts.shared() if node is not leader else ())
+            self.progress.check(alerts)
+
+    async def _measure(self) -> None:
+        while True:
+            await asyncio.sleep(DAY)
+            with suppress(Refused):
+                self._samples.append(growth.measure(self.disks, self.journal.reader, self.leaders.current()))
