@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from itertools import count
@@ -104,6 +105,6 @@ BUGS = {
 }
 
 
-def planted(name: str) -> AbstractContextManager[Any]:
+def planted(name: str, bugs: Mapping[str, Bug] = BUGS) -> AbstractContextManager[Any]:
     """An empty name plants nothing."""
-    return patch.object(*BUGS[name][:3]) if name else nullcontext()
+    return patch.object(*bugs[name][:3]) if name else nullcontext()

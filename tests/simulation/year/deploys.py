@@ -16,23 +16,28 @@ from tests.simulation.learning.programs import root_of
 from tests.simulation.year import fleet
 from tests.simulation.year.disks import Disks, Tree
 from tests.simulation.year.fleet import Work
+from tests.simulation.year.progress import Progress
 
 FOLDER_BYTES, FOLDER_FILES = 20 * MB, 200
 
 
 class Deploys:
-    def __init__(self, leaders: Leaders, disks: Disks, *, has_keep: bool) -> None:
-        self._leaders, self._disks, self._has_keep = leaders, disks, has_keep
+    def __init__(self, leaders: Leaders, disks: Disks, progress: Progress, *, has_keep: bool) -> None:
+        self._leaders, self._disks, self._progress, self._has_keep = leaders, disks, progress, has_keep
         self._broken: dict[str, list[Work]] = {}  # by the root of the folder
 
     def breaks(self, job: Mapping[str, Any]) -> bool:
         return fleet.work_of(job, self._broken[job["working_dir"]]) is not None
 
+    def is_current(self, job: Mapping[str, Any]) -> bool:
+        return job["working_dir"] == next(reversed(self._broken))
+
     async def apply(self, broken: Collection[Work] = ()) -> None:
         """Repeats the request until a leader has acknowledged it."""
         revision = len(self._broken)
-        folder = Tree(root_of(FOLDER, revision), DEFINITION, FOLDER_BYTES, inodes=FOLDER_FILES)
+        folder = Tree(root_of(FOLDER, revision), DEFINITION, FOLDER_BYTES, files=FOLDER_FILES)
         self._broken[folder.root] = list(broken)
+        self._progress.on_deploy()
         text = fleet.jobs_file(revision, has_keep=self._has_keep)
         kinds = Kinds.parse(text).with_folders({FOLDER: {"working_dir": folder.root}})
         while True:

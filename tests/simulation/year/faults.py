@@ -7,6 +7,12 @@ from collections.abc import Awaitable, Callable, Collection
 from datetime import UTC, datetime
 from functools import partial
 from itertools import count
+from typing import NamedTuple
+
+from coordination.alert_catalogue import NO_WORKER
+from coordination.space.amounts import Space
+from tests.simulation.world import Violation
+from tests.simulation.year.results import Results
 
 from p2p.cluster.membership.config import MembershipConfig
 from tests.simulation.learning.journal import Journal
@@ -21,7 +27,11 @@ from tests.simulation.year.progress import Progress
 
 START = datetime(2026, 10, 23, 12, tzinfo=UTC)
 REPEATED_HOUR = datetime(2026, 10, 25, 1, tzinfo=UTC)  # 02:00 in Berlin, for the second time
-Fault = Callable[[], Awaitable[None]]
+
+
+class Fault(NamedTuple):
+    seconds: float
+    run: Callable[[float], Awaitable[None]]  # gets `seconds`
 
 
 class Faults:
@@ -33,80 +43,79 @@ class Faults:
         disks: Disks,
         deploys: Deploys,
         progress: Progress,
-        capacity: tuple[int, int],
+        results: Results,
+        capacity: Space,
     ) -> None:
-        """`capacity` is that of each disk, in bytes and inodes."""
+        """`capacity` is that of each disk."""
         self._world, self._journal, self._leaders = world, journal, leaders
-        self._disks, self._deploys, self._progress, self._capacity = disks, deploys, progress, capacity
+        self._disks, self._deploys, self._progress, self._results = disks, deploys, progress, results
+        self._capacity = capacity
         self._machines: dict[Machine, asyncio.Task[None]] = {}
         self._numbers = count(1)
         self.changes_leaders = True
 
     def all(self) -> dict[str, Fault]:
-        faults: dict[str, Fault] = {
-            "short outages": self._short_outages,
-            "long outage": self._long_outage,
-            "power cut of all machines": self._power_cut,
-            "lost machine": self._lose_machine,
-            "new leaders": self._lose_leaders,
-            "clock ahead": partial(self._step_clock, 3 * DAY),
-            "clock behind": partial(self._step_clock, -3 * DAY),
-        }
         downstream = [*TRAINING, *GAUNTLET]
-        for name, broken, starved in (
-            ("players", SELFPLAY, downstream),
-            ("players of one size", SELFPLAY[1:], downstream[1::2]),
-            ("training", TRAINING, GAUNTLET),
-            ("schedule", [SCHEDULED], []),
-            ("loop", [LOOPED], []),
-        ):
-            if broken[0] in self._progress.declared:
-                faults[f"broken {name}"] = partial(self._deploy_broken, broken, starved)
+        faults = {
+            "short outages": Fault(9 * HOUR, self._short_outages),
+            "long outage": Fault(26 * HOUR, self._long_outage),
+            "power cut of all machines": Fault(8 * HOUR, self._power_cut),
+            "lost machine": Fault(6 * HOUR, self._lose_machine),
+            "new leaders": Fault(6 * HOUR, self._lose_leaders),
+            "clock ahead": Fault(6 * HOUR, partial(self._step_clock, 3 * DAY)),
+            "clock behind": Fault(6 * HOUR, partial(self._step_clock, -3 * DAY)),
+            "broken players": Fault(DAY, partial(self._deploy_broken, SELFPLAY, downstream)),
+        }
+        if LOOPED in self._progress.declared:
+            faults["broken training"] = Fault(DAY, partial(self._deploy_broken, TRAINING, GAUNTLET))
+            faults["broken size, loop and schedule"] = Fault(4.5 * DAY, self._deploy_with_overlooked_schedule)
         return faults
 
     # -- machines ------------------------------------------------------------------------------------------------------
 
     def add_machine(self) -> None:
         name = f"gpu-{next(self._numbers):03}"
-        disk = Disk(name, "", name, capacity_bytes=self._capacity[0], capacity_inodes=self._capacity[1])
+        disk = Disk(name, "", name, capacity_bytes=self._capacity.bytes, capacity_inodes=self._capacity.inodes)
         self._disks.change("joined", [disk])
-        machine = Machine(self._world, self._leaders, self._disks, disk, self._deploys, self._progress)
+        machine = Machine(self._world, self._leaders, self._disks, disk, self._deploys, self._progress, self._results)
         self._machines[machine] = self._world.spawn(machine.run())
 
     def _any_machine(self) -> Machine:
         return self._world.rng.choice(list(self._machines))
 
-    async def _short_outages(self) -> None:
-        for seconds in (50, HOUR / 2, 2 * HOUR):
-            self._any_machine().disconnect(seconds, loses_power=self._world.rng.random() < 0.5)
-            await asyncio.sleep(seconds + 2 * HOUR)
+    async def _short_outages(self, seconds: float) -> None:
+        for away_seconds in (50, HOUR / 2, 2 * HOUR):
+            self._any_machine().disconnect(away_seconds, loses_power=self._world.rng.random() < 0.5)
+            await asyncio.sleep(seconds / 3)
 
-    async def _long_outage(self) -> None:
+    async def _long_outage(self, seconds: float) -> None:
         """The leader forgets a machine after a day."""
-        self._any_machine().disconnect(26 * HOUR, loses_power=False)
-        await asyncio.sleep(26 * HOUR)
+        self._any_machine().disconnect(seconds, loses_power=False)
+        await asyncio.sleep(seconds)
 
-    async def _power_cut(self) -> None:
+    async def _power_cut(self, seconds: float) -> None:
         with self._progress.hindered(self._progress.declared):
             for machine in self._machines:
-                machine.disconnect(8 * HOUR, loses_power=True)
-            await asyncio.sleep(8 * HOUR)
+                machine.disconnect(seconds, loses_power=True)
+            await asyncio.sleep(seconds)
+        if NO_WORKER.name not in self._progress.alerts:
+            raise Violation("no alert", f"all machines were off for {seconds / HOUR:.0f} h")
 
-    async def _lose_machine(self) -> None:
+    async def _lose_machine(self, seconds: float) -> None:
         machine = self._any_machine()
         self._machines.pop(machine).cancel()
         self._disks.lose(machine.disk)
         self._world.loop.call_later(MembershipConfig().tombstone_seconds, self._disks.forget, machine.disk)
-        await asyncio.sleep(6 * HOUR)
+        await asyncio.sleep(seconds)
         self.add_machine()
 
     # -- leaders and clocks --------------------------------------------------------------------------------------------
 
-    async def _lose_leaders(self) -> None:
+    async def _lose_leaders(self, seconds: float) -> None:
         """For some hours, any call may lose the leader or stall."""
         self._change_leader()
         self._world.has_faults = self.changes_leaders
-        await asyncio.sleep(6 * HOUR)
+        await asyncio.sleep(seconds)
         self._world.has_faults = False
 
     def _change_leader(self) -> None:
@@ -120,20 +129,27 @@ class Faults:
         self._leaders.no_majority_until = back_at
         self._journal.lose_leader()
 
-    async def _step_clock(self, seconds: int) -> None:
-        """The clock is wrong for six hours, and is then corrected."""
+    async def _step_clock(self, step_seconds: int, seconds: float) -> None:
+        """The clock is wrong for a while, and is then corrected."""
         with self._progress.hindered([SCHEDULED]):
-            self._world.loop.offset_ms += seconds * 1000
-            await asyncio.sleep(6 * HOUR)
-            self._world.loop.offset_ms -= seconds * 1000
+            self._world.loop.offset_ms += step_seconds * 1000
+            await asyncio.sleep(seconds)
+            self._world.loop.offset_ms -= step_seconds * 1000
 
     # -- deploys -------------------------------------------------------------------------------------------------------
 
-    async def _deploy_broken(self, broken: Collection[Work], starved: Collection[Work]) -> None:
+    async def _deploy_broken(self, broken: list[Work], starved: list[Work], seconds: float, unfixed: Collection[Work] = ()) -> None:
         """The leader changes shortly before the fix, when the alert is active."""
         with self._progress.hindered([*broken, *starved]):
-            await self._deploys.apply(broken)
-            await asyncio.sleep(DAY - 2 * HOUR)
+            await self._deploys.apply([*broken, *unfixed])
+            await asyncio.sleep(seconds - 2 * HOUR)
             self._change_leader()
             await asyncio.sleep(2 * HOUR)
+            await self._deploys.apply(unfixed)
+
+    async def _deploy_with_overlooked_schedule(self, seconds: float) -> None:
+        """One failed night raises no alert, so the next day's fix leaves the schedule broken."""
+        with self._progress.hindered([SCHEDULED]):
+            await self._deploy_broken([SELFPLAY[1], LOOPED], [TRAINING[1], GAUNTLET[1]], DAY, unfixed=[SCHEDULED])
+            await asyncio.sleep(seconds - DAY)
             await self._deploys.apply()

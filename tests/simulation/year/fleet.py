@@ -6,13 +6,16 @@ import json
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from tests.simulation.copies.world import MB
+from coordination.space.amounts import Space, of_tree
+from tests.simulation.copies.views import SETTINGS
+from tests.simulation.copies.world import GB, MB
 from tests.simulation.learning.definitions import FOLDER, Definition
 from tests.simulation.learning.scenario import DAY, HOUR
 
 MACHINES, GPUS = 5, 5
 TIME_ZONE, NIGHTLY_CRON = "Europe/Berlin", "30 2 * * *"  # spring skips this time, and autumn repeats it
 NIGHTLY, LOOP = "nightly", "league"
+BROKEN = "ImportError: broken"  # the error of a broken deploy
 
 
 class Program(NamedTuple):
@@ -27,7 +30,7 @@ PROGRAMS = {
     "training": Program(HOUR, 200 * MB, 4),
     "gauntlet": Program(HOUR, 200 * MB, 4),
     "report": Program(HOUR, 10 * MB, 10),
-    "match": Program(2 * HOUR, 10 * MB, 10),
+    "match": Program(HOUR, 10 * MB, 10),
     "summary": Program(HOUR / 2, 10 * MB, 2),
 }
 # The self-play guide's file, with its counts divided by ten.
@@ -35,12 +38,14 @@ GUIDE = Definition(players=30, window="last200", after=5, keeps=(200, 5, 5))
 
 
 class Work(NamedTuple):
-    """A series, a schedule or a loop. Without a fault, one of its jobs completes at least every `period_seconds`."""
+    """A series, a schedule or a loop. Without a fault, one of its jobs completes at least every `period_seconds`. If
+    they keep failing, an alert says so within `alert_seconds`."""
 
     name: str
     kind: str
     size: int | None
     period_seconds: float
+    alert_seconds: float = 12 * HOUR
 
     def __str__(self) -> str:
         return self.name if self.size is None else f"{self.name} size={self.size}"
@@ -51,7 +56,8 @@ def _series(kind: str, period_seconds: float) -> list[Work]:
 
 
 SELFPLAY, TRAINING, GAUNTLET = _series("selfplay", 14 * HOUR), _series("training", DAY), _series("gauntlet", DAY)
-SCHEDULED, LOOPED = Work(NIGHTLY, "report", None, 31 * HOUR), Work(LOOP, "summary", None, 14 * HOUR)
+SCHEDULED = Work(NIGHTLY, "report", None, 31 * HOUR, alert_seconds=52 * HOUR)
+LOOPED = Work(LOOP, "summary", None, 14 * HOUR, alert_seconds=18 * HOUR)
 
 
 def declared_work(*, has_keep: bool) -> list[Work]:
@@ -62,6 +68,18 @@ def work_of(job: Mapping[str, Any], declared: list[Work]) -> Work | None:
     """None for the loop's matches, whose success does not complete an iteration."""
     size = int(job["command"][1])
     return next((work for work in declared if work.kind == job["kind"] and work.size in (None, size)), None)
+
+
+LARGE_DISK = Space(200 * GB, 1_000_000)
+
+
+def disk_for(days: float, resource: str) -> Space:
+    """A disk with which the fleet can store the players' outputs of so many days, in "bytes" or in "inodes"."""
+    seconds, size_bytes, files = PROGRAMS["selfplay"]
+    stored = of_tree(size_bytes, files) * (SETTINGS.copies * GPUS * days * DAY / seconds)
+    if resource == "bytes":
+        return Space(int(stored.bytes / SETTINGS.disk_share), LARGE_DISK.inodes)
+    return Space(LARGE_DISK.bytes, int(stored.inodes / 0.9))  # a node reserves a tenth
 
 
 def jobs_file(revision: int, *, has_keep: bool) -> str:
@@ -79,7 +97,7 @@ def _learning_fleet(revision: int) -> dict[str, Any]:
     return {
         "kinds": kinds,
         "schedules": {NIGHTLY: {"cron": NIGHTLY_CRON, "timezone": TIME_ZONE, "job": {"kind": "report"}}},
-        "loops": {LOOP: {"jobs": iteration}},
+        "loops": {LOOP: {"jobs": iteration, "on_failure": "retry"}},
     }
 
 

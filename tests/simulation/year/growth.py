@@ -17,6 +17,7 @@ from tests.simulation.year.disks import Disks
 from tests.simulation.year.nodes import Node
 
 TOLERANCE = 0.1
+NOISE_BYTES = 20_000  # in the memory of one class
 _FOREIGN = (type, ModuleType, asyncio.AbstractEventLoop, asyncio.Future, asyncio.Handle, logging.Logger)
 
 
@@ -31,17 +32,17 @@ class Sizes(NamedTuple):
         return cls(*map(fmean, zip(*samples, strict=True)))
 
 
-def measure(disks: Disks, reader: QueueReader, leader: Node) -> Sizes:
+def measure(disks: Disks, reader: QueueReader, memory: Counter[str]) -> Sizes:
     """The database counts without its free pages, which only reflect its busiest day."""
     ((database,),) = reader.query(
         "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size",
         (),
     )
     return Sizes(
-        sum(disk.used_bytes for disk in disks.existing()),
-        sum(disk.used_inodes for disk in disks.existing()),
+        sum(disk.used.bytes for disk in disks.existing()),
+        sum(disk.used.inodes for disk in disks.existing()),
         database,
-        memory_by_owner(leader).total(),
+        memory.total(),
     )
 
 
@@ -61,6 +62,14 @@ def memory_by_owner(leader: Node) -> Counter[str]:
         parts = (item.__closure__ or ()) if isinstance(item, FunctionType) else gc.get_referents(item)
         waiting.extend((part, owner) for part in (*parts, *(item if type(item) is dict else ())))
     return sizes
+
+
+def compare_memory(early: list[Counter[str]], late: list[Counter[str]]) -> None:
+    """Most of the memory is in buffers of a fixed size, which would hide the growth of a small dictionary."""
+    for owner in late[-1]:
+        before, after = max(day[owner] for day in early), min(day[owner] for day in late)
+        if after > before * (1 + TOLERANCE) + NOISE_BYTES:
+            raise Violation("growth", f"memory of {owner}: {before:,} in the second month, and {after:,} in the last")
 
 
 def compare(early: Sizes, late: Sizes) -> None:

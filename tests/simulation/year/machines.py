@@ -19,10 +19,13 @@ from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.programs import root_of
 from tests.simulation.learning.world import World
 from tests.simulation.year.deploys import Deploys
-from tests.simulation.year.disks import Disk, Disks, Tree
-from tests.simulation.year.fleet import PROGRAMS
+from tests.simulation.year.disks import RESERVE_BYTES, Disk, Disks, Tree
+from tests.simulation.year.fleet import BROKEN, PROGRAMS
+from tests.simulation.year.results import Results
+from tests.simulation.world import Violation
+from coordination.space.node_plan import Folder
 from tests.simulation.year.progress import Progress
-from tests.simulation.year.space import Space
+from tests.simulation.year.keeper import Keeper
 
 CRASH_SECONDS = 60.0
 LOG_BYTES, LOG_FILES = MB, 2
@@ -31,11 +34,11 @@ WINNING = 0.7  # the share of the gauntlets that publish
 
 class Machine(machines.Machine):
     def __init__(
-        self, world: World, leaders: Leaders, disks: Disks, disk: Disk, deploys: Deploys, progress: Progress
+        self, world: World, leaders: Leaders, disks: Disks, disk: Disk, deploys: Deploys, progress: Progress, results: Results
     ) -> None:
         super().__init__(world, leaders, disk.name)
         self.disk, self._disks, self._deploys, self._progress = disk, disks, deploys, progress
-        self._space = Space(world, disks, disk)
+        self._keeper, self._results = Keeper(disks, disk), results
         self._gpus = tuple(
             GpuOffer(uuid=f"GPU-{disk.name}-{index}", memory_mb=40_000, memory_free_mb=40_000) for index in range(world.scenario.slots)
         )
@@ -50,16 +53,16 @@ class Machine(machines.Machine):
         if not self.disk.is_up:
             self._disks.change("reconnected", [self.disk], is_up=True)
         self._jobs = {key: self._jobs[key] for key in self._attempts}
-        await self._space.tidy(leader)
+        await self._keeper.tidy(leader)
         await super()._turn(leader)
 
     def _report_files(self, leader: Dispatcher) -> None:
         disk = self.disk
         changed, disk.unreported = disk.unreported, set()
-        gained, self._reports = changed & disk.used_at.keys(), self._reports + 1
-        report = FilesReport(self.name, "", self._reports, tuple(gained), tuple(changed - gained), **self._space.report())
+        gained, self._reports = changed & disk.held.keys(), self._reports + 1
+        report = FilesReport(self.name, "", self._reports, tuple(gained), tuple(changed - gained), free_bytes=max(disk.room().bytes, 0), space=self._keeper.space)
         if not leader.files.report(report):
-            leader.files.report(report._replace(gained=tuple(disk.used_at), lost=(), whole=True))
+            leader.files.report(report._replace(gained=tuple(disk.held), lost=(), whole=True))
 
     def _offer(self, slots: int) -> Offer:
         is_total = slots == len(self._gpus)
@@ -75,7 +78,7 @@ class Machine(machines.Machine):
             world.note("inputs not fetched", *key)
             done, seconds = _failed(done, "its inputs cannot be fetched"), CRASH_SECONDS
         elif self._deploys.breaks(job):
-            done, seconds = _failed(done, "ImportError: broken"), CRASH_SECONDS
+            done, seconds = _failed(done, BROKEN), CRASH_SECONDS
         elif world.rng.random() < world.scenario.failure:
             done, seconds = _failed(done, "it has crashed"), seconds * world.rng.random()
         elif job["kind"] == "gauntlet":
@@ -86,22 +89,32 @@ class Machine(machines.Machine):
         for key, attempt in list(self._attempts.items()):
             if attempt.ends_at > self._world.now:
                 continue
-            done = self._with_outputs(attempt.result) if attempt.result.ok else attempt.result
-            has_logs = self._disks.write(Tree(logs := root_of("logs", key), OUTPUTS, LOG_BYTES, inodes=LOG_FILES), self.disk)
+            job = self._jobs[key]
+            done = self._with_outputs(job, attempt.result) if attempt.result.ok else attempt.result
+            logs = self._write(root_of("logs", key), LOG_BYTES, LOG_FILES)
             self._report_files(leader)
             (refusal,) = await leader.results.finish((done,))
             del self._attempts[key]
+            self.disk.folders.add(Folder(leader.now_ms() / 1000, str(key), failed=not done.ok))
             if refusal is None:
-                self._progress.on_result(self._jobs[key], ok=done.ok)
-            if has_logs:
-                await leader.reports.keep_logs(self.name, logs, [c.AttemptLog(*key, 0, LOG_BYTES, leader.now_ms(), True)])
+                self._progress.on_result(job, done, is_current=self._deploys.is_current(job))
+                self._results.on_result(done)
+            await leader.reports.keep_logs(self.name, logs, [c.AttemptLog(*key, 0, LOG_BYTES, leader.now_ms(), True)])
 
-    def _with_outputs(self, done: c.AttemptDone) -> c.AttemptDone:
-        _, size_bytes, files = PROGRAMS[self._jobs[done.id, done.attempt]["kind"]]
-        tree = Tree(root_of(done.id, done.attempt), OUTPUTS, size_bytes, inodes=files)
-        if not self._disks.write(tree, self.disk):
-            return _failed(done, "there is no room for its outputs")
-        return done._replace(outputs=Outputs(tree.root, size_bytes, files).packed())
+    def _with_outputs(self, job: Mapping[str, Any], done: c.AttemptDone) -> c.AttemptDone:
+        _, size_bytes, files = PROGRAMS[job["kind"]]
+        root = self._write(root_of(done.id, done.attempt), size_bytes, files)
+        return done._replace(outputs=Outputs(root, size_bytes, files).packed())
+
+    def _write(self, root: str, size_bytes: int, files: int) -> str:
+        """A real node would stop taking jobs when it reaches its reserve."""
+        is_stored = self._disks.write(Tree(root, OUTPUTS, size_bytes, files=files), self.disk)
+        measured = self.disk.measure()
+        if not is_stored or measured.reserve(RESERVE_BYTES) - measured.free:
+            raise Violation("stopped for space", f"{self.name} has only {measured.free} free")
+        if len(self._disks.trees[root].holders) < min(SETTINGS.copies, sum(disk.is_up for disk in self._disks.existing())):
+            raise Violation("stopped for space", f"no node has room for a second copy of the outputs of {self.name}")
+        return root
 
 
 def _failed(done: c.AttemptDone, error: str) -> c.AttemptDone:

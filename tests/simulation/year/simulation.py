@@ -7,13 +7,15 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from config.settings import Settings
 from coordination.errors import Refused
-from tests.simulation.copies.world import GB
+from coordination.space.amounts import Space
+from tests.simulation.year.results import Results
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.scenario import DAY, HOUR, MINUTE, Scenario
@@ -28,6 +30,7 @@ from tests.simulation.year.nodes import NAME, Node
 from tests.simulation.year.progress import Progress
 
 TICK_SECONDS, LEASE_SECONDS = 20 * MINUTE, 50 * MINUTE
+MEMORY_DAYS = 4
 FAILURE, LEADER_LOSS = 0.02, 0.005  # probabilities, as in the learning simulation's `Scenario`
 
 
@@ -36,13 +39,14 @@ class Plan(NamedTuple):
     months: int = 12
     month_days: float = 30.5
     has_keep: bool = True
-    capacity: tuple[int, int] = (200 * GB, 1_000_000)  # of each disk, in bytes and inodes
+    capacity: Space = fleet.LARGE_DISK  # of each disk
     faults: tuple[str, ...] | None = None  # those of each month; None: all
 
 
 class Month(NamedTuple):
     sizes: Sizes  # the mean of its days
     seen: Counter[str]
+    memory: list[Counter[str]]  # samples of `memory_by_owner`
 
 
 class Simulation:
@@ -55,7 +59,9 @@ class Simulation:
         self.disks = Disks(plan.seed, world.loop)
         self.progress = Progress(world, fleet.declared_work(has_keep=plan.has_keep))
         self.months: list[Month] = []
-        self._samples: list[Sizes] = []
+        self._results = Results(world, self.disks, has_keep=plan.has_keep)
+        self._samples: list[Sizes] = []  # of this month
+        self._memory: list[Counter[str]] = []
 
     def run(self) -> list[Month]:
         """Raises Violation."""
@@ -70,9 +76,9 @@ class Simulation:
     async def _main(self, settings: Settings) -> None:
         world, plan, journal = self.world, self._plan, self.journal
         self.leaders = leaders = Leaders(world, journal, partial(Node, self.disks, settings))
-        deploys = Deploys(leaders, self.disks, has_keep=plan.has_keep)
-        faults = Faults(world, journal, leaders, self.disks, deploys, self.progress, plan.capacity)
-        journal.observers.append(self.progress.on_entry)
+        deploys = Deploys(leaders, self.disks, self.progress, has_keep=plan.has_keep)
+        faults = Faults(world, journal, leaders, self.disks, deploys, self.progress, self._results, plan.capacity)
+        journal.observers += [self.progress.on_entry, self._results.on_entry]
         for _ in range(fleet.MACHINES):
             faults.add_machine()
         for part in (leaders.run(), self._watch(), self._measure(), faults.miss_the_repeated_hour()):
@@ -81,38 +87,44 @@ class Simulation:
         for month in range(plan.months):
             # A new leader would hide what grows in memory, so the last one serves for half of the run.
             faults.changes_leaders = month < plan.months / 2
-            await self._run_month(month, faults)
+            await self._run_month(faults)
         if plan.has_keep and plan.months > 2:
+            growth.compare_memory(self.months[1].memory, self.months[-1].memory)
             growth.compare(self.months[1].sizes, self.months[-1].sizes)
 
-    async def _run_month(self, month: int, faults: Faults) -> None:
+    async def _run_month(self, faults: Faults) -> None:
         """Every month has the same faults in another order, so that the months are comparable."""
-        world, seen_before, self._samples = self.world, self.world.seen.copy(), []
+        world, seen_before, month_seconds = self.world, self.world.seen.copy(), self._plan.month_days * DAY
+        self._samples, self._memory = [], []
         chosen = [(name, fault) for name, fault in faults.all().items() if name in (self._plan.faults or [name])]
+        calm_seconds = (month_seconds - sum(fault.seconds for _, fault in chosen)) / len(chosen)
         world.rng.shuffle(chosen)
-        month_seconds = self._plan.month_days * DAY
-        for number, (name, fault) in enumerate(chosen, 1):
-            await asyncio.sleep(world.rng.uniform(0, 3 * HOUR))
+        for name, fault in chosen:
+            await asyncio.sleep(calm_seconds)
             world.note(name)
-            await fault()
-            await asyncio.sleep((month + number / len(chosen)) * month_seconds - world.now)
-        self.months.append(Month(Sizes.mean(self._samples), world.seen - seen_before))
+            await fault.run(fault.seconds)
+        self.months.append(Month(Sizes.mean(self._samples), world.seen - seen_before, self._memory))
         self._on_month(self.months[-1])
 
     async def _watch(self) -> None:
         """Also copies the leader's alerts to the other voters, as `AlertWatchLoop` does."""
         while True:
             await asyncio.sleep(TICK_SECONDS)
-            alerts = None
             with suppress(Refused):
                 leader = self.leaders.current()
-                alerts = leader.alerts.standing()
                 for node in self.leaders.nodes:
                     node.alerts.replace_shadow(leader.alerts.shared() if node is not leader else ())
-            self.progress.check(alerts)
+                alerts = {alert["alert"]: alert["message"] for alert in leader.alerts.standing()}
+                self.progress.on_alerts(alerts)
+                self._results.on_alerts(alerts)
+            self.progress.check()
 
     async def _measure(self) -> None:
-        while True:
+        """Walking through the memory is slow, so that is done every few days."""
+        for day in count():
             await asyncio.sleep(DAY)
+            self._results.check_files(self.journal.reader)
             with suppress(Refused):
-                self._samples.append(growth.measure(self.disks, self.journal.reader, self.leaders.current()))
+                if not self._memory or day % MEMORY_DAYS == 0:
+                    self._memory.append(growth.memory_by_owner(self.leaders.current()))
+                self._samples.append(growth.measure(self.disks, self.journal.reader, self._memory[-1]))
