@@ -28,6 +28,7 @@ SYSTEM_FOLDERS = tuple(
 QUICK, SYSTEM = "quick", "system"
 PARTS = {
     "simulation": "more seeds of the simulators, and the bugs planted in the protocol cores",
+    "year": "a simulated year without an operator, and the bugs planted in it",
     "properties": "many new examples for every property test, and queues with thousands of jobs",
     "crashes": "kill -9 at random moments, and long runs of the demo",
     "pools": "long runs of pools, and leaders that are killed while a pool grows",

@@ -15,6 +15,7 @@ jobs:
       matrix:
         part: # the parts of tests/tiers.py
           - simulation
+          - year
           - properties
           - crashes
           - pools

@@ -7,21 +7,36 @@ import sys
 import time
 
 from tests.simulation.copies.world import GB, MB
+from tests.simulation.learning.bugs import planted
 from tests.simulation.learning.scenario import HOUR
 from tests.simulation.world import Violation
-from tests.simulation.learning.bugs import planted
 from tests.simulation.year.bugs import BUGS
 from tests.simulation.year.fleet import disk_for
 from tests.simulation.year.simulation import Month, Plan, Simulation
 
-COLUMNS = ("month", "completed", "failures", "leaders", "alerts", "expired", "files, GB", "inodes", "queue, MB", "memory, MB")
+COLUMNS = (
+    "month",
+    "completed",
+    "failures",
+    "leaders",
+    "alerts",
+    "expired",
+    "files, GB",
+    "inodes",
+    "queue, MB",
+    "memory, MB",
+)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="seed (default: 0)")
     parser.add_argument("--months", type=int, default=12, help="duration (default: 12)")
-    parser.add_argument("--plain", choices=["bytes", "inodes"], help="run the fleet without `keep`, on disks that have this resource for a week")
+    parser.add_argument(
+        "--plain",
+        choices=["bytes", "inodes"],
+        help="run the fleet without `keep`, on disks that have this resource for a week",
+    )
     parser.add_argument("--bug", choices=list(BUGS), default="", help="bug to inject (default: none)")
     parser.add_argument("--show", action="store_true", help="print the transcript")
     asked = parser.parse_args()
@@ -30,7 +45,14 @@ def main() -> int:
     def print_month(month: Month) -> None:
         sizes, seen, _ = month
         leaders = seen["leader crashed"] + seen["leader deposed"]
-        counts = (len(simulation.months), seen["completed"], seen["attempt failed"], leaders, seen["alert"], seen["result deleted"])
+        counts = (
+            len(simulation.months),
+            seen["completed"],
+            seen["attempt failed"],
+            leaders,
+            seen["alert"],
+            seen["result deleted"],
+        )
         files = (f"{sizes.bytes / GB:.1f}", f"{sizes.inodes:,.0f}")
         _print_row(*map("{:,}".format, counts), *files, f"{sizes.database / MB:.2f}", f"{sizes.memory / MB:.2f}")
 

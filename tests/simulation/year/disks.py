@@ -85,9 +85,10 @@ class Disks(copies.World):
     def fetch(self, root: str, disk: Disk) -> bool:
         """Returns whether the disk has the tree afterwards."""
         tree = self.trees.get(root)
-        if root not in disk.held:
-            if tree is None or not any(map(disk.reaches, tree.holders.values())) or tree.size - disk.room():
-                return False
+        if tree is None:
+            return False
+        if root not in disk.held and (tree.size - disk.room() or not any(map(disk.reaches, tree.holders.values()))):
+            return False
         self._put(tree, disk)
         return True
 

@@ -11,19 +11,18 @@ from typing import NamedTuple
 
 from coordination.alert_catalogue import NO_WORKER
 from coordination.space.amounts import Space
-from tests.simulation.world import Violation
-from tests.simulation.year.results import Results
-
 from p2p.cluster.membership.config import MembershipConfig
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.scenario import DAY, HOUR, MINUTE
 from tests.simulation.learning.world import World
+from tests.simulation.world import Violation
 from tests.simulation.year.deploys import Deploys
 from tests.simulation.year.disks import Disk, Disks
 from tests.simulation.year.fleet import GAUNTLET, LOOPED, SCHEDULED, SELFPLAY, TRAINING, Work
 from tests.simulation.year.machines import Machine
 from tests.simulation.year.progress import Progress
+from tests.simulation.year.results import Results
 
 START = datetime(2026, 10, 23, 12, tzinfo=UTC)
 REPEATED_HOUR = datetime(2026, 10, 25, 1, tzinfo=UTC)  # 02:00 in Berlin, for the second time
@@ -138,7 +137,9 @@ class Faults:
 
     # -- deploys -------------------------------------------------------------------------------------------------------
 
-    async def _deploy_broken(self, broken: list[Work], starved: list[Work], seconds: float, unfixed: Collection[Work] = ()) -> None:
+    async def _deploy_broken(
+        self, broken: list[Work], starved: list[Work], seconds: float, unfixed: Collection[Work] = ()
+    ) -> None:
         """The leader changes shortly before the fix, when the alert is active."""
         with self._progress.hindered([*broken, *starved]):
             await self._deploys.apply([*broken, *unfixed])

@@ -26,15 +26,15 @@ class Program(NamedTuple):
 
 # A job costs the real leader the same whatever its duration, so long jobs are what makes a year affordable.
 PROGRAMS = {
-    "selfplay": Program(6 * HOUR, 100 * MB, 100),
+    "selfplay": Program(12 * HOUR, 100 * MB, 100),
     "training": Program(HOUR, 200 * MB, 4),
     "gauntlet": Program(HOUR, 200 * MB, 4),
     "report": Program(HOUR, 10 * MB, 10),
-    "match": Program(HOUR, 10 * MB, 10),
-    "summary": Program(HOUR / 2, 10 * MB, 2),
+    "match": Program(3 * HOUR, 10 * MB, 10),
+    "summary": Program(HOUR, 10 * MB, 2),
 }
-# The self-play guide's file, with its counts divided by ten.
-GUIDE = Definition(players=30, window="last200", after=5, keeps=(200, 5, 5))
+# The self-play guide's file, with smaller counts.
+GUIDE = Definition(players=30, window="last100", after=5, keeps=(100, 5, 5))
 
 
 class Work(NamedTuple):
@@ -55,9 +55,9 @@ def _series(kind: str, period_seconds: float) -> list[Work]:
     return [Work(kind, kind, size, period_seconds) for size in GUIDE.sizes]
 
 
-SELFPLAY, TRAINING, GAUNTLET = _series("selfplay", 14 * HOUR), _series("training", DAY), _series("gauntlet", DAY)
+SELFPLAY, TRAINING, GAUNTLET = _series("selfplay", DAY), _series("training", 36 * HOUR), _series("gauntlet", 36 * HOUR)
 SCHEDULED = Work(NIGHTLY, "report", None, 31 * HOUR, alert_seconds=52 * HOUR)
-LOOPED = Work(LOOP, "summary", None, 14 * HOUR, alert_seconds=18 * HOUR)
+LOOPED = Work(LOOP, "summary", None, DAY, alert_seconds=DAY)
 
 
 def declared_work(*, has_keep: bool) -> list[Work]:
@@ -70,7 +70,7 @@ def work_of(job: Mapping[str, Any], declared: list[Work]) -> Work | None:
     return next((work for work in declared if work.kind == job["kind"] and work.size in (None, size)), None)
 
 
-LARGE_DISK = Space(200 * GB, 1_000_000)
+LARGE_DISK = Space(100 * GB, 1_000_000)
 
 
 def disk_for(days: float, resource: str) -> Space:

@@ -35,7 +35,8 @@ class Sizes(NamedTuple):
 def measure(disks: Disks, reader: QueueReader, memory: Counter[str]) -> Sizes:
     """The database counts without its free pages, which only reflect its busiest day."""
     ((database,),) = reader.query(
-        "SELECT (page_count - freelist_count) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size",
+        "SELECT (page_count - freelist_count) * page_size "
+        "FROM pragma_page_count, pragma_freelist_count, pragma_page_size",
         (),
     )
     return Sizes(

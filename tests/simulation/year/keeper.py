@@ -54,4 +54,6 @@ class Keeper:
 
     def _delete(self, trees: list[Held]) -> None:
         """Spares those that were used since the leader was asked."""
-        self._disks.remove([held.tree.root for held in trees if self._disk.held.get(held.tree.root) is held], self._disk)
+        self._disks.remove(
+            [held.tree.root for held in trees if self._disk.held.get(held.tree.root) is held], self._disk
+        )

@@ -12,20 +12,20 @@ from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import GpuOffer, Offer
+from coordination.space.node_plan import Folder
 from tests.simulation.copies.views import SETTINGS
 from tests.simulation.copies.world import MB, OUTPUTS
 from tests.simulation.learning import machines
 from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.programs import root_of
 from tests.simulation.learning.world import World
+from tests.simulation.world import Violation
 from tests.simulation.year.deploys import Deploys
 from tests.simulation.year.disks import RESERVE_BYTES, Disk, Disks, Tree
 from tests.simulation.year.fleet import BROKEN, PROGRAMS
-from tests.simulation.year.results import Results
-from tests.simulation.world import Violation
-from coordination.space.node_plan import Folder
-from tests.simulation.year.progress import Progress
 from tests.simulation.year.keeper import Keeper
+from tests.simulation.year.progress import Progress
+from tests.simulation.year.results import Results
 
 CRASH_SECONDS = 60.0
 LOG_BYTES, LOG_FILES = MB, 2
@@ -34,13 +34,21 @@ WINNING = 0.7  # the share of the gauntlets that publish
 
 class Machine(machines.Machine):
     def __init__(
-        self, world: World, leaders: Leaders, disks: Disks, disk: Disk, deploys: Deploys, progress: Progress, results: Results
+        self,
+        world: World,
+        leaders: Leaders,
+        disks: Disks,
+        disk: Disk,
+        deploys: Deploys,
+        progress: Progress,
+        results: Results,
     ) -> None:
         super().__init__(world, leaders, disk.name)
         self.disk, self._disks, self._deploys, self._progress = disk, disks, deploys, progress
         self._keeper, self._results = Keeper(disks, disk), results
         self._gpus = tuple(
-            GpuOffer(uuid=f"GPU-{disk.name}-{index}", memory_mb=40_000, memory_free_mb=40_000) for index in range(world.scenario.slots)
+            GpuOffer(uuid=f"GPU-{disk.name}-{index}", memory_mb=40_000, memory_free_mb=40_000)
+            for index in range(world.scenario.slots)
         )
         self._jobs: dict[tuple[str, int], Mapping[str, Any]] = {}
         self._reports = 0
@@ -60,14 +68,24 @@ class Machine(machines.Machine):
         disk = self.disk
         changed, disk.unreported = disk.unreported, set()
         gained, self._reports = changed & disk.held.keys(), self._reports + 1
-        report = FilesReport(self.name, "", self._reports, tuple(gained), tuple(changed - gained), free_bytes=max(disk.room().bytes, 0), space=self._keeper.space)
+        report = FilesReport(
+            self.name,
+            "",
+            self._reports,
+            tuple(gained),
+            tuple(changed - gained),
+            free_bytes=max(disk.room().bytes, 0),
+            space=self._keeper.space,
+        )
         if not leader.files.report(report):
             leader.files.report(report._replace(gained=tuple(disk.held), lost=(), whole=True))
 
     def _offer(self, slots: int) -> Offer:
         is_total = slots == len(self._gpus)
         taken = {uuid for key in self._attempts for uuid in self._jobs[key]["gpus"]}
-        return replace(super()._offer(slots), gpus=tuple(gpu for gpu in self._gpus if is_total or gpu.uuid not in taken))
+        return replace(
+            super()._offer(slots), gpus=tuple(gpu for gpu in self._gpus if is_total or gpu.uuid not in taken)
+        )
 
     def _start(self, job: dict[str, Any]) -> None:
         world, key = self._world, (job["id"], job["attempt"])
@@ -112,7 +130,9 @@ class Machine(machines.Machine):
         measured = self.disk.measure()
         if not is_stored or measured.reserve(RESERVE_BYTES) - measured.free:
             raise Violation("stopped for space", f"{self.name} has only {measured.free} free")
-        if len(self._disks.trees[root].holders) < min(SETTINGS.copies, sum(disk.is_up for disk in self._disks.existing())):
+        if len(self._disks.trees[root].holders) < min(
+            SETTINGS.copies, sum(disk.is_up for disk in self._disks.existing())
+        ):
             raise Violation("stopped for space", f"no node has room for a second copy of the outputs of {self.name}")
         return root
 

@@ -15,10 +15,9 @@ from typing import NamedTuple
 from config.settings import Settings
 from coordination.errors import Refused
 from coordination.space.amounts import Space
-from tests.simulation.year.results import Results
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.leaders import Leaders
-from tests.simulation.learning.scenario import DAY, HOUR, MINUTE, Scenario
+from tests.simulation.learning.scenario import DAY, MINUTE, Scenario
 from tests.simulation.learning.simulation import adapted_product
 from tests.simulation.learning.world import World
 from tests.simulation.year import fleet, growth
@@ -28,8 +27,9 @@ from tests.simulation.year.faults import START, Faults
 from tests.simulation.year.growth import Sizes
 from tests.simulation.year.nodes import NAME, Node
 from tests.simulation.year.progress import Progress
+from tests.simulation.year.results import Results
 
-TICK_SECONDS, LEASE_SECONDS = 20 * MINUTE, 50 * MINUTE
+TICK_SECONDS, LEASE_SECONDS = 30 * MINUTE, 75 * MINUTE
 MEMORY_DAYS = 4
 FAILURE, LEADER_LOSS = 0.02, 0.005  # probabilities, as in the learning simulation's `Scenario`
 
