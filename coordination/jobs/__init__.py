@@ -10,6 +10,7 @@ nodes support it. `fields` derives the lists that the rest of the code needs fro
 - `values`, `ids` and `names` hold the syntax and rules of single values.
 - `features` says what a job needs of a node's software while a cluster runs several releases.
 - `lane` encodes what placement needs to know about a job. Pending jobs with the same encoding form a *lane*.
+  `lane_caches` holds what is derived from it.
 - `validation` turns a pydantic error into one message for the user, `outcome` describes how a job finished, and
   `advice` says what to do if it failed.
 

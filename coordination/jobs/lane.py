@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from config import json_text
+from coordination.jobs.lane_caches import lane_cache
 
 ONE_CPU = "one_cpu"  # in a job's spec: it has asked for the default number of CPUs, which its lane omits
 HINTS = ("avoid", "last_resort", "gpu_memory_above_mb")
@@ -86,13 +86,13 @@ def with_secrets(text: str, names: Collection[str]) -> str:
     return json.dumps({**json.loads(text), "secrets": sorted(names)}, sort_keys=True, separators=(",", ":"))
 
 
-@lru_cache(maxsize=32_768)
+@lane_cache
 def secrets_of(text: str) -> tuple[str, ...]:
     """The names that `with_secrets` was given."""
     return tuple(json_text.read(text).get("secrets", ()))
 
 
-@lru_cache(maxsize=32_768)
+@lane_cache
 def runs_untrusted_code(text: str) -> bool:
     return UNTRUSTED_CODE in json_text.read(text)
 
@@ -102,14 +102,14 @@ def with_features(text: str, features: Collection[str]) -> str:
     return _with_features(text, frozenset(features)) if features else text
 
 
-@lru_cache(maxsize=32_768)
+@lane_cache
 def _with_features(text: str, features: frozenset[str]) -> str:
     lane = json.loads(text)
     lane["features"] = sorted({*lane.get("features", ()), *features})
     return json.dumps(lane, sort_keys=True, separators=(",", ":"))
 
 
-@lru_cache(maxsize=32_768)
+@lane_cache
 def lane_key(text: str) -> LaneKey:
     """The key that `lane_text` was given, or the defaults for a text from a version without lanes."""
     lane = json_text.read(text)

@@ -29,6 +29,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
+from coordination.jobs.lane_caches import lane_cache
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
 from coordination.leader.leases import AttemptId, Exit, Lease, LeaseTable
@@ -762,7 +763,7 @@ def master_port(token: int) -> int:
     return 20_000 + token % 12_000
 
 
-@lru_cache(maxsize=4_096)
+@lane_cache
 def _sent_requires(text: str) -> dict[str, Any]:
     """The requirements that are sent to a worker with a job."""
     unsent = ("lane", "user", "files", "features", "secrets", "part_of")

@@ -119,6 +119,12 @@ class Candidates:
         self.architectures = sorted(reported - {""})
         self.news.update(self.nodes)
 
+    def forget_needs(self) -> None:
+        """Clears all that is cached by need."""
+        self.forget_derived()
+        for node in self.nodes.values():
+            node.forget_needs()
+
     def set_open(self, name: str, on: bool) -> None:
         """Sets whether this node may be given work now."""
         if on:

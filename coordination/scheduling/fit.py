@@ -15,9 +15,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, Protocol
+from weakref import WeakValueDictionary
 
 from config import json_text
 from coordination.jobs.features import SECOND_RELEASE
+from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.names import model_pattern
 
 WHOLE = 1000  # thousandths of one GPU, and of one core
@@ -76,7 +78,7 @@ def with_defaults(requires: Mapping[str, Any]) -> Shape:
     return {**_DEFAULTS, **requires}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True, eq=False)
+@dataclass(frozen=True, slots=True, weakref_slot=True, kw_only=True, eq=False)
 class Need:
     """Compiled requirements. Needs are compared by identity, and `need_of` interns them.
 
@@ -169,21 +171,20 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
     )
 
 
-@lru_cache(maxsize=MAX_KNOWN_NEEDS)
+_INTERNED = WeakValueDictionary[str, Need]()  # a need keeps its identity for as long as anything uses it
+
+
+@lane_cache
 def need_of(requires: str) -> Need:
     """The interned need of a lane's canonical JSON, ignoring its group, user, kind, time limit and secrets."""
     requirements = json_text.read(requires)
     for key in ("lane", "user", "secrets"):
         requirements.pop(key, None)
-    return _need_of(json_text.compact(requirements).decode())
+    text = json_text.compact(requirements).decode()
+    return _INTERNED.get(text) or _INTERNED.setdefault(text, compile_need(read_shape(text)))
 
 
-@lru_cache(maxsize=MAX_KNOWN_NEEDS)
-def _need_of(requires: str) -> Need:
-    return compile_need(read_shape(requires))
-
-
-@lru_cache(maxsize=MAX_KNOWN_NEEDS)
+@lane_cache
 def without_hints(need: Need) -> tuple[Need, ...]:
     """The need, followed by fallbacks with progressively fewer hints from failed attempts, and then by the same
     with MIG instances."""
@@ -375,6 +376,9 @@ class Node:
                 self._admitted.clear()
             found = self._admitted[need] = self._admit(need)
             return found
+
+    def forget_needs(self) -> None:
+        self._admitted.clear()
 
     def _admit(self, need: Need) -> tuple[int, ...] | None:
         if need.cpu_milli > self.total_cpu_milli or need.memory_mb > self.total_memory_mb:

@@ -326,6 +326,11 @@ class Planner:
         )
         self._part.clear()
 
+    def forget_needs(self) -> None:
+        """Clears all that is cached by need. See `lane_caches`."""
+        self._part.clear()
+        self.candidates.forget_needs()
+
     def part_of_all(self, need: Need) -> float:
         """The fraction of the cluster that one member of this need takes, by its dominant resource."""
         part = self._part.get(need)

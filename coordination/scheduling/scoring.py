@@ -26,9 +26,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import NamedTuple
+from operator import attrgetter
+from typing import Any, NamedTuple
 
-from coordination.scheduling.fit import WHOLE, Need, Node, closest
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, WHOLE, Need, Node, closest
 
 PROFILES = 8
 # How many arrivals may fill the remainder of a GPU. From 20 to 100, the results differ by less than 0.1 %.
@@ -53,18 +54,33 @@ class GpuKind(NamedTuple):
 
 
 class Demand:
-    """The number of arrivals of each need. Old arrivals decay by halving."""
+    """The number of arrivals of each need, reduced to what `survey` reads. Old arrivals decay by halving."""
 
     def __init__(self) -> None:
         self.counts: dict[Need, int] = {}
         self.total = 0
 
     def record(self, need: Need, times: int = 1) -> None:
+        need = demand_of(need)
         self.counts[need] = self.counts.get(need, 0) + times
         self.total += times
         while self.total >= MEMORY:
             self.counts = {need: count // 2 for need, count in self.counts.items() if count > 1}
             self.total = sum(self.counts.values())
+
+
+_DEMANDED = ("cpu_milli", "memory_mb", "gpus", "share", "gpu_memory_mb", "model", "capability")
+_demanded_values = attrgetter(*_DEMANDED)
+
+
+def demand_of(need: Need) -> Need:
+    """The need without its inputs and nodes, which would make each new model a new demand. Interned."""
+    return _demand(_demanded_values(need))
+
+
+@lru_cache(maxsize=MAX_KNOWN_NEEDS)
+def _demand(values: tuple[Any, ...]) -> Need:
+    return Need(**dict(zip(_DEMANDED, values, strict=True)))
 
 
 class Profile(NamedTuple):

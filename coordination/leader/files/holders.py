@@ -103,6 +103,7 @@ class FileHolders:
         if node in self._by_node:
             self._lose(node, self._by_node[node])
             del self._by_node[node]
+            _toggled.cache_clear()  # or its name would stay there
 
     def _gain(self, node: str, roots: Iterable[str]) -> None:
         new = set(roots) - self._by_node[node]

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from config.settings import QueueSettings
 from coordination.scheduling.copies import Gap, Need
 from coordination.space import amounts
-from coordination.space.amounts import NOTHING, Space
+from coordination.space.amounts import Space
 from coordination.space.node_plan import Folder
 from tests.simulation.copies import world as copies
 from tests.simulation.copies.queue import next_target
@@ -37,7 +37,7 @@ class Held(NamedTuple):
 @dataclass(eq=False)
 class Disk(copies.Node):
     capacity_inodes: int = 0
-    stored: Space = NOTHING
+    stored: Space = field(default_factory=Space)
     held: dict[str, Held] = field(default_factory=dict)  # by root
     folders: set[Folder] = field(default_factory=set)
     unreported: set[str] = field(default_factory=set)  # the roots that it has gained or lost since its last report

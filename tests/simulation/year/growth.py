@@ -7,6 +7,8 @@ import gc
 import logging
 import sys
 from collections import Counter, deque
+from collections.abc import Iterator
+from functools import cache
 from statistics import fmean
 from types import FunctionType, ModuleType
 from typing import NamedTuple
@@ -18,6 +20,7 @@ from tests.simulation.year.nodes import Node
 
 TOLERANCE = 0.1
 NOISE_BYTES = 20_000  # in the memory of one class
+_CACHED = type(cache(int))
 _FOREIGN = (type, ModuleType, asyncio.AbstractEventLoop, asyncio.Future, asyncio.Handle, logging.Logger)
 
 
@@ -48,9 +51,10 @@ def measure(disks: Disks, reader: QueueReader, memory: Counter[str]) -> Sizes:
 
 
 def memory_by_owner(leader: Node) -> Counter[str]:
-    """The bytes of the objects that the leader refers to, by the product's class that is nearest to each."""
+    """The bytes of the objects that the leader refers to, by the product's class or cache that is nearest to each."""
     sizes, seen = Counter[str](), set[int]()
     waiting = deque((part, "") for part in (leader.dispatcher, *leader.loops))
+    waiting.extend(_caches())
     while waiting:
         item, owner = waiting.popleft()
         module = type(item).__module__
@@ -63,6 +67,14 @@ def memory_by_owner(leader: Node) -> Counter[str]:
         parts = (item.__closure__ or ()) if isinstance(item, FunctionType) else gc.get_referents(item)
         waiting.extend((part, owner) for part in (*parts, *(item if type(item) is dict else ())))
     return sizes
+
+
+def _caches() -> Iterator[tuple[object, str]]:
+    """The product's functions that cache their results, with their names."""
+    for name, module in list(sys.modules.items()):
+        for function in vars(module).values() if name.startswith(("coordination.", "p2p.")) else ():
+            if isinstance(function, _CACHED):
+                yield function, function.__name__
 
 
 def compare_memory(early: list[Counter[str]], late: list[Counter[str]]) -> None:

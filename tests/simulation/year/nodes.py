@@ -10,7 +10,7 @@ from typing import Any
 from config.settings import QueueSettings, Settings
 from coordination.alerts import AlertBook
 from coordination.daemon_types import DaemonState, DaemonType
-from coordination.events import EventBus
+from coordination.events import Event, EventBus
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.operations import Operations
@@ -34,8 +34,8 @@ class Node(leaders.Node):
         self._disks, self._journal = disks, journal
         dispatcher, clock, peers = self.dispatcher, world.loop.time, _Peers(disks, settings.data_dir)
         self.alerts = alerts = AlertBook(EventBus(), calm_seconds=settings.alerts.calm_seconds, monotonic=clock)
-        stats = QueueStats(lambda: journal.state.pending_total, world.loop.now_ms)
-        self._unsubscribe = journal.bus.subscribe(stats.on_events, joined=True)
+        self._stats = stats = QueueStats(lambda: journal.state.pending_total, world.loop.now_ms)
+        self._unsubscribe = journal.bus.subscribe(self._on_events, joined=True)
         operations = Operations(
             dispatcher, self.populator, _DAEMONS, alerts, settings.health, _nothing, self.scheduler, queue_stats=stats
         )
@@ -60,6 +60,10 @@ class Node(leaders.Node):
     def crash(self) -> None:
         super().crash()
         self._unsubscribe()
+
+    def _on_events(self, events: list[tuple[int, Event]]) -> None:
+        """All nodes share one bus. This method ends `memory_by_owner` before it reaches the other nodes."""
+        self._stats.on_events(events)
 
     def _discard(self, trimmed: Trimmed) -> None:
         """As `OldTrees.discard`. An absent node deletes its copy later."""

@@ -12,12 +12,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from config.settings import Settings
+from config.settings import HealthSettings, Settings
 from coordination.errors import Refused
 from coordination.space.amounts import Space
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.leaders import Leaders
-from tests.simulation.learning.scenario import DAY, MINUTE, Scenario
+from tests.simulation.learning.scenario import DAY, HOUR, MINUTE, Scenario
 from tests.simulation.learning.simulation import adapted_product
 from tests.simulation.learning.world import World
 from tests.simulation.year import fleet, growth
@@ -30,7 +30,8 @@ from tests.simulation.year.progress import Progress
 from tests.simulation.year.results import Results
 
 TICK_SECONDS, LEASE_SECONDS = 30 * MINUTE, 75 * MINUTE
-MEMORY_DAYS = 4
+HEALTH = HealthSettings(idle_seconds=6 * HOUR)  # its default suits shorter jobs
+MEMORY_DAYS = 5
 FAILURE, LEADER_LOSS = 0.02, 0.005  # probabilities, as in the learning simulation's `Scenario`
 
 
@@ -70,7 +71,7 @@ class Simulation:
             closing(Journal(self.world, Path(folder), has_replica=False)) as self.journal,
             adapted_product(self._plan.seed),
         ):
-            self.world.run(self._main(Settings(node_id=NAME, host="localhost", data_dir=folder)))
+            self.world.run(self._main(Settings(node_id=NAME, host="localhost", data_dir=folder, health=HEALTH)))
         return self.months
 
     async def _main(self, settings: Settings) -> None:

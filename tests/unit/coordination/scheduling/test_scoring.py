@@ -20,6 +20,7 @@ from coordination.scheduling.scoring import (
     GpuKind,
     RoomScoring,
     Tables,
+    demand_of,
     inventory_of,
     least_cost,
     room_for,
@@ -315,7 +316,7 @@ def test_every_price_is_finite_and_positive(cluster: list[Node], counts: dict[Ne
 
 
 def test_old_demand_decays() -> None:
-    demand, old, new = Demand(), need(gpus=1), need(gpus=2)
+    demand, old, new = Demand(), demand_of(need(gpus=1)), demand_of(need(gpus=2))
     demand.record(old, MEMORY - 1)
     assert (demand.total, demand.counts) == (MEMORY - 1, {old: MEMORY - 1})
     for _ in range(MEMORY):
@@ -325,6 +326,13 @@ def test_old_demand_decays() -> None:
         demand.record(new)
     assert old not in demand.counts
     assert demand.total == sum(demand.counts.values()) < MEMORY
+
+
+def test_jobs_with_other_inputs_are_the_same_demand() -> None:
+    demand = Demand()
+    for model in ("a", "b", "c"):
+        demand.record(need(gpus=1, files=[model], avoid=[f"node-{model}"]))
+    assert list(demand.counts.values()) == [3]
 
 
 def test_a_flood_of_arrivals_is_forgotten_like_any_others() -> None:

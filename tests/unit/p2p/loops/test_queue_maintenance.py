@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import weakref
+from types import SimpleNamespace
+
 from config.settings import QueueSettings
 from coordination.leader.core import Hooks
 from coordination.leader.job_secrets import NoSecrets
-from p2p.loops.queue_maintenance import IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
+from coordination.scheduling.candidates import Candidates
+from coordination.scheduling.fair_share import FairShares
+from coordination.scheduling.fit import need_of
+from coordination.scheduling.planner import Planner
+from coordination.scheduling.scoring import RoomScoring
+from p2p.loops.queue_maintenance import FORGET_SECONDS, IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
+from tests.unit.coordination.scheduling.placing import node
 
 
 class FakeDispatcher:
-    leads, anything_waits = True, False
+    leads, anything_waits, now_ms = True, False, 1_000_000
 
     def __init__(self) -> None:
         self.looks = self.ticks = 0
@@ -38,7 +47,7 @@ class FakeDispatcher:
         return 2
 
     def mono_ms(self) -> int:
-        return 1_000_000
+        return self.now_ms
 
 
 async def test_loop_runs_frequently_only_while_jobs_wait() -> None:
@@ -67,3 +76,17 @@ async def test_follower_does_no_maintenance() -> None:
     dispatcher.leads = False
     await QueueMaintenanceLoop(dispatcher, QueueSettings()).run_once()  # type: ignore[arg-type]
     assert dispatcher.looks == dispatcher.ticks == 0
+
+
+async def test_needs_of_finished_jobs_are_forgotten_and_those_in_use_keep_their_identity() -> None:
+    dispatcher, planner = FakeDispatcher(), Planner(Candidates(RoomScoring()), FairShares())
+    dispatcher.rounds = SimpleNamespace(planner=planner)
+    loop = QueueMaintenanceLoop(dispatcher, QueueSettings())  # type: ignore[arg-type]
+    planner.candidates.put(node("a"))
+    in_use, finished = need_of('{"files":["new model"]}'), weakref.ref(need_of('{"files":["old model"]}'))
+    planner.part_of_all(finished())
+    assert planner.candidates.could(finished())
+    dispatcher.now_ms += int(FORGET_SECONDS * 1000)
+    await loop.run_once()
+    assert finished() is None
+    assert need_of('{"files":["new model"]}') is in_use
