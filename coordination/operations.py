@@ -48,6 +48,7 @@ from coordination.jobs.records import (
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
 from coordination.leader import stop_signals
+from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.definitions.applying import Applier
 from coordination.leader.dispatcher import Dispatcher
@@ -56,6 +57,7 @@ from coordination.leader.leases import Lease, Verdict
 from coordination.leader.monitoring import snapshot_warnings, work_at_risk
 from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import MINUTES, History, QueueStats, history
+from coordination.leader.monitoring.recurring_work import unsubmitted
 from coordination.leader.monitoring.stalls import Stalls
 from coordination.queue.keys import new_key
 from coordination.reads import component_rows, notifications
@@ -68,7 +70,7 @@ from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
 from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader, WorkerCounts
 from coordination.scheduling.quotas import OVER_QUOTA
-from coordination.unified_queue_populator import Populator, PopulatorHealth
+from coordination.unified_queue_populator import Populator
 
 DEFAULT_STUCK_SECONDS = 3600.0
 FAILURES_LOOKED_AT, SHAPES_LOOKED_AT, MOST_REASONS = 2_000, 10, 20
@@ -701,7 +703,7 @@ class Operations:
         daemon = self._supervisor.daemons.get(DaemonType.QUEUE_POPULATOR)
         state, error = (daemon.state, daemon.last_error) if daemon is not None else (DaemonState.STOPPED, None)
         health = await self._populator.health(state, error, with_targets=with_targets)
-        health["details"]["problems"] += self._scheduler.problems
+        health["details"]["problems"] += [*self._scheduler.problems, *unsubmitted(await self._scheduler.rows())]
         return health
 
     async def populate(self, force: Any = False) -> results.Added:

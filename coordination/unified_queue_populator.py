@@ -14,9 +14,6 @@ import threading
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Annotated
-
-from typing_extensions import TypedDict
 
 from coordination import live
 from coordination.answers import Answer, Count
@@ -25,37 +22,17 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.definition_digests import of_definition
 from coordination.jobs.kinds import Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
+from coordination.leader.auto_submit.health import NOTHING_RUNS, SWITCHED_OFF, PopulatorHealth
 from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted_of
 from coordination.leader.auto_submit.standing import Standing
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
-from coordination.responses import At, says
 
 WAIT_SECONDS = 0.01
 MOST_REJECTED = 20  # series of a kind that are left out in one turn; with more, the whole kind is at fault
 EXAMPLE = ["python", "-m", "examples.selfplay"]
 NO_OPEN_SPIEL = "it runs the example, which needs OpenSpiel; run `scripts/setup examples`, and restart the node"
-SWITCHED_OFF = "the leader was started with --no-populate, or with populator.enabled: false"
-NOTHING_RUNS = f"no kind is populated and no loop runs: {SWITCHED_OFF}"
-
-
-class PopulatorDetails(TypedDict):
-    last_populate_time: At | None
-    items_added_hour: int
-    enabled: bool
-    kinds: Annotated[dict[str, str], says("why jobs were or were not added, by kind")]
-    problems: Annotated[list[str], says("what needs an operator, such as a kind whose jobs cannot be submitted")]
-    definition: Annotated[str, says("which jobs.yaml is in force")]
-    targets: Annotated[dict[str, PopulatorTarget], says("by kind, for the kinds that the populator fills")]
-    last_error: str | None
-    daemon: DaemonState
-
-
-class PopulatorHealth(TypedDict):
-    is_healthy: bool
-    message: str
-    details: PopulatorDetails
 
 
 class Populator:
@@ -147,6 +124,7 @@ class Populator:
     async def _populate(self, *, force: bool, by_hand: bool) -> int:
         if self.leads:
             await self._dispatcher.keeper.run(at_once=by_hand)
+            await self._dispatcher.declare_work()
         added = await self.loops.turn(force=force)
         kinds = self._dispatcher.kinds
         counts = await self._counts()

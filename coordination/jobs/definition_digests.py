@@ -6,11 +6,17 @@ from functools import lru_cache
 from hashlib import blake2b
 
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.training_loops import TrainingLoop
 
 
 def of_kind(kinds: Kinds, name: str) -> str:
     """Changes with the kind's keys and with the content of its folder."""
     return _by_kind(kinds)[name]
+
+
+def of_loop(loop: TrainingLoop) -> str:
+    """Changes with the loop's jobs."""
+    return _digest(*(job.model_dump_json(exclude_unset=True) for job in loop.jobs))
 
 
 @lru_cache(maxsize=4)
