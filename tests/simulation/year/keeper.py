@@ -10,7 +10,7 @@ from tests.simulation.copies.views import SETTINGS
 from tests.simulation.learning.scenario import HOUR
 from tests.simulation.year.disks import FOLDER, Disk, Disks, Held
 
-INTERVAL_SECONDS = 2 * HOUR  # a node tidies every five minutes, but its jobs are shorter too
+INTERVAL_SECONDS = 4 * HOUR  # unless it lacks space; a real node tidies every five minutes
 WORKER = WorkerSettings()
 
 
@@ -21,7 +21,7 @@ class Keeper:
         self.space = StoreSpace()  # as it reports it to the leader
 
     async def tidy(self, leader: Dispatcher) -> None:
-        if self._disks.now < self._due_at:
+        if self._disks.now < self._due_at and not self._lacking() and not self.space.lacking:
             return
         disk, now = self._disk, leader.now_ms() / 1000
         self._free_folders(now)

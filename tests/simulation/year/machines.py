@@ -13,7 +13,6 @@ from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import GpuOffer, Offer
 from coordination.space.node_plan import Folder
-from tests.simulation.copies.views import SETTINGS
 from tests.simulation.copies.world import MB, OUTPUTS
 from tests.simulation.learning import machines
 from tests.simulation.learning.leaders import Leaders
@@ -21,7 +20,7 @@ from tests.simulation.learning.programs import root_of
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
 from tests.simulation.year.deploys import Deploys
-from tests.simulation.year.disks import RESERVE_BYTES, Disk, Disks, Tree
+from tests.simulation.year.disks import Disk, Disks, Tree
 from tests.simulation.year.fleet import BROKEN, PROGRAMS
 from tests.simulation.year.keeper import Keeper
 from tests.simulation.year.progress import Progress
@@ -125,15 +124,8 @@ class Machine(machines.Machine):
         return done._replace(outputs=Outputs(root, size_bytes, files).packed())
 
     def _write(self, root: str, size_bytes: int, files: int) -> str:
-        """A real node would stop taking jobs when it reaches its reserve."""
-        is_stored = self._disks.write(Tree(root, OUTPUTS, size_bytes, files=files), self.disk)
-        measured = self.disk.measure()
-        if not is_stored or measured.reserve(RESERVE_BYTES) - measured.free:
-            raise Violation("stopped for space", f"{self.name} has only {measured.free} free")
-        if len(self._disks.trees[root].holders) < min(
-            SETTINGS.copies, sum(disk.is_up for disk in self._disks.existing())
-        ):
-            raise Violation("stopped for space", f"no node has room for a second copy of the outputs of {self.name}")
+        if not self._disks.write(Tree(root, OUTPUTS, size_bytes, files=files), self.disk):
+            raise Violation("stopped for space", f"{self.name} has only {self.disk.measure().free} free")
         return root
 
 

@@ -31,7 +31,7 @@ from tests.simulation.year.results import Results
 
 TICK_SECONDS, LEASE_SECONDS = 30 * MINUTE, 75 * MINUTE
 HEALTH = HealthSettings(idle_seconds=6 * HOUR)  # its default suits shorter jobs
-MEMORY_DAYS = 5
+MEMORY_DAYS = 7
 FAILURE, LEADER_LOSS = 0.02, 0.005  # probabilities, as in the learning simulation's `Scenario`
 
 
@@ -119,6 +119,7 @@ class Simulation:
                 self.progress.on_alerts(alerts)
                 self._results.on_alerts(alerts)
             self.progress.check()
+            self._results.check_space()
 
     async def _measure(self) -> None:
         """Walking through the memory is slow, so that is done every few days."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Sequence
 
 import pytest
@@ -106,7 +107,9 @@ def test_cpu_and_memory_of_a_share_are_scaled_to_a_whole_gpu() -> None:
 @given(st.dictionaries(needs().filter(lambda wanted: wanted.gpus > 0), st.integers(1, 1_000), min_size=1))
 def test_profiles_are_a_partition_of_the_demand(counts: dict[Need, int]) -> None:
     profiles = tables(counts).profiles
-    weights = {wanted: count * wanted.gpu_milli for wanted, count in counts.items()}
+    weights = Counter[Need]()
+    for wanted, count in counts.items():
+        weights[demand_of(wanted)] += count * wanted.gpu_milli
     total = sum(weights.values())
     assert sum(profile.weight for profile in profiles) == pytest.approx(1)
     assert len(profiles) <= PROFILES
