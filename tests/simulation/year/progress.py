@@ -85,4 +85,7 @@ class Progress:
             raise Violation("alert not cleared", f"{work} was fixed {calm / HOUR:.0f} h ago: {self.alerts}")
 
     def _messages_about(self, work: Work) -> list[str]:
-        return [message for message in self.alerts.values() if all(word in message for word in str(work).split())]
+        """The name of a kind is enough if all its series are affected."""
+        is_whole = all(self._faults[other] for other in self.declared if other.name == work.name)
+        words = [work.name] if is_whole else str(work).split()
+        return [message for message in self.alerts.values() if all(word in message for word in words)]
