@@ -117,6 +117,14 @@ class PendingLanes:
             self._many(self._q["put_shape"], sizes)
         self._pending_delta.clear()
         self._resized.clear()
+        self._forget_old_changes()
+
+    def _forget_old_changes(self) -> None:
+        """A follower never asks for the changes, so this cannot wait for `changed`."""
+        if len(self._changed) > len(self.pending) + 2 * REMEMBERED_LANES:
+            idle = [shape for shape in self._changed if shape not in self.pending][:-REMEMBERED_LANES]
+            for shape in idle:
+                self._forgotten = self._changed.pop(shape)
 
     # -- queries from placement ----------------------------------------------------------------------------------------
 
@@ -139,10 +147,6 @@ class PendingLanes:
         return ChangedLanes(self._newest, whole, lanes)
 
     def _changed_since(self, since: int) -> list[int]:
-        if len(self._changed) > len(self.pending) + 2 * REMEMBERED_LANES:
-            idle = [shape for shape in self._changed if shape not in self.pending][:-REMEMBERED_LANES]
-            for shape in idle:
-                self._forgotten = self._changed.pop(shape)
         return list(takewhile(lambda shape: self._changed[shape] > since, reversed(self._changed)))
 
     def heads(self, shape: int, limit: int) -> list[Head]:

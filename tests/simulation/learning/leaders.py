@@ -85,7 +85,7 @@ class Node:
 class Leaders:
     def __init__(self, world: World, journal: Journal, new_node: Callable[[World, Journal], Node] = Node) -> None:
         self._world, self._journal, self._new_node = world, journal, new_node
-        self.nodes = [new_node(world, journal) for _ in range(VOTERS)]
+        self._nodes = [new_node(world, journal) for _ in range(VOTERS)]
         self._leader: Node | None = None
         self.no_majority_until = 0.0  # delays the next election
 
@@ -99,7 +99,7 @@ class Leaders:
         world, journal = self._world, self._journal
         while True:
             number = world.rng.randrange(VOTERS)
-            node = self.nodes[number]
+            node = self._nodes[number]
             journal.elect(node.access)
             await node.lead()
             self._leader, world.disturbed_at = node, world.now
@@ -108,7 +108,7 @@ class Leaders:
             if world.rng.random() < 0.5:
                 world.note("leader crashed")
                 node.crash()
-                self.nodes[number] = self._new_node(world, journal)
+                self._nodes[number] = self._new_node(world, journal)
             else:
                 world.note("leader deposed")
                 await world.pause(1)  # until it notices

@@ -29,9 +29,12 @@ NAME = "leader"  # it has no disk of its own
 
 
 class Node(leaders.Node):
-    def __init__(self, disks: Disks, settings: Settings, world: World, journal: Journal) -> None:
+    def __init__(
+        self, disks: Disks, settings: Settings, shared_alerts: list[Any], world: World, journal: Journal
+    ) -> None:
+        """All nodes get the same `shared_alerts`, which stands for the copies that `AlertWatchLoop` makes."""
         super().__init__(world, journal)
-        self._disks, self._journal = disks, journal
+        self._disks, self._journal, self._shared_alerts = disks, journal, shared_alerts
         dispatcher, clock, peers = self.dispatcher, world.loop.time, _Peers(disks, settings.data_dir)
         self.alerts = alerts = AlertBook(EventBus(), calm_seconds=settings.alerts.calm_seconds, monotonic=clock)
         self._stats = stats = QueueStats(lambda: journal.state.pending_total, world.loop.now_ms)
@@ -51,10 +54,12 @@ class Node(leaders.Node):
 
     async def lead(self) -> None:
         await super().lead()
+        self.alerts.replace_shadow(self._shared_alerts)
         self.alerts.on_leadership_gained(self.dispatcher.now_ms())
 
     def step_down(self) -> None:
         super().step_down()
+        self._shared_alerts[:] = self.alerts.shared()
         self.alerts.on_leadership_lost()
 
     def crash(self) -> None:

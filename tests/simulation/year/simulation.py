@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
+from unittest.mock import patch
 
 from config.settings import HealthSettings, Settings
 from coordination.errors import Refused
+from coordination.leader import file_expiry
+from coordination.leader.monitoring import queue_stats
+from coordination.queue import pending_lanes
 from coordination.space.amounts import Space
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.leaders import Leaders
@@ -70,13 +74,14 @@ class Simulation:
             TemporaryDirectory() as folder,
             closing(Journal(self.world, Path(folder), has_replica=False)) as self.journal,
             adapted_product(self._plan.seed),
+            _scaled_limits(),
         ):
             self.world.run(self._main(Settings(node_id=NAME, host="localhost", data_dir=folder, health=HEALTH)))
         return self.months
 
     async def _main(self, settings: Settings) -> None:
         world, plan, journal = self.world, self._plan, self.journal
-        self.leaders = leaders = Leaders(world, journal, partial(Node, self.disks, settings))
+        self.leaders = leaders = Leaders(world, journal, partial(Node, self.disks, settings, []))
         deploys = Deploys(leaders, self.disks, self.progress, has_keep=plan.has_keep)
         faults = Faults(world, journal, leaders, self.disks, deploys, self.progress, self._results, plan.capacity)
         journal.observers += [self.progress.on_entry, self._results.on_entry]
@@ -108,14 +113,10 @@ class Simulation:
         self._on_month(self.months[-1])
 
     async def _watch(self) -> None:
-        """Also copies the leader's alerts to the other voters, as `AlertWatchLoop` does."""
         while True:
             await asyncio.sleep(TICK_SECONDS)
             with suppress(Refused):
-                leader = self.leaders.current()
-                for node in self.leaders.nodes:
-                    node.alerts.replace_shadow(leader.alerts.shared() if node is not leader else ())
-                alerts = {alert["alert"]: alert["message"] for alert in leader.alerts.standing()}
+                alerts = {alert["alert"]: alert["message"] for alert in self.leaders.current().alerts.standing()}
                 self.progress.on_alerts(alerts)
                 self._results.on_alerts(alerts)
             self.progress.check()
@@ -130,3 +131,14 @@ class Simulation:
                 if not self._memory or day % MEMORY_DAYS == 0:
                     self._memory.append(growth.memory_by_owner(self.leaders.current()))
                 self._samples.append(growth.measure(self.disks, self.journal.reader, self._memory[-1]))
+
+
+@contextmanager
+def _scaled_limits() -> Iterator[None]:
+    """The machines report rarely here, and so few jobs would take months to fill buffers of their real size."""
+    with (
+        patch.object(file_expiry, "REPORT_SECONDS", 3 * TICK_SECONDS),
+        patch.object(queue_stats, "MINUTES", 60),
+        patch.object(pending_lanes, "REMEMBERED_LANES", 32),
+    ):
+        yield
