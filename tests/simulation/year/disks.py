@@ -37,6 +37,7 @@ class Held(NamedTuple):
 @dataclass(eq=False)
 class Disk(copies.Node):
     capacity_inodes: int = 0
+    absent_since: float = 0.0
     stored: Space = field(default_factory=Space)
     held: dict[str, Held] = field(default_factory=dict)  # by root
     folders: set[Folder] = field(default_factory=set)
@@ -111,4 +112,4 @@ class Disks(copies.World):
 
     def lose(self, disk: Disk) -> None:
         self.remove(list(disk.held), disk)
-        self.change("lost machine", [disk], is_up=False, is_lost=True)
+        self.change("lost machine", [disk], is_up=False, is_lost=True, absent_since=self.now)

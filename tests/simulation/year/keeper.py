@@ -18,10 +18,18 @@ class Keeper:
     def __init__(self, disks: Disks, disk: Disk) -> None:
         self._disks, self._disk = disks, disk
         self._due_at = 0.0
-        self.space = StoreSpace()  # as it reports it to the leader
+        self._space, self._is_reported = StoreSpace(), True
+
+    def take_measurement(self) -> StoreSpace | None:
+        is_new, self._is_reported = not self._is_reported, True
+        return self._space if is_new else None
+
+    @property
+    def space(self) -> StoreSpace:
+        return self._space
 
     async def tidy(self, leader: Dispatcher) -> None:
-        if self._disks.now < self._due_at and not self._lacking() and not self.space.lacking:
+        if self._disks.now < self._due_at and not self._lacking() and not self._space.lacking:
             return
         disk, now = self._disk, leader.now_ms() / 1000
         self._free_folders(now)
@@ -31,7 +39,7 @@ class Keeper:
         candidates = ((held, held.tree.size) for held in node_plan.unused_trees(unneeded, now))
         self._delete(node_plan.first_to_free(candidates, self._lacking()))
         left = total(held.tree.size for held in unneeded if held.tree.root in disk.held)
-        self.space = store_space(disk.stored, disk.room(), unneeded=left)
+        self._space, self._is_reported = store_space(disk.stored, disk.room(), unneeded=left), False
         self._due_at = self._disks.now + INTERVAL_SECONDS
 
     def _lacking(self) -> Space:

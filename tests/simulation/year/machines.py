@@ -54,7 +54,7 @@ class Machine(machines.Machine):
 
     def disconnect(self, seconds: float, *, loses_power: bool) -> None:
         self._back_at, self._has_lost_power = self._world.now + seconds, loses_power
-        self._disks.change("outage", [self.disk], is_up=False)
+        self._disks.change("outage", [self.disk], is_up=False, absent_since=self._world.now)
 
     async def _turn(self, leader: Dispatcher) -> None:
         if not self.disk.is_up:
@@ -74,10 +74,10 @@ class Machine(machines.Machine):
             tuple(gained),
             tuple(changed - gained),
             free_bytes=max(disk.room().bytes, 0),
-            space=self._keeper.space,
+            space=self._keeper.take_measurement(),
         )
         if not leader.files.report(report):
-            leader.files.report(report._replace(gained=tuple(disk.held), lost=(), whole=True))
+            leader.files.report(report._replace(gained=tuple(disk.held), lost=(), whole=True, space=self._keeper.space))
 
     def _offer(self, slots: int) -> Offer:
         is_total = slots == len(self._gpus)

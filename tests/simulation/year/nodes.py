@@ -96,8 +96,7 @@ class _Peers:
         return [disk.name for disk in self._disks.nodes.values() if disk.is_up]
 
     def last_seen_age(self, node: str) -> float:
-        since = [since for (absent, _), since in self._disks.apart_since.items() if absent == node]
-        return self._disks.now - max(since)
+        return self._disks.now - self._disks.nodes[node].absent_since
 
     def sites(self) -> dict[str, str]:
         return dict.fromkeys(self._disks.nodes, "")

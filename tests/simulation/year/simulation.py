@@ -106,9 +106,10 @@ class Simulation:
         calm_seconds = (month_seconds - sum(fault.seconds for _, fault in chosen)) / len(chosen)
         world.rng.shuffle(chosen)
         for name, fault in chosen:
-            await asyncio.sleep(calm_seconds)
+            await asyncio.sleep(calm_seconds / 2)
             world.note(name)
             await fault.run(fault.seconds)
+            await asyncio.sleep(calm_seconds / 2)
         self.months.append(Month(Sizes.mean(self._samples), world.seen - seen_before, self._memory))
         self._on_month(self.months[-1])
 

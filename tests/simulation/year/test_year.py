@@ -11,11 +11,13 @@ from tests.simulation.year.fleet import disk_for
 from tests.simulation.year.simulation import Plan, Simulation
 
 LONG = pytest.mark.campaign("year")
-DAYS = Plan(months=1, month_days=10, faults=("broken size, loop and schedule", "lost machine", "clock ahead"))
+DAYS = Plan(months=1, month_days=8, faults=("broken size, loop and schedule", "lost machine", "clock ahead"))
 PLAIN_DAYS = Plan(months=1, month_days=5, has_keep=False, capacity=disk_for(4, "inodes"), faults=("new leaders",))
 WEEKS = Plan(months=3, month_days=10, faults=("short outages",))
 PLANS = {
-    **dict.fromkeys(["warns_when_full", "needs_no_warning"], PLAIN_DAYS),
+    "keeps_due_time": Plan(months=1, month_days=4, faults=("clock ahead",)),
+    "warns_when_full": PLAIN_DAYS,
+    "needs_no_warning": PLAIN_DAYS._replace(capacity=disk_for(1, "inodes")),
     **{name: WEEKS for name, bug in BUGS.items() if bug.violation.startswith("^growth")},
 }
 
