@@ -46,9 +46,11 @@ class Node(leaders.Node):
         dispatcher.members = lambda: list(disks.nodes)
         dispatcher.hooks.trimmed.append(self._discard)
         expiry = FileExpiry(dispatcher, QueueSettings(), SETTINGS.copies)
+        file_alerts = FileAlertsLoop(peers, dispatcher, alerts, node=NAME, expiry=expiry, monotonic=clock)
+        file_alerts._alive = lambda: set(peers.others()) or {NAME}  # or the leader would count as an endless disk
         self.start(
             FileCopiesLoop(peers, dispatcher, peers, NAME, monotonic=clock),
-            FileAlertsLoop(peers, dispatcher, alerts, node=NAME, expiry=expiry, monotonic=clock),
+            file_alerts,
             HealthMonitorLoop(operations, dispatcher, alerts, EventBus(), _DEAD_NODES, _PROBE, _PROBE, settings),
         )
 
