@@ -34,6 +34,7 @@ jobs:
           - qemu
           - churn
           - unattended
+          - small-disks
           - far-apart
           - power-cuts
           - trainers

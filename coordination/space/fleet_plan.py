@@ -76,16 +76,24 @@ def are_many(versions: int) -> bool:
 
 
 def plan(
-    stores: Mapping[str, StoreSpace], results: Sequence[Result], named: Sequence[Named], *, copies: int, now_ms: int
+    stores: Mapping[str, StoreSpace],
+    results: Sequence[Result],
+    named: Sequence[Named],
+    *,
+    copies: int,
+    now_ms: int,
+    stepped_ms: int = 0,
 ) -> FleetPlan:
-    """`stores` has every live node, and `copies` is ``files.copies``."""
+    """`stores` has every live node, and `copies` is ``files.copies``. The clock has recently stepped forward by
+    `stepped_ms`, which does not count towards a warning."""
     copies = min(copies, len(stores))
     short = _too_many([node for node, store in stores.items() if store.lacking], len(stores), copies)
     lacking = {node: stores[node].lacking for node in short}
     ordered = sorted(results, key=lambda result: (not result.job.is_fetched, result.job.finished_ms, result.job.seq))
     counted: set[str] = set()
-    delete = _cover(lacking, [result for result in ordered if not result.job.needs_warning(now_ms)], counted)
-    awaited = _cover(lacking, [result for result in ordered if result.job.needs_warning(now_ms)], counted)
+    steady_ms = now_ms - stepped_ms
+    delete = _cover(lacking, [result for result in ordered if not result.job.needs_warning(steady_ms)], counted)
+    awaited = _cover(lacking, [result for result in ordered if result.job.needs_warning(steady_ms)], counted)
 
     growth = _Growth(stores, results, named, copies, now_ms)
     chosen = {deletion.job for deletion in (*delete, *awaited)}
@@ -146,9 +154,17 @@ class _Growth:
             tree.root: (result.job.finished_ms, tree, result.keep) for result in results for tree in result.trees
         }
         of_names = {version.tree.root: (version.at_ms, version.tree, version.keep) for version in named}
+        for resource in _OF_DISKS:  # one large upload, such as a data set, is no trend
+            sizes = {root: getattr(tree.size, resource) for root, (_, tree, keep) in of_names.items() if keep is None}
+            if sizes and sizes[largest := max(sizes, key=sizes.__getitem__)] >= self._large(resource):
+                del of_names[largest]
         self._deletable = _on_all_nodes([tree for _, tree, _ in of_results.values()])
         self._daily = self._per_day([*of_results.values(), *of_names.values()])
         self._daily_named = self._per_day(list(of_names.values()))
+
+    def _large(self, resource: Resource) -> float:
+        """For one copy."""
+        return float(getattr(self._capacity, resource) * TREND_SHARE / self._copies)
 
     def _usable(self, rooms: Sequence[Space]) -> Space:
         return Space(*(usable([getattr(room, resource) for room in rooms], self._copies) for resource in _OF_DISKS))

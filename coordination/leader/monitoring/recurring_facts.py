@@ -32,7 +32,7 @@ async def gather(dispatcher: Dispatcher, populator: PopulatorHealth, node: str =
     from_queue = unsubmitted(facts.schedules)
     problems = _obstacles(populator, is_applied=dispatcher.definitions.applied is not None)
     pending = [row["last_job"] for row in facts.schedules if row["last_job"] and row["last_state"] == "pending"]
-    oldest_first = sorted(facts.unstarted, key=lambda work: work.created_ms)
+    oldest_first = sorted(facts.unstarted, key=lambda work: work.since_ms)
     return replace(
         facts,
         leader=node,
@@ -53,6 +53,7 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
         now_ms=now_ms,
         streaks=streaks,
         unstarted=unstarted + [work for name in loops for work in reader.streaks.unstarted_of_loop(name_of(name))],
+        unstarted_runs=reader.streaks.unstarted_of_schedules(),
         schedules=reader.schedules(),
         loops=loops,
         kinds_with_command={name for name, kind in kinds.by_name.items() if kind.command is not None},
@@ -80,8 +81,7 @@ def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -
         params[name] not in map(param_text, rule.vary[name]) for name in params
     ):
         return False
-    used = submitted - reader.series.excused(streak.kind)
-    if rule.total is not None and used >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
+    if rule.total is not None and submitted >= rule.total and streak.succeeded_ms and streak.failures < JOBS_IN_A_ROW:
         return False  # it has worked, and its last jobs happened to fail
     if not kind.trigger:
         return rule.pending > 0

@@ -169,6 +169,13 @@ async def test_plan_warns_of_typos_that_would_keep_the_fleet_busy_in_vain(fleet)
     assert "publishes any more" in frozen and "did you mean `iteration`" in endless
 
 
+async def test_loop_whose_jobs_do_not_fit_together_gets_a_warning(fleet):
+    text = "kinds: {k: {command: [x], outputs: games}}\nloops: {a: {jobs: [kind: k, {command: [y], from: {%s: '#0'}}]}}"
+    assert (await fleet.define(text % "played"))["warnings"] == []
+    (warning,) = (await fleet.define(text % "games"))["warnings"]
+    assert warning.startswith("loops.a cannot be submitted: jobs[1].from.games: ") and "'games/games'" in warning
+
+
 async def test_nothing_is_applied_while_a_voter_might_ignore_it(fleet):
     fleet.dispatcher.level = lambda: c.DEFINITIONS - 1
     with pytest.raises(Refused):
@@ -184,3 +191,15 @@ async def test_leader_that_cannot_read_the_definition_leads_without_its_file_and
     await fleet.turn()
     assert [job["command"] for job in fleet.finish_all()] == [["tick", "1"]]
     assert "of_a_later_release" in (await fleet.health())["message"]
+
+
+async def test_leader_that_started_without_its_file_keeps_the_schedules_until_it_reads_one(fleet):
+    await fleet.elect(numbered(1))
+    await fleet.turn()
+    await fleet.elect()
+    fleet.dispatcher.definitions.from_file.is_placeholder = True
+    await fleet.turn()
+    assert await fleet.scheduler.rows()
+    assert "was invalid when the node started" in (await fleet.health())["message"]
+    assert await fleet.applier.read_file_again() == []
+    assert not await fleet.scheduler.rows()
