@@ -39,6 +39,7 @@ from coordination.leader.submitting.definition_in_force import Definitions, stor
 from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.submitting.watched_work import WatchedWork
 from coordination.leader.waiting_jobs import WaitingJobs
+from coordination.leader.warning_ages import WarningAges
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.planner import PlanPolicy
 
@@ -85,6 +86,7 @@ class Dispatcher(LeaderCore):
         self.waiting.components = Admission(self)
         self.following = Following(self)
         self.keeper = Keeper(self)
+        self.retention.warning_ages = WarningAges(self)
         self.watched_work = WatchedWork(self)
         self.grants = Grants(self, self.following.roots)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)

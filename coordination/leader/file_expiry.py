@@ -85,12 +85,18 @@ class FileExpiry:
             causes.append(f"only the newest {count:,} finished jobs are kept (queue.keep_finished)")
             expiring += near
         warned = await self._warned()
-        if self._keeps_warnings(is_pressed=bool(plan.short or plan.filling)):
+        if self._keeps_warnings(is_pressed=bool(plan.short or plan.filling or self._awaits_node())):
             expiring += [job for job in warned if job.has_results and job.warned_ms is not None and not job.is_pinned]
         by_id = {job.id: job for job in sorted(expiring, key=lambda job: job.finished_ms)}
         await leader.retention.mark([job.id for job in warned if job.id not in by_id], UNWARN)
         await leader.retention.mark([job.id for job in by_id.values() if _lacks_warning(job, now)], WARN)
+        leader.retention.warning_ages.keep_only(by_id.values())
         return f"{_after_a_day(list(by_id), causes)}. {advice}" if by_id else None
+
+    def _awaits_node(self) -> bool:
+        """Whether an absent node is filling up. The plan leaves it out, but it needs the warnings when it returns."""
+        files = self._dispatcher.files
+        return fleet_plan.is_worth_planning([files.space[node] for node in files.away if node in files.space])
 
     def _keeps_warnings(self, *, is_pressed: bool) -> bool:
         """Warnings are withdrawn only once space has not been a concern for a while. Their day would otherwise start
@@ -107,8 +113,8 @@ class FileExpiry:
         named = await space_survey.named(leader) if needs_names else []
         self._jobs_read = len(results) + len(named)
         stores = space_survey.stores(leader, alive)  # again, because reading takes a while
-        now, stepped_ms = leader.now_ms(), leader.retention.stepped_ms()
-        work = partial(fleet_plan.plan, stores, results, named, copies=self._copies, now_ms=now, stepped_ms=stepped_ms)
+        results = [result._replace(job=leader.retention.warning_ages.corrected(result.job)) for result in results]
+        work = partial(fleet_plan.plan, stores, results, named, copies=self._copies, now_ms=leader.now_ms())
         return await leader.submitter.validator.run(work, is_quick=self._jobs_read <= PAGE)
 
     async def _delete(self, deletions: Sequence[Deletion]) -> None:
@@ -168,8 +174,8 @@ class FileExpiry:
 
 
 def _lacks_warning(job: FinishedJob, now_ms: int) -> bool:
-    """A warning that a wrong clock has dated in the future starts again, because it might last for years."""
-    return job.warned_ms is None or job.warned_ms > now_ms + CLOCK_STEP_MS
+    """A warning that is dated in the future gets a new date, unless the job's end is in the future too."""
+    return job.warned_ms is None or (job.warned_ms > now_ms + CLOCK_STEP_MS and job.finished_ms <= now_ms)
 
 
 def _warned(after: int, reader: QueueReader) -> _Page:

@@ -17,10 +17,10 @@ from config.settings import QueueSettings
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import entry_slices
+from coordination.leader.warning_ages import WarningAges
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
-from coordination.queue.state_machine import CLOCK_STEP_MS
-from coordination.queue.tables.kept_jobs import FETCHED, WARNING_MS, FinishedJob
+from coordination.queue.tables.kept_jobs import FETCHED, FinishedJob
 from coordination.reads.reader import QueueReader
 
 log = logging.getLogger(__name__)
@@ -55,20 +55,7 @@ class Retention:
         self._parts: dict[str, tuple[str, int]] = {}  # job -> the part of its results that was fetched, and when
         self.count_limit: int | None = None  # queue.keep_finished, as last applied
         self.deleted_unfetched: list[str] = []  # by the count limit, until `file_expiry` has reported them
-        self._term_offset = self._offset = leader.steady_offset  # of the system clock from the monotonic one
-        self._steps: list[tuple[int, int]] = []  # the monotonic time and the size of each recent step forward
-
-    def stepped_ms(self) -> int:
-        """How far this leader's clock has stepped forward within the last day. That is no time of warning."""
-        leader = self._leader
-        if self._term_offset != leader.steady_offset:
-            self._term_offset = self._offset = leader.steady_offset
-        mono_ms = leader.mono_ms()
-        earlier, self._offset = self._offset, leader.now_ms() - mono_ms
-        self._steps = [(at_ms, size) for at_ms, size in self._steps if mono_ms - at_ms < WARNING_MS]
-        if self._offset - earlier > CLOCK_STEP_MS:
-            self._steps.append((mono_ms, self._offset - earlier))
-        return sum(size for _, size in self._steps)
+        self.warning_ages = WarningAges(leader)
 
     async def mark(self, ids: Sequence[str], mark: str) -> list[str]:
         """Returns the ids that exist. Raises Refused (409) while a voter runs an older release."""
@@ -99,7 +86,7 @@ class Retention:
 
     async def prune(self, policy: QueueSettings) -> int:
         """Applies both limits, and returns how many jobs were deleted."""
-        now, stepped_ms = self._leader.now_ms(), self.stepped_ms()
+        now = self._leader.now_ms()
         hours, count = policy.keep_finished_hours, policy.keep_finished
         self.count_limit = count
         before = now - (DEFAULT_AGE_MS if hours is None else int(hours * HOUR_MS))
@@ -109,7 +96,7 @@ class Retention:
             return job.has_results or (job.deleted_ms is not None and job.deleted_ms > now - DEFAULT_AGE_MS)
 
         def needs_warning(job: FinishedJob) -> bool:
-            return job.needs_warning(now - stepped_ms)
+            return self.warning_ages.corrected(job).needs_warning(self._leader.now_ms())
 
         # After a pause another node may have led, so the cursors are out of date.
         is_stale, self._pruned_ms = not 0 <= now - self._pruned_ms < HOUR_MS, now

@@ -76,24 +76,16 @@ def are_many(versions: int) -> bool:
 
 
 def plan(
-    stores: Mapping[str, StoreSpace],
-    results: Sequence[Result],
-    named: Sequence[Named],
-    *,
-    copies: int,
-    now_ms: int,
-    stepped_ms: int = 0,
+    stores: Mapping[str, StoreSpace], results: Sequence[Result], named: Sequence[Named], *, copies: int, now_ms: int
 ) -> FleetPlan:
-    """`stores` has every live node, and `copies` is ``files.copies``. The clock has recently stepped forward by
-    `stepped_ms`, which does not count towards a warning."""
+    """`stores` has every live node, and `copies` is ``files.copies``."""
     copies = min(copies, len(stores))
     short = _too_many([node for node, store in stores.items() if store.lacking], len(stores), copies)
     lacking = {node: stores[node].lacking for node in short}
     ordered = sorted(results, key=lambda result: (not result.job.is_fetched, result.job.finished_ms, result.job.seq))
     counted: set[str] = set()
-    steady_ms = now_ms - stepped_ms
-    delete = _cover(lacking, [result for result in ordered if not result.job.needs_warning(steady_ms)], counted)
-    awaited = _cover(lacking, [result for result in ordered if result.job.needs_warning(steady_ms)], counted)
+    delete = _cover(lacking, [result for result in ordered if not result.job.needs_warning(now_ms)], counted)
+    awaited = _cover(lacking, [result for result in ordered if result.job.needs_warning(now_ms)], counted)
 
     growth = _Growth(stores, results, named, copies, now_ms)
     chosen = {deletion.job for deletion in (*delete, *awaited)}

@@ -381,3 +381,28 @@ async def test_state_of_a_loop_is_not_growth(leader):
     expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
     await expiry.run(["n"])
     assert expiry.shortage is None
+
+
+@pytest.mark.parametrize("step", [3 * DAY, -3 * DAY], ids=["ahead", "behind"])
+async def test_clock_that_is_wrong_for_a_while_does_not_lengthen_a_warning(leader, step):
+    leader.run("model", 100)
+    leader.lack(50)
+    await leader.expire()
+    leader.clock.advance(DAY // 2)
+    for change in (step, -step):
+        leader.clock.now += change
+        await leader.expire()
+    assert leader.deleted("model") == []
+    leader.clock.advance(DAY // 2)
+    await leader.expire()
+    assert leader.deleted("model") == ["model"]
+
+
+async def test_warning_continues_while_the_node_that_needs_space_is_away(leader):
+    leader.run("model", 100)
+    leader.lack(50)
+    await leader.expire()
+    leader.dispatcher.files.away = {"n"}
+    assert "model" in await leader.expire(alive=["head"])
+    leader.dispatcher.files.forget("n")
+    assert await leader.expire(alive=["head"]) is None
