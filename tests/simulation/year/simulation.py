@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 from config.settings import HealthSettings, Settings
 from coordination.errors import Refused
+from coordination.events import EventBus
 from coordination.leader import file_expiry
 from coordination.leader.monitoring import queue_stats
 from coordination.queue import pending_lanes
@@ -71,10 +72,10 @@ class Simulation:
     def run(self) -> list[Month]:
         """Raises Violation."""
         with (
+            _scaled_limits(),
             TemporaryDirectory() as folder,
             closing(Journal(self.world, Path(folder), has_replica=False)) as self.journal,
             adapted_product(self._plan.seed),
-            _scaled_limits(),
         ):
             self.world.run(self._main(Settings(node_id=NAME, host="localhost", data_dir=folder, health=HEALTH)))
         return self.months
@@ -140,6 +141,7 @@ def _scaled_limits() -> Iterator[None]:
     with (
         patch.object(file_expiry, "REPORT_SECONDS", 3 * TICK_SECONDS),
         patch.object(queue_stats, "MINUTES", 60),
+        patch.object(EventBus, "OTHERS", 20),
         patch.object(pending_lanes, "REMEMBERED_LANES", 32),
     ):
         yield
