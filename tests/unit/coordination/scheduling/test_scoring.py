@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Sequence
 
 import pytest
@@ -20,6 +21,7 @@ from coordination.scheduling.scoring import (
     GpuKind,
     RoomScoring,
     Tables,
+    demand_of,
     inventory_of,
     least_cost,
     room_for,
@@ -105,7 +107,9 @@ def test_cpu_and_memory_of_a_share_are_scaled_to_a_whole_gpu() -> None:
 @given(st.dictionaries(needs().filter(lambda wanted: wanted.gpus > 0), st.integers(1, 1_000), min_size=1))
 def test_profiles_are_a_partition_of_the_demand(counts: dict[Need, int]) -> None:
     profiles = tables(counts).profiles
-    weights = {wanted: count * wanted.gpu_milli for wanted, count in counts.items()}
+    weights = Counter[Need]()
+    for wanted, count in counts.items():
+        weights[demand_of(wanted)] += count * wanted.gpu_milli
     total = sum(weights.values())
     assert sum(profile.weight for profile in profiles) == pytest.approx(1)
     assert len(profiles) <= PROFILES
@@ -315,7 +319,7 @@ def test_every_price_is_finite_and_positive(cluster: list[Node], counts: dict[Ne
 
 
 def test_old_demand_decays() -> None:
-    demand, old, new = Demand(), need(gpus=1), need(gpus=2)
+    demand, old, new = Demand(), demand_of(need(gpus=1)), demand_of(need(gpus=2))
     demand.record(old, MEMORY - 1)
     assert (demand.total, demand.counts) == (MEMORY - 1, {old: MEMORY - 1})
     for _ in range(MEMORY):
@@ -325,6 +329,13 @@ def test_old_demand_decays() -> None:
         demand.record(new)
     assert old not in demand.counts
     assert demand.total == sum(demand.counts.values()) < MEMORY
+
+
+def test_jobs_with_other_inputs_are_the_same_demand() -> None:
+    demand = Demand()
+    for model in ("a", "b", "c"):
+        demand.record(need(gpus=1, files=[model], avoid=[f"node-{model}"]))
+    assert list(demand.counts.values()) == [3]
 
 
 def test_a_flood_of_arrivals_is_forgotten_like_any_others() -> None:

@@ -1,0 +1,107 @@
+"""The jobs.yaml of the simulated fleets, and the work that it declares."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from coordination.space.amounts import Space, of_tree
+from tests.simulation.copies.views import SETTINGS
+from tests.simulation.copies.world import GB, MB
+from tests.simulation.learning.definitions import FOLDER, Definition
+from tests.simulation.learning.scenario import DAY, HOUR
+
+MACHINES, GPUS = 5, 5
+TIME_ZONE, NIGHTLY_CRON = "Europe/Berlin", "30 2 * * *"  # spring skips this time, and autumn repeats it
+NIGHTLY, LOOP = "nightly", "league"
+BROKEN = "ImportError: broken"  # the error of a broken deploy
+
+
+class Program(NamedTuple):
+    mean_seconds: float
+    size_bytes: int  # of its outputs
+    files: int
+
+
+# A job costs the real leader the same whatever its duration, so long jobs are what makes a year affordable.
+PROGRAMS = {
+    "selfplay": Program(12 * HOUR, 100 * MB, 100),
+    "training": Program(HOUR, 200 * MB, 4),
+    "gauntlet": Program(HOUR, 200 * MB, 4),
+    "report": Program(HOUR, 10 * MB, 10),
+    "match": Program(3 * HOUR, 10 * MB, 10),
+    "summary": Program(HOUR, 10 * MB, 2),
+}
+# The self-play guide's file, with smaller counts.
+GUIDE = Definition(players=30, window="last100", after=5, keeps=(100, 5, 5))
+
+
+class Work(NamedTuple):
+    """A series, a schedule or a loop. Without a fault, one of its jobs completes at least every `period_seconds`. If
+    they keep failing, an alert says so within `alert_seconds`."""
+
+    name: str
+    kind: str
+    size: int | None
+    period_seconds: float
+    alert_seconds: float = 12 * HOUR
+
+    def __str__(self) -> str:
+        return self.name if self.size is None else f"{self.name} size={self.size}"
+
+
+def _series(kind: str, period_seconds: float) -> list[Work]:
+    return [Work(kind, kind, size, period_seconds) for size in GUIDE.sizes]
+
+
+SELFPLAY, TRAINING, GAUNTLET = _series("selfplay", DAY), _series("training", 36 * HOUR), _series("gauntlet", 36 * HOUR)
+SCHEDULED = Work(NIGHTLY, "report", None, 31 * HOUR, alert_seconds=52 * HOUR)
+LOOPED = Work(LOOP, "summary", None, DAY, alert_seconds=DAY)
+
+
+def declared_work(*, has_keep: bool) -> list[Work]:
+    return [*SELFPLAY, *TRAINING, *GAUNTLET, SCHEDULED, LOOPED] if has_keep else SELFPLAY
+
+
+def work_of(job: Mapping[str, Any], declared: list[Work]) -> Work | None:
+    """None for the loop's matches, whose success does not complete an iteration."""
+    size = int(job["command"][1])
+    return next((work for work in declared if work.kind == job["kind"] and work.size in (None, size)), None)
+
+
+LARGE_DISK = Space(100 * GB, 1_000_000)
+
+
+def disk_for(days: float, resource: str) -> Space:
+    """A disk with which the fleet can store the players' outputs of so many days, in "bytes" or in "inodes"."""
+    seconds, size_bytes, files = PROGRAMS["selfplay"]
+    stored = of_tree(size_bytes, files) * (SETTINGS.copies * GPUS * days * DAY / seconds)
+    if resource == "bytes":
+        return Space(int(stored.bytes / SETTINGS.disk_share), LARGE_DISK.inodes)
+    return Space(LARGE_DISK.bytes, int(stored.inodes / 0.9))  # a node reserves a tenth
+
+
+def jobs_file(revision: int, *, has_keep: bool) -> str:
+    return json.dumps(_learning_fleet(revision) if has_keep else _plain_fleet(revision))
+
+
+def _learning_fleet(revision: int) -> dict[str, Any]:
+    kinds = {name: kind.as_yaml(revision) for name, kind in GUIDE.kinds.items()}
+    other = {"working_dir": FOLDER, "params": {"size": 9}, "outputs": ["out"], "keep": 5}
+    kinds |= {name: other | {"command": [f"./{name}", "{size}"]} for name in ("report", "match", "summary")}
+    kinds["report"] |= {"inputs": {"best": "best-9@latest"}, "publish": "report"}
+    for name, kind in kinds.items():
+        kind |= {"requires": {"gpus": 1}, "priority": 50 if name == "selfplay" else 60}
+    iteration = [{"kind": "match", "array": 2}, {"kind": "summary", "depends_on": ["#0"]}]
+    return {
+        "kinds": kinds,
+        "schedules": {NIGHTLY: {"cron": NIGHTLY_CRON, "timezone": TIME_ZONE, "job": {"kind": "report"}}},
+        "loops": {LOOP: {"jobs": iteration, "on_failure": "retry"}},
+    }
+
+
+def _plain_fleet(revision: int) -> dict[str, Any]:
+    """Its outputs have no name and no `keep`, and nobody fetches them."""
+    players = GUIDE.kinds["selfplay"].as_yaml(revision) | {"requires": {"gpus": 1}}
+    return {"kinds": {"selfplay": {key: players[key] for key in players if key not in ("inputs", "publish", "keep")}}}
