@@ -20,6 +20,27 @@ class Fault(NamedTuple):
 
 FAULTS: dict[str, Fault] = {
     # A fleet without an operator
+    "the day of warning starts when the disks are full": Fault(
+        "abe1f6e7",
+        "coordination/space/fleet_plan.py",
+        "WARNING_DAYS = 2 ",
+        "WARNING_DAYS = 0 ",
+        "tests/unit/coordination/space/test_fleet_plan.py::test_steady_fleet_never_stops_on_disks_that_hold_a_week",
+    ),
+    "the snapshot of a job that has just finished stays": Fault(
+        "f89db2c7",
+        "p2p/worker/snapshots/job_snapshots.py",
+        "if attempt.last_taken is not None:",
+        "if False:",
+        "tests/unit/p2p/worker/snapshots/test_job_snapshots.py::test_snapshot_that_is_stored_just_as_its_job_finishes_is_deleted",
+    ),
+    "keep leaves the times of a version": Fault(
+        "f0b7713f",
+        "coordination/queue/versions/keeping.py",
+        "roots.update(root for (root,) in run(_TIMES, version))",
+        "pass",
+        "tests/unit/coordination/leader/series/test_keep.py::test_times_of_a_version_are_freed_with_it_if_it_outlasts_its_job",
+    ),
     "an applied archive loses what git ignores": Fault(
         "d606026f",
         "p2p/transfer/sending/choose.py",
