@@ -26,7 +26,7 @@ defaults:
   # data_dir: /mnt/big/p2p        # queue, journal, job folders; default: DIR/data/NODE_ID
   # python: python3.12            # default: the first Python 3.11 or newer on PATH, or else one that uv installs
   reuse_packages: false           # true: `python` already has the dependencies; install only this project, offline
-  extras: []                      # [examples] for the games of config/jobs.yaml
+  extras: []                      # [examples] for the learning loop of config/jobs.yaml
   service: auto                   # systemd or nohup (with a restart script); auto prefers systemd
   unit: p2p-orchestrator          # name of the systemd unit
   env:                            # environment of the node and its jobs; stored in config/env with mode 0600

@@ -2,32 +2,75 @@
 # After an edit, run `p2pctl jobs apply config/jobs.yaml`; docs/operating/self-play.md has the details.
 # A job that names a kind inherits its command and defaults, and can override them. `{name}` in a command is replaced by
 # the job's param. RINGRIFT_<KIND>_TIMEOUT (7200 or 2h) in the node's environment overrides a kind's timeout,
-# unless the file was applied.
+# unless the file was applied. RINGRIFT_SELFPLAY_TIMEOUT also applies to hex5-selfplay, and likewise for the others.
 # A kind may also have `no_retry_exit_codes: [2, 64-78]` and `preemptible: false`. Recurring jobs have their own
 # section, which docs/guides/schedules.md describes:
 #
 #   schedules:
 #     nightly-evaluation: {cron: "30 3 * * *", timezone: Europe/Berlin, job: {kind: evaluation}}
-#
-# A training loop repeats the same jobs, and each iteration starts from the state of the previous one. Uncomment this one
-# to train a connect-four player until either `until` value is reached:
-#
-# loops:
-#   connect-four:
-#     until: {iteration: 100, accuracy: 0.95}
-#     jobs:
-#       - kind: selfplay
-#         array: 1-4
-#         command: [p2p-python, -m, examples.learner, play, --state, state, --part, "{array_index}"]
-#         requires: {cpus: 1, memory_mb: 512}
-#         max_attempts: 10
-#       - kind: training
-#         depends_on: ["#0"]
-#         command: [p2p-python, -m, examples.learner, improve, --state, state]
-#         requires: {cpus: 1, memory_mb: 512}
-#         max_attempts: 10
 
 kinds:
+  # These four kinds learn to play Hex on a 5x5 board. They need the extra `examples`: run `scripts/setup examples`.
+  # The players have the lowest priority, so the others get the next free core. The priorities are less than 20 apart,
+  # so no player is preempted.
+  hex5-selfplay:
+    description: play games with the best network
+    command: [p2p-python, -m, examples.learner.fleet, selfplay, --games, "{games}", --simulations, "{simulations}",
+              --seed, "{seed}"]
+    params: {games: 1000, simulations: 100, seed: 1}
+    inputs: {best: hex5-best@latest}
+    outputs: [games.npz]
+    publish: hex5-games
+    publish_if: has_outputs
+    keep: 40
+    priority: 75
+    timeout_seconds: 7200
+    requires: {cpus: 1, memory_mb: 256}
+    populate: {pending: 12, seed_param: seed}    # raise `pending` if the cluster has more cores
+
+  hex5-training:
+    description: train the network on the newest games
+    command: [p2p-python, -m, examples.learner.fleet, training, --steps, "{steps}", --seed, "{seed}"]
+    params: {steps: 100, seed: 1}
+    inputs: {games: hex5-games@last20, previous: hex5-network@latest}
+    outputs: [network.npz]
+    publish: hex5-network
+    keep: 10
+    priority: 90
+    timeout_seconds: 86400
+    requires: {cpus: 1, memory_mb: 512}
+    populate: {after: {hex5-games: 2}, seed_param: seed}
+
+  hex5-evaluation:
+    description: a gauntlet that promotes the newest network if it beats the best
+    command: [p2p-python, -m, examples.learner.fleet, evaluation, --games, "{games}", --simulations, "{simulations}",
+              --seed, "{seed}"]
+    params: {games: 500, simulations: 16, seed: 1}
+    inputs: {candidate: hex5-network@latest, best: hex5-best@latest}
+    outputs: [network.npz]
+    publish: hex5-best
+    publish_if: {win_rate: 0.53}
+    keep: 50
+    priority: 85
+    timeout_seconds: 3600
+    requires: {cpus: 1, memory_mb: 256}
+    populate: {after: {hex5-network: 1}, seed_param: seed}
+
+  hex5-tournament:
+    description: rate the best network against earlier ones; the untrained network has 0 Elo
+    command: [p2p-python, -m, examples.learner.fleet, tournament, --games, "{games}", --simulations, "{simulations}",
+              --seed, "{seed}"]
+    params: {games: 500, simulations: 16, seed: 1}
+    inputs: {best: hex5-best@latest, previous: hex5-ratings@latest}
+    outputs: [ladder]
+    publish: hex5-ratings
+    keep: 10
+    priority: 80
+    timeout_seconds: 3600
+    requires: {cpus: 1, memory_mb: 256}
+    populate: {after: {hex5-best: 1}, seed_param: seed}
+
+  # Templates for the jobs that users submit. They publish nothing.
   training:
     description: train a model with the given command, preferably on a high-memory node
     priority: 100
@@ -46,11 +89,6 @@ kinds:
     priority: 85
     timeout_seconds: 3600
     requires: {cpus: 1, memory_mb: 256}
-    populate:
-      pending: 2
-      every_seconds: 60
-      vary: {game: [connect_four, hex5], simulations: [50, 200]}
-      seed_param: seed
 
   tournament:
     description: a round robin with Elo
@@ -60,11 +98,6 @@ kinds:
     priority: 80
     timeout_seconds: 3600
     requires: {cpus: 1, memory_mb: 256}
-    populate:
-      pending: 2
-      every_seconds: 120
-      vary: {game: [connect_four, hex5]}
-      seed_param: seed
 
   selfplay:
     description: play games by tree search and keep them
@@ -75,10 +108,6 @@ kinds:
     timeout_seconds: 7200
     requires: {cpus: 1, memory_mb: 256}
     prefer: gpus                  # GPU nodes first, if there are any
-    populate:
-      pending: 8
-      vary: {game: [connect_four, hex5]}
-      seed_param: seed
 
   command:
     description: any command line

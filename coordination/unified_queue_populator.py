@@ -20,7 +20,7 @@ from coordination.answers import Answer, Count
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.definition_digests import of_definition
-from coordination.jobs.kinds import Kind, Kinds, field_steps
+from coordination.jobs.kinds import SHIPPED_LOOP, Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, SWITCHED_OFF, PopulatorHealth
 from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted_of
@@ -31,8 +31,9 @@ from coordination.queue import commands as c
 
 WAIT_SECONDS = 0.01
 MOST_REJECTED = 20  # series of a kind that are left out in one turn; with more, the whole kind is at fault
-EXAMPLE = ["python", "-m", "examples.selfplay"]
-NO_OPEN_SPIEL = "it runs the example, which needs OpenSpiel; run `scripts/setup examples`, and restart the node"
+EXAMPLES = (["python", "-m", "examples.selfplay"], ["p2p-python", "-m", "examples.learner.fleet"])
+NO_EXTRA = "the extra `examples` (NumPy, OpenSpiel) is missing; run `scripts/setup examples`, and restart the node"
+IDLE_WITHOUT_EXTRA = f"idle, because its only kinds are the example's, and {NO_EXTRA}"
 
 
 class Populator:
@@ -51,7 +52,8 @@ class Populator:
         self.loops = TrainingLoopRunner(dispatcher)
         self._is_switched_on = enabled
         self._can_run_example = can_run_example
-        self._totals = dict(totals or {})
+        own = dict(totals or {})
+        self._totals = {kind: own[name] for kind, (name, *_) in SHIPPED_LOOP.items() if name in own} | own
         self._added_at: dict[str, tuple[int, int]] = {}  # kind -> (term, monotonic ms)
         self._filling = threading.Lock()  # not an asyncio lock, because operators' calls run on their own event loops
         self.last_populate_ms: int | None = None
@@ -73,12 +75,17 @@ class Populator:
     @property
     def enabled(self) -> bool:
         """Also false if all that it could submit lacks a package, as in a checkout without the example's."""
+        return self._is_switched_on and not self.lacks_extra
+
+    @property
+    def lacks_extra(self) -> bool:
+        """Whether the missing extra `examples` is all that keeps it idle."""
         kinds = self._dispatcher.kinds
         missing = [self._missing_package(kind) for kind in kinds.by_name.values() if kind.populate]
-        return self._is_switched_on and not (missing and all(missing) and not kinds.loops)
+        return self._is_switched_on and bool(missing) and all(missing) and not kinds.loops
 
     def _missing_package(self, kind: Kind) -> str:
-        return NO_OPEN_SPIEL if is_example(kind) and not self._can_run_example else ""
+        return f"it runs the example, but {NO_EXTRA}" if is_example(kind) and not self._can_run_example else ""
 
     def when_ready(self, callback: Callable[[], None]) -> None:
         """Calls `callback` when there may be jobs to add before the next interval."""
@@ -250,7 +257,7 @@ class Populator:
         if not self._is_switched_on:
             return "switched off; populate by hand with force"
         if not self.enabled:
-            return "idle, because its only kinds are the example's, and OpenSpiel is not installed"
+            return IDLE_WITHOUT_EXTRA
         if daemon is not DaemonState.RUNNING:
             after = f" after: {daemon_error}" if daemon_error else ""
             return f"its daemon is not running ({daemon}){after}; restart {DaemonType.QUEUE_POPULATOR}"
@@ -315,7 +322,7 @@ def _position_in_batch(error: InvalidInput) -> int:
 
 
 def is_example(kind: Kind) -> bool:
-    return kind.working_dir is None and (kind.command or [])[: len(EXAMPLE)] == EXAMPLE
+    return kind.working_dir is None and (kind.command or [])[:3] in EXAMPLES
 
 
 class QueuePopulator:

@@ -31,6 +31,7 @@ PARTS = {
     "year": "a simulated year without an operator, and the bugs planted in it",
     "properties": "many new examples for every property test, and queues with thousands of jobs",
     "crashes": "kill -9 at random moments, and long runs of the demo",
+    "learning": "the loop of config/jobs.yaml learns for half an hour, and loses its leader",
     "pools": "long runs of pools, and leaders that are killed while a pool grows",
     "interfaces": "Schemathesis on the HTTP API, and every dashboard page at every size",
     "libraries": "third-party libraries and engines on one machine, and all scripts recorded under Slurm",

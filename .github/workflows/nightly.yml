@@ -18,6 +18,7 @@ jobs:
           - year
           - properties
           - crashes
+          - learning
           - pools
           - interfaces
           - libraries

@@ -39,6 +39,13 @@ MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fit
 RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
 MAX_TRIGGERS = 1_000  # of one kind
 MAX_KEPT = 100_000
+# The kinds of the shipped loop, each with the further names under which a node's timeouts and totals apply to it.
+SHIPPED_LOOP = {
+    "hex5-selfplay": ("selfplay",),
+    "hex5-training": ("training",),
+    "hex5-evaluation": ("evaluation", "gauntlet"),
+    "hex5-tournament": ("tournament",),
+}
 _PLACEHOLDER = name_params.PLACEHOLDER
 _SHELL_VARIABLE = re.compile(rf"\${_PLACEHOLDER.pattern}")
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
@@ -381,7 +388,8 @@ def field_steps(field: str) -> list[str | int]:
 
 def timeout_variables(name: str, kind: Kind) -> list[str]:
     """The variables that override a kind's timeout. The first that is set counts."""
-    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', each).upper()}_TIMEOUT" for each in (name, *kind.aliases)]
+    names = (name, *kind.aliases, *SHIPPED_LOOP.get(name, ()))
+    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', each).upper()}_TIMEOUT" for each in names]
 
 
 def _seconds(text: str) -> float:

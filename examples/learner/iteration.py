@@ -23,7 +23,7 @@ import numpy as np
 
 from ..selfplay.elo import elo_difference, rate
 from ..selfplay.errors import ExampleError
-from ..selfplay.report import PROGRESS_INTERVAL_SECONDS, write_json
+from ..selfplay.report import Progress, write_json
 from .game import Rules, load_rules
 from .judging import Score, gauntlet, match, measured_accuracy, sample_game
 from .models import Model, load_model, new_model
@@ -79,7 +79,7 @@ def play_games(step: Step, *, part: int, games: int, simulations: int) -> None:
     state, left = State.found(step.state, game=step.game, seed=step.seed)
     best = new_model(rules, seed=step.seed) if left is None else _load(left / _name(state.versions[-1]))
     rng = np.random.default_rng([step.seed, state.turn + 1, part])
-    tell = _Progress(step, "selfplay")
+    tell = Progress(step.folder, "selfplay")
     lessons = play(
         rules, best, games, simulations=simulations, rng=rng, on_ended=lambda ended: tell(done=ended, total=games)
     )
@@ -105,7 +105,7 @@ def improve(step: Step, *, last: bool) -> None:
             shutil.copy(file, step.outputs)
     lessons.save(step.outputs / f"turn-{state.turn:04d}.npz")
     window = Lessons.joined([Lessons.load(file) for file in sorted(step.outputs.glob("turn-*.npz"))])
-    steps, tell = -(-lessons.games // GAMES_A_STEP), _Progress(step, "training")
+    steps, tell = -(-lessons.games // GAMES_A_STEP), Progress(step.folder, "training")
     loss = learn(
         rules,
         network,
@@ -136,19 +136,6 @@ def improve(step: Step, *, last: bool) -> None:
     if last and len(state.versions) > 1:
         result |= _compared(rules, state, step.outputs, rng)
     _tell(step, result, began)
-
-
-class _Progress:
-    """Writes progress.json at a limited rate."""
-
-    def __init__(self, step: Step, kind: str) -> None:
-        self._file, self._kind, self._at = step.folder / "progress.json", kind, float("-inf")
-
-    def __call__(self, **numbers: float) -> None:
-        now = time.monotonic()
-        if now - self._at >= PROGRESS_INTERVAL_SECONDS:
-            self._at = now
-            write_json(self._file, {"kind": self._kind, **numbers})
 
 
 def _lessons_of_this_turn(earlier: Path) -> Lessons:

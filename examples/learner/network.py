@@ -91,7 +91,7 @@ class Network:
     @classmethod
     def load(cls, file: Path) -> Self:
         """Raises OSError, or ValueError or KeyError if the file is not a saved network."""
-        with np.load(file, allow_pickle=False) as saved:
+        with file.open("rb") as stream, np.load(stream, allow_pickle=False) as saved:
             inputs, hidden = saved["weights0"].shape
             network = cls(inputs, saved["weights5"].size - 1, hidden=hidden)
             for name, array in network.arrays().items():

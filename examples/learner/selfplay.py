@@ -43,7 +43,7 @@ class Lessons:
     @classmethod
     def load(cls, file: Path) -> Self:
         """Raises OSError, or ValueError or KeyError if the file is not training data."""
-        with np.load(file, allow_pickle=False) as saved:
+        with file.open("rb") as stream, np.load(stream, allow_pickle=False) as saved:
             return cls(*(saved[field.name] for field in fields(cls)))
 
 

@@ -46,6 +46,19 @@ def write_json(path: Path, value: Mapping[str, Any]) -> None:
     aside.replace(path)
 
 
+class Progress:
+    """Writes progress.json at a limited rate."""
+
+    def __init__(self, folder: Path, kind: str) -> None:
+        self._file, self._kind, self._at = folder / "progress.json", kind, float("-inf")
+
+    def __call__(self, **numbers: float) -> None:
+        now = time.monotonic()
+        if now - self._at >= PROGRESS_INTERVAL_SECONDS:
+            self._at = now
+            write_json(self._file, {"kind": self._kind, **numbers})
+
+
 class Report:
     """The progress of `total` games of one step, in `folder`.
 

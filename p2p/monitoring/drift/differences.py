@@ -149,7 +149,8 @@ class Comparison:
         is_needed = any(kind.populate and is_example(kind) for kind in self.kinds.by_name.values())
         if is_needed and {report.can_run_example, self.leader.can_run_example} == {True, False}:
             verb = "add" if report.can_run_example else "leave out"
-            text = f"the populator would {verb} the example's kinds, which need OpenSpiel, unlike {self._at_leader}"
+            kinds = "the example's kinds, which need NumPy and OpenSpiel"
+            text = f"the populator would {verb} {kinds}, unlike {self._at_leader}"
             yield Cause(
                 VOTERS_DIFFER.name, text, "Run `scripts/setup examples` on the voters that lack it, and restart them"
             )

@@ -45,6 +45,7 @@ COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, INTERACTIVE, BATCH, MASK, "pyth
 UV_CACHE = "uv-cache"  # in the node's data folder
 UV_LOCK_SECONDS = "3600"  # while one job downloads PyTorch the others wait; by default uv gives up after 300
 OWN_PROGRAM = "examples.selfplay"
+EXAMPLE_PACKAGES = ("numpy", "threadpoolctl", "pyspiel")  # the extra `examples`
 GUARDS = "guards"  # beside the folder of `COMMANDS`; the first folder in ``PATH``
 VENV = ".venv"
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
@@ -219,10 +220,10 @@ def venv_variables(setup: str, work: Path, env: Mapping[str, str]) -> dict[str, 
 
 
 def can_run_example(jobs_file: Path | None) -> bool:
-    """Whether to populate the kinds that run `OWN_PROGRAM`, which needs the optional OpenSpiel. A node that was given
-    another `jobs_file` may do so for workers that have it."""
+    """Whether to populate the kinds that run the examples. Installing their extra is how an operator asks for that. A
+    node that was given another `jobs_file` may do so for workers that have the extra."""
     shipped = jobs_file is not None and _real(jobs_file) == _real(ROOT / "config/jobs.yaml")
-    return not shipped or importlib.util.find_spec("pyspiel") is not None
+    return not shipped or all(map(importlib.util.find_spec, EXAMPLE_PACKAGES))
 
 
 def folder(cwd: str | None, home: str | None = None) -> str | None:

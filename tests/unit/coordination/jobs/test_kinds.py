@@ -11,7 +11,7 @@ import pytest
 from config.settings import ROOT
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
-from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.kinds import SHIPPED_LOOP, Kind, Kinds
 from coordination.leader.submitting.submission import Submission
 
 PLAY = Kind.model_validate(
@@ -144,6 +144,12 @@ def test_override_may_use_an_alias_but_the_kind_name_takes_precedence() -> None:
         ("gauntlet", "RINGRIFT_GAUNTLET_TIMEOUT", 3_600),
         ("gauntlet", "RINGRIFT_EVALUATION_TIMEOUT", 3_600),
         ("tournament", "RINGRIFT_TOURNAMENT_TIMEOUT", 3_600),
+        ("hex5-selfplay", "RINGRIFT_SELFPLAY_TIMEOUT", 7_200),
+        ("hex5-selfplay", "RINGRIFT_HEX5_SELFPLAY_TIMEOUT", 7_200),
+        ("hex5-training", "RINGRIFT_TRAINING_TIMEOUT", 86_400),
+        ("hex5-evaluation", "RINGRIFT_EVALUATION_TIMEOUT", 3_600),
+        ("hex5-evaluation", "RINGRIFT_GAUNTLET_TIMEOUT", 3_600),
+        ("hex5-tournament", "RINGRIFT_TOURNAMENT_TIMEOUT", 3_600),
     ],
 )
 def test_timeouts_of_bundled_kinds_can_be_overridden(kind: str, variable: str, default: int) -> None:
@@ -260,22 +266,8 @@ def test_bundled_kinds_have_the_expected_priority_and_timeout(name: str, priorit
 
 def test_shipped_catalogue_as_a_whole() -> None:
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
-    assert set(shipped.by_name) == {"training", "evaluation", "tournament", "selfplay", "command"}
+    assert set(shipped.by_name) == {"training", "evaluation", "tournament", "selfplay", "command", *SHIPPED_LOOP}
+    assert {name for name, kind in shipped.by_name.items() if kind.populate or kind.publish} == set(SHIPPED_LOOP)
     assert shipped.canonical("gauntlet") == "evaluation"
     others = max(shipped.by_name[name].requires.memory_mb for name in ("evaluation", "tournament", "selfplay"))
     assert shipped.by_name["training"].requires.memory_mb > others, "training goes to high-memory nodes"
-
-
-def test_jobs_from_the_bundled_populator_are_accepted() -> None:
-    from coordination.leader.auto_submit.population import KindCounts, wanted_of
-    from coordination.leader.submitting.submission import Submission
-
-    shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
-    populated = {name: kind for name, kind in shipped.by_name.items() if kind.populate}
-    plan = [wanted_of(name, kind, KindCounts(), force=True, totals={}) for name, kind in populated.items()]
-    assert {want.kind for want in plan} >= {"evaluation", "tournament", "selfplay"}
-    for want in plan:
-        submission = Submission(shipped, 0, batch=True)
-        for body in want.jobs:
-            submission.add(body)
-        assert len(submission.finish()[0]) == shipped.by_name[want.kind].populate.pending  # type: ignore[union-attr]

@@ -12,9 +12,7 @@ from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.auto_submit.iterations import LastJob, Progress, Step, jobs_of, next_step, tags_of, weights_of
-from coordination.leader.submitting.submission import Submission
 from coordination.reads.files.names import Version
-from examples.learner.__main__ import build_parser
 
 A, B = "a" * 64, "b" * 64
 JOB = {"command": ["train"]}
@@ -144,20 +142,3 @@ def test_loop_error_names_the_line_and_field(tmp_path: Path, text: str, line: in
 
 def test_a_file_without_loops_has_none() -> None:
     assert Kinds.load(ROOT / "config/jobs.yaml", {}).loops == {}
-
-
-def test_bundled_example_loop_is_valid_when_uncommented(tmp_path: Path) -> None:
-    shipped = (ROOT / "config/jobs.yaml").read_text()
-    kinds, example = shipped[shipped.index("\nkinds:") :], shipped.partition("\n# loops:\n")[2].partition("\n\n")[0]
-    lines = "\n".join(line.removeprefix("# ") for line in example.splitlines())
-    (tmp_path / "jobs.yaml").write_text(f"loops:\n{lines}\n{kinds}")
-    catalogue = Kinds.load(tmp_path / "jobs.yaml", {})
-    ((name, made),) = catalogue.loops.items()
-    submission = Submission(catalogue, 0, batch=True)
-    for body in jobs_of(name, made, "loops/x/1/new", Progress()):
-        submission.add(body)
-    _, improve = submission.finish()[0]
-    for job in made.jobs:
-        words = [word.format(array_index=1) for word in job.command or ()]
-        build_parser().parse_args(words[words.index("examples.learner") + 1 :])
-    assert improve.depends_on

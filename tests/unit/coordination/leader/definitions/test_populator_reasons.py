@@ -2,11 +2,14 @@
 
 import pytest
 
+from config.settings import ROOT
 from coordination.daemon_types import DaemonState
 from coordination.errors import InvalidInput
 from coordination.reads.reader import QueueReader
+from p2p.loops.queue_populator import QueuePopulatorLoop
 
 EXAMPLE = "  example: {command: [python, -m, examples.selfplay], populate: {pending: 1}}\n"
+SHIPPED = (ROOT / "config/jobs.yaml").read_text()
 OWN = "  own: {command: [play], populate: {pending: 10}}\n"
 
 
@@ -20,6 +23,27 @@ async def test_only_the_kinds_of_the_example_need_its_packages(fleet):
     assert fleet.populator.enabled and await fleet.turn() == 10
     health = await fleet.health()
     assert health["is_healthy"] and "OpenSpiel" in health["details"]["kinds"]["example"]
+
+
+async def test_shipped_loop_without_its_extra_submits_nothing_and_says_once_what_to_do(fleet, caplog):
+    await fleet.elect(SHIPPED, can_run_example=False)
+    loop = QueuePopulatorLoop(fleet.populator, 10)
+    with caplog.at_level("INFO"):
+        await loop.turn()
+        await loop.turn()
+    assert fleet.finish_all() == []
+    assert caplog.text.count("run `scripts/setup examples`") == 1
+    assert "run `scripts/setup examples`" in (await fleet.health())["message"]
+
+
+async def test_shipped_file_is_applied_without_a_warning_and_starts_with_players(fleet):
+    assert (await fleet.define(SHIPPED))["warnings"] == []
+    assert await fleet.turn() == 12
+
+
+async def test_total_of_selfplay_also_limits_the_players_of_the_shipped_loop(fleet):
+    await fleet.elect(SHIPPED, totals={"selfplay": 3})
+    assert await fleet.turn() == 3
 
 
 @pytest.mark.parametrize(

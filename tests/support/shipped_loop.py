@@ -1,0 +1,55 @@
+"""The learning loop of ``config/jobs.yaml``, for the tests and the benchmark that run it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import yaml
+from threadpoolctl import threadpool_limits
+
+from coordination.jobs.kinds import SHIPPED_LOOP
+from examples.learner.game import load_rules
+from examples.learner.judging import match
+from examples.learner.models import load_model
+from tests.support.inside import p2pctl
+from tests.support.nodes import NodeProcess
+from tests.support.repository import ROOT
+
+SELFPLAY, TRAINING, EVALUATION, TOURNAMENT = SHIPPED_LOOP
+GAME = "hex5"
+MATCH_PAIRS, MATCH_SIMULATIONS = 500, 16
+
+
+def shipped_kinds() -> dict[str, Any]:
+    """The four kinds of the loop, as they are written."""
+    kinds = yaml.safe_load((ROOT / "config/jobs.yaml").read_text())["kinds"]
+    return {name: kinds[name] for name in SHIPPED_LOOP}
+
+
+def one_core_flags(folder: Path) -> list[str]:
+    """The flags of a node that runs one of the loop's jobs at a time."""
+    (file := folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 1, "memory_mb": 1_000, "gpus": []}))
+    return ["--resources", str(file)]
+
+
+def versions(node: NodeProcess, name: str) -> list[int]:
+    """The numbers of the versions that the name has now, the oldest first. Empty while the cluster has no leader."""
+    status, response = node.request("GET", f"/files/{name}")
+    return sorted(version["version"] for version in response["versions"]) if status == 200 else []
+
+
+def download(node: NodeProcess, name: str, folder: Path) -> Path:
+    fetched = p2pctl("files", "get", name, f"{folder}/", via=node)
+    assert fetched.code == 0, fetched.err
+    return folder
+
+
+def win_rate(first: Path, second: Path) -> float:
+    """Of the network in the folder `first`, in 1,000 games whose openings are always the same."""
+    networks = load_model(first / "network.npz"), load_model(second / "network.npz")
+    rng = np.random.default_rng(0)
+    with threadpool_limits(1):
+        score = match(load_rules(GAME), *networks, MATCH_PAIRS, simulations=MATCH_SIMULATIONS, rng=rng)
+    return score.points / sum(score)
