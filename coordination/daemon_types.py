@@ -16,6 +16,7 @@ class DaemonType(StrEnum):
     SCHEDULER = "scheduler"
     HEALTH_MONITOR = "health_monitor"
     NODE_HISTORY = "node_history"
+    FLEET_HISTORY = "fleet_history"
     ALERT_WATCH = "alert_watch"
     JOB_NOTIFICATIONS = "job_notifications"
     FILE_REPORT = "file_report"

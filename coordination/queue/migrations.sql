@@ -244,3 +244,32 @@ CREATE TABLE IF NOT EXISTS scheduled_jobs (
     seq INTEGER PRIMARY KEY, schedule TEXT NOT NULL, has_failed INTEGER NOT NULL DEFAULT 0
 );
 CREATE INDEX IF NOT EXISTS scheduled_jobs_by_schedule ON scheduled_jobs (schedule, has_failed);
+-- The fleet's history (coordination/queue/history). `history_start` has one row once it is recorded.
+CREATE TABLE IF NOT EXISTS history_start (
+    at_ms INTEGER NOT NULL,
+    dropped_until_ms INTEGER NOT NULL DEFAULT 0  -- the end of the newest incident that a limit has dropped
+);
+CREATE TABLE IF NOT EXISTS history_subjects (
+    id INTEGER PRIMARY KEY, type TEXT NOT NULL, name TEXT NOT NULL, variant TEXT NOT NULL, submitter TEXT NOT NULL,
+    is_recurring INTEGER NOT NULL DEFAULT 0
+);
+CREATE TABLE IF NOT EXISTS history_steps (
+    subject INTEGER NOT NULL, tier INTEGER NOT NULL, at_ms INTEGER NOT NULL,
+    body BLOB NOT NULL,                        -- msgpack, see `totals.Totals`
+    PRIMARY KEY (subject, tier, at_ms)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS history_moments (
+    n INTEGER PRIMARY KEY, subject INTEGER NOT NULL, type TEXT NOT NULL, at_ms INTEGER NOT NULL,
+    fields TEXT NOT NULL,                      -- JSON
+    omitted INTEGER NOT NULL DEFAULT 0         -- deleted moments between the previous one and this one
+);
+CREATE INDEX IF NOT EXISTS history_moments_of_subject ON history_moments (subject, type);
+CREATE TABLE IF NOT EXISTS history_incidents (
+    n INTEGER PRIMARY KEY, type TEXT NOT NULL, subject TEXT NOT NULL, node TEXT NOT NULL, family TEXT NOT NULL,
+    severity TEXT NOT NULL, cause TEXT NOT NULL, started_ms INTEGER NOT NULL, ended_ms INTEGER,
+    lasted_ms INTEGER NOT NULL DEFAULT 0, times INTEGER NOT NULL DEFAULT 1
+);
+CREATE INDEX IF NOT EXISTS history_incidents_of_subject ON history_incidents (type, subject, node);
+CREATE INDEX IF NOT EXISTS history_incidents_open ON history_incidents (n) WHERE ended_ms IS NULL;
+-- Running attempts that were given up and then resumed. Their time until `counted_ms` is in the history.
+CREATE TABLE IF NOT EXISTS history_resumed (seq INTEGER PRIMARY KEY, counted_ms INTEGER NOT NULL);

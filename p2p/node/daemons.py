@@ -80,13 +80,13 @@ def start(node: NodeParts) -> None:
     for entry in (DAEMON_FAILED, VOTES_LOST, *(() if node.settings.worker else (GPU_ERROR,))):
         for name in node.alerts.names(entry.source):
             node.alerts.clear_alert(name, node.clock.now_ms())
-    node.on_stop += [node.audit.flush, node.supervisor.stop_all]
+    node.on_stop += [node.audit.flush, node.fleet_history.flush, node.supervisor.stop_all]
 
 
 def _add_queue_loops(node: NodeParts) -> None:
     """Also builds `Operations`, through which the API controls the populator, the scheduler and the daemons."""
     settings, dispatcher = node.settings, node.dispatcher
-    populator = Populator(
+    node.populator = populator = Populator(
         dispatcher,
         enabled=settings.populator.enabled,
         totals=settings.populator.totals,

@@ -24,6 +24,7 @@ from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.operations import Operations
 from coordination.queue.state_machine import QueueState
+from coordination.unified_queue_populator import Populator
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
@@ -39,6 +40,7 @@ from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.monitoring.drift.watch import DriftWatch
+from p2p.monitoring.history.recorder import FleetHistoryLoop
 from p2p.monitoring.prometheus.parts import Parts
 from p2p.monitoring.status.node_info import Hardware, NodeInfo
 from p2p.monitoring.status.node_status import NodeStatus
@@ -95,10 +97,12 @@ class NodeParts:
     job_credentials: JobCredentials | None = None  # worker; only with a token
     hardware: Hardware | None = None
     operations: Operations  # daemons
+    populator: Populator
     drift: DriftWatch
     departure: DepartureLoop
     audit: AuditLogLoop
     poll_provider: Callable[[], Awaitable[None]] | None = None  # checks for a spot notice
+    fleet_history: FleetHistoryLoop  # serving
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.port = settings, settings.port

@@ -12,6 +12,7 @@ from coordination import live
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
 from p2p.api import app as api
+from p2p.api.routes import alerts
 from p2p.api.routes.files import job_space
 from p2p.api.routes.files.trimmed import TrimmedFiles
 from p2p.api.routes.jobs import stacks
@@ -20,12 +21,15 @@ from p2p.api.server.listener import listen
 from p2p.loops.archive import ArchiveLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
+from p2p.monitoring.history.recorder import FleetHistoryLoop
+from p2p.monitoring.history.troubles import Troubles
 from p2p.monitoring.prometheus.exposition import Exposition
 from p2p.node import worker
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
 from p2p.raft.driver import NotLeader
 from p2p.system import disk_space
+from p2p.system.ids import NodeId
 from p2p.worker.attempt.allocations import attempt_folder
 from p2p.worker.folders.job_folders import Cleaned
 
@@ -89,6 +93,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         seconds_in_socket=node.metrics.lag.seconds_in_socket,
     )
     _add_reaper(node, context)
+    _add_fleet_history(node, context)
     node.dispatcher.hooks.trimmed.append(TrimmedFiles(partial(job_space.free_deleted, context), node.files.spawn).add)
     app = api.build(context, [table for feature in features for table in feature.routes])
     for feature in features:
@@ -96,6 +101,24 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
     node.on_stop.append(
         await listen(app, listener, tls=node.tls.server if node.tls and node.settings.tls_cert else None)
     )
+
+
+def _add_fleet_history(node: NodeParts, context: Context) -> None:
+    name = node.settings.node_id
+    troubles = Troubles(
+        node.dispatcher,
+        node.alerts,
+        name,
+        pauses=node.populator.pauses,
+        ask_nodes=partial(alerts.own_alerts_of_others, context),
+        absent_seconds=lambda lost: node.cluster.last_seen_age(NodeId(lost)),
+    )
+    node.fleet_history = FleetHistoryLoop(
+        node.dispatcher,
+        troubles,
+        follows=lambda: node.leadership.leader.node not in (None, name) and not node.status.leaderless(),
+    )
+    node.add_daemon(DaemonType.FLEET_HISTORY, node.fleet_history)
 
 
 def _add_reaper(node: NodeParts, context: Context) -> None:

@@ -106,6 +106,14 @@ class Streaks:
 
     # -- schedules -----------------------------------------------------------------------------------------------------
 
+    @property
+    def has_scheduled_jobs(self) -> bool:
+        return bool(self._scheduled)
+
+    def schedule_of(self, seq: int) -> str | None:
+        """The schedule of a job or an array in ``scheduled_jobs``."""
+        return self._scheduled.get(seq)
+
     def schedule_ran(self, command: c.RunSchedule, first_seq: int | None, *, overlaps: bool, now_ms: int) -> None:
         """`first_seq` is the number of the run's job or array, if it has one."""
         row = (SCHEDULE, command.name)

@@ -23,6 +23,7 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import Json, flag, fresh, operation
 from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
+from p2p.monitoring.history.troubles import NodeAlerts
 from p2p.monitoring.status.node_status import alerts_of
 
 routes = Routes()
@@ -112,6 +113,15 @@ async def _of_other_nodes(node_context: Context, copied: list[NodeAlert]) -> tup
     names = {row["alert"] for row in rows}
     rows += [row for row in copied if row["alert"] not in names]
     return rows, [node for node in with_alerts if node not in found]
+
+
+async def own_alerts_of_others(node_context: Context) -> NodeAlerts:
+    """For the history. It asks only the nodes whose gossip reports alerts."""
+    with_alerts = _nodes_with_alerts(node_context)
+    found, _ = await gather(node_context, with_alerts[:MAX_ASKED], HERE, lambda node, body: _rows(node, body["alerts"]))
+    present = {str(member.node) for member in node_context.cluster.members() if member.state.here}
+    without_alerts: dict[str, list[NodeAlert]] = {node: [] for node in present.difference(with_alerts)}
+    return NodeAlerts(without_alerts | found, set(with_alerts) - found.keys())
 
 
 async def _copy_of_a_voter(node_context: Context) -> list[NodeAlert]:

@@ -1,0 +1,78 @@
+"""The table ``history_subjects``: the kinds, variants and names that have a history of their own.
+
+Each type of subject has a limit. Beyond it, a subject is merged into its `parent`, so no count is lost. Users' one-off
+work gives way to recurring work, and idle subjects give way to new ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from coordination.queue.history import moments, steps
+
+VARIANT, KIND, NAME, CAPACITY, DEFINITION = "variant", "kind", "name", "capacity", "definition"  # the types
+MOST = {VARIANT: 128, KIND: 64, NAME: 128}
+OTHERS = "*"  # stands for what was merged
+IDLE_MS = steps.DAY
+_COLUMNS = "type, name, variant, submitter"
+_WEAKEST = (
+    f"SELECT {_COLUMNS}, is_recurring, "  # noqa: S608 - constants
+    "coalesce((SELECT max(at_ms) FROM history_steps WHERE subject = id AND tier = 0), 0) AS active_ms "
+    f"FROM history_subjects WHERE type = ? AND name <> '{OTHERS}' ORDER BY is_recurring, active_ms, id LIMIT 1"
+)
+
+
+class Subject(NamedTuple):
+    type: str
+    name: str = ""  # of a kind, or of files
+    variant: str = ""  # JSON
+    submitter: str = ""  # "populator", "user", "loop NAME" or "schedule NAME"
+
+    @property
+    def parent(self) -> Subject:
+        if self.type == VARIANT:
+            return Subject(KIND, self.name, OTHERS, self.submitter)
+        return Subject(KIND, OTHERS, OTHERS, OTHERS) if self.type == KIND else Subject(self.type, OTHERS)
+
+
+class Subjects:
+    """On the state machine's connection."""
+
+    def __init__(self, run: Callable[..., Any]) -> None:
+        self._run = run
+        rows = run(f"SELECT id, is_recurring, {_COLUMNS} FROM history_subjects").fetchall()  # noqa: S608 - a constant
+        self._ids = {Subject(*subject): id for id, _, *subject in rows}
+        self._recurring = {id for id, is_recurring, *_ in rows if is_recurring}
+
+    def id_of(self, subject: Subject, now_ms: int, *, is_recurring: bool = True) -> int:
+        """The id under which to record a subject: its own, or that of an ancestor. It is valid until the next call."""
+        if subject not in self._ids:
+            if not self._make_room(subject, now_ms, is_recurring=is_recurring):
+                return self.id_of(subject.parent, now_ms, is_recurring=is_recurring)
+            insert = f"INSERT INTO history_subjects ({_COLUMNS}) VALUES (?,?,?,?) RETURNING id"  # noqa: S608
+            self._ids[subject] = self._run(insert, subject).fetchall()[0][0]
+        id: int = self._ids[subject]
+        if is_recurring and id not in self._recurring:
+            self._recurring.add(id)
+            self._run("UPDATE history_subjects SET is_recurring = 1 WHERE id = ?", (id,))
+        return id
+
+    def _make_room(self, new: Subject, now_ms: int, *, is_recurring: bool) -> bool:
+        if new.type not in MOST or new.name == OTHERS:
+            return True
+        if sum(known.type == new.type and known.name != OTHERS for known in self._ids) < MOST[new.type]:
+            return True
+        *columns, was_recurring, active_ms = self._run(_WEAKEST, (new.type,)).fetchall()[0]
+        gives_way = now_ms - active_ms >= IDLE_MS if was_recurring == is_recurring else is_recurring
+        if gives_way:
+            self._merge(Subject(*columns), now_ms, is_recurring=bool(was_recurring))
+        return bool(gives_way)
+
+    def _merge(self, subject: Subject, now_ms: int, *, is_recurring: bool) -> None:
+        parent = self.id_of(subject.parent, now_ms, is_recurring=is_recurring)
+        id = self._ids.pop(subject)
+        steps.move(self._run, id, parent)
+        moments.move(self._run, id, parent, now_ms)
+        self._recurring.discard(id)
+        self._run("DELETE FROM history_subjects WHERE id = ?", (id,))
