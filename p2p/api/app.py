@@ -28,7 +28,7 @@ from p2p.api.routes import (
     withheld_variables,
 )
 from p2p.api.routes.access import audit, authority, cluster_token, confinement, invites, quotas, removal, secrets, users
-from p2p.api.routes.files import directory, disk, downloads, job_space, outputs, trees, untrusted
+from p2p.api.routes.files import directory, disk, downloads, job_space, named_downloads, outputs, trees, untrusted
 from p2p.api.routes.files import names as files
 from p2p.api.routes.jobs import (
     definition,
@@ -172,7 +172,7 @@ def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
         directory, files, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, drift, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
-        withheld_variables, definition,
+        withheld_variables, definition, named_downloads,
     )  # fmt: skip
     tables = [*(part.routes for part in parts), *of_features]
     return [route for table in tables for route in table]

@@ -6,10 +6,10 @@ The queue's state machine reads these forms, so the meaning of one must never ch
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple, TypeVar
 
-from coordination.jobs.values.file_names import check_name
+from coordination.jobs.values.file_names import check_name, split_version
 
 LATEST = "latest"
 NEW = "new"
@@ -22,6 +22,7 @@ _LIKE_WINDOW = re.compile(r"last[-_]?[0-9].*|last", re.IGNORECASE)
 _RANGE = re.compile(r"([1-9][0-9]{0,8})(?:-([1-9][0-9]{0,8}))?")
 
 Range = tuple[int, int]  # the first and the last version
+Listed = TypeVar("Listed", bound=Mapping[str, Any])  # a version as ``GET /files/NAME`` lists it
 
 
 class Choice(NamedTuple):
@@ -33,6 +34,38 @@ class Choice(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.name}@{self.form}" + ("" if self.versions is None else f"={self.versions}")
+
+
+class Single(NamedTuple):
+    """One version of a name: that with this number, or else the newest, which must have the tag if there is one."""
+
+    name: str
+    version: int = 0
+    tag: str = ""
+
+    @property
+    def listing(self) -> str:
+        """The name for ``GET /files/NAME``, which knows no tags."""
+        return f"{self.name}@{self.version}" if self.version else self.name
+
+    def among(self, newest_first: Iterable[Listed]) -> Listed:
+        """Raises LookupError with a message for the user."""
+        for listed in newest_first:
+            if self.version in (0, listed["version"]) and (not self.tag or self.tag in listed["tags"]):
+                return listed
+        if self.tag:
+            raise LookupError(f"no version of {self.name} has the tag {self.tag!r}")
+        raise LookupError(f"there are no files {self.listing!r}")
+
+
+def parse_single(text: str) -> Single:
+    """Parses ``NAME``, ``NAME@3``, ``NAME@latest`` or ``NAME@TAG``. Raises ValueError with a message for the user."""
+    choice = parse(text)
+    if choice is None:
+        return Single(*split_version(text))
+    if is_window(choice.form) or choice.versions is not None:
+        raise ValueError(f"{text[:80]!r} is not one version: after @ comes a number, a tag or latest")
+    return Single(choice.name, tag="" if choice.form == LATEST else choice.form)
 
 
 def is_late(text: str) -> bool:

@@ -67,6 +67,19 @@ async def send(
         raise ConnectionResetError("the rest cannot be sent") from None
 
 
+async def send_stream(
+    request: web.Request, response: web.StreamResponse, files: NodeFiles, blocks: AsyncIterator[bytes]
+) -> None:
+    """As `send`, for content that the caller reads."""
+    body = _Body(request, response, files)
+    try:
+        async for block in blocks:
+            await body.send_bytes(block)
+        await response.write_eof()
+    except ConnectionError as error:
+        raise ConnectionResetError(str(error)) from None
+
+
 def _batches(pieces: Iterable[Piece]) -> Iterator[list[Piece]]:
     batch: list[Piece] = []
     size = 0

@@ -10,6 +10,7 @@ from urllib.parse import quote, urlencode
 
 import typer
 
+from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.wording import files_of, size_of
 from p2p.cli import transfers
@@ -19,7 +20,7 @@ from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain, say
-from p2p.system.errors import Usage
+from p2p.system.errors import Failed, Usage
 from p2p.transfer.fetching.landing import Wanted
 from p2p.transfer.fetching.results import differing
 
@@ -185,7 +186,10 @@ def put(
 @command(app, "get")
 def get(
     call: Call,
-    name: Name,
+    name: Annotated[
+        str,
+        argument("NAME", "Name in the cluster, such as models/best, models/best@3 or models/best@TAG.", a_file),
+    ],
     target: Annotated[
         Path | None, argument("[PATH]", "Destination (default: a new file or folder in the current directory).")
     ] = None,
@@ -196,7 +200,7 @@ def get(
     skipped, and files that differ are reported and make the exit code 1.
     """
     client = call.client()
-    found = _versions(client, name)["versions"][0]
+    found = _one_version(client, name)
     last = found["name"].rpartition("/")[2]
     wanted = Wanted({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
     landed = transfers.fetch(client, wanted._replace(times={0: found["times"]}) if "times" in found else wanted)
@@ -207,6 +211,20 @@ def get(
         say(f"not overwritten, because it differs from {which}: {differing(landed)}")
     data = {**found, "path": str(landed.path), "new_files": landed.files, "differing": list(landed.differing)}
     return Answer(data, lines, int(bool(landed.differing)))
+
+
+def _one_version(client: Client, text: str) -> JsonObject:
+    """The version that NAME, NAME@VERSION or NAME@TAG selects. Raises Usage or Failed."""
+    name, at, form = text.partition("@")
+    try:
+        wanted = choices.parse_single(read_name(name)[0] + at + form)
+    except ValueError as error:
+        raise Usage(f"NAME: {error}", "list the names with p2pctl files") from None
+    versions: list[JsonObject] = client.read(f"/files/{quote(wanted.listing)}")["versions"]
+    try:
+        return wanted.among(versions)
+    except LookupError as error:
+        raise Failed(str(error), f"p2pctl files show {wanted.name}", status=404) from None
 
 
 @command(app, "drop")

@@ -230,6 +230,55 @@ def test_corrupt_object_is_detected_and_downloaded_again(cluster: Sharing, folde
     wait_until(lambda: cluster.having("models/sibling") == {"n2"})
 
 
+def curl(node: NodeProcess, path: str, *options: object) -> subprocess.CompletedProcess[bytes]:
+    authority = node.folder.parent / "ours" / "ca.pem"
+    command = ["curl", "-sS", "--fail-with-body", "--cacert", authority, "-H", f"Authorization: Bearer {TOKEN}"]
+    return subprocess.run([*map(str, [*command, *options]), node.url + path], capture_output=True, timeout=HUNG)
+
+
+def test_curl_downloads_a_name_from_any_node(cluster: Sharing, folder: Path, tmp_path: Path) -> None:
+    (folder / "config.json").write_text("first")
+    first = cluster.put(folder, "nets/best", cluster[HIDDEN], copies=1, tags=["good"])
+    (folder / "config.json").write_text("second")
+    cluster.put(folder, "nets/best", cluster[HIDDEN], copies=1)
+    cluster.put(folder / "config.json", "nets/config", cluster[HIDDEN], copies=1)
+    for node in (cluster.leader(), cluster[HIDDEN]):
+        for form, content in {"": b"second", "@latest": b"second", "@1": b"first", "@good": b"first"}.items():
+            assert curl(node, f"/download/nets/best{form}?path=config.json").stdout == content
+        assert curl(node, "/download/nets/config").stdout == b"second"
+    assert cluster.having("nets/best@1") == {HIDDEN}
+
+    node, archive, unpacked = cluster.followers()[0], tmp_path / "best.tar", tmp_path / "unpacked"
+    assert curl(cluster[HIDDEN], "/download/nets/best@good", "-r", "0-5000000", "-o", archive).returncode == 0
+    assert b"the version's number" in curl(node, "/download/nets/best", "-r", "5000001-").stdout
+    assert curl(node, "/download/nets/best@1", "-C", "-", "-o", archive).returncode == 0
+    unpacked.mkdir()
+    subprocess.run(["tar", "xpf", archive, "-C", unpacked], check=True)
+    assert scan(unpacked).tree == first.tree
+    head = curl(node, "/download/nets/best@good", "--head").stdout.decode()
+    assert 'filename="best@1.tar"' in head
+    assert "X-P2P-Version: 1" in head
+
+    errors = {"@bad": "has the tag", "@9": "no files", "@last5": "not one version", "?path=x": "no file 'x'"}
+    for form, cause in errors.items():
+        for asked in (node, cluster.leader()):
+            assert cause.encode() in curl(asked, f"/download/nets/best{form}").stdout
+
+
+def test_curl_fails_rather_than_get_corrupt_content(cluster: Sharing, folder: Path) -> None:
+    (folder / "weights").write_bytes(os.urandom(9_000_000))
+    holder = cluster["n1"]
+    content = cluster.put(folder, "nets/corrupt", holder, copies=1).tree.entries[-1].object
+    stored = holder.data / "files/objects" / content[:2] / content[2:]
+    stored.chmod(0o600)
+    with stored.open("r+b") as file:
+        file.seek(8_900_000)
+        file.write(b"corrupt")
+    for node in (holder, cluster["n2"]):
+        assert curl(node, "/download/nets/corrupt").returncode == 18  # a partial file
+    assert b"on n1 is damaged" in curl(cluster["n3"], "/download/nets/corrupt@1", "-r", "8900000-").stdout
+
+
 def test_the_outputs_of_a_completed_job_survive_the_death_of_their_node(cluster: Sharing, tmp_path: Path) -> None:
     job = cluster["n1"].submit(command=["sh", "-c", 'echo 42 > "$P2P_OUTPUT_DIR/answer"'], requires={"cpus": 0})
     (left,) = cluster["n1"].wait_for(job, "completed")["outputs"]

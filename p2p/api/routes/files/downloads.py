@@ -83,20 +83,23 @@ async def download(
 
 
 def _describe(request: web.Request, entry: Entry, added: Mapping[str, str]) -> tuple[Span, dict[str, str]]:
-    """The requested bytes of a file, and the headers of the response."""
-    etag = f'"{entry.object}"'
-    span = _span(request, entry.size, etag)
+    span, headers = describe(request, entry.path, entry.size, f'"{entry.object}"')
+    return span, {**headers, **added}
+
+
+def describe(request: web.Request, path: bytes, size: int, etag: str) -> tuple[Span, dict[str, str]]:
+    """The requested bytes of a file, and the headers of the response. Raises Problem (416)."""
+    span = _span(request, size, etag)
     headers = {
         "Content-Type": BYTES,
         "Content-Length": str(span.end - span.begin),
-        "Content-Disposition": disposition(entry.path),
+        "Content-Disposition": disposition(path),
         "X-Content-Type-Options": "nosniff",
         "Accept-Ranges": "bytes",
         "ETag": etag,
-        **added,
     }
     if span.is_part:
-        headers["Content-Range"] = f"bytes {span.begin}-{span.end - 1}/{entry.size}"
+        headers["Content-Range"] = f"bytes {span.begin}-{span.end - 1}/{size}"
     return span, headers
 
 

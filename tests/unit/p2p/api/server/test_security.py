@@ -17,7 +17,9 @@ async def test_peer_endpoints_need_the_token_on_loopback(tmp_path: Path) -> None
         assert (await nodes.a.ask("GET", "/peer/tunnel/b/health")).status == 401
 
 
-@pytest.mark.parametrize("path", ["/ports/a/x/1/8888/aaaaaaaaaaaaaaaa", "/trees/00", "/jobs/x/files/weights.bin"])
+@pytest.mark.parametrize(
+    "path", ["/ports/a/x/1/8888/aaaaaaaaaaaaaaaa", "/trees/00", "/jobs/x/files/weights.bin", "/download/best"]
+)
 async def test_job_ports_and_files_need_the_token_on_loopback(tmp_path: Path, path: str) -> None:
     async with boxes(tmp_path, "a", token=TOKEN) as nodes:
         assert (await nodes.a.ask("GET", path)).status == 401
