@@ -54,7 +54,7 @@ from coordination.leader.definitions.applying import Applier
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies
 from coordination.leader.leases import Lease, Verdict
-from coordination.leader.monitoring import snapshot_warnings, work_at_risk
+from coordination.leader.monitoring import flow_graph, snapshot_warnings, work_at_risk
 from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.leader.monitoring.queue_stats import MINUTES, History, QueueStats, history
 from coordination.leader.monitoring.recurring_work import unsubmitted
@@ -700,11 +700,17 @@ class Operations:
     # -- the populator, the daemons, alerts -----------------------------------------------------------------------
 
     async def populator(self, *, with_targets: bool = True) -> PopulatorHealth:
-        daemon = self._supervisor.daemons.get(DaemonType.QUEUE_POPULATOR)
-        state, error = (daemon.state, daemon.last_error) if daemon is not None else (DaemonState.STOPPED, None)
-        health = await self._populator.health(state, error, with_targets=with_targets)
+        health = await self._populator.health(*self._populator_daemon(), with_targets=with_targets)
         health["details"]["problems"] += [*self._scheduler.problems, *unsubmitted(await self._scheduler.rows())]
         return health
+
+    async def flows(self) -> flow_graph.Flows:
+        return await flow_graph.gather(self._dispatcher, await self._populator.view(*self._populator_daemon()))
+
+    def _populator_daemon(self) -> tuple[DaemonState, str | None]:
+        """Its state and its last error."""
+        daemon = self._supervisor.daemons.get(DaemonType.QUEUE_POPULATOR)
+        return (daemon.state, daemon.last_error) if daemon is not None else (DaemonState.STOPPED, None)
 
     async def populate(self, force: Any = False) -> results.Added:
         return {"added": await self._populator.populate(force=check_flag("force", force))}

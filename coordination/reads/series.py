@@ -21,6 +21,19 @@ _TRIGGERED = (
     "JOIN series s ON s.key = t.series WHERE j.unique_key > ?1 || '/' AND j.unique_key < ?1 || '0' "
     "AND j.unique_key IS NOT NULL AND j.state IN ('waiting', 'pending', 'claimed', 'running') AND j.kind = ?2"
 )
+_UNFINISHED = (
+    "SELECT t.series, j.state, count(*) FROM tracked_jobs t JOIN jobs j USING (seq) "
+    "WHERE t.outcome = '' AND t.series <> '' GROUP BY 1, 2"
+)
+# The run of a schedule may be an array, which has no row among the jobs.
+_UNFINISHED_OF_SCHEDULES = (
+    "SELECT s.schedule, coalesce(j.state, 'running'), count(*) FROM scheduled_jobs s LEFT JOIN jobs j USING (seq) "
+    "WHERE NOT s.has_failed GROUP BY 1, 2"
+)
+_RECURRING = (
+    "SELECT count(*) FROM (SELECT seq FROM tracked_jobs WHERE outcome = '' AND series <> '' "
+    "UNION SELECT seq FROM scheduled_jobs JOIN jobs USING (seq) WHERE NOT has_failed)"
+)
 
 
 class SeriesRow(NamedTuple):
@@ -64,6 +77,19 @@ class SeriesReads:
 
     def triggered(self, kind: str) -> list[Triggered]:
         return [Triggered(*row) for row in self._run(_TRIGGERED, (KEY_PREFIX + kind, kind))]
+
+    def unfinished(self) -> dict[tuple[str, str], int]:
+        """The number of unfinished jobs, by series and state."""
+        return {(key, state): jobs for key, state, jobs in self._run(_UNFINISHED, ())}
+
+    def unfinished_of_schedules(self) -> dict[tuple[str, str], int]:
+        """The number of unfinished runs, by schedule and state."""
+        return {(name, state): runs for name, state, runs in self._run(_UNFINISHED_OF_SCHEDULES, ())}
+
+    def count_recurring(self) -> int:
+        """The number of unfinished jobs that belong to a series or a schedule."""
+        jobs: int = self._run(_RECURRING, ()).fetchall()[0][0]
+        return jobs
 
     def unused(self, series: Series, trigger: Mapping[str, int]) -> dict[str, int]:
         """The number of unused versions of each name, counted no further than the trigger needs."""

@@ -114,7 +114,7 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
     troubles = {
         key: trouble
         for key, state in have.series.items()
-        if (trouble := _trouble(state, counts_failures=bool(rule.vary), pauses=True))
+        if (trouble := trouble_of(state, counts_failures=bool(rule.vary), pauses=True))
     }
     notes = [_about(name, key, trouble) for key, trouble in sorted(troubles.items())]
     return Wanted(name, jobs, _explained([why, *notes]), is_paused=is_paused, problems=tuple(notes))
@@ -150,15 +150,15 @@ def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: 
     # The series that has waited longest comes first, so that none gets all of a `total`.
     for key, state in sorted(states.items(), key=lambda entry: -entry[1].since_added):
         number = have.submitted_ever + len(jobs)
-        wait = f"{number} of {total} ever" if total is not None and number >= total else _wait(state, rule, force)
+        wait = f"{number} of {total} ever" if total is not None and number >= total else wait_of(state, rule, force)
         if not wait:
             jobs.append(job_of(name, kind, combinations[key], number))
         notes[key] = _about(name, key, wait or "a job was submitted")
-    problems = (_about(name, key, trouble) for key, state in states.items() if (trouble := _trouble(state)))
+    problems = (_about(name, key, trouble) for key, state in states.items() if (trouble := trouble_of(state)))
     return Wanted(name, jobs, _explained(list(notes.values())), problems=tuple(problems))
 
 
-def _wait(state: SeriesState, rule: Populate, force: bool) -> str:
+def wait_of(state: SeriesState, rule: Populate, force: bool) -> str:
     """Why a series with a trigger gets no job now, or ""."""
     if state.triggered_job:
         return f"job {state.triggered_job} is unfinished" + (
@@ -176,7 +176,7 @@ def _wait(state: SeriesState, rule: Populate, force: bool) -> str:
     return ""
 
 
-def _trouble(state: SeriesState, *, counts_failures: bool = True, pauses: bool = False) -> str:
+def trouble_of(state: SeriesState, *, counts_failures: bool = True, pauses: bool = False) -> str:
     """What an operator should know about a series, or ""."""
     if state.held:
         return f"waits, because {state.held}"

@@ -43,6 +43,7 @@ class TrainingLoopRunner:
         self._definition = ""  # the digest of the one whose loops the present turn advances
         self.why: dict[str, str] = {}  # status message by group
         self.paused: list[str] = []  # a message for each loop that needs an operator
+        self.paused_groups: set[str] = set()  # of those loops
         self._awaited: dict[str, str] = {}  # loop -> the last job of the iteration that is under way
         self._reached: dict[str, int] = {}  # group -> iterations, of the loops that are under way
         self.on_ready: Callable[[], None] = lambda: None  # called when an iteration has completed
@@ -57,7 +58,7 @@ class TrainingLoopRunner:
         iterations."""
         if not self._dispatcher.leads:
             return 0
-        added, self.paused = 0, []
+        added, self.paused, self.paused_groups = 0, [], set()
         self._reached.clear()
         self._definition = of_definition(self._dispatcher.kinds)
         for name, loop in sorted(self._dispatcher.kinds.loops.items()):
@@ -73,6 +74,7 @@ class TrainingLoopRunner:
     def _pause(self, name: str, why: str) -> None:
         self.why[name_of(name)] = why
         self.paused.append(f"loop {name} {why}")
+        self.paused_groups.add(name_of(name))
 
     async def _advance(self, name: str, loop: TrainingLoop, *, force: bool) -> int:
         if self._dispatcher.level() < c.FILES:

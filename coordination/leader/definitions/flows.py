@@ -1,4 +1,4 @@
-"""Lists who reads and publishes which names in a definition, for `mistakes`. Pure."""
+"""Lists who reads and publishes which names in a definition, for `mistakes` and ``GET /flows``. Pure."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ class Reading(NamedTuple):
     field: str  # inputs or populate.after
     form: str = ""  # see `choices`; empty for a plain name, a version's number or a trigger
     versions: int = 1  # how many it needs
+    template: str = ""  # the name before its params were filled in
 
     @property
     def is_required(self) -> bool:
@@ -54,18 +55,23 @@ def _flows(kinds: Kinds) -> Iterator[Flow]:
         if kind.populate is None:
             yield _flow(("kinds", name), name, kind.inputs, kind.publish, {}, {})._replace(is_automatic=False)
             continue
-        for params in kind.combinations(only=kind.params_of_names):
-            texts = kind.param_texts(params)
-            texts.pop(kind.populate.seed_param or "", None)
-            yield _flow(("kinds", name), name, kind.inputs, kind.publish, kind.trigger, texts)
+        yield from (flow_of_series(name, kind, params) for params in kind.combinations(only=kind.params_of_names))
     for name, schedule in kinds.schedules.items():
-        yield _of_job(("schedules", name, "job"), schedule.job, kinds)
+        yield flow_of_job(("schedules", name, "job"), schedule.job, kinds)
     for name, loop in kinds.loops.items():
-        yield from (_of_job(("loops", name, "jobs", number), job, kinds) for number, job in enumerate(loop.jobs))
+        yield from (flow_of_job(("loops", name, "jobs", number), job, kinds) for number, job in enumerate(loop.jobs))
         yield Flow(("loops", name), "command", True, (), name_of(name))
 
 
-def _of_job(place: Place, job: JobSpec, kinds: Kinds) -> Flow:
+def flow_of_series(name: str, kind: Kind, params: Mapping[str, Any]) -> Flow:
+    """Of a populated kind, with this combination of its `vary`."""
+    assert kind.populate is not None
+    texts = kind.param_texts(params)
+    texts.pop(kind.populate.seed_param or "", None)
+    return _flow(("kinds", name), name, kind.inputs, kind.publish, kind.trigger, texts)
+
+
+def flow_of_job(place: Place, job: JobSpec, kinds: Kinds) -> Flow:
     name = kinds.canonical(job.kind)
     kind: Kind = kinds.by_name[name]
     body, program = job.model_dump(exclude_unset=True), kinds.programs.get(name, {})
@@ -87,10 +93,11 @@ def _flow(
     def filled(text: str) -> str:
         return PLACEHOLDER.sub(lambda found: texts.get(found[1], found[0]), text)
 
-    readings = [Reading(filled(name), "populate.after", versions=least) for name, least in trigger.items()]
-    for text in (filled(text) for text in inputs.values() if "://" not in text):
+    readings = [Reading(filled(name), "populate.after", "", least, name) for name, least in trigger.items()]
+    for written in (text for text in inputs.values() if "://" not in text):
+        text, template = filled(written), written.partition("@")[0]
         choice = None if "{" in text else choices.parse(text)
         form = choice.form if choice is not None else ""
-        readings.append(Reading(text.partition("@")[0], "inputs", form, choices.window_count(form) or 1))
+        readings.append(Reading(text.partition("@")[0], "inputs", form, choices.window_count(form) or 1, template))
     known = tuple(reading for reading in readings if "{" not in reading.name)
     return Flow(place, kind, True, known, filled(publish or ""))

@@ -10,6 +10,7 @@ import { attr, h, place, say } from "./dom.js";
 import * as events from "./events.js";
 import { keepBanners, status } from "./freshness.js";
 import * as files from "./files.js";
+import * as fleet from "./fleet.js";
 import * as gpus from "./gpus.js";
 import * as home from "./home.js";
 import * as job from "./job.js";
@@ -20,9 +21,9 @@ import * as queue from "./queue.js";
 import { start, state, subscribe } from "./store.js";
 
 const main = document.getElementById("main");
-const PAGES = { "": home, cluster, mine: jobs, queue, jobs, gpus, pools, compare, files, events, automation };
-const TITLES = { "": "Trainings", cluster: "Cluster", mine: "My jobs", queue: "Queue", jobs: "Jobs", gpus: "GPUs", pools: "Pools", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
-const GO = { t: "#/", c: "#/cluster", m: "#/mine", q: "#/queue", j: "#/jobs", g: "#/gpus", p: "#/pools", f: "#/files", e: "#/events", a: "#/automation" };
+const PAGES = { "": home, fleet, cluster, mine: jobs, queue, jobs, gpus, pools, compare, files, events, automation };
+const TITLES = { "": "Trainings", fleet: "Fleet", cluster: "Cluster", mine: "My jobs", queue: "Queue", jobs: "Jobs", gpus: "GPUs", pools: "Pools", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
+const GO = { t: "#/", l: "#/fleet", c: "#/cluster", m: "#/mine", q: "#/queue", j: "#/jobs", g: "#/gpus", p: "#/pools", f: "#/files", e: "#/events", a: "#/automation" };
 
 let shown = { name: null, view: null };
 
@@ -61,6 +62,12 @@ function turn() {
   if (first) return;
   window.scrollTo(0, 0);
   main.querySelector("h1")?.focus({ preventScroll: true }); // so that a screen reader announces the new page
+}
+
+/** An address without a page opens the fleet if that is what runs. */
+async function openFirstPage() {
+  if (!location.hash && (await fleet.isMainWork()) && !location.hash) history.replaceState(null, "", "#/fleet");
+  if (shown.name === null) turn();
 }
 
 function lost() {
@@ -135,5 +142,5 @@ subscribe(() => {
 });
 window.addEventListener("hashchange", turn);
 setInterval(() => document.hidden || header(), 1_000); // ages keep advancing without new data
-turn();
+openFirstPage();
 start();

@@ -54,3 +54,17 @@ export function smoothed(values, weight) {
     return mean;
   });
 }
+
+/** Round times of the viewer's calendar between two unix times, as [[time, text]]. They divide the period into about `parts` parts at most. */
+export function dates(from, until, parts) {
+  const rough = Math.max((until - from) / parts, 60);
+  const days = rough / 86_400;
+  const date = new Date(from * 1000);
+  date.setHours(0, 0, 0, 0);
+  let [advance, form] = [() => date.setMinutes(date.getMinutes() + stepOf(rough, "time") / 60), { hour: "2-digit", minute: "2-digit", hourCycle: "h23" }];
+  if (days > 14) [advance, form] = [() => date.setMonth(date.getMonth() + Math.ceil(days / 31), 1), { month: "short" }];
+  else if (days > 0.5) [advance, form] = [() => date.setDate(date.getDate() + Math.ceil(days - 0.05)), { month: "short", day: "numeric" }];
+  const ticks = [];
+  for (advance(); date <= until * 1000; advance()) if (date >= from * 1000) ticks.push([date / 1000, date.toLocaleString("en", form)]);
+  return ticks;
+}

@@ -67,6 +67,7 @@ export function showKeys() {
   const keys = [
     ["/", "search"],
     ["g t", "the trainings"],
+    ["g l", "the fleet"],
     ["g c", "the cluster"],
     ["g q", "the queue"],
     ["g j", "the jobs"],

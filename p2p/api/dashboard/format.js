@@ -140,6 +140,11 @@ export function inWords(reason) {
   return REASONS.get(reason) ?? reason;
 }
 
+/** Params as in "size=9 seed=4". */
+export function inPairs(params) {
+  return Object.entries(params).map(([name, value]) => `${name}=${typeof value === "string" ? value : JSON.stringify(value)}`).join(" ");
+}
+
 export function plural(n, one, many = `${one}s`) {
   return `${count(n)} ${n === 1 ? one : many}`;
 }

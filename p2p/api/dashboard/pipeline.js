@@ -67,7 +67,7 @@ export function pipelineOf(id, signal) {
 }
 
 /** A curve through the points, with an arrowhead at the last. */
-function arrow(points, kind, point) {
+export function arrow(points, kind, point) {
   const at = (along, across) => Object.values(point({ along, across })).join(",");
   const tip = points.at(-1);
   const stops = [...points.slice(0, -1), { ...tip, along: tip.along - 8 }];

@@ -1,7 +1,7 @@
 // How a job is described in lists and on its page: its name, what it is doing, and how far it is.
 
 import { changed, place, svg } from "./dom.js";
-import { NONE, causeOf, count, duration, inWords } from "./format.js";
+import { NONE, causeOf, count, duration, inPairs, inWords } from "./format.js";
 import { state } from "./store.js";
 
 // The steps of a job's preparation, by the words that its worker reports.
@@ -77,9 +77,16 @@ export function farBar() {
 }
 
 /** A job's display name. An array's name shows its index range, and a member's has its index or its parameters. */
-export function nameOf({ name, counts, array }) {
+export function nameOf(job) {
+  const [{ counts, array }, name] = [job, job.name || byKind(job)];
   if (counts) return name?.replaceAll("{array_index}", array);
   return name && array && !name.includes(array.index) && !name.includes("=") ? `${name} · ${array.index}` : name;
+}
+
+/** A job's kind and params. A user's job without params is better known by its command, which may be its own. */
+function byKind({ kind = "command", params, user }) {
+  const pairs = inPairs(params ?? {});
+  return kind !== "command" && (pairs || /^(populator$|schedule )/.test(user)) ? `${kind} ${pairs}`.trim() : null;
 }
 
 export function attemptOf(job) {

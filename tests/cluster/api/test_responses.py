@@ -240,6 +240,7 @@ def test_queue_status_and_recovery_operations(api: Described) -> None:
         assert api.ask("POST", f"/retention/{name}", {"ids": ["none"]})["unknown"] == ["none"]
     api.ask("POST", "/populator/populate", {"force": False})
     api.ask("GET", "/populator")
+    api.ask("GET", "/flows")
     no_more_games(api)
 
 

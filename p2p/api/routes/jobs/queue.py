@@ -14,6 +14,7 @@ from coordination.daemon_types import DaemonType
 from coordination.health import from_a_copy
 from coordination.jobs.field_types import KindName, Number, ShortWord, StrictModel, Text, Whole
 from coordination.leader.auto_submit.health import PopulatorHealth
+from coordination.leader.monitoring.flow_graph import Flows
 from coordination.leader.monitoring.queue_stats import MINUTES, History
 from coordination.operations import DEFAULT_STUCK_SECONDS
 from coordination.responses import AsOf
@@ -258,6 +259,14 @@ async def release_stuck(request: web.Request, body: StuckBody) -> Json[results.R
 async def populator(request: web.Request) -> Json[PopulatorHealth]:
     """Returns the populator's health and its target for each kind."""
     return answer(request, await context(request).operations.populator(), as_of=context(request).as_of())
+
+
+@routes.get("/flows", Policy(VIEWER))
+@operation("getFlows", fresh(), query=(CONSISTENCY,))
+async def flows(request: web.Request) -> Json[Flows]:
+    """Returns the populated kinds, loops and schedules with the names that they read and publish. Each has its state,
+    its progress towards its trigger, and the cause if it has stopped."""
+    return answer(request, await context(request).operations.flows(), as_of=context(request).as_of())
 
 
 @routes.post("/populator/populate", Policy(ADMIN))

@@ -1,0 +1,211 @@
+"""The body of ``GET /flows``: the recurring work as a graph of steps and the names that they read and publish."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Annotated, Any, Literal
+
+from pydantic import ValidationError
+from typing_extensions import TypedDict
+
+from coordination.errors import InvalidInput
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.schedules import ScheduleRecord
+from coordination.jobs.states import FINISHED
+from coordination.jobs.training_loops import TrainingLoop, name_of
+from coordination.leader.auto_submit.iterations import Progress
+from coordination.leader.auto_submit.population import KindCounts, SeriesState
+from coordination.leader.definitions.flows import Flow, flow_of_job, flow_of_series
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.monitoring import flow_states
+from coordination.leader.monitoring.flow_states import Activity, Jobs, PopulatorView
+from coordination.queue.tables.streaks import LOOP, SCHEDULE, SERIES
+from coordination.reads.reader import QueueReader
+from coordination.responses import At, says
+
+MOST_STEPS = 60
+MOST_VARIANTS = 100  # of one kind
+MOST_EXPLAINED = 20  # pending jobs, because each is compared with every node
+_STARTED = ("claimed", "running")
+
+
+class TriggerProgress(TypedDict):
+    name: str
+    unused: Annotated[int, says("number of new versions, counted no further than `needed`")]
+    needed: int
+
+
+class FlowVariant(Activity):
+    """One combination of a kind's `vary`. A loop or a schedule has one variant."""
+
+    params: dict[str, str]
+    reads: list[str]
+    publishes: list[str]
+    triggers: list[TriggerProgress]
+
+
+class FlowStep(TypedDict):
+    type: Literal["kind", "loop", "schedule"]
+    name: str
+    kinds: Annotated[list[str], says("the kinds of its jobs")]
+    publish_if: Annotated[Any, says("the condition for its publications; null: none")]
+    next_due_at: Annotated[At | None, says("only for a schedule")]
+    variants: Annotated[list[FlowVariant], says("the stopped ones are kept if there are too many")]
+    omitted_variants: int
+
+
+class FlowName(TypedDict):
+    name: str
+    template: Annotated[str, says("the name as the definition writes it, such as `best-{size}`")]
+    version: Annotated[int | None, says("the newest; null if there is none")]
+    created_at: At | None
+
+
+class Flows(TypedDict):
+    steps: list[FlowStep]
+    omitted_steps: int
+    names: list[FlowName]
+    recurring_jobs: Annotated[int, says("number of unfinished jobs of the populator, loops and schedules")]
+    other_jobs: Annotated[int, says("number of the other unfinished jobs")]
+
+
+async def gather(dispatcher: Dispatcher, populator: PopulatorView) -> Flows:
+    """On the leader."""
+    flows = await dispatcher.ask(partial(read, dispatcher.kinds, populator))
+    variants = (variant for step in flows["steps"] for variant in step["variants"])
+    queued = list(islice((each for each in variants if each["state"] == "queued" and each["job"]), MOST_EXPLAINED))
+    records = await dispatcher.ask(lambda reader: [reader.job(each["job"] or "", history=False) for each in queued])
+    scans: dict[str, list[Any]] = {}
+    for variant, record in zip(queued, records, strict=True):
+        if record is not None and record["state"] == "pending":
+            variant["why"] = dispatcher.waiting.why_pending(record, cache=scans)
+    return flows
+
+
+def read(kinds: Kinds, populator: PopulatorView, reader: QueueReader) -> Flows:
+    graph = _Graph(kinds, populator, reader)
+    schedules = reader.schedules()
+    steps = list(islice(graph.steps(schedules), MOST_STEPS))
+    declared = sum(kind.populate is not None for kind in kinds.by_name.values()) + len(kinds.loops) + len(schedules)
+    shown = {name for step in steps for each in step["variants"] for name in (*each["reads"], *each["publishes"])}
+    unfinished = [(kind, group, jobs) for state, kind, group, jobs in reader.counts() if state not in FINISHED]
+    loops = set(map(name_of, kinds.loops))
+    without_series = sum(jobs for kind, group, jobs in unfinished if kind == "command" and group in loops)
+    recurring = reader.series.count_recurring() + without_series
+    return {
+        "steps": steps,
+        "omitted_steps": declared - len(steps),
+        "names": [graph.name(name) for name in sorted(shown)],
+        "recurring_jobs": recurring,
+        "other_jobs": max(sum(jobs for _, _, jobs in unfinished) - recurring, 0),
+    }
+
+
+class _Graph:
+    """Builds the steps from one state of the queue."""
+
+    def __init__(self, kinds: Kinds, populator: PopulatorView, reader: QueueReader) -> None:
+        self._kinds, self._populator, self._reader = kinds, populator, reader
+        self._streaks = {(streak.type, streak.name): streak for streak in reader.streaks.all()}
+        self._of_series = Counter(reader.series.unfinished())
+        self._of_schedules = Counter(reader.series.unfinished_of_schedules())
+        self._of_groups = Counter[tuple[str, str]]()
+        for state, _kind, group, jobs in reader.counts():
+            self._of_groups[group, state] += 0 if state in FINISHED else jobs
+        self._oldest_of_series = {work.name: work.job for work in reader.streaks.unstarted_of_series()}
+        self._oldest_of_schedules = {work.name: work.job for work in reader.streaks.unstarted_of_schedules()}
+        self._templates: dict[str, str] = {}  # by name
+
+    def steps(self, schedules: Iterable[ScheduleRecord]) -> Iterator[FlowStep]:
+        yield from (self._of_kind(name, kind) for name, kind in self._kinds.by_name.items() if kind.populate)
+        yield from (self._of_loop(name, loop) for name, loop in self._kinds.loops.items())
+        yield from map(self._of_schedule, schedules)
+
+    def name(self, name: str) -> FlowName:
+        newest = self._reader.files.find(name, 0)
+        return {
+            "name": name,
+            "template": self._templates.get(name, name),
+            "version": newest.version if newest else None,
+            "created_at": newest.at_ms / 1000 if newest else None,
+        }
+
+    def _of_kind(self, name: str, kind: Kind) -> FlowStep:
+        counts, variants = self._populator.counts.get(name, KindCounts()), []
+        for params in kind.combinations():
+            series, flow = kind.series(name, params), flow_of_series(name, kind, params)
+            jobs = _jobs(self._of_series, series.key, self._oldest_of_series.get(series.key))
+            streak = self._streaks.get((SERIES, series.key))
+            activity = flow_states.of_series(name, kind, series.key, self._populator, jobs, streak)
+            variant = _variant(activity, [flow])
+            variant["params"] = dict(series.params)
+            for files, (unused, needed) in counts.series.get(series.key, SeriesState()).unused.items():
+                variant["triggers"].append({"name": files, "unused": unused, "needed": needed})
+            variants.append(variant)
+            for reading in flow.readings:
+                self._templates.setdefault(reading.name, reading.template)
+            self._templates[flow.publishes] = kind.publish or ""
+        if len(variants) > MOST_VARIANTS:
+            variants.sort(key=lambda variant: variant["state"] != "stopped")
+        return _step("kind", name, [name], variants, kind.publish_if)
+
+    def _of_loop(self, name: str, loop: TrainingLoop) -> FlowStep:
+        group = name_of(name)
+        oldest = next((work.job for work in self._reader.streaks.unstarted_of_loop(group)), None)
+        is_over = Progress.of(loop, self._reader.files.find(group, 0)).is_enough(loop)
+        jobs, streak = _jobs(self._of_groups, group, oldest), self._streaks.get((LOOP, group))
+        activity = flow_states.of_loop(group, self._populator, jobs, streak, is_over=is_over)
+        flows = [flow_of_job(("loops", name), job, self._kinds) for job in loop.jobs]
+        variant = _variant(activity, flows)
+        variant["reads"].append(group)
+        variant["publishes"].append(group)
+        return _step("loop", name, [flow.kind for flow in flows], [variant], self._condition(loop.jobs))
+
+    def _of_schedule(self, row: ScheduleRecord) -> FlowStep:
+        name, flows, condition = row["name"], [], None
+        with suppress(InvalidInput, ValidationError):  # its kind is gone, which its next run reports
+            job = JobSpec.model_validate(row["schedule"]["job"])
+            flows, condition = [flow_of_job(("schedules", name), job, self._kinds)], self._condition([job])
+        jobs = _jobs(self._of_schedules, name, self._oldest_of_schedules.get(name))
+        variant = _variant(flow_states.of_schedule(row, jobs, self._streaks.get((SCHEDULE, name))), flows)
+        step = _step("schedule", name, [flow.kind for flow in flows], [variant], condition)
+        return step | {"next_due_at": row["next_due_at"]}
+
+    def _condition(self, jobs: Iterable[JobSpec]) -> Any:
+        """The first `publish_if` among these jobs."""
+        conditions = (job.publish_if or self._kinds.by_name[self._kinds.canonical(job.kind)].publish_if for job in jobs)
+        return next(filter(None, conditions), None)
+
+
+def _jobs(unfinished: Counter[tuple[str, str]], key: str, oldest_pending: str | None) -> Jobs:
+    running = sum(unfinished[key, state] for state in _STARTED)
+    return Jobs(running, unfinished[key, "pending"] + unfinished[key, "waiting"], oldest_pending)
+
+
+def _variant(activity: Activity, flows: list[Flow]) -> FlowVariant:
+    return {
+        "params": {},
+        **activity,
+        "reads": list(dict.fromkeys(reading.name for flow in flows for reading in flow.readings)),
+        "publishes": list(dict.fromkeys(flow.publishes for flow in flows if flow.publishes)),
+        "triggers": [],
+    }
+
+
+def _step(
+    type: Literal["kind", "loop", "schedule"], name: str, kinds: list[str], variants: list[FlowVariant], publish_if: Any
+) -> FlowStep:
+    return {
+        "type": type,
+        "name": name,
+        "kinds": list(dict.fromkeys(kinds)),
+        "publish_if": publish_if,
+        "next_due_at": None,
+        "variants": variants[:MOST_VARIANTS],
+        "omitted_variants": max(len(variants) - MOST_VARIANTS, 0),
+    }

@@ -1,0 +1,116 @@
+"""What each series, loop and schedule is doing now, and why it has stopped if it has. Pure.
+
+This only describes the work. `recurring_work` decides when a stop deserves an alert.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Annotated, Literal, NamedTuple
+
+from typing_extensions import TypedDict
+
+from coordination.jobs.kinds import Kind
+from coordination.jobs.schedules import UNSUBMITTED, ScheduleRecord
+from coordination.leader.auto_submit.population import KindCounts, SeriesState, trouble_of, wait_of
+from coordination.reads.error_groups import last_line
+from coordination.reads.streaks import Streak
+from coordination.responses import says
+from coordination.wording import count
+
+# With many jobs at a time, one failure among them does not stop the flow.
+FAILURES_AMONG_MANY = 3
+
+State = Literal["running", "queued", "waiting", "stopped", "off", "done"]
+
+
+class Activity(TypedDict):
+    state: Annotated[
+        State,
+        says(
+            "queued: its jobs have no node yet; waiting: no job is due; stopped: its jobs fail or cannot be submitted; "
+            "off: switched off or paused by a user; done: it has reached its `total` or `until`"
+        ),
+    ]
+    why: Annotated[str, says("the cause of a stop, or what it waits for; may be empty")]
+    job: Annotated[str | None, says("the job that `why` is about")]
+    running: Annotated[int, says("number of its jobs that are claimed or running")]
+    queued: Annotated[int, says("number of its other unfinished jobs")]
+
+
+class Jobs(NamedTuple):
+    """The unfinished jobs of a series, loop or schedule."""
+
+    running: int = 0
+    queued: int = 0
+    oldest_pending: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class PopulatorView:
+    """What the populator knows beyond the queue. Keys are the names of kinds and the groups of loops."""
+
+    counts: Mapping[str, KindCounts] = field(default_factory=dict)
+    totals: Mapping[str, int] = field(default_factory=dict)  # these override the kinds' own
+    reasons: Mapping[str, str] = field(default_factory=dict)
+    off: frozenset[str] = frozenset()
+    stopped: frozenset[str] = frozenset()
+
+
+def of_series(name: str, kind: Kind, key: str, populator: PopulatorView, jobs: Jobs, streak: Streak | None) -> Activity:
+    """`name` is that of the kind, and `key` that of the series."""
+    rule, counts = kind.populate, populator.counts.get(name, KindCounts())
+    assert rule is not None
+    series, reason = counts.series.get(key, SeriesState()), populator.reasons.get(name, "")
+    total = populator.totals.get(name, rule.total)
+    if name in populator.off:
+        return _activity("off", reason, jobs)
+    if total is not None and counts.submitted_ever >= total and not jobs.running + jobs.queued:
+        return _activity("done", f"all {count(total, 'job')} of its `total` were submitted", jobs)
+    # The queue's count starts again with a changed definition, which the streak's does not.
+    if streak is not None and series.failures >= (1 if kind.trigger else FAILURES_AMONG_MANY):
+        return _failing(streak, "job", jobs)
+    if name in populator.stopped:
+        return _activity("stopped", reason, jobs)
+    if trouble := trouble_of(series):
+        return _activity("stopped", trouble, jobs, series.failed_job or None)
+    return _unhindered(jobs, wait_of(series, rule, force=False) if kind.trigger else reason)
+
+
+def of_loop(group: str, populator: PopulatorView, jobs: Jobs, streak: Streak | None, *, is_over: bool) -> Activity:
+    reason = populator.reasons.get(group, "")
+    if group in populator.off or is_over:
+        return _activity("done" if is_over else "off", reason, jobs)
+    if group in populator.stopped:
+        return _activity("stopped", reason, jobs, streak.job or None if streak else None)
+    if streak is not None and streak.failures:
+        return _failing(streak, "iteration", jobs)
+    return _activity("running", reason, jobs) if jobs.running else _unhindered(jobs, reason)
+
+
+def of_schedule(row: ScheduleRecord, jobs: Jobs, streak: Streak | None) -> Activity:
+    if row["next_due_at"] is None:
+        return _activity("off", "it is paused" if row["schedule"].get("enabled") is False else "it is never due", jobs)
+    if (note := row["note"] or "").startswith(UNSUBMITTED):
+        return _activity("stopped", note, jobs)
+    if streak is not None and streak.failures:
+        return _failing(streak, "run", jobs)
+    return _unhindered(jobs, "")
+
+
+def _failing(streak: Streak, unit: str, jobs: Jobs) -> Activity:
+    failed = f"the last {unit if streak.failures == 1 else count(streak.failures, unit)} failed"
+    return _activity("stopped", f"{failed}: {last_line(streak.error) or 'no error message'}", jobs, streak.job or None)
+
+
+def _unhindered(jobs: Jobs, wait: str) -> Activity:
+    if jobs.running:
+        return _activity("running", "", jobs)
+    if jobs.queued:
+        return _activity("queued", "", jobs, jobs.oldest_pending)
+    return _activity("waiting", wait, jobs)
+
+
+def _activity(state: State, why: str, jobs: Jobs, job: str | None = None) -> Activity:
+    return {"state": state, "why": why, "job": job, "running": jobs.running, "queued": jobs.queued}

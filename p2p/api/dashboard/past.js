@@ -1,0 +1,91 @@
+// What a response of /history says about the steps of /flows: their rates, their curves and the events that are marked on them.
+
+import { count } from "./format.js";
+
+const BY = { kind: "populator", loop: "loop", schedule: "schedule" };
+
+/** Whether the params agree wherever both have a value. */
+export function agree(params, other) {
+  return Object.entries(params).every(([name, value]) => (other[name] ?? value) === value);
+}
+
+/** `steps` are all steps of /flows. The functions of the result also accept steps with only some of their variants. */
+export function pastOf(history, steps) {
+  const from = Math.max(history.since, history.recorded_since ?? history.until);
+  const middleOf = (at) => (Math.max(at, from) + Math.min(at + history.step_seconds, history.until)) / 2;
+  const names = new Map(history.names.map((name) => [name.name, name]));
+  const publications = Map.groupBy(history.publications, ({ name }) => name);
+  const work = Map.groupBy(history.work, ({ by, name, kind }) => `${by} ${name ?? kind}`);
+  // Players may also have `has_outputs`, but their games are no promotions.
+  const judges = steps.filter(({ publish_if, type, variants }) => publish_if && (publish_if !== "has_outputs" || type !== "kind" || variants[0].triggers.length));
+  const promoted = new Set(judges.flatMap(({ variants }) => variants.flatMap(({ publishes }) => publishes)));
+
+  function rowsOf({ type, name, variants }) {
+    return (work.get(`${BY[type]} ${name}`) ?? []).filter(({ variant }) => variants.some(({ params }) => agree(params, variant ?? {})));
+  }
+
+  function numbersOf(step) {
+    return [...new Set(rowsOf(step).flatMap(({ total }) => Object.keys(total.numbers)))];
+  }
+
+  /** The number that counts what a step publishes, such as `games` for the name `games-9`. */
+  function unitOf(step) {
+    const words = step.type === "kind" ? step.variants[0].publishes.flatMap((name) => name.split(/[-_./]/)) : [];
+    return numbersOf(step).find((number) => number.endsWith("s") && words.includes(number));
+  }
+
+  function pointsOf(step, number) {
+    const values = rowsOf(step).flatMap((row) => (row.variant ? row.steps : [])).filter(({ numbers }) => Object.hasOwn(numbers, number));
+    const points = [...Map.groupBy(values, ({ at }) => at)].map(([at, group]) => {
+      const all = (field) => group.map(({ numbers }) => numbers[number][field]);
+      return { at: middleOf(at), mean: sum(all("sum")) / sum(all("count")), min: Math.min(...all("min")), max: Math.max(...all("max")), last: all("last").at(-1) };
+    });
+    return points.sort((a, b) => a.at - b.at);
+  }
+
+  /** One mark for each step of time, because the history lists only some publications but counts all. */
+  function promotionsOf(name) {
+    return (names.get(name)?.steps ?? []).map(({ at, published }) => {
+      const only = published === 1 && publications.get(name)?.find((version) => version.at >= at && version.at < at + history.step_seconds);
+      return { type: "promotion", at: only ? only.at : middleOf(at), text: only ? `${name}@${only.version}` : `${count(published)} × ${name}` };
+    });
+  }
+
+  function marksOf({ reads, publishes }) {
+    const near = new Set([...reads, ...publishes]);
+    const by = (user) => (user ? ` by ${user}` : "");
+    const marks = [
+      ...[...near].filter((name) => promoted.has(name)).flatMap(promotionsOf),
+      ...history.drops.filter(({ name }) => near.has(name)).map(({ at, name, version, user }) => ({ type: "roll-back", at, text: `${name}${version ? `@${version}` : ""} dropped${by(user)}` })),
+      ...history.definitions.map(({ at, version, user }) => ({ type: "deploy", at, text: `${version ? `definition ${version}` : "the nodes' files"}${by(user)}` })),
+    ];
+    return marks.sort((a, b) => a.at - b.at);
+  }
+
+  return {
+    from,
+    until: history.until,
+    seconds: Math.max(history.until - from, 60),
+    numbersOf,
+    versionsOf: (some) => sum(some.map((name) => names.get(name)?.published ?? 0)),
+    workOf(step) {
+      const [totals, unit] = [rowsOf(step).map(({ total }) => total), unitOf(step)];
+      const made = unit && { unit, total: sum(totals.map(({ numbers }) => numbers[unit]?.sum ?? 0)) };
+      return { completed: sum(totals.map(({ completed }) => completed)), failed: sum(totals.map(({ failed }) => failed)), made };
+    },
+    /** The number that tells how good a step's model is, or undefined. */
+    chosenOf(step) {
+      const numbers = numbersOf(step);
+      const declared = typeof step.publish_if === "object" && Object.keys(step.publish_if ?? {}).find((number) => numbers.includes(number));
+      return declared || (unitOf(step) ? undefined : numbers[0]);
+    },
+    curveOf(step, variant, number) {
+      const bounds = step.publish_if?.[number];
+      return { number, points: pointsOf({ ...step, variants: [variant] }, number), marks: marksOf(variant), threshold: bounds?.min ?? bounds?.max };
+    },
+  };
+}
+
+function sum(numbers) {
+  return numbers.reduce((a, b) => a + b, 0);
+}
