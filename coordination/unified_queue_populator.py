@@ -27,6 +27,7 @@ from coordination.leader.auto_submit.population import KindCounts, PopulatorTarg
 from coordination.leader.auto_submit.standing import Standing
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.monitoring.flow_states import PopulatorView
 from coordination.queue import commands as c
 
 WAIT_SECONDS = 0.01
@@ -251,6 +252,21 @@ class Populator:
                 "daemon": daemon,
             },
         }
+
+    async def view(self, daemon: DaemonState, daemon_error: str | None) -> PopulatorView:
+        """For ``/flows``."""
+        counts = await self._counts()
+        kinds, halt = self._dispatcher.kinds, self._halt(daemon, daemon_error)
+        reasons = self._reasons(halt if self._is_switched_on else SWITCHED_OFF)
+        off = {name for name, kind in kinds.by_name.items() if self._missing_package(kind)}
+        is_halted = daemon is not DaemonState.RUNNING or self.last_error is not None
+        return PopulatorView(
+            counts=counts,
+            totals=self._totals,
+            reasons=reasons,
+            off=frozenset(off if self.enabled else reasons),
+            stopped=frozenset(reasons if is_halted else self._rejected | self._paused | self.loops.paused_groups),
+        )
 
     def _halt(self, daemon: DaemonState, daemon_error: str | None) -> str:
         """Why it adds no job of any kind, or ""."""

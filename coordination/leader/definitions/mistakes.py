@@ -86,7 +86,7 @@ def _unpublished_names(flows: Sequence[Flow], publishers: _Publishers, existing:
 def _missing_tags(flows: Sequence[Flow], existing: Collection[str]) -> Iterator[Mistake]:
     """A user may add the tag later, unless it is a misspelled form."""
     for flow in flows:
-        for name, field, form, _ in flow.readings if flow.is_automatic else ():
+        for name, field, form, *_ in flow.readings if flow.is_automatic else ():
             if form and choices.is_tag(form) and f"{name}@{form}" not in existing:
                 is_typo = bool(difflib.get_close_matches(form.lower(), [choices.LATEST], cutoff=0.75))
                 hint = "did you mean @latest, or a window such as @last2000?" if is_typo else "its jobs wait for one"

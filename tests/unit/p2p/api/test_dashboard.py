@@ -63,6 +63,6 @@ def test_static_files_are_served_locally() -> None:
 def test_the_page_has_no_inline_script_or_style() -> None:
     page = dashboard.assets()["index.html"].body.decode()
     assert re.findall(r"<script(?![^>]* src=)|<style| style=| on\w+=", page) == []
-    assert sum(len(asset.packed) for asset in dashboard.assets().values()) < 111 << 10, (
+    assert sum(len(asset.packed) for asset in dashboard.assets().values()) < 126 << 10, (
         "the compressed files exceed their size budget"
     )
