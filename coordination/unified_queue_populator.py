@@ -63,6 +63,7 @@ class Populator:
         self._why: dict[str, str] = {}
         self._rejected: set[str] = set()  # the kinds whose jobs cannot be submitted
         self._paused: set[str] = set()  # the kinds whose jobs all fail
+        self._pauses: tuple[int, Mapping[str, str]] = (0, {})  # the term of the last whole turn, and its pauses
         self._changed_ms = 0  # when this leader last saw the definition change
         self._troubles: dict[str, tuple[str, ...]] = {}  # the problems of single series, by kind
         self._trigger_changes = 0  # the queue's, when a job last completed or a version was put
@@ -130,6 +131,7 @@ class Populator:
             self._filling.release()
 
     async def _populate(self, *, force: bool, by_hand: bool) -> int:
+        term = self._dispatcher.terms_begun
         if self.leads:
             await self._dispatcher.keeper.run(at_once=by_hand)
             await self._dispatcher.declare_work()
@@ -154,6 +156,8 @@ class Populator:
                 error.detail += f" (kind {name})"
                 errors.append(error)
         self._count_added(added)
+        if kinds is self._dispatcher.kinds and not force:
+            self._pauses = (term, self._find_pauses(kinds))
         if errors and by_hand:
             raise errors[0]
         return added
@@ -267,6 +271,24 @@ class Populator:
             off=frozenset(off if self.enabled else reasons),
             stopped=frozenset(reasons if is_halted else self._rejected | self._paused | self.loops.paused_groups),
         )
+
+    def pauses(self) -> Mapping[str, str] | None:
+        """Why some work gets no jobs, by ``kind NAME`` or ``loop NAME``. None before the first turn of this term."""
+        if not self.enabled:
+            return {}
+        term, pauses = self._pauses
+        return pauses if term == self._dispatcher.terms_begun else None
+
+    def _find_pauses(self, kinds: Kinds) -> dict[str, str]:
+        stopped = self._paused | self._rejected
+        pauses = {
+            f"kind {name}": self._why[name] if name in stopped else "; ".join(self._troubles.get(name, ()))
+            for name, kind in kinds.by_name.items()
+            if kind.populate
+        }
+        loops = (name for name in kinds.loops if name_of(name) in self.loops.paused_groups)
+        pauses |= {f"loop {name}": self.loops.why[name_of(name)] for name in loops}
+        return {work: why for work, why in pauses.items() if why}
 
     def _halt(self, daemon: DaemonState, daemon_error: str | None) -> str:
         """Why it adds no job of any kind, or ""."""

@@ -886,12 +886,47 @@ class NoteWaiting:
     until: int
 
 
+class Trouble(NamedTuple):
+    """Something that is wrong now. `node` is empty unless a node has raised an alert about itself."""
+
+    type: str
+    subject: str
+    node: str
+    severity: str
+    cause: str
+    since_ms: int
+
+    @property
+    def key(self) -> tuple[str, str, str]:
+        return self.type, self.subject, self.node
+
+
+class Outage(NamedTuple):
+    """A time without a leader."""
+
+    since_ms: int
+    until_ms: int
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class Observe:
+    """Adds what the leader has seen to the fleet's history (`coordination.queue.history`), which starts with the first
+    such entry. `troubles` are all that are open. `usage` has pairs of a time and the counters of capacity that no
+    earlier entry had. Needs the level `HISTORY`."""
+
+    at_ms: int
+    troubles: tuple[Trouble, ...]
+    usage: tuple[tuple[int, dict[str, int]], ...]
+    outage: Outage | None
+
+
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
-    | PinImage | NoteWaiting | Trim | Watch
+    | PinImage | NoteWaiting | Trim | Watch | Observe
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -910,6 +945,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
     "Watch": (1, Watched),
+    "Observe": (1, Trouble),
     "Audit": (1, AuditRecord),
     "SettleNotifications": (1, Settled),
 }

@@ -51,6 +51,7 @@ from coordination.queue.dependencies import (
 )
 from coordination.queue.entry_events import EntryEvents
 from coordination.queue.gates import NO_FILES, Gates
+from coordination.queue.history.recording import Recording
 from coordination.queue.keys import REFUSED
 from coordination.queue.parts import Made, Parts, cut, is_blind, made_of, not_made, share_keys, without
 from coordination.queue.pending_lanes import PendingLanes
@@ -65,7 +66,7 @@ from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.changed_roots import ChangedRoots
-from coordination.queue.tables.files import FileTable, without_project, without_times
+from coordination.queue.tables.files import FileTable, PutAnswer, without_project, without_times
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
@@ -204,9 +205,10 @@ class QueueState:
             c.DropSchedule: lambda _, command: self._schedules.drop(command),
             c.RunSchedule: lambda _, command: self._schedules.run(command, self.now_ms, self.next_number),
             c.Watch: lambda _, command: self._streaks.watch(command, self.next_number),
+            c.Observe: lambda _, command: self._recording.observe(command, self.now_ms),
             c.Lay: self._on_lay,
-            c.PutFiles: lambda _, command: self._files.put(command, self.now_ms),
-            c.DropFiles: lambda _, command: self._files.drop(command),
+            c.PutFiles: self._on_put_files,
+            c.DropFiles: self._on_drop_files,
             c.Trim: self._on_trim,
             c.KeepSnapshots: self._on_keep_snapshots,
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
@@ -220,7 +222,7 @@ class QueueState:
             c.NoteHang: lambda _, command: self._notifications.on_hang(command, self.now_ms),
             c.SettleNotifications: lambda _, command: self._notifications.settle(command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
-            c.ChangeAccess: lambda _, command: access_table.change(self._run, command),
+            c.ChangeAccess: self._on_change_access,
             c.DeleteFiles: lambda _, command: deleted_files.delete(self._run, self._arrays, command, self.now_ms),
         }
 
@@ -236,6 +238,7 @@ class QueueState:
         self._files = FileTable(self._run)
         self._streaks = Streaks(self._run)
         self._tracking = Tracking(self._run, self._streaks)
+        self._recording = Recording(self._run, self._tracking.unfinished.__contains__, self._schedule_of)
         self._schedules = ScheduleTable(self._run, self._q, self._make_scheduled, self._streaks)
         self._notifications = NotificationTable(self._run)
         # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.
@@ -341,6 +344,7 @@ class QueueState:
             if self._history:
                 self._db.executemany(self._q["insert_history"], self._history)
                 self._history.clear()
+            self._recording.end_entry(self.now_ms)
         self._index, self._term = index, term
         events, self._digest = self._events.take(self.now_ms, index, self._digest)
         self._notifications.on_entry(events, self.now_ms)
@@ -451,6 +455,7 @@ class QueueState:
             self._run(self._q["trim_history"], (row.seq, n - MAX_HISTORY + 10))
         self._recount(row.state, state, row.kind, row.group, row.shape, 1)
         self._arrays.moved(row.seq, row.state, state)
+        self._recording.moved(row, self.lanes.requires[row.shape], new, reason, self.now_ms)
         if row.state in FINISHED:
             self._tracking.retried(row.seq)
         elif new in FINISHED and row.seq in self._tracking.unfinished:
@@ -459,6 +464,11 @@ class QueueState:
             self._streaks.job_ended(row.seq, row.kind, row.group, state, self.now_ms)
         if traits.is_component(lane := self.lanes.requires[row.shape]):
             self._components.moved(row.id, row.seq, lane, row.state, state, self._index + 1)
+
+    def _schedule_of(self, seq: int) -> str | None:
+        """The schedule that has submitted an unfinished job, or its array."""
+        array = self._arrays.of(seq) if self._arrays and self._streaks.has_scheduled_jobs else None
+        return self._streaks.schedule_of(array.seq if array else seq)
 
     def _recount(self, old: str, new: str, kind: str, group: str, shape: int, n: int) -> None:
         """Updates the counters for `n` jobs that change state."""
@@ -1103,6 +1113,7 @@ class QueueState:
             return False  # the worker has no record of a process that did start
         self._run(self._q["take_back_job"], (state.value, started_ms, worker, failures, BACK, row.moves + 1, row.seq))
         retry.note_uncounted(self._run, row.seq, row.attempt, is_back=True)
+        self._recording.resumed(row)
         self._moved_on(row._replace(worker=worker), state, BACK)
         if state == S.RUNNING:
             started = started_ms or self.now_ms
@@ -1183,7 +1194,10 @@ class QueueState:
         if item.ok and row.is_service and rank <= 0:
             item = retry.as_failure(item)
         if item.ok and traits.may_publish(self.lanes.requires[row.shape]):
+            versions = self._files.added
             item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms, lineage=command.lineage)
+            if self._files.added > versions:
+                self._recording.published_by(row, item, self.now_ms)
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
@@ -1213,6 +1227,7 @@ class QueueState:
             ran = self._ran(row)  # empty if the start was never reported
             if row.state == S.CLAIMED:
                 row = self._begin(row, self.now_ms)
+            self._recording.reported(row, result, item.metrics)
             # A completed job may have an error as a warning: its result could not be read.
             self._end(
                 row,
@@ -1244,6 +1259,7 @@ class QueueState:
     def _complete(self, ends: Collection[tuple[_Row, c.AttemptDone]]) -> None:
         """A bulk version of `_begin` and `_end`, for results that pass `_ends_plainly`."""
         now, written, begun, completed = self.now_ms, [], [], []
+        self._recording.completed_in_bulk([(row, self.lanes.requires[row.shape], item) for row, item in ends], now)
         for row, item in ends:
             seq, id, kind, group, state, _, attempt, _, _, _, _, worker, _, _, started_ms = row
             begins = state == "claimed"
@@ -1719,6 +1735,24 @@ class QueueState:
             if n >= command.limit:
                 break
         return unfinished - self.unfinished_total - self._arrays.to_come  # includes cancelled dependents
+
+    def _on_put_files(self, index: int, command: c.PutFiles) -> PutAnswer | Refused:
+        made = self._files.put(command, self.now_ms)
+        if not isinstance(made, Refused) and made["created"]:
+            self._recording.put(command, made["version"], self.now_ms)
+        return made
+
+    def _on_drop_files(self, index: int, command: c.DropFiles) -> int | Refused:
+        dropped = self._files.drop(command)
+        if not isinstance(dropped, Refused):
+            self._recording.dropped(command, self.now_ms)
+        return dropped
+
+    def _on_change_access(self, index: int, command: c.ChangeAccess) -> Refused | None:
+        refused = access_table.change(self._run, command)
+        if refused is None:
+            self._recording.access_changed(command, self.now_ms)
+        return refused
 
     def _on_prune(self, index: int, command: c.Prune) -> int:
         self._flush()  # pruning reads the counters

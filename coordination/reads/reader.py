@@ -71,6 +71,7 @@ from coordination.reads.files.growth import GrowthReads
 from coordination.reads.files.names import FileReads
 from coordination.reads.granted import GrantedReads
 from coordination.reads.graph import Graphs
+from coordination.reads.history.stored import HistoryReads
 from coordination.reads.job_list import JobList
 from coordination.reads.job_names import NameSearch, ended_services, services_named
 from coordination.reads.masking import masked_text
@@ -199,6 +200,7 @@ class QueueReader:
         self.sources = SourceReads(self._execute)
         self.series = SeriesReads(self._execute)
         self.streaks = StreakReads(self._execute)
+        self.history = HistoryReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
         self.timelines = TimelineReads(self._execute, self.array_row)

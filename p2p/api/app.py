@@ -19,6 +19,7 @@ from p2p.api.routes import (
     description,
     drift,
     events,
+    fleet_history,
     gpu_times,
     gpus,
     history,
@@ -172,7 +173,7 @@ def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
         directory, files, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, drift, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
-        withheld_variables, definition, named_downloads,
+        withheld_variables, definition, fleet_history, named_downloads,
     )  # fmt: skip
     tables = [*(part.routes for part in parts), *of_features]
     return [route for table in tables for route in table]

@@ -67,14 +67,21 @@ def _open(run: Run, trouble: Trouble, now_ms: int) -> None:
     previous = run(f"SELECT ended_ms FROM history_incidents {_SUBJECT} ORDER BY n DESC LIMIT 1", trouble.key).fetchall()
     is_recurrence = previous and trouble.since_ms < previous[0][0]
     started_ms = now_ms if is_recurrence else min(trouble.since_ms, now_ms)
-    family = f"alert {trouble.subject.partition(':')[0].partition('_')[0]}" if trouble.type == "alert" else trouble.type
     run(
         "INSERT INTO history_incidents (type, subject, node, family, severity, cause, started_ms) "
         "VALUES (?,?,?,?,?,?,?)",
-        (*trouble.key, family, trouble.severity, trouble.cause, started_ms),
+        (*trouble.key, _family(trouble), trouble.severity, trouble.cause, started_ms),
     )
     if run("SELECT count(*) FROM history_incidents").fetchall()[0][0] > MOST:
         _drop_one(run)
+
+
+def _family(trouble: Trouble) -> str:
+    """An alert's subject follows a colon or its second word, as in ``kind_failing:KIND`` and ``gpu_memory_JOB``. The
+    catalogue of alerts cannot decide this, because it differs between releases."""
+    if trouble.type != "alert":
+        return trouble.type
+    return "alert " + "_".join(trouble.subject.partition(":")[0].split("_")[:2])
 
 
 def _close(run: Run, key: tuple[str, str, str], now_ms: int) -> None:

@@ -34,9 +34,7 @@ TIERS = (
     Tier(2 * DAY, 366 * DAY),
 )
 _STEP = "WHERE subject = ? AND tier = ? AND at_ms = ?"
-_SURPLUS = (
-    "SELECT at_ms, body FROM history_steps WHERE subject = ? AND tier = ? ORDER BY at_ms DESC LIMIT 1 OFFSET ?"
-)
+_SURPLUS = "SELECT at_ms, body FROM history_steps WHERE subject = ? AND tier = ? ORDER BY at_ms DESC LIMIT 1 OFFSET ?"
 
 
 def add(run: Run, subject: int, at_ms: int, totals: Totals, tier: int = 0) -> None:

@@ -7,6 +7,7 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from functools import reduce
+from math import fsum
 from typing import Any, cast
 
 from coordination.queue.history import incidents, moments, subjects, totals
@@ -112,10 +113,10 @@ def _capacity(amounts: Totals) -> r.CapacityTotals:
         seconds[resource][use] = ms / 1000
     gpus, cpus = seconds[totals.GPU], seconds[totals.CPU]
     return {
-        "gpu_seconds": round(sum(gpus.values()), 3),
+        "gpu_seconds": round(fsum(gpus.values()), 3),
         "busy_gpu_seconds": gpus.pop(totals.BUSY, 0.0),
         "idle_gpu_seconds": gpus,
-        "cpu_seconds": round(sum(cpus.values()), 3),
+        "cpu_seconds": round(fsum(cpus.values()), 3),
         "busy_cpu_seconds": cpus.pop(totals.BUSY, 0.0),
         "idle_cpu_seconds": cpus,
     }
@@ -167,4 +168,4 @@ def _omitted(stored: Stored, since_ms: int) -> Iterator[str]:
     if any(times > 1 for *_, times in stored.incidents):
         yield f"some incidents are merged, because at most {incidents.MOST_OF_SUBJECT} of one subject are kept"
     if stored.dropped_until_ms and stored.dropped_until_ms >= since_ms:
-        yield f"the oldest incidents of the most frequent types are dropped, because at most {incidents.MOST:,} are kept"
+        yield f"old incidents of the most frequent types are dropped, because at most {incidents.MOST:,} are kept"

@@ -10,6 +10,7 @@ from coordination.alert_catalogue import Severity
 from coordination.responses import At, says
 
 StepStart = Annotated[float, says("start of the step, in unix seconds")]
+AdminsOnly = Annotated[str | None, says("null unless the caller is an admin")]
 SubmittedBy = Literal["populator", "loop", "schedule", "user", "*"]
 IncidentType = Literal["alert", "pause", "cordon", "node_lost", "no_leader"]
 IdleCause = Literal["no_jobs", "paused", "jobs_do_not_fit", "node_cordoned", "node_away", "gpu_unavailable"]
@@ -104,13 +105,14 @@ class DroppedVersion(TypedDict):
     at: At
     name: str
     version: Annotated[int | None, says("null: all versions")]
-    user: str | None
+    user: AdminsOnly
 
 
 class DefinitionChange(TypedDict):
     at: At
     version: Annotated[int | None, says("null: the cluster returned to the nodes' files")]
-    user: str | None
+    reverted_to: Annotated[int | None, says("the earlier version that it repeats")]
+    user: AdminsOnly
 
 
 class Incident(TypedDict):

@@ -37,6 +37,7 @@ const DAEMONS = {
   departure: ["hands over the vote, jobs and files of a leaving node", false],
   file_alerts: ["raises alerts for too few replicas and a full file store", false],
   node_history: ["records this node's resource usage for an hour", false],
+  fleet_history: ["records incidents and the use of GPUs for a year", true],
   access_sync: ["copies users, tokens and quotas from the leader", false],
   lock_out: ["locks out nodes that have stopped after a drain for removal", true],
   service_probes: ["probes whether services are ready", true],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 from aiohttp import web
@@ -20,22 +21,23 @@ from p2p.api.server.policy import PAGE, VIEWER, Policy, Routes
 routes = Routes()
 
 DEFAULT_SINCE = "24h"
-LEAST_UNIX_SECONDS = 1e9  # a smaller number is a duration
+LEAST_UNIX_SECONDS = 1e9  # a smaller number is a duration, unless it is 0
+_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-")
 CHECKED = {"since": "it is a duration, or a time with a UTC offset that is not in the future"}
 
 
 def parse_since(text: str, now: float) -> float:
-    """``7d``, unix seconds or an ISO 8601 time -> unix seconds. Raises InvalidInput."""
+    """``7d``, unix seconds, an ISO 8601 time or a date in UTC -> unix seconds. Raises InvalidInput."""
     try:
-        seconds = units.seconds(text)
-        is_unix = seconds >= LEAST_UNIX_SECONDS and text.replace(".", "").isdigit()
-        since = seconds if is_unix else max(now - seconds, 0)
+        if _DATE.match(text):  # an unescaped + arrives as a space
+            since = units.moment(text.replace(" ", "+") if "T" in text else f"{text}T00:00Z", None, local=False)
+        else:
+            seconds = units.seconds(text)
+            is_unix = text.replace(".", "").isdigit() and not 0 < seconds < LEAST_UNIX_SECONDS
+            since = seconds if is_unix else max(now - seconds, 0)
     except units.InvalidValue:
-        try:
-            since = units.moment(text.strip().replace(" ", "+") if "T" in text else text, None, local=False)
-        except units.InvalidValue:
-            forms = "a duration such as 7d or 12h, unix seconds, or a time such as 2026-01-31T08:00Z"
-            raise InvalidInput("since", f"must be {forms}, not {text[:40]!r}") from None
+        forms = "a duration such as 12h or 365d, unix seconds, or a time such as 2026-01-31T08:00Z"
+        raise InvalidInput("since", f"must be {forms}, not {text[:40]!r}") from None
     if since > now:
         raise InvalidInput("since", f"{text[:40]!r} is in the future")
     return since
@@ -43,7 +45,7 @@ def parse_since(text: str, now: float) -> float:
 
 SINCE: Query[float] = Query(
     "since",
-    "start of the period: a duration before now such as `7d`, unix seconds, or an ISO 8601 time; a year at most is shown",
+    "start of the period, up to a year ago: a duration such as `7d`, unix seconds, or an ISO 8601 time",
     {"type": "string", "default": DEFAULT_SINCE},
     lambda request: parse_since(query_text(request, "since", None) or DEFAULT_SINCE, time.time()),
 )
@@ -64,9 +66,9 @@ async def fleet_history(request: web.Request) -> Json[HistoryResponse]:
     return answer(request, {**await history_of(request), "as_of": as_of}, as_of=as_of)
 
 
-async def history_of(request: web.Request) -> History:
-    """For the request's `SINCE`. Only admins see who changed something, as in the audit log."""
-    since = SINCE.of(request)
+async def history_of(request: web.Request, since: float | None = None) -> History:
+    """By default for the request's `SINCE`. Only admins see who changed something, as in the audit log."""
+    since = SINCE.of(request) if since is None else since
     history = await report.read(context(request).dispatcher.ask, since, time.time())
     if CALLER.get().role is not Role.ADMIN:
         for drop in history["drops"]:

@@ -22,6 +22,7 @@ ALERT, PAUSE, CORDON, NODE_LOST = "alert", "pause", "cordon", "node_lost"
 MOST = 200  # open incidents, of which the most severe are reported
 MOST_CAUSE_CHARS, MOST_SUBJECT_CHARS = 600, 200
 ASK_NODES_MS = 10_000
+LEAST_INFO_MS = 15_000  # a shorter `info` alert is no incident, such as `no_worker` while a node starts
 
 
 class NodeAlerts(NamedTuple):
@@ -84,6 +85,8 @@ class Troubles:
                 if alert["over"] or name == NO_LEADER.name or (is_shared and node != self._node):
                     continue
                 owner, since_ms = "" if is_shared else node, round(alert["since"] * 1000)
+                if alert["severity"] == "info" and 0 <= now_ms - since_ms < LEAST_INFO_MS:
+                    continue
                 trouble = Trouble(ALERT, name, owner, alert["severity"], alert["message"], since_ms)
                 if alert["source"] == NODE_DEAD.source:
                     lost = name.removeprefix(NODE_DEAD.name)

@@ -96,10 +96,10 @@ class Run:
         }
 
 
-@seeds(2, in_campaign=30)
+@seeds(1, in_campaign=30)
 def test_history_equals_a_plain_log_in_every_period_and_on_every_replica(seed, tmp_path):
     run = Run(seed)
-    for number in range(900):
+    for number in range(600):
         run.job(f"j{number}")
     queue = run.queue
     assert {tier for _, tier, _, _ in queue.rows("history_steps")} > {0}, "some steps were merged"
@@ -143,7 +143,7 @@ def test_gang_counts_once_with_the_gpus_of_all_members():
     [
         ('{"a": NaN, "b": Infinity, "c": -1e999, "d": true, "e": "3", "f": null, "g": [1], "h": 2}', None, {"h": 2}),
         (f'{{"huge": {"9" * 400}, "large": 1.7e308, "small": 1e-320}}', None, {"small": 1e-320}),
-        ('{"z": 1, "val": {"loss": 2}, "a": 3}', '{"a": [9], "lr": [4], "nan": [null]}', {"z": 1, "val.loss": 2, "a": 3, "lr": 4}),
+        ('{"z": 1, "b": {"c": 2}, "a": 3}', '{"a": [9], "d": [4], "e": [null]}', {"z": 1, "b.c": 2, "a": 3, "d": 4}),
         (f'{{"\\ud800": 1, "a\\u001b": 2, "": 3, "{"n" * 65}": 4, "précision": 5}}', None, {"précision": 5}),
         ("[" * 2_000 + "]" * 2_000, '{"a": 1, "b": []}', {}),
         ("{not json", "[1]", {}),

@@ -60,6 +60,7 @@ EVERY_COMMAND = [
     c.ReachRungs(1, (c.Rung(2, 0.5), c.Rung(6, None)), "a.1", 1, "val", False, 3),
     c.NoteWaiting(1, ("a.0", "a.1"), 7),
     c.Watch(1, (c.Watched("kind", "play", "0a1b"), c.Watched("kind", "train", "2c3d", 2, 1, "j1", "w", "boom"))),
+    c.Observe(1, (c.Trouble("pause", "kind a", "", "warning", "why", 1),), ((0, {"gpu busy": 5}),), c.Outage(0, 1, "")),
     c.Trim(1, "play size=9", 5, (("games-9", 7),)),
     c.PinImage(1, "a", "a python:3", "[]", "", True),
     c.NoteHang(1, "a", 2, "it may be hung", True),
