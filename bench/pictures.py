@@ -1,4 +1,4 @@
-"""Generates every picture in docs/images: ``python -m bench.pictures [diagrams] [top] [dashboard]``.
+"""Generates every picture in docs/images: ``python -m bench.pictures [diagrams] [top] [dashboard] [fleet]``.
 
 For docs/images/top.svg, five nodes with simulated GPUs (``--resources``) run jobs that report progress, and the drawing
 code of `p2pctl cluster top` renders their responses. Only the GPUs are simulated. The nodes share this machine, so they
@@ -146,7 +146,14 @@ def dashboard(out: Path) -> list[Path]:
     return dashboard(out)
 
 
-PICTURES = {"diagrams": diagrams, "top": top, "dashboard": dashboard}
+def fleet(out: Path) -> list[Path]:
+    """See `bench.pictures_dashboard`. It takes a quarter of an hour."""
+    from bench.pictures_dashboard import fleet
+
+    return fleet(out)
+
+
+PICTURES = {"diagrams": diagrams, "top": top, "dashboard": dashboard, "fleet": fleet}
 
 
 def main(words: list[str]) -> int:

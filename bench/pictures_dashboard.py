@@ -1,8 +1,9 @@
 """Takes the screenshots docs/images/dashboard-*.png of a real cluster in a real browser.
 
-Five nodes share this machine. Only their GPUs are simulated, by NVML recordings that change over time.
+Five nodes share this machine. Only their GPUs are simulated, by NVML recordings that change over time. The picture of
+the Fleet page is from another node, which runs the loop of config/jobs.yaml.
 
-Usage: python -m bench.pictures dashboard
+Usage: python -m bench.pictures dashboard fleet
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms.programs import needs
 
 SETTLE_SECONDS = 360.0  # the period that the charts show
+LEARN_SECONDS = 900.0  # likewise, on the Fleet page
 STEP_SECONDS = 5.0
 WIDTH, HEIGHT = 1280, 860
 ARGUMENTS = ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"]
@@ -221,6 +223,20 @@ def compared(page: Page, out: Path) -> Path:
     page.get_by_label("Smoothing").fill("0.9")
     expect(page.locator(".line.raw").first).to_be_attached()
     return shoot(page, out, "compare", height=480, full=True)
+
+
+def fleet(out: Path) -> list[Path]:
+    """Lets a node with the shipped definition learn, and takes the screenshot of its Fleet page."""
+    out.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory() as name, NodeProcess(Path(name)) as node:
+        time.sleep(LEARN_SECONDS)
+        with sync_playwright() as playwright:
+            browser = playwright.chromium.launch(executable_path=needs("chromium"), args=ARGUMENTS)
+            page = open_page(browser, node, "#/fleet")
+            expect(page.locator(".marks .promotion").first).to_be_attached(timeout=60_000)
+            made = shoot(page, out, "fleet", height=480, full=True)
+            browser.close()
+    return [made]
 
 
 def dashboard(out: Path) -> list[Path]:

@@ -26,6 +26,7 @@ from coordination.leader.monitoring import flow_states
 from coordination.leader.monitoring.flow_states import Activity, Jobs, PopulatorView
 from coordination.queue.tables.streaks import LOOP, SCHEDULE, SERIES
 from coordination.reads.reader import QueueReader
+from coordination.reads.streaks import Unstarted
 from coordination.responses import At, says
 
 MOST_STEPS = 60
@@ -117,8 +118,8 @@ class _Graph:
         self._of_groups = Counter[tuple[str, str]]()
         for state, _kind, group, jobs in reader.counts():
             self._of_groups[group, state] += 0 if state in FINISHED else jobs
-        self._oldest_of_series = {work.name: work.job for work in reader.streaks.unstarted_of_series()}
-        self._oldest_of_schedules = {work.name: work.job for work in reader.streaks.unstarted_of_schedules()}
+        self._oldest_of_series = {work.name: work for work in reader.streaks.unstarted_of_series()}
+        self._oldest_of_schedules = {work.name: work for work in reader.streaks.unstarted_of_schedules()}
         self._templates: dict[str, str] = {}  # by name
 
     def steps(self, schedules: Iterable[ScheduleRecord]) -> Iterator[FlowStep]:
@@ -156,7 +157,7 @@ class _Graph:
 
     def _of_loop(self, name: str, loop: TrainingLoop) -> FlowStep:
         group = name_of(name)
-        oldest = next((work.job for work in self._reader.streaks.unstarted_of_loop(group)), None)
+        oldest = next(iter(self._reader.streaks.unstarted_of_loop(group)), None)
         is_over = Progress.of(loop, self._reader.files.find(group, 0)).is_enough(loop)
         jobs, streak = _jobs(self._of_groups, group, oldest), self._streaks.get((LOOP, group))
         activity = flow_states.of_loop(group, self._populator, jobs, streak, is_over=is_over)
@@ -182,9 +183,9 @@ class _Graph:
         return next(filter(None, conditions), None)
 
 
-def _jobs(unfinished: Counter[tuple[str, str]], key: str, oldest_pending: str | None) -> Jobs:
+def _jobs(unfinished: Counter[tuple[str, str]], key: str, oldest: Unstarted | None) -> Jobs:
     running = sum(unfinished[key, state] for state in _STARTED)
-    return Jobs(running, unfinished[key, "pending"] + unfinished[key, "waiting"], oldest_pending)
+    return Jobs(running, unfinished[key, "pending"] + unfinished[key, "waiting"], oldest)
 
 
 def _variant(activity: Activity, flows: list[Flow]) -> FlowVariant:

@@ -15,8 +15,8 @@ from coordination.jobs.kinds import Kind
 from coordination.jobs.schedules import UNSUBMITTED, ScheduleRecord
 from coordination.leader.auto_submit.population import KindCounts, SeriesState, trouble_of, wait_of
 from coordination.reads.error_groups import last_line
-from coordination.reads.streaks import Streak
-from coordination.responses import says
+from coordination.reads.streaks import Streak, Unstarted
+from coordination.responses import At, says
 from coordination.wording import count
 
 # With many jobs at a time, one failure among them does not stop the flow.
@@ -37,6 +37,7 @@ class Activity(TypedDict):
     job: Annotated[str | None, says("the job that `why` is about")]
     running: Annotated[int, says("number of its jobs that are claimed or running")]
     queued: Annotated[int, says("number of its other unfinished jobs")]
+    queued_at: Annotated[At | None, says("since when the oldest has waited for a node; null unless it is pending")]
 
 
 class Jobs(NamedTuple):
@@ -44,7 +45,7 @@ class Jobs(NamedTuple):
 
     running: int = 0
     queued: int = 0
-    oldest_pending: str | None = None
+    oldest: Unstarted | None = None  # if the oldest is pending
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,7 +75,7 @@ def of_series(name: str, kind: Kind, key: str, populator: PopulatorView, jobs: J
     if name in populator.stopped:
         return _activity("stopped", reason, jobs)
     if trouble := trouble_of(series):
-        return _activity("stopped", trouble, jobs, series.failed_job or None)
+        return _activity("stopped", trouble, jobs, series.failed_job)
     return _unhindered(jobs, wait_of(series, rule, force=False) if kind.trigger else reason)
 
 
@@ -83,7 +84,7 @@ def of_loop(group: str, populator: PopulatorView, jobs: Jobs, streak: Streak | N
     if group in populator.off or is_over:
         return _activity("done" if is_over else "off", reason, jobs)
     if group in populator.stopped:
-        return _activity("stopped", reason, jobs, streak.job or None if streak else None)
+        return _activity("stopped", reason, jobs, streak.job if streak else None)
     if streak is not None and streak.failures:
         return _failing(streak, "iteration", jobs)
     return _activity("running", reason, jobs) if jobs.running else _unhindered(jobs, reason)
@@ -101,16 +102,19 @@ def of_schedule(row: ScheduleRecord, jobs: Jobs, streak: Streak | None) -> Activ
 
 def _failing(streak: Streak, unit: str, jobs: Jobs) -> Activity:
     failed = f"the last {unit if streak.failures == 1 else count(streak.failures, unit)} failed"
-    return _activity("stopped", f"{failed}: {last_line(streak.error) or 'no error message'}", jobs, streak.job or None)
+    return _activity("stopped", f"{failed}: {last_line(streak.error) or 'no error message'}", jobs, streak.job)
 
 
 def _unhindered(jobs: Jobs, wait: str) -> Activity:
     if jobs.running:
         return _activity("running", "", jobs)
     if jobs.queued:
-        return _activity("queued", "", jobs, jobs.oldest_pending)
+        return _activity("queued", "", jobs, jobs.oldest.job if jobs.oldest else None)
     return _activity("waiting", wait, jobs)
 
 
 def _activity(state: State, why: str, jobs: Jobs, job: str | None = None) -> Activity:
-    return {"state": state, "why": why, "job": job, "running": jobs.running, "queued": jobs.queued}
+    queued_at = jobs.oldest.since_ms / 1000 if jobs.oldest else None
+    return Activity(
+        state=state, why=why, job=job or None, running=jobs.running, queued=jobs.queued, queued_at=queued_at
+    )

@@ -5,7 +5,7 @@ import { layOut } from "./layers.js";
 
 const GAP = { along: 26, across: 16 };
 const LANE = 14;
-const WIDTH = { least: 190, most: 400 };
+const WIDTH = { least: 190, most: 440 };
 
 /** Splits a graph into its connected parts, as [{ids, edges}]. */
 export function partsOf(ids, edges) {
@@ -46,7 +46,7 @@ export function arranged({ ids, forward, back }, room, heightsAt) {
   const flat = (width) => layOut(ids, forward, { along: 1, across: width }, { along: 1, across: GAP.across }); // layer n is from 2n to 2n + 1
   const bare = flat(0);
   const abreast = Math.max(...[...Map.groupBy(bare.corners.values(), ({ along }) => along).values()].map((layer) => layer.length));
-  const gutter = back.length && (Math.min(back.length, 3) + 1) * LANE;
+  const gutter = back.length && (Math.min(back.length, 4) + 1) * LANE;
   const width = Math.floor(Math.min(Math.max((room - gutter - bare.size.across) / abreast, WIDTH.least), WIDTH.most));
   const { size, corners, lines } = flat(width);
   const heights = heightsAt(width);

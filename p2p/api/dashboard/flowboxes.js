@@ -8,6 +8,7 @@ import { now } from "./store.js";
 
 const MOST_ROWS = 3; // more variants are drawn as a strip of cells
 const MOST_CAUSES = 2;
+const USUAL_WAIT_SECONDS = 60; // for a node; a shorter wait needs no explanation
 // The look of each state of /flows. A step shows the first that any of its variants has.
 const LOOKS = { stopped: "failed", running: "running", queued: "pending", waiting: "waiting", off: "cordoned", done: "completed" };
 
@@ -43,7 +44,7 @@ export function stepBox() {
         step.omitted_variants && `${plural(step.omitted_variants, "more variant")} not shown`,
       ];
       say(about, facts.filter(Boolean).join(" · "));
-      if (changed(details, variants, linkTo({}))) place(details, detailsOf(variants, linkTo));
+      if (changed(details, variants, variants.map(needsWords), linkTo({}))) place(details, detailsOf(variants, linkTo));
       const names = (field, verb) => variants[0][field].length && `${verb} ${variants[0][field].join(", ")}`;
       say(spoken, [names("reads", "reads"), names("publishes", "publishes")].filter(Boolean).join("; "));
     },
@@ -55,8 +56,7 @@ function detailsOf(variants, linkTo) {
   const isFew = variants.length <= MOST_ROWS;
   const label = (variant) => variants.length > 1 && h("a", { href: linkTo(variant.params) }, inPairs(variant.params));
   const progress = isFew ? variants.flatMap((variant) => variant.triggers.map((trigger) => triggerRow(trigger, label(variant), variant.triggers.length))) : [h("div", { class: "cells" }, variants.map((variant) => cell(variant, linkTo)))];
-  // A trigger's row already says what its variant waits for.
-  const explained = variants.filter(({ state, why, triggers }) => why && (state !== "waiting" || (isFew && triggers.every(({ unused, needed }) => unused >= needed))));
+  const explained = variants.filter((variant) => needsWords(variant) && (isFew || variant.state !== "waiting"));
   const causes = [...Map.groupBy(explained, ({ why }) => why).values()].sort((a, b) => (b[0].state === "stopped") - (a[0].state === "stopped"));
   const rows = causes.slice(0, MOST_CAUSES).map(([first, ...same]) => {
     const whose = same.length + 1 < variants.length && [label(first), same.length ? ` and ${plural(same.length, "other")}: ` : ": "];
@@ -65,6 +65,12 @@ function detailsOf(variants, linkTo) {
   });
   const others = causes.slice(MOST_CAUSES).flat().length;
   return [...progress, ...rows, others && h("p", { class: "dim" }, `Choose a variant to see the causes of ${plural(others, "other")}.`)];
+}
+
+/** A trigger's row already says what its variant waits for. */
+function needsWords({ state, why, triggers, queued_at }) {
+  if (state === "queued" && now() - queued_at < USUAL_WAIT_SECONDS) return why.startsWith("fits on no");
+  return Boolean(why) && (state !== "waiting" || triggers.every(({ unused, needed }) => unused >= needed));
 }
 
 function triggerRow({ name, unused, needed }, label, triggers) {

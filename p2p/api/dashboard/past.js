@@ -6,7 +6,7 @@ const BY = { kind: "populator", loop: "loop", schedule: "schedule" };
 
 /** Whether the params agree wherever both have a value. */
 export function agree(params, other) {
-  return Object.entries(params).every(([name, value]) => (other[name] ?? value) === value);
+  return Object.entries(params).every(([name, value]) => !Object.hasOwn(other, name) || other[name] === value);
 }
 
 /** `steps` are all steps of /flows. The functions of the result also accept steps with only some of their variants. */
@@ -24,8 +24,10 @@ export function pastOf(history, steps) {
     return (work.get(`${BY[type]} ${name}`) ?? []).filter(({ variant }) => variants.some(({ params }) => agree(params, variant ?? {})));
   }
 
+  /** The history has the most telling number first. Of a loop's kinds, the last makes its model. */
   function numbersOf(step) {
-    return [...new Set(rowsOf(step).flatMap(({ total }) => Object.keys(total.numbers)))];
+    const rows = rowsOf(step).sort((a, b) => step.kinds.indexOf(b.kind) - step.kinds.indexOf(a.kind));
+    return [...new Set(rows.flatMap(({ total }) => Object.keys(total.numbers)))];
   }
 
   /** The number that counts what a step publishes, such as `games` for the name `games-9`. */
@@ -66,7 +68,6 @@ export function pastOf(history, steps) {
     from,
     until: history.until,
     seconds: Math.max(history.until - from, 60),
-    numbersOf,
     versionsOf: (some) => sum(some.map((name) => names.get(name)?.published ?? 0)),
     workOf(step) {
       const [totals, unit] = [rowsOf(step).map(({ total }) => total), unitOf(step)];
@@ -81,7 +82,8 @@ export function pastOf(history, steps) {
     },
     curveOf(step, variant, number) {
       const bounds = step.publish_if?.[number];
-      return { number, points: pointsOf({ ...step, variants: [variant] }, number), marks: marksOf(variant), threshold: bounds?.min ?? bounds?.max };
+      const condition = bounds ? ` of candidates, which need ${Object.entries(bounds).map(([side, limit]) => `at ${side === "min" ? "least" : "most"} ${limit}`).join(" and ")}` : "";
+      return { number, condition, points: pointsOf({ ...step, variants: [variant] }, number), marks: marksOf(variant), threshold: bounds?.min ?? bounds?.max };
     },
   };
 }

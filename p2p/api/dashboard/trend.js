@@ -67,8 +67,8 @@ export function trend() {
       const through = (some, field) => some.map((point) => `${(across(point.at) * W).toFixed(1)} ${(down(point[field]) * H).toFixed(1)}`).join("L");
       shown = { ...curve, across, down };
       say(title, curve.title);
-      say(about, `${curve.number}${threshold === undefined || isSmall ? "" : `, must reach ${figure(threshold)}`}`);
-      say(latest, points.length ? figure(points.at(-1).last) : "no results").title = "The latest result";
+      say(about, isSmall ? curve.number : `${curve.number}${curve.condition}`);
+      say(latest, points.length ? `${isSmall ? "" : "latest "}${figure(points.at(-1).last)}` : "no results").title = "The latest result";
       line.setAttribute("d", points.length ? `M${through(points, "mean")}${points.length === 1 ? "h0" : ""}` : "");
       band.setAttribute("d", points.length ? `M${through(points, "max")}L${through(points.toReversed(), "min")}Z` : "");
       place(scales, [

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from coordination.jobs.grids import param_text
 from coordination.jobs.received import AnyRecord
 from coordination.wording import span
 from p2p.cli.output.shapes import number, table, whole
@@ -74,6 +75,15 @@ def members(record: AnyRecord) -> Members | None:
 def name_of(record: AnyRecord) -> str:
     """The name of a job. For an array, ``{array_index}`` is replaced by its index range."""
     return str(record.get("name") or "").replace("{array_index}", str(record.get("array")))
+
+
+def title_of(record: AnyRecord) -> str:
+    """A job's name, or else its kind and params. A user's job without params has no title, because it is better known
+    by its command, which may be its own."""
+    kind, params = record.get("kind", "command"), record.get("params")
+    pairs = [f"{name}={param_text(value)}" for name, value in params.items()] if isinstance(params, dict) else []
+    is_of_kind = kind != "command" and (pairs or record.get("recurring"))
+    return name_of(record) or (" ".join([str(kind), *pairs]) if is_of_kind else "")
 
 
 def grid_of(record: AnyRecord) -> str:

@@ -23,7 +23,7 @@ from coordination.wording import clock, few, files_of, last_line, size_of, span
 from p2p.cli.job_numbers import short_id, shown_id
 from p2p.cli.output import components as show_components
 from p2p.cli.output import timeline as show_timeline
-from p2p.cli.output.arrays import grid_of, members, name_of, time_left, without_time_left
+from p2p.cli.output.arrays import grid_of, members, name_of, time_left, title_of, without_time_left
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import WARNED, Table, is_terminal, plain
 from p2p.transfer.fetching.results import deletion
@@ -71,7 +71,7 @@ def table(
             span(taken(job, now)) if has_run(job) else "-",
             _attempts(job),
             size_of(sum(one["size"] for one in result_of(job))) if result_of(job) else "-",
-            name_of(job) or "-",
+            (title_of(job) if on_terminal else name_of(job)) or "-",
             command(job),
             notes(job) or "-",
         ]

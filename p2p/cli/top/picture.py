@@ -15,7 +15,7 @@ from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import components as show_components
 from p2p.cli.output import status_rows
-from p2p.cli.output.arrays import Members, members, name_of, time_left
+from p2p.cli.output.arrays import Members, members, time_left, title_of
 from p2p.cli.output.jobs import short_why
 from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, plain, rows, table, whole, whole_or_none
 from p2p.cli.output.status_rows import AlertRow, GpuRow
@@ -229,7 +229,7 @@ def _job(row: AnyRecord, now: float, gone: Set[str], silent: Set[str]) -> JobRow
     return JobRow(
         id=plain(row.get("id"), 64),
         short_id=plain(short_id({"id": "", **row}), 64),
-        name=plain(name_of(row) or shown or row.get("kind"), 200),
+        name=plain(title_of(row) or shown or row.get("kind"), 200),
         kind=plain(row.get("kind"), 40),
         state=state,
         node=node,

@@ -279,3 +279,23 @@ def test_progress_is_shown_with_the_time_left_unless_the_node_is_down(trouble: s
     for text in (show_jobs.why(record, NOW, trouble), str(show_jobs.job(record, NOW, trouble)), str(table)):
         assert "step 40 of 80" in text and trouble in text
         assert ("12 min left" in text) == (not trouble)
+
+
+@pytest.mark.parametrize(
+    ("record", "title"),
+    [
+        (job(kind="selfplay", params={"size": 9, "fast": True}), "selfplay size=9 fast=true"),
+        (job(kind="training", recurring=True), "training"),
+        (job(kind="training"), "-"),
+        (job(params={"lr": 0.1}), "-"),
+    ],
+)
+def test_job_of_a_kind_is_named_by_its_params_only_on_a_terminal(
+    record: dict[str, Any], title: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def name(*, on_terminal: bool) -> str:
+        monkeypatch.setattr(show_jobs, "is_terminal", lambda _: on_terminal)
+        table = show_jobs.table([record], NOW)
+        return table.rows[0][table.head.index("NAME")]
+
+    assert (name(on_terminal=True), name(on_terminal=False)) == (title, "-")
