@@ -186,8 +186,8 @@ def _body(schema: dict[str, Any], shapes: dict[str, Any]) -> Iterator[str]:
 def _answer(status: str, answer: dict[str, Any]) -> str:
     """``**201** [Submitted](#submitted): taken; with `Location` ``"""
     medias = answer.get("content", {})
-    media = next(iter(medias), "")
-    what = type_of(medias[media]["schema"]) if media == "application/json" else ", ".join(f"`{one}`" for one in medias)
+    forms = [type_of(body["schema"]) if media == "application/json" else f"`{media}`" for media, body in medias.items()]
+    what = forms[0] if next(iter(medias), "") == "application/json" else ", ".join(forms)
     about = "" if answer["description"] in ("done", "the current state") else f": {answer['description']}"
     fresh = _is_fresh(answer)
     headers = [f"`{name}`" for name in answer.get("headers", ()) if not (fresh and name.startswith("X-P2P-"))]

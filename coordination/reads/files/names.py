@@ -243,6 +243,11 @@ class FileReads:
         )
         return [Version(*row[:-1]) for row in rows]
 
+    def model_names(self) -> list[str]:
+        """The first thousand names that have a version of the category ``model``, or with the tag ``promoted``."""
+        query = "SELECT DISTINCT name FROM files WHERE kind = 'model' OR instr(' ' || tags || ' ', ?) LIMIT 1000"
+        return [name for (name,) in self._run(query, (f" {choices.PROMOTED} ",))]
+
     def find(self, name: str, version: int) -> Version | None:
         """A version of a name; 0: the newest."""
         found = self.newest_up_to(name, version or _ANY_VERSION)

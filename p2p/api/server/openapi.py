@@ -312,6 +312,8 @@ def _answer(declaration: Declared, answer: DeclaredAnswer, medias: tuple[str, ..
     else:
         form = {"format": "binary"} if answer.media == BYTES else {}
         described["content"] = {media: {"schema": {"type": "string", **form}} for media in answer.media.split(", ")}
+        if JSON in described["content"]:  # the header Accept chooses it
+            described["content"][JSON] = {"schema": shapes.answer(declaration.shape)}
     if links := declaration.operation.links:
         described["links"] = {
             _link_name(link): {"operationId": link.to, "parameters": dict(link.parameters)} for link in links

@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.experiments.result_rows import in_display_order, unfinished
+from coordination.widths import both_ends, shorten_distinctly, width
 from coordination.wording import figure, plain, span
 from p2p.cli.output.terminal import GAP, NOTHING, Table
-from p2p.cli.output.widths import both_ends, shorten_distinctly, width
 
 Json = Mapping[str, Any]
 PIPE_COLUMNS = 100

@@ -21,10 +21,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TextIO
 
+from coordination.widths import beginning, shorten_distinctly
+from coordination.widths import width as _width
 from coordination.wording import plain as plain
 from p2p.cli.output.open_line import STDERR_LINE, shares_stderr
-from p2p.cli.output.widths import beginning, shorten_distinctly
-from p2p.cli.output.widths import width as _width
 from p2p.system.portable import is_broken_pipe
 
 _BOLD, _DIM, _RED, _GREEN, _YELLOW, _CYAN = "1", "2", "31", "32", "33", "36"

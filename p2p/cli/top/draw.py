@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 from rich.cells import cell_len
 from rich.text import Text
 
+from coordination.widths import shorten_distinctly
 from coordination.wording import count, few, span
 from p2p.cli.output.arrays import CELLS, MARKS, Members
 from p2p.cli.output.terminal import is_terminal
-from p2p.cli.output.widths import shorten_distinctly
 from p2p.cli.owner_options import names_others
 from p2p.cli.top.fetch import WHICH, State
 from p2p.cli.top.picture import UNHEARD, JobRow, NodeRow, Picture

@@ -16,7 +16,7 @@ from generated import Client, models
 
 # These stream without end, or need something that this node does not have.
 NOT_CALLED = {"events", "getEntrance", "getProcesses", "getPorts", "getStack"}
-ABSENT = {"getFiles", "getService", "getCa", "getPoolRelease", "getJoinPlan", "getJoinRelease"}
+ABSENT = {"getFiles", "downloadFiles", "getService", "getCa", "getPoolRelease", "getJoinPlan", "getJoinRelease"}
 
 client = Client(sys.argv[1], raise_on_unexpected_status=True, timeout=None)
 paths = json.loads(Path(sys.argv[2]).read_text())["paths"]

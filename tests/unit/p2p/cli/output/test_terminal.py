@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coordination import widths
 from coordination.jobs import outcome
-from p2p.cli.output import terminal, widths
+from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.cli.sinks import TerminalFilter
 
