@@ -13,6 +13,7 @@ It joins the real leader and queue of `tests.simulation.learning` with the disks
     progress.py    checks that work resumes, and that an alert names undone work
     results.py     checks that no file is lost, and that a result has its day of warning
     growth.py      checks that nothing grows with age
+    history.py     checks that the fleet's history is exact and bounded
     bugs.py        faults that are put into the product and must be detected
 
 ``python -m tests.simulation.year`` prints a row for each month.

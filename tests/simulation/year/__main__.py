@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import json
 import sys
 import time
+from pathlib import Path
 
 from tests.simulation.copies.world import GB, MB
 from tests.simulation.learning.bugs import planted
@@ -24,6 +26,7 @@ COLUMNS = (
     "files, GB",
     "inodes",
     "queue, MB",
+    "history, MB",
     "memory, MB",
 )
 
@@ -38,6 +41,7 @@ def main() -> int:
         help="run the fleet without `keep`, on disks that have this resource for a week",
     )
     parser.add_argument("--bug", choices=list(BUGS), default="", help="bug to inject (default: none)")
+    parser.add_argument("--history", type=Path, help="file for the response of GET /history, written after each month")
     parser.add_argument("--show", action="store_true", help="print the transcript")
     asked = parser.parse_args()
     story: list[str] = []
@@ -54,7 +58,10 @@ def main() -> int:
             seen["result deleted"],
         )
         files = (f"{sizes.bytes / GB:.1f}", f"{sizes.inodes:,.0f}")
-        _print_row(*map("{:,}".format, counts), *files, f"{sizes.database / MB:.2f}", f"{sizes.memory / MB:.2f}")
+        megabytes = (f"{size / MB:.2f}" for size in (sizes.database, simulation.history_bytes, sizes.memory))
+        _print_row(*map("{:,}".format, counts), *files, *megabytes)
+        if asked.history:
+            asked.history.write_text(json.dumps(simulation.history))
 
     plan = Plan(asked.seed, asked.months)
     if asked.plain:

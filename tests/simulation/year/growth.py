@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from coordination.reads.reader import QueueReader
 from tests.simulation.world import Violation
+from tests.simulation.year import history
 from tests.simulation.year.disks import Disks
 from tests.simulation.year.nodes import Node
 
@@ -36,7 +37,7 @@ class Sizes(NamedTuple):
 
 
 def measure(disks: Disks, reader: QueueReader, memory: Counter[str]) -> Sizes:
-    """The database counts without its free pages, which only reflect its busiest day."""
+    """The database counts without its free pages, which only reflect its busiest day. `history` has its own check."""
     ((database,),) = reader.query(
         "SELECT (page_count - freelist_count) * page_size "
         "FROM pragma_page_count, pragma_freelist_count, pragma_page_size",
@@ -45,7 +46,7 @@ def measure(disks: Disks, reader: QueueReader, memory: Counter[str]) -> Sizes:
     return Sizes(
         sum(disk.used.bytes for disk in disks.existing()),
         sum(disk.used.inodes for disk in disks.existing()),
-        database,
+        database - history.size_bytes(reader),
         memory.total(),
     )
 

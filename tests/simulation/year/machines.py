@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
@@ -17,6 +18,7 @@ from tests.simulation.copies.world import MB, OUTPUTS
 from tests.simulation.learning import machines
 from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.programs import root_of
+from tests.simulation.learning.scenario import DAY
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
 from tests.simulation.year.deploys import Deploys
@@ -100,6 +102,8 @@ class Machine(machines.Machine):
             done, seconds = _failed(done, "it has crashed"), seconds * world.rng.random()
         elif job["kind"] == "gauntlet":
             done = done._replace(result=json.dumps({"win_rate": 0.6 if world.rng.random() < WINNING else 0.4}).encode())
+        else:
+            done = done._replace(result=json.dumps(_numbers(job["kind"], world.now / DAY)).encode())
         self._attempts[key], self._jobs[key] = machines.Attempt(done.started_ms, world.now + seconds, done), job
 
     async def _report_results(self, leader: Dispatcher) -> None:
@@ -127,6 +131,12 @@ class Machine(machines.Machine):
         if not self._disks.write(Tree(root, OUTPUTS, size_bytes, files=files), self.disk):
             raise Violation("stopped for space", f"{self.name} has only {self.disk.measure().free} free")
         return root
+
+
+def _numbers(kind: str, days: float) -> dict[str, float]:
+    """The result of a fleet that learns, ever more slowly."""
+    learned = math.log1p(days / 10) + 0.03 * math.sin(5 * days)
+    return {"selfplay": {"games": 500}, "training": {"loss": 3 / (1 + learned)}}.get(kind, {"elo": 700 * learned})
 
 
 def _failed(done: c.AttemptDone, error: str) -> c.AttemptDone:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,6 +20,8 @@ from p2p.cluster.membership.member import Member, State
 from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
 from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
+from p2p.monitoring.history.recorder import FleetHistoryLoop
+from p2p.monitoring.history.troubles import NodeAlerts, Troubles
 from tests.simulation.copies.views import SETTINGS
 from tests.simulation.learning import leaders
 from tests.simulation.learning.journal import Journal
@@ -28,13 +31,18 @@ from tests.simulation.year.disks import Disks
 NAME = "leader"  # it has no disk of its own
 
 
+@dataclass
+class Followers:
+    """What the other voters know of the last leader. `alerts` stands for the copies that `AlertWatchLoop` makes."""
+
+    alerts: list[Any] = field(default_factory=list)
+    led_until_ms: int = 0
+
+
 class Node(leaders.Node):
-    def __init__(
-        self, disks: Disks, settings: Settings, shared_alerts: list[Any], world: World, journal: Journal
-    ) -> None:
-        """All nodes get the same `shared_alerts`, which stands for the copies that `AlertWatchLoop` makes."""
+    def __init__(self, disks: Disks, settings: Settings, followers: Followers, world: World, journal: Journal) -> None:
         super().__init__(world, journal)
-        self._disks, self._journal, self._shared_alerts = disks, journal, shared_alerts
+        self._disks, self._journal, self._followers = disks, journal, followers
         dispatcher, clock, peers = self.dispatcher, world.loop.time, _Peers(disks, settings.data_dir)
         self.alerts = alerts = AlertBook(EventBus(), calm_seconds=settings.alerts.calm_seconds, monotonic=clock)
         self._stats = stats = QueueStats(lambda: journal.state.pending_total, world.loop.now_ms)
@@ -48,20 +56,27 @@ class Node(leaders.Node):
         expiry = FileExpiry(dispatcher, QueueSettings(), SETTINGS.copies)
         file_alerts = FileAlertsLoop(peers, dispatcher, alerts, node=NAME, expiry=expiry, monotonic=clock)
         file_alerts._alive = lambda: set(peers.others()) or {NAME}  # or the leader would count as an endless disk
+        troubles = Troubles(
+            dispatcher, alerts, NAME, pauses=self.populator.pauses, ask_nodes=_no_alerts, absent_seconds=lambda _: None
+        )
+        tick = world.scenario.tick_seconds
+        self._history = FleetHistoryLoop(dispatcher, troubles, follows=lambda: False, interval_seconds=tick)
         self.start(
+            self._history,
             FileCopiesLoop(peers, dispatcher, peers, NAME, monotonic=clock),
             file_alerts,
             HealthMonitorLoop(operations, dispatcher, alerts, EventBus(), _DEAD_NODES, _PROBE, _PROBE, settings),
         )
 
     async def lead(self) -> None:
+        self._history.led_until_ms = self._followers.led_until_ms
         await super().lead()
-        self.alerts.replace_shadow(self._shared_alerts)
+        self.alerts.replace_shadow(self._followers.alerts)
         self.alerts.on_leadership_gained(self.dispatcher.now_ms())
 
     def step_down(self) -> None:
         super().step_down()
-        self._shared_alerts[:] = self.alerts.shared()
+        self._followers.alerts, self._followers.led_until_ms = self.alerts.shared(), self.dispatcher.now_ms()
         self.alerts.on_leadership_lost()
 
     def crash(self) -> None:
@@ -111,6 +126,10 @@ class _Peers:
 
     async def give_bundle(self, roots: Sequence[str], node: str) -> set[str]:
         return {root for root in roots if self._disks.fetch(root, self._disks.nodes[node])}
+
+
+async def _no_alerts() -> NodeAlerts:
+    return NodeAlerts()
 
 
 async def _nothing(*args: Any, **options: Any) -> Any:

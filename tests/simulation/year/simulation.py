@@ -19,18 +19,19 @@ from coordination.events import EventBus
 from coordination.leader import file_expiry
 from coordination.leader.monitoring import queue_stats
 from coordination.queue import pending_lanes
+from coordination.reads.history.response import History
 from coordination.space.amounts import Space
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.leaders import Leaders
 from tests.simulation.learning.scenario import DAY, HOUR, MINUTE, Scenario
 from tests.simulation.learning.simulation import adapted_product
 from tests.simulation.learning.world import World
-from tests.simulation.year import fleet, growth
+from tests.simulation.year import fleet, growth, history
 from tests.simulation.year.deploys import Deploys
 from tests.simulation.year.disks import Disks
 from tests.simulation.year.faults import START, Faults
 from tests.simulation.year.growth import Sizes
-from tests.simulation.year.nodes import NAME, Node
+from tests.simulation.year.nodes import NAME, Followers, Node
 from tests.simulation.year.progress import Progress
 from tests.simulation.year.results import Results
 
@@ -66,6 +67,9 @@ class Simulation:
         self.progress = Progress(world, fleet.declared_work(has_keep=plan.has_keep))
         self.months: list[Month] = []
         self._results = Results(world, self.disks, has_keep=plan.has_keep)
+        self._history_check = history.HistoryCheck()
+        self.history: History | None = None  # the response for a year, as of the last month
+        self.history_bytes = 0
         self._samples: list[Sizes] = []  # of this month
         self._memory: list[Counter[str]] = []
 
@@ -82,10 +86,10 @@ class Simulation:
 
     async def _main(self, settings: Settings) -> None:
         world, plan, journal = self.world, self._plan, self.journal
-        self.leaders = leaders = Leaders(world, journal, partial(Node, self.disks, settings, []))
+        self.leaders = leaders = Leaders(world, journal, partial(Node, self.disks, settings, Followers()))
         deploys = Deploys(leaders, self.disks, self.progress, has_keep=plan.has_keep)
         faults = Faults(world, journal, leaders, self.disks, deploys, self.progress, self._results, plan.capacity)
-        journal.observers += [self.progress.on_entry, self._results.on_entry]
+        journal.observers += [self.progress.on_entry, self._results.on_entry, self._history_check.on_entry]
         for _ in range(fleet.MACHINES):
             faults.add_machine()
         for part in (leaders.run(), self._watch(), self._measure(), faults.miss_the_repeated_hour()):
@@ -111,6 +115,9 @@ class Simulation:
             world.note(name)
             await fault.run(fault.seconds)
             await asyncio.sleep(calm_seconds / 2)
+        reader, now_ms = self.journal.reader, world.loop.now_ms()
+        self._history_check.check(reader, now_ms)
+        self.history, self.history_bytes = history.response(reader, now_ms), history.size_bytes(reader)
         self.months.append(Month(Sizes.mean(self._samples), world.seen - seen_before, self._memory))
         self._on_month(self.months[-1])
 

@@ -24,8 +24,13 @@ PLANS = {
 
 @pytest.mark.system
 def test_work_resumes_after_faults_and_undone_work_has_an_alert():
-    ((_, seen, _),) = Simulation(DAYS).run()
+    simulation = Simulation(DAYS)
+    ((_, seen, _),) = simulation.run()
     assert seen.keys() >= {"alert kind_failing", "alert schedule_failing", "alert loop_failing"}
+    incidents = {
+        (incident["subject"], incident["ended_at"] is not None) for incident in simulation.history["incidents"]
+    }
+    assert incidents >= {("kind_failing:selfplay", True), ("loop league", True), ("schedule_failing:nightly", True)}
 
 
 @pytest.mark.system
