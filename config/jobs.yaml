@@ -11,8 +11,8 @@
 
 kinds:
   # These four kinds learn to play Hex on a 5x5 board. They need the extra `examples`: run `scripts/setup examples`.
-  # The players have the lowest priority, so the others get the next free core. The priorities are less than 20 apart,
-  # so no player is preempted.
+  # A later step has a higher priority, so it gets the next free core. The priorities are less than 20 apart, so no
+  # player is preempted.
   hex5-selfplay:
     description: play games with the best network
     command: [p2p-python, -m, examples.learner.fleet, selfplay, --games, "{games}", --simulations, "{simulations}",
@@ -31,12 +31,12 @@ kinds:
   hex5-training:
     description: train the network on the newest games
     command: [p2p-python, -m, examples.learner.fleet, training, --steps, "{steps}", --seed, "{seed}"]
-    params: {steps: 100, seed: 1}
+    params: {steps: 25, seed: 1}
     inputs: {games: hex5-games@last20, previous: hex5-network@latest}
     outputs: [network.npz]
     publish: hex5-network
     keep: 10
-    priority: 90
+    priority: 80
     timeout_seconds: 86400
     requires: {cpus: 1, memory_mb: 512}
     populate: {after: {hex5-games: 2}, seed_param: seed}
@@ -65,7 +65,7 @@ kinds:
     outputs: [ladder]
     publish: hex5-ratings
     keep: 10
-    priority: 80
+    priority: 90
     timeout_seconds: 3600
     requires: {cpus: 1, memory_mb: 256}
     populate: {after: {hex5-best: 1}, seed_param: seed}

@@ -466,7 +466,7 @@ def purge_failed_jobs(d: Deployment) -> Steps:
 @scene("Recovery 4: repopulate")
 def repopulate(d: Deployment) -> Steps:
     d.start()
-    wanted = 12  # config/jobs.yaml: 2 evaluations, 2 tournaments, 8 selfplay
+    wanted = 12  # the players of config/jobs.yaml
     done = yield RELEASED
     assert done.output.split() == [str(wanted), "added"]
     assert submitted(d) == wanted

@@ -15,7 +15,6 @@ from tests.support.shipped_loop import (
     EVALUATION,
     SELFPLAY,
     TOURNAMENT,
-    TRAINING,
     download,
     one_core_flags,
     shipped_kinds,
@@ -25,7 +24,6 @@ from tests.support.shipped_loop import (
 
 SMALL = {
     SELFPLAY: {"games": 150, "simulations": 16},
-    TRAINING: {"steps": 40},
     EVALUATION: {"games": 100},
     TOURNAMENT: {"games": 100},
 }
@@ -58,7 +56,7 @@ def failures(node):
 
 
 def test_one_core_trains_promotes_and_rates_a_model(tmp_path):
-    """The first network takes about 90 % from the untrained one, so the gate does not depend on luck."""
+    """The first network beats the untrained one by far, so the gate does not depend on luck."""
     kinds = shipped_kinds()
     for name, params in SMALL.items():
         kinds[name]["params"] |= params
