@@ -60,7 +60,7 @@ def forgets_unfinished_jobs(self, run, real=Tracking.__init__):
     self.unfinished.clear()
 
 
-def delays_without_end(state, rule, force, real=population._wait):
+def delays_without_end(state, rule, force, real=population.wait_of):
     return real(replace(state, since_failed=0.0), rule, force)
 
 
@@ -95,7 +95,7 @@ BUGS = {
     "has_no_unique_key": Bug(
         Series, "unique_key", property(lambda self: f"after:{self.kind}/{next(_keys)}"), "^two triggered jobs"
     ),
-    "delays_without_end": Bug(population, "_wait", delays_without_end, "^not submitted", seed=2),
+    "delays_without_end": Bug(population, "wait_of", delays_without_end, "^not submitted", seed=2),
     "deletes_unused_versions": Bug(keeper, "_readers_of_new", lambda _: [], "^keep: .* has not used it"),
     "protects_no_reader": Bug(choosing, "_NOTE", "SELECT ?, ?, ?, ?, ?", "^keep: .* reads it"),
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^not deleted"),
