@@ -105,6 +105,7 @@ nav:
           - internals/runner.md
           - internals/files.md
           - internals/versions.md
+          - internals/history.md
           - internals/snapshots.md
           - internals/components.md
           - internals/followed-folders.md

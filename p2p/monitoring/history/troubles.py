@@ -59,7 +59,8 @@ class Troubles:
             self._of_nodes = await self._ask_nodes()
         schedules = await dispatcher.ask_again(_paused_schedules)
         is_new = dispatcher.led_for_seconds() < REPORTS_SECONDS
-        inherited = self._alerts.inherited() if is_new else {}
+        active = {alert["alert"] for alert in self._alerts.standing() if not alert["over"]}
+        inherited = active & self._alerts.inherited().keys() if is_new else set()
         pauses = self._pauses()
 
         def is_undecided(trouble: Trouble) -> bool:
