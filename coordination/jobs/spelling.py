@@ -16,7 +16,7 @@ class Key(NamedTuple):
     form: str = "{}"  # of its value. In a mapping, the values of the flag are NAME=VALUE.
 
 
-_LIST, _MAPPING = "[{}]", "{{{}}}"
+_LIST, _MAPPING, _SWITCH = "[{}]", "{{{}}}", "true"
 KEYS = {
     "--cuda-devices": Key("cuda_devices"),
     "--env": Key("env", _MAPPING),
@@ -37,7 +37,7 @@ KEYS = {
     "--secret": Key("secrets", _LIST),
     "--setup": Key("setup"),
     "--time-limit": Key("timeout_seconds"),
-    "--trusted-only": Key("trusted_only"),
+    "--trusted-only": Key("trusted_only", _SWITCH),
     "--working-dir": Key("working_dir"),
 }
 _PLAIN = re.compile(r"(?!(?:true|false|null|yes|no|on|off|y|n)\Z)[a-z_/][\w./-]*", re.ASCII | re.IGNORECASE)
@@ -51,7 +51,7 @@ class Spelling(NamedTuple):
         if not self.uses_keys:
             return " ".join(f"{flag} {shlex.quote(value)}" for value in values) or flag
         key = KEYS[flag]
-        if not values:
+        if not values and key.form != _SWITCH:
             return f"`{key.path}`"
         items = (value.split("=", 1) if key.form == _MAPPING else [value] for value in values)
         text = key.form.format(", ".join(": ".join(map(_scalar, item)) for item in items))
@@ -60,8 +60,11 @@ class Spelling(NamedTuple):
 
     def use(self, verb: str, flag: str, *values: str) -> str:
         """An instruction. `verb` is for the command line, such as ``submit it with``."""
-        option = self.option(flag, *values)
-        return f"set {option} in jobs.yaml" if self.uses_keys else f"{verb} {option}"
+        return self.give(verb, self.option(flag, *values))
+
+    def give(self, verb: str, *options: str) -> str:
+        """Like `use`, for several results of `option`."""
+        return f"set {' and '.join(options)} in jobs.yaml" if self.uses_keys else " ".join([verb, *options])
 
 
 FLAGS = Spelling()

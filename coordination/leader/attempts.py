@@ -8,6 +8,7 @@ from typing import Any
 
 from coordination.events import Event
 from coordination.jobs.fields import DEFAULTS, SENT
+from coordination.jobs.spelling import RECURRING
 from coordination.leader import attempt_notes, job_secrets
 from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.core import MAX_WORKERS, LeaderCore
@@ -178,6 +179,8 @@ class Attempts:
             if record is not None and record["attempt"] == key[1]:
                 found[key] = {name: record[name] for name in _SENT_FIELDS} | {"id": key[0], "attempt": key[1]}
                 found[key]["members"] = record.get("members", [])
+                if RECURRING in record:
+                    found[key][RECURRING] = True
                 if signal:
                     found[key]["stop_signal"] = signal
                 if (exempt := record.get("unconfined_on")) is not None:  # as it was claimed, whatever has changed since

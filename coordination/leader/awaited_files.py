@@ -16,6 +16,7 @@ from coordination import job_warnings
 from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.records import ArrayRow, JobRecord, LeftFiles
+from coordination.jobs.spelling import spelling_of
 from coordination.jobs.states import FINISHED
 from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES
@@ -292,5 +293,6 @@ def _trees(record: JobRecord) -> dict[str, str]:
         raise NoFiles(f"the outputs of {record['id']} were {deleted_files.describe(record['files_deleted'])}")
     if record["stopped_early"]:
         raise NoFiles(f"{record['id']} was stopped early, before it had saved any outputs")
-    advice = "each completed job of a source must write a file to $P2P_OUTPUT_DIR, or to a path given with --output"
+    option = spelling_of(record).option("--output")
+    advice = f"each completed job of a source must write a file to $P2P_OUTPUT_DIR, or to a path given with {option}"
     raise NoFiles(f"{record['id']} left no outputs; {advice}")

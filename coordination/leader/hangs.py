@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 from coordination import causes
 from coordination.job_warnings import MAY_HANG, first_of
 from coordination.jobs.records import JobRecord
+from coordination.jobs.spelling import spelling_of
 from coordination.leader.attempt_ends import failure_of
 from coordination.leader.core import LeaderCore
 from coordination.leader.leases import AttemptId, HangReport, Lease
@@ -132,7 +133,7 @@ def _point(job: Standing, reports: list[HangReport]) -> str:
 def _obstacle(record: JobRecord, job: Standing, point: str, decision: Decision) -> str:
     """Why a job that certainly hangs is not restarted, or ""."""
     if record["on_hang"] == "warn":
-        return "it was submitted without --on-hang restart"
+        return f"it was submitted without {spelling_of(record).option('--on-hang', 'restart')}"
     has_saved = (record["snapshot"] and record["snapshot"]["files"]) or record["checkpoints"] or record["checkpoint"]
     if record["on_hang"] == "resume" and not has_saved:
         return "it has no snapshot to resume from"

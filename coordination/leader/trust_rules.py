@@ -12,6 +12,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.features import CONFINE, CONFINE_ANY, NO_WAY_OUT
 from coordination.jobs.lane import with_features
+from coordination.jobs.spelling import spelling_of
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.claimed import Claimed
@@ -116,18 +117,21 @@ def _untrusted_origin(job: Claimed) -> Cause | None:
     if origins.ANY not in job.spec:
         return None
     spec = specs.parsed(job.spec)
+    spelling = spelling_of(spec)
+    option = spelling.option("--trusted-only")
     if author := spec.get(origins.AUTHOR):
         remedy = f"if you trust its code, pass the output of `p2pctl job {job.id} --spec` to `p2pctl submit --file`"
         return Cause(f"it reruns a job of the member {author}", remedy)
     if path := spec.get(origins.INPUT):
-        remedy = "to avoid that, submit the jobs that produce it with --trusted-only"
+        remedy = f"to avoid that, submit the jobs that produce it with {option}"
         return Cause(f"its input {path!r} derives from an untrusted node", remedy)
     if (mark := spec.get(origins.ATTEMPTS)) and (cause := mark["cause"] if mark["seen"] == job.attempt else "files"):
         if cause == "components":
             origin = f"the untrusted node {mark['node']}" if mark["node"] else "an input from an untrusted node"
             return Cause(f"a component of its job has used {origin}", "to avoid that, set trusted_only for all of them")
         what = "its gang includes" if cause == "gang" else "it starts from files that derive from"
-        return Cause(f"{what} the untrusted node {mark['node']}", "to avoid that, submit it again with --trusted-only")
+        remedy = f"to avoid that, {spelling.give('submit it again with', option)}"
+        return Cause(f"{what} the untrusted node {mark['node']}", remedy)
     return None
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Sequence
 
 from coordination.job_warnings import MORE_MEMBERS, MOST_NAMED, NOT_RESUMED, JobWarning, about, first_of
+from coordination.jobs.spelling import FLAGS, Spelling, spelling_of
+from coordination.queue import specs
 from coordination.queue.commands import ResumeCheck
 from coordination.queue.tables import attempt_snapshots
 from coordination.queue.tables import resume_checks as resume_check_table
@@ -23,7 +24,8 @@ def of_job(run: Run, seq: int) -> list[JobWarning]:
         return []
     first, *later = checks
     first = first._replace(restored_from=attempt_snapshots.best_kept(run, seq, first.restored_from))
-    return [NOT_RESUMED(text([first, *later]), attempt=first.attempt)]
+    (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    return [NOT_RESUMED(text([first, *later], spelling_of(specs.parsed(spec))), attempt=first.attempt)]
 
 
 def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
@@ -37,13 +39,13 @@ def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
     return [about(first[0].id, of_job(run, members[0])[0], job=first[0].id), *more]
 
 
-def text(checks: Sequence[ResumeCheck]) -> str:
+def text(checks: Sequence[ResumeCheck], spelling: Spelling = FLAGS) -> str:
     """Describes the first of these attempts, before which the job had made its progress, and names the others."""
     first, later = checks[0], [str(check.attempt) for check in checks[1:]]
     sentences = [f"attempt {first.attempt} did not resume: {_evidence(first)}"]
     if later:
         sentences.append(f"Neither did attempt{'s' * (len(later) > 1)} {first_of(later)}")
-    sentences.append(_advice(first))
+    sentences.append(_advice(first, spelling))
     if first.restored_from:
         sentences.append(f"To get the earlier files: p2pctl fetch --attempt {first.restored_from} {first.id}")
     return ". ".join(sentences)
@@ -56,17 +58,20 @@ def _evidence(check: ResumeCheck) -> str:
     return ", and ".join(filter(None, [unread, check.steps]))
 
 
-def _advice(check: ResumeCheck) -> str:
+def _advice(check: ResumeCheck, spelling: Spelling) -> str:
+    name = spelling.option("--resume-with")
     if check.has_read:
         return "Check that the program restores its step and optimizer, and not only its weights"
     if check.got_arguments:
-        return "It got the arguments of --resume-with, so check that they make the program load its checkpoint"
+        return f"It got the arguments of {name}, so check that they make the program load its checkpoint"
     option = found[0] if (found := _OPTION.match(check.checkpoint)) else ""
     path = check.checkpoint.removeprefix(option)
     if check.got_arguments is not None:
         restored = f", such as {path!r}" if path else ""
-        return f"It did not get the arguments of --resume-with, which must name a restored path{restored}"
+        return f"It did not get the arguments of {name}, which must name a restored path{restored}"
     words = (option or "--resume ") + (f'"{path}"' if " " in path else path or "PATH")
-    example = shlex.quote(words) if "'" in words else f"'{words}'"  # always quoted, because a period may follow
+    example = spelling.option("--resume-with", words)
+    if example == f"{name} {words}":
+        example = f"{name} '{words}'"  # always quoted, because a period may follow
     note = "" if option else " (the name --resume is only an example)"
-    return f"If the program has an option to resume, submit it with that option, as in --resume-with {example}{note}"
+    return f"If the program has an option to resume, submit it with that option, as in {example}{note}"

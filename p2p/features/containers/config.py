@@ -10,6 +10,7 @@ import signal
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from coordination.jobs.spelling import FLAGS, Spelling
 from p2p.features.containers.engines import APPTAINER, Engine, Unusable, ask
 from p2p.runner.containers.entry_points import SHELLS
 
@@ -79,21 +80,25 @@ def _output(engine: Engine, *words: str) -> str:
     return ask([engine.program, *words], engine.env)
 
 
-def plain_hint(config: Config, cwd: str | None, uid: int) -> str:
+def plain_hint(config: Config, cwd: str | None, uid: int, spelling: Spelling = FLAGS) -> str:
     """For a failed job in the plain mode, which has started in `cwd`."""
     skipped = [f"ENTRYPOINT {_shown(config.entrypoint)}"] * bool(config.entrypoint)
     skipped += [f"WORKDIR {_shown([config.workdir])}"] * (config.workdir not in ("/", cwd))
     skipped += [f"USER {_user(config)} with its home"] * (config.user != str(uid))
     if not skipped:
         return ""
-    return f"the job ran without the image's {' and '.join(skipped)} (--image-mode docker applies such settings)"
+    option = spelling.option("--image-mode", "docker")
+    return f"the job ran without the image's {' and '.join(skipped)} ({option} applies such settings)"
 
 
-def docker_hint(config: Config, *, uses_entrypoint: bool, uid: int, is_read_only: bool, is_moved: bool) -> str:
+def docker_hint(
+    config: Config, *, uses_entrypoint: bool, uid: int, is_read_only: bool, is_moved: bool, spelling: Spelling = FLAGS
+) -> str:
     """For a failed job in the other modes: how it differs from ``docker run``. `is_moved`: it did not start in /."""
     hints = []
     if uses_entrypoint and config.entrypoint:
-        hints.append(f"it ran through the ENTRYPOINT {_shown(config.entrypoint)} (--image-mode no-entrypoint skips it)")
+        option = spelling.option("--image-mode", "no-entrypoint")
+        hints.append(f"it ran through the ENTRYPOINT {_shown(config.entrypoint)} ({option} skips it)")
     if str(uid) != config.user:
         hints.append(f"it ran as uid {uid} like all jobs of its node, and not as the image's USER {_user(config)}")
     if is_read_only:
@@ -103,10 +108,10 @@ def docker_hint(config: Config, *, uses_entrypoint: bool, uid: int, is_read_only
     return ". ".join(hints)
 
 
-def ignored_command(config: Config) -> str:
+def ignored_command(config: Config, spelling: Spelling) -> str:
     return (
         f"the job's command is ignored, as by docker run, because the ENTRYPOINT {_shown(config.entrypoint)} takes no "
-        "arguments (--image-mode no-entrypoint runs the command)"
+        f"arguments ({spelling.option('--image-mode', 'no-entrypoint')} runs the command)"
     )
 
 

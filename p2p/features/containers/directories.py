@@ -52,7 +52,9 @@ class ImageDirectories(AttemptHook):
                 image = image._replace(of_host=await in_thread(host_mounts.for_job, job, [*job.spec.links.values()]))
                 applied = await self._prepare_as_docker(job, image, applied)
             else:
-                job.outcome.image_hint = configs.plain_hint(applied.config, job.spec.cwd, self._ids[0])
+                job.outcome.image_hint = configs.plain_hint(
+                    applied.config, job.spec.cwd, self._ids[0], job.spec.spelling
+                )
                 await self._prepare_plain(job, image)
         finally:
             job.doing = ""
@@ -93,9 +95,10 @@ class ImageDirectories(AttemptHook):
             uid=self._ids[0],
             is_read_only=is_apptainer,
             is_moved=start == "/" and not spec.working_dir,
+            spelling=spec.spelling,
         )
         if uses_entrypoint and spec.command and config.ignores_arguments and not is_ours(spec.command):
-            job.outcome.image_note = configs.ignored_command(config)
+            job.outcome.image_note = configs.ignored_command(config, spec.spelling)
         await in_thread(job_copies.clear, job)
         job.doing = "copying the home of its image's user"
         return await self._with_home(job, image, applied)

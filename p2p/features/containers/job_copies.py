@@ -122,7 +122,7 @@ def _inside(job: LocalJob, place: Path, path: str) -> Path:
     """The node would follow a link of the image to its own directory of that name."""
     real = Path(os.path.realpath(place))
     if not real.is_relative_to(os.path.realpath(job.folder)):
-        advice = f"declare {str(real)!r} as the output, with --image-mode docker"
+        advice = f"declare {str(real)!r} as the output, with {job.spec.spelling.option('--image-mode', 'docker')}"
         raise Unfit(f"{path!r} cannot be kept, because it leads to {str(real)!r} through a link; {advice}")
     return place
 

@@ -87,7 +87,8 @@ def warnings(job: ClaimedSpec, project: Project) -> list[str]:
     """Those that are known without a build. Blocks."""
     if job.setup and not job.environment:
         return []
-    return environment_warnings.of_job(project, _environment_file(job, project), job.command, job.cwd or "")
+    file = _environment_file(job, project)
+    return environment_warnings.of_job(project, file, job.command, job.cwd or "", job.spelling)
 
 
 def _environment_file(job: ClaimedSpec, project: Project) -> str | None:

@@ -312,7 +312,7 @@ def result_of(
 
 def _suspicions(allocations: Allocations, job: LocalJob) -> list[JobWarning]:
     """What a failed program's output shows to be wrong with the way in which the node has started it."""
-    warnings = hub_caches.explain(_last_output(job)) if hub_caches.may_hide_own_cache(job) else []
+    warnings = hub_caches.explain(job, _last_output(job)) if hub_caches.may_hide_own_cache(job) else []
     if job.gpus:
         warnings += gpu_names.explain(job.spec, allocations.read_gpus(), _last_output(job))
     if job.spec.piped_logs:
@@ -401,7 +401,7 @@ def _warnings_of(job: LocalJob, report: AttemptReport, *, ok: bool, has_failed: 
         warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
     if job.spec.inputs or ignored_files.VARIABLE in job.spec.env:
         with acting(job.user):
-            warnings += input_notes.warnings(job.folder, None if ok else report.error)
+            warnings += input_notes.warnings(job.folder, None if ok else report.error, job.spec.spelling)
     if job.spec.image:
         warnings += image_notes.warnings(job, has_failed=has_failed)
     warnings += [*outcome.warnings, *outcome.restore_warnings, *outcome.environment_warnings]

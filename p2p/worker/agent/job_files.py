@@ -34,7 +34,7 @@ from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.outputs.job_outputs import outputs_of
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
-from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
+from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, declare_outputs, rest_is_scratch
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders import job_folders
@@ -296,12 +296,15 @@ class JobFiles:
             elif final.is_passed_over and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
                 warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
+        if report.reason in UNSPENT:
+            job.outcome.owes_outputs = False
         if not _publishes(job, report, final):
             return None, warnings
         outputs, more = outputs_of(job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
         self._unreported[job.key] = _roots_of(job, outputs)
-        if outputs is not None and report.reason in UNSPENT and not job.is_session:
-            advice = "" if warnings else f"; to continue from them next time, submit with {output_flag(job)}"
+        is_left_out = outputs is not None and report.reason in UNSPENT and not job.is_session
+        if is_left_out and (warnings or not rest_is_scratch(job)):
+            advice = "" if warnings else f"; to continue from them next time, {declare_outputs(job, 'submit with')}"
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
             warnings.append(job_warnings.NOT_RESTORED(f"{fetch} downloads them{advice}", attempt=job.attempt))
         return outputs, [*more, *warnings]

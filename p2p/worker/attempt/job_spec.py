@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any, NotRequired, TypedDict
 
 from coordination.jobs.records import ArrayPlace, Member, SavedTree
+from coordination.jobs.spelling import Spelling
 from coordination.jobs.stored import SentFields
 from coordination.jobs.values.sources import is_in_place
 
@@ -98,6 +99,7 @@ class ClaimedSpec(SentFields):
     image_start: str = ""  # the container's directory that its working directory stands for (`image_layout`)
     confined: bool = False  # see `p2p.access.confinement`
     confined_because: str = ""  # any reason besides its owner's role; it then cannot use the cluster
+    recurring: bool = False  # the populator, a loop or a schedule has submitted it, from jobs.yaml
     # Only with a claim:
     gang: Gang | None = None
     switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it
@@ -146,6 +148,10 @@ class ClaimedSpec(SentFields):
     def is_like_shell(self) -> bool:
         """Whether its user expects the job's files to come back, as with ``p2pctl run``."""
         return bool(self.working_dir and self.output_paths and (self.project or "." in self.output_paths))
+
+    @property
+    def spelling(self) -> Spelling:
+        return Spelling(uses_keys=self.recurring)
 
     @property
     def may_be_restored(self) -> bool:

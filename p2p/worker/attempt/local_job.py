@@ -152,6 +152,7 @@ class Outcome:
     stop_reason: str | None = None  # a message, if this node stops the attempt itself
     has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
     outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
+    owes_outputs: bool = True  # False if it has written some, or was stopped to run again; see `rest_is_scratch`
     project: Outputs | None = None  # the tree that is published beside them (docs/internals/files.md)
     times: str = ""  # of the outputs' files; see `coordination.jobs.values.file_times`
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
@@ -345,7 +346,8 @@ class LocalJob:
             warnings.append(job_warnings.NO_ROUTE(gang["missing_route"]))
         if gang is not None and "architectures" in gang:
             names = " and ".join(gang["architectures"])
-            text = f"its nodes are {names}, so their packages may differ; to wait for equal ones, add --label arch=NAME"
+            advice = self.spec.spelling.use("add", "--label", "arch=NAME")
+            text = f"its nodes are {names}, so their packages may differ; to wait for equal ones, {advice}"
             warnings.append(job_warnings.MIXED_GANG(text))
         return warnings
 

@@ -134,4 +134,5 @@ def _note(job: LocalJob, key: tuple[str, str], text: str, *, advice: str = "") -
 def _advice(job: LocalJob) -> str:
     if job.gpus and _DEEPSPEED.search(" ".join(job.spec.command)):
         return "Remove --num_gpus, --include and --exclude, with which deepspeed ignores CUDA_VISIBLE_DEVICES"
-    return "Request the GPUs that it needs with --gpus, and do not change CUDA_VISIBLE_DEVICES"
+    option = job.spec.spelling.option("--gpus")
+    return f"Request the GPUs that it needs with {option}, and do not change CUDA_VISIBLE_DEVICES"

@@ -19,9 +19,7 @@ from p2p.worker.gpu.devices import Gpu, Reading
 
 ORDER, AS_NVML = "CUDA_DEVICE_ORDER", "PCI_BUS_ID"
 _SHIFTED = "a GPU with a lower index is lost, inaccessible or in MIG mode, so an index might select the wrong GPU"
-_INSTANCES = (
-    "it got MIG instances for lack of whole GPUs, and NCCL cannot use them (--gpu-model MIG avoids this warning)"
-)
+_INSTANCES = "it got MIG instances for lack of whole GPUs, and NCCL cannot use them"
 _NO_SLOT = re.compile(r"No slot '\d+' specified on host 'localhost'")  # deepspeedai/DeepSpeed issue 5818
 
 
@@ -41,16 +39,15 @@ def warnings(spec: ClaimedSpec, reading: Reading | None) -> list[JobWarning]:
     if len(spec.gpus) > 1 and reading is not None:
         asked = model_pattern(model) if (model := spec.requires.get("gpu_model")) else None
         if any(is_unasked_instance(gpu.model, asked) for gpu in reading.gpus if gpu.uuid in spec.gpus):
-            return [GPU_NAMES(_INSTANCES)]
+            return [GPU_NAMES(f"{_INSTANCES} ({spec.spelling.option('--gpu-model', 'MIG')} avoids this warning)")]
     if spec.cuda_devices != "index":
         return []
     if why := _why_no_indexes(spec.gpus, reading):  # `run` asks for indexes, and must not always warn under MIG
         return [GPU_NAMES(f"it got UUIDs, because {why}")] if why == _SHIFTED else []
     changes = []
     if spec.switched_to_indexes:
-        changes.append(
-            "it was run again with indexes, because it could not parse UUIDs (--cuda-devices index saves that attempt)"
-        )
+        option = spec.spelling.option("--cuda-devices", "index")
+        changes.append(f"it was run again with indexes, because it could not parse UUIDs ({option} saves that attempt)")
     if spec.env.get(ORDER, AS_NVML) != AS_NVML:
         changes.append(f"its {ORDER} was replaced by {AS_NVML}, which indexes require")
     return [GPU_NAMES(", and ".join(changes))] if changes else []
@@ -61,10 +58,12 @@ def explain(spec: ClaimedSpec, reading: Reading | None, output: str) -> list[Job
     if is_unparsed_uuid(output):
         if why := _why_no_indexes(spec.gpus, reading):
             return [UNPARSED_UUID(f"it needs indexes, which {NO_INDEXES}, because {why}", node_lacks_indexes=True)]
-        return [UNPARSED_UUID("it needs indexes, which it gets with --cuda-devices index", node_lacks_indexes=False)]
+        option = spec.spelling.option("--cuda-devices", "index")
+        return [UNPARSED_UUID(f"it needs indexes, which it gets with {option}", node_lacks_indexes=False)]
     if _NO_SLOT.search(output):
         problem = "DeepSpeed rejected an index, as versions before 0.15.2 do unless the indexes start at 0"
-        return [GPU_NAMES(f"{problem}. Upgrade it and give it no --include, or start the script with --torchrun")]
+        launcher = "torchrun" if spec.recurring else "--torchrun"
+        return [GPU_NAMES(f"{problem}. Upgrade it and give it no --include, or start the script with {launcher}")]
     return []
 
 

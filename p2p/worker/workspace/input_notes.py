@@ -9,6 +9,7 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.limits import INPUT_MODE
+from coordination.jobs.spelling import FLAGS, Spelling
 from p2p.worker.folders import overlays
 from p2p.worker.reports.small_files import last_bytes
 
@@ -35,10 +36,11 @@ def read(folder: Path) -> InputNotes:
         return InputNotes([], {})
 
 
-def warnings(folder: Path, error: str | None) -> list[JobWarning]:
+def warnings(folder: Path, error: str | None, spelling: Spelling = FLAGS) -> list[JobWarning]:
     """The warnings for the result of an attempt. `error` is why the attempt failed, if it did."""
     found, mounted = read(folder)
     if mounted and error and overlays.may_have_caused(error):
         paths = job_warnings.first_of([repr(path) for path in mounted])
-        found.append(f"the overlay mount of {paths} may have caused this error; try --env {INPUT_MODE}=copy")
+        option = spelling.option("--env", f"{INPUT_MODE}=copy")
+        found.append(f"the overlay mount of {paths} may have caused this error; try {option}")
     return [job_warnings.INPUTS(warning) for warning in found]

@@ -30,6 +30,7 @@ class _Claim(TypedDict):
     checkpoints: NotRequired[Annotated[list[SavedTree], says("saved checkpoint files, newest first")]]
     array: ArrayPlace | None
     inputs: NotRequired[dict[str, Input]]
+    recurring: NotRequired[Annotated[bool, says("only if the populator, a loop or a schedule submitted it")]]
     confined: NotRequired[Annotated[bool, says("for a worker with the feature `confine`: it must confine the job")]]
     confined_because: NotRequired[Annotated[str, says("with `confined`: any reason besides its owner's role")]]
 

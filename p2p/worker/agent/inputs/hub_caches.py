@@ -34,7 +34,6 @@ _CACHE_MISS = re.compile(
     r"(LocalEntryNotFound|GatedRepo|RepositoryNotFound)Error|OfflineModeIsEnabled|find (it|them) in the cached files"
     r"|Can't load (tokenizer|image processor|feature extractor) for"
 )
-_ADVICE = "if the program sets HF_HOME, pass it with --env too"
 
 
 def cache_of_user(storage: Path, job: LocalJob) -> Path:
@@ -65,8 +64,8 @@ class HubCaches(AttemptHook):
             job.outcome.warn(job_warnings.INPUTS(f"hf:// inputs are not in its cache, because the job sets {own[0]}"))
             return
         if job.spec.own_hub_cache:
-            text = f"it was run again without their HF_HUB_CACHE, because it did not find a file there ({_ADVICE})"
-            job.outcome.warn(job_warnings.INPUTS(text))
+            text = "it was run again without their HF_HUB_CACHE, because it did not find a file there"
+            job.outcome.warn(job_warnings.INPUTS(f"{text} ({_advice(job)})"))
             return
         view = self._on_view(job, hub_view.build, inputs)
         # With shared blobs, the library would link one repository to a folder that only this view has.
@@ -108,11 +107,15 @@ def may_hide_own_cache(job: LocalJob) -> bool:
     return has_paths and os.path.lexists(job.folder / HUB_VIEW)
 
 
-def explain(output: str) -> list[job_warnings.JobWarning]:
+def explain(job: LocalJob, output: str) -> list[job_warnings.JobWarning]:
     """The warning for a failed attempt whose `output` shows a cache miss."""
     if not _CACHE_MISS.search(output):
         return []
-    return [job_warnings.HUB_CACHE_MISS(f"they set HF_HUB_CACHE, which overrides HF_HOME ({_ADVICE})")]
+    return [job_warnings.HUB_CACHE_MISS(f"they set HF_HUB_CACHE, which overrides HF_HOME ({_advice(job)})")]
+
+
+def _advice(job: LocalJob) -> str:
+    return f"if the program sets HF_HOME, pass it with {job.spec.spelling.option('--env')} too"
 
 
 def _inherited(job: LocalJob) -> dict[str, str]:

@@ -259,8 +259,10 @@ class WorkFolders:
             why = f". It is not mounted because {obstacle}" if obstacle else ""
             raise NotPrepared(f"there is not enough disk space for the input {path!r}: {error}{why}") from None
         if obstacle and (mode == "overlay" or written >= copies.LARGE_BYTES):
-            notes.warnings.append(f"{path!r} was copied ({written / 1e9:.1f} GB), not mounted, because {obstacle}")
-            log.warning("job %s: the input %s", job.id, notes.warnings[-1])
+            text = f"{path!r} was copied ({written / 1e9:.1f} GB), not mounted, because {obstacle}"
+            log.warning("job %s: the input %s", job.id, text)
+            if mode == "overlay" or not job.spec.recurring:  # nothing is lost, and the node's log has the cause
+                notes.warnings.append(text)
 
     def _mount(self, job: LocalJob, tree: Tree, target: Path, times: Times) -> str:
         """Adds an overlay to `job.launch.mounts`. Returns why this host cannot mount one, or "". Blocks."""

@@ -26,8 +26,6 @@ _PATHS = re.compile(r"""['"`‘]([^'"`’\0]+)['"`’](?!\w)|(?<![\w/:])([\w.~-]
 _CROSSES = re.compile(r"cross-device link|EXDEV")
 _LONG_SOCKET = re.compile(r"AF_UNIX path (too long|length)|too long for Unix domain socket")
 _SETUID = re.compile(r'"no new privileges" flag|sudo: .*(owned by uid|setuid)')
-_UPLOAD = "to run it in a copy of your folder instead, pass --working-dir ."
-_ENVIRONMENT = "to install packages, pass --environment FILE"
 
 
 def explain(job: LocalJob, error: str) -> str:
@@ -61,10 +59,11 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
     if site.links_tmpdir and any(map(_LONG_SOCKET.search, lines)):
         yield "$TMPDIR is a link to a longer path; create the socket there without resolving it, or in /dev/shm"
     reach, private = job.reach, site.private(())
+    upload = f"to run it in a copy of your folder instead, {job.spec.spelling.use('pass', '--working-dir', '.')}"
     writable, cwd = (*reach.write, job.confinement.temporary), os.path.realpath(job.cwd)
     said = [(line, bool(_DENIED.search(line))) for line in lines if _DENIED.search(line) or _MISSING.search(line)]
     if said and not is_within(cwd, (*reach.read, *writable)):
-        yield f"its directory {outside(str(job.cwd), cwd)}; {_UPLOAD}"
+        yield f"its directory {outside(str(job.cwd), cwd)}; {upload}"
     named = [("".join(found), is_denied) for line, is_denied in said for found in _PATHS.findall(line)]
     read_only = []  # these come last, because a message often starts with the path of its program
     for text, is_denied in named[:MOST_PATHS]:
@@ -87,12 +86,13 @@ def _explanations(job: LocalJob, lines: Sequence[str]) -> Iterator[str]:
         else:
             yield outside(path, real, writing=not exists)
     if any(is_denied for _, is_denied in said) and not is_within(cwd, writable):
-        yield f"its directory {outside(str(job.cwd), cwd, writing=True)}; {_UPLOAD}"
+        yield f"its directory {outside(str(job.cwd), cwd, writing=True)}; {upload}"
     for path, real in reversed(read_only):
         if site.is_shared(real):
             yield outside(path, real, writing=True)
         else:  # a job that could change it could become the node
-            yield f"{path!r} is installed software, which a confined job cannot change; {_ENVIRONMENT}"
+            advice = f"to install packages, {job.spec.spelling.use('pass', '--environment', 'FILE')}"
+            yield f"{path!r} is installed software, which a confined job cannot change; {advice}"
 
 
 def _is_hidden(reach: Reach, real: str) -> bool:

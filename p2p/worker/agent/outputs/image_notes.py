@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import posixpath
-import shlex
 from contextlib import suppress
 
 from coordination import job_warnings
@@ -14,6 +13,7 @@ from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import normalize
 from p2p.runner.containers import unkept
 from p2p.worker.agent.outputs.outside_search import is_scratch, is_temporary
+from p2p.worker.agent.outputs.undeclared import rest_is_scratch
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import TMP
 from p2p.worker.reports.small_files import read_end
@@ -28,7 +28,7 @@ def warnings(job: LocalJob, *, has_failed: bool) -> list[JobWarning]:
     notes = [job.outcome.image_note, job.outcome.image_hint if has_failed else ""]
     with suppress(ValueError, TypeError, KeyError, AttributeError):  # the job can write anything there
         found = json.loads(read_end(job.folder / unkept.FILE, MOST_BYTES))
-        notes += [_lost(job, found["lost"]), _rescued(found["rescued"])]
+        notes += [_lost(job, found["lost"]), _rescued(job, found["rescued"])] if not rest_is_scratch(job) else []
     text = ". ".join(filter(None, notes))
     return [job_warnings.IMAGE(text)] if text else []
 
@@ -38,10 +38,14 @@ def _lost(job: LocalJob, sizes: dict[str, int]) -> str:
     paths = [path for path, size in sizes.items() if _matters(job, path, size)]
     if not paths:
         return ""
-    flag = _flag(paths[0])
-    advice = f"submit with {'--image-mode docker ' * (not is_docker)}{flag}" if flag else "write to another directory"
+    folder, spelling = _folder(paths[0]), job.spec.spelling
+    options = [] if is_docker else [spelling.option("--image-mode", "docker")]
+    advice = spelling.give("submit with", *options, spelling.option("--output", folder))
+    advice = advice if folder else "write to another directory"
     if job.spec.is_like_shell:  # an absolute output would replace the output "."
-        advice = f"write them in the working directory, or {advice}" if flag else "write them in the working directory"
+        advice = (
+            f"write them in the working directory, or {advice}" if folder else "write them in the working directory"
+        )
     return f"files outside its outputs were deleted with the container: {_named(paths)} (to keep such files, {advice})"
 
 
@@ -52,18 +56,19 @@ def _matters(job: LocalJob, path: str, size: int) -> bool:
     return is_docker or size >= LARGE_BYTES or is_weights(os.fsencode(path))
 
 
-def _rescued(sizes: dict[str, int]) -> str:
+def _rescued(job: LocalJob, sizes: dict[str, int]) -> str:
     if not sizes:
         return ""
-    advice = f" (to protect such files, submit with {flag})" if (flag := _flag(next(iter(sizes)))) else ""
+    folder = _folder(next(iter(sizes)))
+    advice = f" (to protect such files, {job.spec.spelling.use('submit with', '--output', folder)})" if folder else ""
     return f"no snapshot covered {_named([*sizes])}, which reached the working directory only at the exit{advice}"
 
 
-def _flag(path: str) -> str:
-    """The option that keeps the directory of this file, if there is one."""
+def _folder(path: str) -> str:
+    """The directory of this file, if it can be an output."""
     with suppress(ValueError):
         folder = normalize(posixpath.dirname(path), in_container=True)
-        return f"--output {shlex.quote(folder[:200])}" * folder.isprintable()
+        return folder[:200] * folder.isprintable()
     return ""
 
 

@@ -57,6 +57,7 @@ def _outputs_of(
     chosen = (OUTPUTS, DECLARED) if set(job.spec.output_paths) - set(job.spec.followed) else OUTPUTS
     if final is not None and not job.is_session and any(path.startswith(chosen) for path in final.written):
         job.outcome.times = output_times.text_of(final.outputs, final.output_times, store)
+        job.outcome.owes_outputs = False
         return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
     scanned, more = undeclared.collect(job)
     # The outputs may have placeholders, such as out/.gitkeep.

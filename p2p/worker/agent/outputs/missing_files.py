@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT, JobWarning
+from coordination.jobs.spelling import Spelling
 from coordination.wording import few
 from p2p.transfer.sending import omitted
 from p2p.transfer.sending.choose import OWN
@@ -89,21 +90,24 @@ class Failure:
         }
 
     def warnings(self) -> Iterator[JobWarning]:
+        spelling = self._spec.spelling
         missing: dict[str, str] = {}  # the first thing that the job missed, by pattern
         for what, pattern in (*self._missing_modules(), *self._missing_paths()):
             missing.setdefault(pattern, what)
         for pattern, what in list(missing.items())[:MOST_NAMED]:
-            yield NOT_SENT(_why_missing(what, pattern, self._rules[pattern]), pattern=pattern)
+            yield NOT_SENT(_why_missing(what, pattern, self._rules[pattern], spelling), pattern=pattern)
         if pointers := self._pointers_read():
+            again = "apply jobs.yaml" if spelling.uses_keys else "submit the job"
             yield LFS_POINTER(
                 f"{', '.join(map(_quoted, pointers[:MOST_NAMED]))}. Only the pointer was sent, not the "
-                "content. Run `git lfs pull` and submit the job again",
+                f"content. Run `git lfs pull` and {again} again",
                 paths=pointers,
             )
         if broken := self._broken_links():
+            nodes = f"{spelling.option('--node')}, {spelling.option('--label')}"
             yield BROKEN_LINK(
                 f"{few(broken, MOST_NAMED)}. The target does not exist on the node that ran "
-                "the job. Choose nodes that have it (--node, --label), or send the data with --input"
+                f"the job. Choose nodes that have it ({nodes}), or send the data with {spelling.option('--input')}"
             )
 
     def _missing_paths(self) -> Iterator[tuple[str, str]]:
@@ -201,11 +205,11 @@ def _provides(pattern: str, module: str) -> bool:
     return f"/{directory}/{name.partition('.')[0]}".removesuffix("/__init__").endswith(f"/{module}")
 
 
-def _why_missing(path: str, pattern: str, rule: str) -> str:
+def _why_missing(path: str, pattern: str, rule: str, spelling: Spelling) -> str:
     if rule == omitted.ENVIRONMENT:
         return (
             f"{_quoted(path)}. {_quoted(pattern)} is a Python environment, and environments are never sent. "
-            "Create it on the node with --setup"
+            f"Create it on the node with {spelling.option('--setup')}"
         )
     file, number, text = (*rule.split(":", 2), "", "")[:3]
     subject = "It" if path.rstrip("/") == pattern.rstrip("/") else _quoted(pattern)

@@ -24,7 +24,7 @@ from p2p.filestore.freeing.keeper import size_text
 from p2p.runner.linux import processes
 from p2p.system.reach import is_within
 from p2p.worker.agent.outputs.outside_search import MOST_FILES, Search, Written
-from p2p.worker.agent.outputs.undeclared import CPU_SHARE, LARGE_BYTES, UndeclaredFiles
+from p2p.worker.agent.outputs.undeclared import CPU_SHARE, LARGE_BYTES, UndeclaredFiles, rest_is_scratch
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.confinement.site import TMP
 from p2p.worker.inspection.processes import members
@@ -80,7 +80,7 @@ class OutsideFiles:
         """Updates the warning of a running job, if that is due."""
         self._note_company(job)
         age = time.time() - (job.started_ms or 0) / 1000
-        if job.is_running and age >= max(job.outside.search_at_age, FIRST_SEARCH_SECONDS):
+        if job.is_running and not job.spec.recurring and age >= max(job.outside.search_at_age, FIRST_SEARCH_SECONDS):
             job.outside.search_at_age = age + min(age, LONGEST_PAUSE_SECONDS)
             job.heartbeat.outside_warning = await _unless_hung(job, lambda: self._while_running(job)) or ""
 
@@ -106,7 +106,7 @@ class OutsideFiles:
         return job.reportable(f"files outside the project are in no snapshot, and will not come back: {places}")
 
     def _at_end(self, job: LocalJob, ended_ms: int) -> list[JobWarning]:
-        if not (found := self._search(job, ended_ms)):
+        if rest_is_scratch(job) or not (found := self._search(job, ended_ms)):
             return []
         node, places, work = self._node, _by_place(job, found), os.path.realpath(job.work)
         is_inside = any(is_within(file.path, [work]) for file in found)

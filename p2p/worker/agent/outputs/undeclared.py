@@ -65,9 +65,14 @@ class UndeclaredFiles:
 
     def has_any(self, job: LocalJob) -> bool:
         """Whether a finished attempt has files for `collect`. Stops at the first one."""
-        if not (job.spec.has_work_folder and may_fall_back(job)):
+        if not job.spec.has_work_folder:
             return False
+        if not may_fall_back(job):
+            return job.spec.recurring and job.act(self._has_lost_files, job)
         return job.act(lambda: any(not one.is_link for one in changes(job)) or bool(self._strays(job)))
+
+    def _has_lost_files(self, job: LocalJob) -> bool:
+        return not rest_is_scratch(job) and (_matters(list(changes(job))) or bool(self._strays(job)))
 
     def below_start(self, job: LocalJob) -> list[bytes]:
         """The files that `collect` would keep now, if they are in the directory where the job started. The paths are
@@ -81,6 +86,8 @@ class UndeclaredFiles:
         return job.act(self._collect, job)
 
     def _collect(self, job: LocalJob) -> Collected:
+        if job.spec.recurring and not may_fall_back(job):
+            return Collected(None, self._left_behind(job))
         found = list(changes(job)) if may_fall_back(job) else []
         if all(change.is_link for change in found):
             return Collected(None, self._strays(job))
@@ -88,6 +95,8 @@ class UndeclaredFiles:
         kept, left = _within(found, self.limit_bytes)
         scanned = scan(base, [change.path for change in kept], lenient=True)
         warnings = _skipped_warnings(scanned, kept)
+        if rest_is_scratch(job):
+            warnings = list(filter(SOME_OUTPUTS_DROPPED.matches, warnings))
         if left:
             protect(job.folder)
             limit = f"{self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files"
@@ -100,14 +109,14 @@ class UndeclaredFiles:
         return job.act(self._left_behind, job)
 
     def _left_behind(self, job: LocalJob) -> list[JobWarning]:
-        base, found = _relative(job, list(changes(job)))
+        base, found = _relative(job, [] if rest_is_scratch(job) else list(changes(job)))
         if not _matters(found):
             return self._strays(job)
         text = f"{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
         return [FILES_NOT_KEPT(text, node=self.node, folder=job.directory), *self._strays(job)]
 
     def _strays(self, job: LocalJob) -> list[JobWarning]:
-        found = [] if job.spec.is_like_shell else list(strays(job))  # see `outside_files`
+        found = [] if job.spec.is_like_shell or rest_is_scratch(job) else list(strays(job))  # see `outside_files`
         if not _matters(found):
             return []
         text = (
@@ -119,19 +128,21 @@ class UndeclaredFiles:
 
     def unprotected(self, job: LocalJob) -> str:
         """The warning for a running attempt that has written large files outside its snapshots, or ""."""
+        if job.spec.recurring:  # only its end shows whether they are scratch files
+            return ""
         base, found = _relative(job, job.act(list, changes(job)))
         if job.spec.interactive:  # see `session_files`
             _, found = _within(found, self.limit_bytes)
         if not _matters(found):
             return ""
-        advice = f"To protect such files against a node failure, submit the job with {_flags(job, base, found)}"
+        advice = f"To protect such files against a node failure, {_declare(job, 'submit the job with', base, found)}"
         return f"no snapshot covers {_summary(found)} in the working directory. {advice}"
 
     def _advice(self, job: LocalJob, base: Path, left: Sequence[Change]) -> str:
         days = self.keep_hours / 24
         period = f"{days:.3g} days" if days >= 2 else f"{self.keep_hours:.3g} h"
         where = f"The files stay in {base} on node {self.node} (host {self.host}) for up to {period}"
-        text = f"{where}, or less if the node needs the space. Next time, submit with {_flags(job, base, left)}"
+        text = f"{where}, or less if the node needs the space. Next time, {_declare(job, 'submit with', base, left)}"
         try:
             script = _write_keep_script(job, base, left)
         except OSError as error:
@@ -150,6 +161,20 @@ def may_fall_back(job: LocalJob) -> bool:
     of a training loop, nor be published for a gate that has lost."""
     group, user = job.spec.group or "", job.spec.user or ""
     return not (group.startswith("loops/") and user.startswith("loop ")) and job.spec.publish_if != HAS_OUTPUTS
+
+
+def rest_is_scratch(job: LocalJob) -> bool:
+    """Whether the files outside a finished attempt's outputs need no warning. This decides nothing about the outputs.
+
+    The author of jobs.yaml has declared what thousands of jobs should bring back. Their other files are a loss only if
+    a job has not brought that back: its outputs, or its result if it declares none. `has_outputs` allows it to be
+    nothing.
+    """
+    if not job.spec.recurring:
+        return False
+    if not job.outcome.owes_outputs or job.spec.publish_if == HAS_OUTPUTS:
+        return True
+    return not job.spec.output_paths and os.path.lexists(job.folder / "result.json")
 
 
 def _relative(job: LocalJob, found: list[Change]) -> tuple[Path, list[Change]]:
@@ -196,18 +221,18 @@ def _write_keep_script(job: LocalJob, base: Path, left: Sequence[Change]) -> Pat
     return script
 
 
-def _flags(job: LocalJob, base: Path, found: Sequence[Change]) -> str:
-    """The ``--output`` options for the largest top-level paths."""
+def _declare(job: LocalJob, verb: str, base: Path, found: Sequence[Change]) -> str:
+    """The advice to declare the largest top-level paths as outputs."""
     start = job.work / os.fsdecode(start_folder(job))
     if base != start:
-        return f"{output_flag(job)} PATH, for a path inside the directory where the job starts"
+        return f"{declare_outputs(job, verb, 'PATH')}, for a path inside the directory where the job starts"
     names = [os.fsdecode(name) for name, _ in _totals(found).most_common(MOST_NAMED)]
-    return " ".join(f"{output_flag(job)} {shlex.quote(name) if name.isprintable() else 'PATH'}" for name in names)
+    return declare_outputs(job, verb, *(name if name.isprintable() else "PATH" for name in names))
 
 
-def output_flag(job: LocalJob) -> str:
-    """The option that declares an output. For sbatch, ``--output`` would overwrite that file with the log."""
-    return "--outputs" if job.spec.slurm else "--output"
+def declare_outputs(job: LocalJob, verb: str, *paths: str) -> str:
+    """The advice to declare outputs. For sbatch, ``--output`` would overwrite that file with the log."""
+    return job.spec.spelling.use(verb, "--outputs" if job.spec.slurm and not job.spec.recurring else "--output", *paths)
 
 
 def _summary(found: Sequence[Change]) -> str:

@@ -80,7 +80,7 @@ def explain(job: LocalJob, error: str) -> list[JobWarning]:
         return []
     if (path := job.seen_paths()[0]) == str(job.folder):
         return []
-    advice = f"which may have caused this error; try --env {INPUT_MODE}=copy"
+    advice = f"which may have caused this error; try {job.spec.spelling.option('--env', f'{INPUT_MODE}=copy')}"
     return [job_warnings.SNAPSHOT_RESTORED(f"in a private mount at {path}, {advice}", path=path)]
 
 
