@@ -7,6 +7,7 @@ of every job alike, because it decides by them, so they are separated when a rec
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from coordination.job_warnings import FILES_NOT_KEPT, NOT_PUBLISHED, OUTPUT_ABSENT, JobWarning
 
@@ -14,9 +15,13 @@ from coordination.job_warnings import FILES_NOT_KEPT, NOT_PUBLISHED, OUTPUT_ABSE
 _EXPECTED = frozenset(kind.code for kind in (NOT_PUBLISHED, OUTPUT_ABSENT, FILES_NOT_KEPT))
 
 
-def split(warnings: Sequence[JobWarning]) -> tuple[str | None, list[JobWarning]]:
-    """Why `publish_if` has withheld the job's outputs, if it has, and the warnings that remain."""
+class Split(NamedTuple):
+    verdict: str  # why `publish_if` has withheld the job's outputs, or ""
+    warnings: list[JobWarning]  # those that remain
+
+
+def split(warnings: Sequence[JobWarning]) -> Split:
     for warning in filter(NOT_PUBLISHED.matches, warnings):
         if warning["fields"].get("reason") == "publish_if":
-            return warning["message"], [other for other in warnings if other["code"] not in _EXPECTED]
-    return None, list(warnings)
+            return Split(warning["message"], [other for other in warnings if other["code"] not in _EXPECTED])
+    return Split("", list(warnings))
