@@ -53,6 +53,8 @@ class AnyRecord(_Sources, total=False):
     unconfined_on: list[str]
     confined_because: str
     published: int
+    recurring: bool
+    not_published: str
     outputs: list[LeftFiles]
     files_deleted: FilesDeleted
     depends_on: list[str]

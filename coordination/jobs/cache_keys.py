@@ -18,7 +18,17 @@ _AFFECTS = {key: DECLARED[name].affects for key, name in STORED.items()}
 SETTINGS = (*(key for key, what in _AFFECTS.items() if what is Affects.RUN), "own_limit", "one_cpu", "given")
 # The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
 NOT_IN_KEY = {key for key, what in _AFFECTS.items() if what is Affects.NOTHING}
-NOT_IN_KEY |= {*SETTINGS, "template", "publisher", "awaits", "indirect", "series", "was_stale", images.BATCH}
+NOT_IN_KEY |= {
+    *SETTINGS,
+    "template",
+    "publisher",
+    "awaits",
+    "indirect",
+    "series",
+    "was_stale",
+    "recurring",
+    images.BATCH,
+}
 NOT_IN_KEY |= {"untrusted_attempts", "untrusted_input", "untrusted_author", "untrusted_component"}
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request

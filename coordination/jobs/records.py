@@ -360,6 +360,10 @@ class _QueuedJob(TypedDict):
     ]
     confined_because: NotRequired[Annotated[str, says("with `unconfined_on`: any reason besides its owner's role")]]
     published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
+    recurring: NotRequired[Annotated[bool, says("only if the populator, a loop or a schedule of a kind submitted it")]]
+    not_published: NotRequired[
+        Annotated[str, says("only with `recurring`, in place of the warning: why `publish_if` withheld its outputs")]
+    ]
     outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     depends_on: list[str]

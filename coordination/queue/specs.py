@@ -89,6 +89,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     published: int
     series: Mark
     was_stale: bool
+    recurring: bool  # see `coordination.jobs.spelling`
     resumed: Resumed  # see `tables.resume_checks`
     template: dict[str, list[str]]  # this and `indirect`: see `coordination.jobs.provenance`
     indirect: bool

@@ -26,7 +26,7 @@ import apsw
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY_REASON, lapse_in_words
 from coordination.job_warnings import JobWarning, Trait
-from coordination.jobs import advice, error_text, grids
+from coordination.jobs import advice, error_text, grids, lost_gates
 from coordination.jobs.fields import IN_ARRAY, with_defaults
 from coordination.jobs.lane import shown_hints, shown_requires
 from coordination.jobs.received import as_record
@@ -369,6 +369,8 @@ class QueueReader:
             "outputs": [left.as_json() for left in self.files.left_by(seq)],
             **self.files.saved_by(seq, attempt, completed=state == "completed"),
         }
+        if "recurring" in carried:
+            record["recurring"] = True
         if error:
             self._explain_error(record, error)
         if (note := carried.get("resumed")) is not None and note["attempt"] == attempt:
@@ -394,6 +396,9 @@ class QueueReader:
         """Sets the fields that `error` consists of."""
         stored = warning_table.of_job(self._execute, record["number"], error, completed=record["state"] == "completed")
         failure, endings, warnings = error_text.split(error, stored)
+        if "recurring" in record and (gate := lost_gates.split(warnings)).verdict:
+            record["not_published"], warnings = gate
+            record["error"] = error_text.joined(job_warnings.messages(warnings))
         record["failure"] = failure and lapse_in_words(failure)
         record["not_retried"] = [advice.reworded(ending, as_record(record)) for ending in endings]
         warnings = [advice.reworded(warning, as_record(record)) for warning in warnings]

@@ -35,6 +35,7 @@ from coordination.jobs.lane import (
 from coordination.jobs.limits import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.jobs.names import NameIndex
 from coordination.jobs.series import MARK, Submitter
+from coordination.jobs.spelling import RECURRING
 from coordination.jobs.validation import join, validated
 from coordination.jobs.values import links, output_paths, resume_arguments, services, sources
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
@@ -250,6 +251,8 @@ class Submission:
             carried[provenance.TEMPLATE] = template
         if self._indirect:
             carried[provenance.INDIRECT] = True
+        if self._by != "user":
+            carried[RECURRING] = True
         if mark := named_files.mark_of(spec, name, kind, self._by):
             if mark["by"] == "populator":
                 mark["definition"] = definition_digests.of_kind(self._kinds, name)

@@ -16,7 +16,7 @@ from typing_extensions import TypedDict
 from config import json_text
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning, Trait
-from coordination.jobs import grids
+from coordination.jobs import grids, lost_gates
 from coordination.jobs.experiments.metric_summary import RunMetric, Summary
 from coordination.jobs.records import ArraySummary
 from coordination.jobs.states import JobState
@@ -33,7 +33,7 @@ MAX_DIGITS = 18
 _HELD = ("claimed", "running")
 _JOBS = """
 SELECT j.seq, id, state, attempt, claimed_ms, started_ms, finished_ms, requires,
-       json_extract(CAST(spec AS TEXT), '$.name', '$.params'), state = 'completed' AND reason IS NOT NULL, error,
+       json_extract(CAST(spec AS TEXT), '$.name', '$.params', '$.recurring'), state = 'completed' AND reason IS NOT NULL, error,
        CASE WHEN EXISTS (SELECT 1 FROM outputs o WHERE o.seq = j.seq AND o.attempt = j.attempt AND files) THEN 'stored'
             WHEN EXISTS (SELECT 1 FROM deleted_files d WHERE d.seq = j.seq) THEN 'deleted' ELSE 'none' END
 FROM jobs j JOIN shapes USING (shape) WHERE j.seq BETWEEN ? AND ?"""
@@ -137,10 +137,12 @@ class RunReads:
                 attempts = _attempts(histories[seq], now_ms, newest=attempt, started=started)
             else:
                 attempts = [Attempt(claimed, started, finished or now_ms)] if claimed else []
-            run = _run(id, seq, state, *json_text.read(described))
+            name, params, is_recurring = json_text.read(described)
+            run = _run(id, seq, state, name, params)
             run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": summaries.get(seq, {})}
             run |= {"outputs": outputs, "restarted": seq in restarted}
-            _add_warnings(run, warning_table.of_job(self._execute, seq, error, completed=state == "completed"))
+            warnings = warning_table.of_job(self._execute, seq, error, completed=state == "completed")
+            _add_warnings(run, lost_gates.split(warnings).warnings if is_recurring else warnings)
             run["duration_seconds"], run["gpu_hours"] = _cost(attempts, _gpus(requires))
             runs.append(run)
         to_come, to_come_as = self._to_come(span)

@@ -74,6 +74,7 @@ function factsOf(job) {
     ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? version(one)}`).join(", ")],
     ["From", Object.entries(job.from ?? {}).map(([path, one]) => `${path}: ${one.member ?? one.job}${choiceOf(one)}`).join(", ")],
     ["Publishes", job.published ? `${job.publish}@${job.published}` : (job.publish ?? "")],
+    ["Verdict", job.not_published ?? ""],
     ["Outputs", (job.output_paths ?? []).join(", ")],
     ["Last snapshot", lastSnapshot(job)],
     ["Parameters", Object.keys(job.params ?? {}).length ? JSON.stringify(job.params) : ""],

@@ -114,7 +114,11 @@ def details(record: AnyRecord) -> str:
         own = [_held(record) or short_why(record)]
         if own[0] and not outcome.is_over(record):
             own += warnings
-        own = own if own[0] else [early, _ready(record), _shared(record), *warnings, far(record)]
+        own = (
+            own
+            if own[0]
+            else [early, _ready(record), _shared(record), record.get("not_published", ""), *warnings, far(record)]
+        )
         return "; ".join(filter(None, [*own, show_components.brief(record)]))
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
@@ -324,6 +328,7 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
         ("outputs", shlex.join(record.get("output_paths") or ())),
         ("published", f"{record['publish']}@{record['published']}") if "published" in record
         else ("publishes", record.get("publish")),
+        ("verdict", record.get("not_published")),
         ("publish if", _condition(record.get("publish_if"))),
         ("notify", ",".join(record.get("notify") or ())),
         ("depends on", numbered(" ".join(record.get("depends_on") or ()))),

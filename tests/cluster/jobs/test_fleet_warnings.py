@@ -16,8 +16,8 @@ PROGRAMS = {
         echo $P2P_JOB_ID > games/random/tdata/$P2P_JOB_ID.npz; echo '(;)' > games/random/sgfs/a.sgfs
         truncate -s 6M selfplay.log""",
     "train": """
-        mkdir -p shuffled train net/$P2P_JOB_ID; ls games > shuffled/data0.npz; echo 1 > games/summary.npz
-        echo 1 > train/checkpoint.ckpt; echo $P2P_JOB_ID > net/$P2P_JOB_ID/model.bin""",
+        mkdir -p shuffled run net/$P2P_JOB_ID; ls games > shuffled/data0.npz; echo 1 > games/summary.npz
+        echo 1 > run/checkpoint.ckpt; echo $P2P_JOB_ID > net/$P2P_JOB_ID/model.bin""",
     "gate": """
         mkdir sgfs rejected; echo '(;)' > sgfs/a.sgfs
         if [ -e best/net ]; then mv candidate/net/* rejected; else mv candidate/net net; fi""",
@@ -90,7 +90,11 @@ def apply(node, tmp_path):
 
 
 def first(node, kind, state="completed"):
-    return node.job(wait_until(lambda: node.request("GET", f"/jobs?kind={kind}&state={state}")[1]["jobs"])[-1]["id"])
+    """The record of a kind's first job, once it has that state."""
+    job = wait_until(lambda: node.request("GET", f"/jobs?kind={kind}")[1]["jobs"])[-1]
+    record = node.wait_for(job["id"], state, "failed")
+    assert record["state"] == state, record["error"]
+    return node.job(job["id"])
 
 
 def codes(job):
