@@ -15,6 +15,7 @@ import pytest
 from tests.lab import packages
 from tests.lab.lab import Lab, eventually
 from tests.support.nodes import wait_until
+from tests.support.warned_jobs import warned
 
 pytestmark = pytest.mark.campaign("unattended")
 
@@ -32,6 +33,7 @@ class Fleet:
     def __init__(self, lab):
         self.lab, self.jobs, self.logs, self.versions = lab, {}, {}, {}
         self.interrupted = {}  # the trainer's record before the power cut
+        self.undisturbed = []  # the records of all jobs until then
 
     def observe_until(self, condition):
         def observe():
@@ -109,6 +111,8 @@ def fleet(project_files):
         fleet = Fleet(lab)
         fleet.observe_until(lambda: all(fleet.completed("gatekeeper", size) for size in SIZES))
 
+        fleet.undisturbed = [*fleet.jobs.values(), *lab.get("/jobs?limit=1000")["jobs"]]
+
         trainer = fleet.interrupted = fleet.observe_until(fleet.busy_trainer)
         print(f"{trainer['worker']} loses power under {trainer['id']}; the leader is {lab.leader().name}")
         lab[trainer["worker"]].cut_power()
@@ -121,6 +125,10 @@ def fleet(project_files):
 
 def ingredients(version):
     return {one["name"]: one["versions"] for one in version["made_by"]["made_from"] if "name" in one}
+
+
+def test_no_job_has_a_warning_until_the_power_cut(fleet):
+    assert warned(fleet.undisturbed) == {}
 
 
 def test_interrupted_training_completes_on_another_host_with_the_same_inputs(fleet):

@@ -33,7 +33,8 @@ MAX_DIGITS = 18
 _HELD = ("claimed", "running")
 _JOBS = """
 SELECT j.seq, id, state, attempt, claimed_ms, started_ms, finished_ms, requires,
-       json_extract(CAST(spec AS TEXT), '$.name', '$.params', '$.recurring'), state = 'completed' AND reason IS NOT NULL, error,
+       json_extract(CAST(spec AS TEXT), '$.name', '$.params', '$.recurring'),
+       state = 'completed' AND reason IS NOT NULL, error,
        CASE WHEN EXISTS (SELECT 1 FROM outputs o WHERE o.seq = j.seq AND o.attempt = j.attempt AND files) THEN 'stored'
             WHEN EXISTS (SELECT 1 FROM deleted_files d WHERE d.seq = j.seq) THEN 'deleted' ELSE 'none' END
 FROM jobs j JOIN shapes USING (shape) WHERE j.seq BETWEEN ? AND ?"""

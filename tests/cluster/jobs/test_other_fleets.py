@@ -8,6 +8,7 @@ from tests.support.cli import DONE
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 from tests.support.sources.documents import Page
+from tests.support.warned_jobs import warned
 
 TRAIN = """
 import json, os, pathlib, statistics
@@ -106,5 +107,6 @@ def test_each_upload_is_labelled_once_although_the_leader_changes(cluster, run, 
         return made[0]["made_by"]["made_from"][0]["versions"] if made else ""
 
     wait_until(lambda: last_used().endswith("12"))
+    assert warned(cluster["n1"].request("GET", "/jobs?kind=label")[1]["jobs"]) == {}
     labelled = run("submit", "--wait", "--no-cwd", "--input", "labels@last99:all", "--", "sh", "-c", "cat all/*/*").out
     assert labelled.split() == [str(number) for number in range(12)]

@@ -21,6 +21,7 @@ from tests.support.shipped_loop import (
     versions,
     win_rate,
 )
+from tests.support.warned_jobs import warned
 
 SMALL = {
     SELFPLAY: {"games": 150, "simulations": 16},
@@ -66,6 +67,7 @@ def test_one_core_trains_promotes_and_rates_a_model(tmp_path):
         wait_for_version(node, "hex5-ratings", 1)
         assert rating(node, tmp_path / "ratings") > 100
         assert not failures(node)
+        assert warned(queue_of(node).values()) == {}
         assert max(job["attempt"] for job in players(node)) == 1, "no player is preempted"
         wait_until(lambda: any(job["inputs"]["best"].get("version") for job in players(node)))
 
@@ -81,6 +83,7 @@ def test_node_without_options_trains_three_times_and_promotes_within_five_minute
         print(f"three trainings and a promoted model after {seconds:.0f} s")
         assert seconds < patient(300)
         assert not failures(node)
+        assert warned(queue_of(node).values()) == {}
         assert p2pctl("jobs", "populator", via=node).out.startswith("populating")
 
 
