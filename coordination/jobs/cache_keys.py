@@ -20,6 +20,7 @@ SETTINGS = (*(key for key, what in _AFFECTS.items() if what is Affects.RUN), "ow
 NOT_IN_KEY = {key for key, what in _AFFECTS.items() if what is Affects.NOTHING}
 NOT_IN_KEY |= {*SETTINGS, "template", "publisher", "awaits", "indirect", "series", "was_stale", images.BATCH}
 NOT_IN_KEY |= {"untrusted_attempts", "untrusted_input", "untrusted_author", "untrusted_component"}
+NOT_IN_KEY |= {"definition_version"}
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request
 _KEY = re.compile(rf"({PREFIX}[0-9a-f]{{40}})(?:/\w+)?")

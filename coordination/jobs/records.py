@@ -324,6 +324,9 @@ class JobFields(RecordFields):
     slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
 
 
+_DEFINITION_VERSION = "version of the applied jobs.yaml whose kind, loop or schedule it comes from, if any"
+
+
 class _QueuedJob(TypedDict):
     id: str
     number: Annotated[int, says("sequence number, in order of submission")]
@@ -359,6 +362,7 @@ class _QueuedJob(TypedDict):
         Annotated[list[str], says("only if its newest attempt had to be confined: the nodes where it could not be")]
     ]
     confined_because: NotRequired[Annotated[str, says("with `unconfined_on`: any reason besides its owner's role")]]
+    definition_version: NotRequired[Annotated[int, says(_DEFINITION_VERSION)]]
     published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
     outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
@@ -449,6 +453,7 @@ class _QueuedArray(TypedDict):
     group: str
     state: State
     array: Annotated[str, says("the indexes, as submitted")]
+    definition_version: NotRequired[Annotated[int, says(_DEFINITION_VERSION)]]
     samples: NotRequired[Annotated[int, says("number of runs that were drawn from its grid")]]
     seed: NotRequired[Annotated[int, says("seed of the samples, as submitted or as chosen by the leader")]]
     count: int

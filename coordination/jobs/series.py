@@ -15,6 +15,7 @@ from typing_extensions import TypedDict
 KEY_PREFIX = "after:"  # of the unique key of a triggered job
 MARK: Final = "series"  # its key in a job's spec
 WAS_STALE: Final = "was_stale"  # likewise: the job has completed from a stale start, and so has used nothing
+REPLACED = "replaced"  # among the totals of a kind: its jobs that were withdrawn for another definition
 PAUSE_AFTER_FAILURES = 10  # in a row, of a kind with `pending`; more jobs would only waste resources
 
 # Who has submitted a job: the populator, a loop or a schedule, or anyone else.
@@ -64,6 +65,11 @@ def place_of(spec: Mapping[str, Any]) -> Mark | None:
     """The mark in a stored spec, if its job is part of a series."""
     mark: Mark | None = spec.get(MARK)
     return mark if mark is not None and mark["by"] != "user" else None
+
+
+def counted_jobs(totals: Mapping[tuple[str, str], int], kind: str) -> int:
+    """The number of a kind's jobs that count towards its `total`. `totals` are the queue's."""
+    return totals.get((kind, "submitted"), 0) - totals.get((kind, REPLACED), 0)
 
 
 def series_of(kind: str, mark: Mark) -> Series:

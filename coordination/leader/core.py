@@ -75,6 +75,7 @@ class LeaderCore:
     state: QueueState
     read: ReadQueue
     kinds: Kinds
+    definition_version: int = 0  # of `kinds`, if they were applied
     clock: Clock
     lease_ms: int = 30_000
     suspect_ms: int = 10_000  # a worker that is silent for this long is suspected; see `next_hosts`

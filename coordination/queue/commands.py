@@ -805,6 +805,17 @@ class Trim:
 
 
 @dataclass(frozen=True, slots=True)
+class Withdraw:
+    """Cancels those of these jobs of the populator that it can submit again without loss (`versions.withdrawing`). The
+    result is their number, summed over all entries with this `key`. Needs the level `HISTORY`."""
+
+    at_ms: int
+    ids: tuple[str, ...]
+    reason: str
+    key: str
+
+
+@dataclass(frozen=True, slots=True)
 class DeleteFiles:
     """Deletes the outputs, snapshots and checkpoints of finished jobs, and notes `reason` in their records. With `logs`
     also their stored logs. With `inputs` also their working directories and inputs, so that they cannot be retried.
@@ -891,7 +902,7 @@ Command = (
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
-    | PinImage | NoteWaiting | Trim | Watch
+    | PinImage | NoteWaiting | Trim | Withdraw | Watch
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

@@ -54,6 +54,12 @@ def split(dep: str) -> tuple[str, str]:
     return (id, end) if colon and end in _ENDS else (dep, "")
 
 
+def has_dependents(run: Callable[..., Any], seq: int) -> bool:
+    """Whether anything waits for this job. True also while some dependencies have not been looked up yet."""
+    numbers = (seq, ANY_END + seq, NO_SUCCESS + seq, UNREAD)
+    return bool(run("SELECT 1 FROM deps WHERE dep IN (?, ?, ?, ?) LIMIT 1", numbers).fetchall())
+
+
 def no_job(id: str, array: str | None) -> str:
     """The error for an unknown job. `array` is the array that has yet to create it, if any."""
     if array is not None:

@@ -90,8 +90,9 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     series: Mark
     was_stale: bool
     resumed: Resumed  # see `tables.resume_checks`
-    template: dict[str, list[str]]  # this and `indirect`: see `coordination.jobs.provenance`
+    template: dict[str, list[str]]  # this and the next two: see `coordination.jobs.provenance`
     indirect: bool
+    definition_version: int
     image_batch: str  # see `tables.image_pins`
     given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; absent in jobs of earlier releases
     uncounted: list[int]  # this and `checkpointed`: see `retry`

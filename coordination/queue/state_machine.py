@@ -70,7 +70,7 @@ from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
 from coordination.queue.tables.streaks import Ended, Streaks
-from coordination.queue.versions import keeping
+from coordination.queue.versions import keeping, withdrawing
 from coordination.queue.versions.choosing import Gone, Window
 from coordination.queue.versions.tracking import NotDue, Tracking, may_be_tracked
 
@@ -208,6 +208,7 @@ class QueueState:
             c.PutFiles: lambda _, command: self._files.put(command, self.now_ms),
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.Trim: self._on_trim,
+            c.Withdraw: self._on_withdraw,
             c.KeepSnapshots: self._on_keep_snapshots,
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
             c.KeepLogs: lambda index, command: log_table.add(self._db.executemany, command),
@@ -1730,6 +1731,18 @@ class QueueState:
         self._flush()  # an array may have finished earlier in this batch
         surplus = keeping.surplus(self._run, command.series, command.keep, dict(command.used))
         return keeping.delete(self._run, surplus, lambda jobs: self._note_deleted(self._pruning.delete(jobs)))
+
+    def _on_withdraw(self, index: int, command: c.Withdraw) -> Any:
+        withdrawn = self._remembered(command.key, "withdraw") or 0
+        if isinstance(withdrawn, Refused):
+            return withdrawn
+        for row in map(self._row, command.ids):
+            if row is not None and withdrawing.may_withdraw(self._run, row.seq):
+                self._cancel_unstarted(row, command.reason)
+                withdrawing.note_withdrawn(self._run, row.seq)
+                withdrawn += 1
+        self._remember(command.key, "withdraw", withdrawn)
+        return withdrawn
 
     def _note_deleted(self, jobs: Iterable[tuple[str, str, str]]) -> None:
         self._notifications.refresh()

@@ -382,6 +382,8 @@ class QueueReader:
             add_warnings(record, older_snapshots.warnings(record, carried))
         if "uncounted" in carried:
             record["uncounted_attempts"] = carried["uncounted"]
+        if "definition_version" in carried:
+            record["definition_version"] = carried["definition_version"]
         if "published" in carried:
             record["published"] = carried["published"]
         if "depends_on_list" in carried:
@@ -851,7 +853,7 @@ def _array_record(row: tuple[Any, ...]) -> ArraySummary:
     to_come = 0 if closed or state else size - made
     job = job_of_template(template)
     carried = _shown_spec(job.spec)
-    return {
+    record: ArraySummary = {
         "id": id,
         "number": seq,
         "kind": kind,
@@ -877,6 +879,9 @@ def _array_record(row: tuple[Any, ...]) -> ArraySummary:
         "reason": reason,
         "seconds_left": None,
     }
+    if "definition_version" in carried:
+        record["definition_version"] = carried["definition_version"]
+    return record
 
 
 def _is_about_earlier_save(warning: JobWarning, attempt: int) -> bool:

@@ -139,6 +139,7 @@ class Scheduler:
             by=self._dispatcher.submitter.as_submitted_by(
                 "user" if self._is_users_own(name, schedule) else "recurring"
             ),
+            definition_version=self._dispatcher.submitter.definition_version,
             publisher=Publisher(schedule.job.user or "", only_own=schedule.job.user is not None),
         )
         await self._aside(lambda: submission.add(schedule.job.model_dump(exclude_unset=True)))

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from coordination.errors import InvalidInput
 from coordination.jobs import definition_digests
 from coordination.jobs.kinds import MAX_TIMEOUT_SECONDS, Kind, Kinds
-from coordination.jobs.series import PAUSE_AFTER_FAILURES
+from coordination.jobs.series import PAUSE_AFTER_FAILURES, REPLACED, counted_jobs
 from coordination.jobs.states import FINISHED
 from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, longest_step
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
@@ -42,7 +42,8 @@ class Standing:
                 continue
             counts[name] = KindCounts(
                 unfinished=unfinished[name],
-                submitted_ever=totals.get((name, "submitted"), 0),
+                submitted_ever=counted_jobs(totals, name),
+                replaced=totals.get((name, REPLACED), 0),
                 since_added=self._since_added(reader, name, kind.populate.every_seconds),
                 whole=replace(self._whole(reader, name), has_unfinished=unfinished[name] > 0),
                 series=(self._with_triggers if kind.trigger else self._with_trouble)(reader, name, kind),

@@ -1,13 +1,13 @@
-"""The three ways to change the definition: applying a file, returning to the files, and reading a file again."""
+"""Changes the definition: applies a file, returns to an earlier version or to the files, or reads a file again."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
-from typing import Annotated
+from typing import Annotated, NamedTuple, Protocol
 
 from typing_extensions import TypedDict
 
@@ -20,13 +20,14 @@ from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.leader import older_voters
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
-from coordination.leader.definitions import changes, checks
+from coordination.leader.definitions import changes, checks, history, replacing
 from coordination.leader.definitions.changes import DefinitionChange
 from coordination.leader.definitions.flows import Flow
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.submitting.named_files import about_promotion
 from coordination.queue import commands as c
+from coordination.queue.keys import new_key
 from coordination.queue.tables.definition import Applied
 from coordination.reads.reader import QueueReader
 from coordination.responses import says
@@ -35,59 +36,100 @@ log = logging.getLogger(__name__)
 
 
 class DefinitionPlan(TypedDict):
-    """The changes that a definition makes. Existing jobs are never changed."""
+    """The changes that a definition makes. Existing jobs are never changed, but the populator's may be replaced."""
 
     version: Annotated[int, says("version of the applied definition that is now in force; 0: the leader's file")]
     dry_run: bool
     changes: list[DefinitionChange]
+    changed_files: Annotated[list[DefinitionChange], says("the changes of the code, with paths such as game/play.py")]
+    replaced: Annotated[int, says("number of the populator's jobs that were replaced, or in a dry run would be")]
     warnings: list[str]
 
 
-class Applier:
-    """Used only on the event loop. `populator_warnings` says what would keep the populator from following the kinds."""
+class Populating(Protocol):
+    """What the applier needs of the populator."""
 
-    def __init__(
-        self, dispatcher: Dispatcher, scheduler: Scheduler, populator_warnings: Callable[[Kinds], list[str]]
-    ) -> None:
+    def warnings_about(self, kinds: Kinds) -> list[str]: ...
+
+    def suspended(self) -> AbstractAsyncContextManager[None]: ...
+
+
+class Revert(NamedTuple):
+    """A request to return to a version."""
+
+    version: int
+    key: str  # its idempotency key
+
+
+# Lists the files of an uploaded folder (see `changes.between_folders`), or returns None if no node has it.
+FileLister = Callable[[str], Awaitable[Mapping[str, object] | None]]
+
+
+class Applier:
+    """Used only on the event loop. Each change raises InvalidInput, Refused and OutcomeUnknown. With `replace`, it
+    also replaces the populator's waiting jobs, even if the definition was in force already."""
+
+    def __init__(self, dispatcher: Dispatcher, scheduler: Scheduler, populator: Populating) -> None:
         self._dispatcher = dispatcher
         self._definitions = dispatcher.definitions
         self._scheduler = scheduler
-        self._populator_warnings = populator_warnings
+        self._populator = populator
         self._changing = asyncio.Lock()
 
-    async def apply(self, kinds: Kinds, *, dry_run: bool) -> DefinitionPlan:
-        """Applying the same file and folders again changes nothing. Raises InvalidInput, Refused and OutcomeUnknown."""
+    async def apply(
+        self,
+        kinds: Kinds,
+        *,
+        dry_run: bool,
+        replace: bool = False,
+        revert: Revert | None = None,
+        list_files: FileLister | None = None,
+    ) -> DefinitionPlan:
+        """Applying the same file and folders again changes nothing. For a `revert`, `kinds` come from `stored`."""
         async with self._changing:
-            await self._catch_up()
+            await self._catch_up(replace=replace)
             if self._dispatcher.level() < c.DEFINITIONS:
                 raise Refused(503, "it is not known yet whether every voter supports definitions; nothing was done")
             if newer := next(newer_keys.in_definition(kinds), None):
-                what = f"{join(*newer)} as it is written"
-                older_voters.check_level(c.SERIES, what, self._dispatcher.level(), self._dispatcher.voters_below)
+                self._check_level(c.SERIES, f"{join(*newer)} as it is written")
+            versions = await self._definitions.versions()
+            if revert and not dry_run and (done := next((old for old in versions if old.key == revert.key), None)):
+                return await self._repeat(revert, done)
             kinds, about_folders = self._with_earlier_folders(kinds)
             plan = await self._plan(kinds, dry_run=dry_run, rejects_mistakes=newer is not None)
             plan["warnings"][:0] = about_folders
+            if list_files is not None:
+                await self._compare_code(kinds, plan, list_files)
             earlier = self._definitions.applied
-            if dry_run or (earlier is not None and earlier.text == kinds.text and not plan["changes"]):
-                return plan
-            version = plan["version"] + 1
-            applied = Applied(version, self._dispatcher.now_ms(), CALLER.get().name, kinds.text, kinds.folders)
-            await self._definitions.store(applied, kinds)
-            await self._update_schedules()
-            return {**plan, "version": version}
+            is_in_force = earlier is not None and earlier.text == kinds.text and not plan["changes"]
+            async with self._replacing(kinds, plan, revert.key if revert else new_key()) if replace else nullcontext():
+                if not (dry_run or is_in_force):
+                    plan["version"] = versions[0].version + 1 if versions else 1
+                    await self._definitions.store(self._record(kinds, plan, revert), kinds)
+            if not (dry_run or is_in_force):
+                await self._update_schedules()
+            return plan
 
-    async def return_to_files(self, *, dry_run: bool) -> DefinitionPlan:
-        """Puts the leader's file in force as it is now. Raises InvalidInput, Refused and OutcomeUnknown."""
+    async def stored(self, version: int) -> Kinds:
+        """A definition of the history, with its folders. Raises Refused (404) and InvalidInput."""
+        applied = history.find(await self._definitions.versions(), version)
+        kinds = await self._dispatcher.submitter.validator.run(partial(Kinds.parse, applied.text))
+        return kinds.with_folders(applied.folders)
+
+    async def return_to_files(self, *, dry_run: bool, replace: bool = False) -> DefinitionPlan:
+        """Puts the leader's file in force as it is now."""
         async with self._changing:
-            await self._catch_up()
+            await self._catch_up(replace=replace)
             kinds = await asyncio.to_thread(Kinds.load, self._definitions.file)
             plan = await self._plan(kinds, dry_run=dry_run)
             plan["warnings"] += _missing_folders(kinds)
+            async with self._replacing(kinds, plan, new_key()) if replace else nullcontext():
+                if not dry_run:
+                    self._definitions.use_file(kinds)
+                    if self._definitions.applied is not None:
+                        await self._definitions.store(None, kinds)
             if dry_run:
                 return plan
-            self._definitions.use_file(kinds)
-            if self._definitions.applied is not None:
-                await self._definitions.store(None, kinds)
             await self._update_schedules()
             return {**plan, "version": 0}
 
@@ -111,9 +153,71 @@ class Applier:
             await self._update_schedules()
             return [*_missing_folders(kinds), *map(str, await self._mistakes(kinds, required))]
 
-    async def _catch_up(self) -> None:
+    async def _catch_up(self, *, replace: bool) -> None:
         self._dispatcher.check_leads()
+        if replace:
+            self._check_level(c.HISTORY, "replacing the populator's jobs")
         await self._definitions.refresh()
+
+    def _check_level(self, level: int, what: str) -> None:
+        older_voters.check_level(level, what, self._dispatcher.level(), self._dispatcher.voters_below)
+
+    def _record(self, kinds: Kinds, plan: DefinitionPlan, revert: Revert | None) -> Applied:
+        summary = history.summary_of(plan["changes"], plan["changed_files"])
+        now_ms, user = self._dispatcher.now_ms(), CALLER.get().name
+        applied = Applied(plan["version"], now_ms, user, kinds.text, kinds.folders, summary)
+        return applied._replace(reverted_to=revert.version, key=revert.key) if revert else applied
+
+    @asynccontextmanager
+    async def _replacing(self, kinds: Kinds, plan: DefinitionPlan, key: str) -> AsyncIterator[None]:
+        """Surrounds the change to `kinds`, and completes the plan. The populator is suspended meanwhile, so that no
+        job of the earlier definition arrives after the others were withdrawn."""
+        dispatcher = self._dispatcher
+        if plan["dry_run"]:
+            yield
+            plan["replaced"] = len((await dispatcher.ask(partial(replacing.outdated, kinds))).replaceable)
+        else:
+            async with self._populator.suspended():
+                yield
+                try:
+                    plan["replaced"] = await replacing.withdraw(dispatcher, key)
+                except Refused as refused:
+                    problem = "the definition is in force, but its jobs may not have been replaced; repeat the request"
+                    raise OutcomeUnknown(problem) from refused
+        plan["warnings"] += await dispatcher.ask(partial(replacing.warnings, kinds, has_changed=bool(plan["changes"])))
+
+    async def _repeat(self, revert: Revert, done: Applied) -> DefinitionPlan:
+        """Finishes a return whose version is stored already, because its leader may have failed at that point."""
+        if done.reverted_to != revert.version:
+            raise Refused(422, "this idempotency key was used for a different request", field="Idempotency-Key")
+        summary, in_force = history.stored_summary(done), self._dispatcher.definition_version
+        plan: DefinitionPlan = {
+            "version": in_force,
+            "dry_run": False,
+            "changes": summary["changes"],
+            "changed_files": summary["changed_files"],
+            "replaced": 0,
+            "warnings": [],
+        }
+        if in_force == done.version:
+            async with self._replacing(self._dispatcher.kinds, plan, revert.key):
+                await self._update_schedules()
+        else:
+            plan["warnings"].append(f"this request has made version {done.version}, which is no longer in force")
+        return plan
+
+    async def _compare_code(self, kinds: Kinds, plan: DefinitionPlan, list_files: FileLister) -> None:
+        """Adds the changed files of the folders that both definitions have."""
+        earlier = self._dispatcher.kinds.folders
+        for folder in sorted(earlier.keys() & kinds.folders.keys()):
+            roots = earlier[folder]["working_dir"], kinds.folders[folder]["working_dir"]
+            if roots[0] == roots[1]:
+                continue
+            old, new = await list_files(roots[0]), await list_files(roots[1])
+            if old is None or new is None:
+                plan["warnings"].append(f"the changed files of {folder} are unknown, because no node has listed them")
+            else:
+                plan["changed_files"] += await asyncio.to_thread(list, changes.between_folders(folder, old, new))
 
     def _with_earlier_folders(self, kinds: Kinds) -> tuple[Kinds, list[str]]:
         """A file that comes without a folder keeps that of the definition in force. Raises InvalidInput."""
@@ -140,18 +244,19 @@ class Applier:
         if rejects_mistakes and (certain := next((mistake for mistake in mistakes if mistake.is_certain), None)):
             raise kinds.error_at(certain.place, certain.field, certain.text)
         compare = partial(changes.between, self._dispatcher.kinds, kinds)
-        applied = self._definitions.applied
         return {
-            "version": applied.version if applied else 0,
+            "version": self._dispatcher.definition_version,
             "dry_run": dry_run,
             "changes": await self._dispatcher.submitter.validator.run(compare),
+            "changed_files": [],
+            "replaced": 0,
             "warnings": [
                 *required.warnings,
                 *checks.likely_mistakes(self._dispatcher.kinds, kinds, required),
                 *await self._unmet(required),
                 *(str(mistake) for mistake in mistakes if mistake.missing_name not in required.files),
                 *await self._affected_schedules(kinds),
-                *self._populator_warnings(kinds),
+                *self._populator.warnings_about(kinds),
             ],
         }
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+import posixpath
+from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
@@ -26,6 +27,16 @@ class DefinitionChange(TypedDict):
 
 def between(old: Kinds, new: Kinds) -> list[DefinitionChange]:
     return list(_compare(_effect(old), _effect(new), ()))
+
+
+def between_folders(folder: str, old: Mapping[str, object], new: Mapping[str, object]) -> Iterator[DefinitionChange]:
+    """`old` and `new` have a value for each file of the folder, which changes with its content."""
+    for path in sorted({*old, *new}):
+        if old.get(path) != new.get(path):
+            yield {
+                "action": "add" if path not in old else "remove" if path not in new else "change",
+                "path": posixpath.join(folder, path),
+            }
 
 
 def _effect(kinds: Kinds) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from coordination.daemon_types import DaemonState
 from coordination.errors import InvalidInput
 from coordination.jobs.grids import param_text
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.series import Series
+from coordination.jobs.series import Series, counted_jobs
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, PopulatorHealth
 from coordination.leader.auto_submit.iterations import Progress
@@ -62,7 +62,7 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
             for streak in streaks
             if streak.type == SERIES
             and streak.kind in populated
-            and _is_due(kinds, streak, totals.get((streak.kind, "submitted"), 0), reader)
+            and _is_due(kinds, streak, counted_jobs(totals, streak.kind), reader)
         },
     )
 

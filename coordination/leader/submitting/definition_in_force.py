@@ -12,7 +12,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.leader.core import LeaderCore
 from coordination.leader.submitting.validator import Validator
 from coordination.queue import commands as c
-from coordination.queue.tables.definition import DEFINITION, NAME, Applied, changes_for
+from coordination.queue.tables.definition import DEFINITION, NAME, Applied, changes_for, versions_in
 from coordination.reads.reader import QueueReader
 
 log = logging.getLogger(__name__)
@@ -61,9 +61,16 @@ class Definitions:
         if self.applied is None:
             self._use(kinds)
 
+    async def versions(self) -> list[Applied]:
+        """The last applied definitions, newest first."""
+        return await self._leader.ask(lambda reader: versions_in(reader.access.of_kind(DEFINITION)))
+
     async def store(self, applied: Applied | None, kinds: Kinds) -> None:
         """Journals a definition, or with None the return to the files. Raises Refused and OutcomeUnknown."""
-        changes = changes_for(applied, kinds.names, replaced=self._body)
+        body = self._body
+        changes = await self._leader.ask(
+            lambda reader: changes_for(applied, kinds.names, reader.access.of_kind(DEFINITION), replaced=body)
+        )
         await self._leader.propose(c.ChangeAccess(self._leader.now_ms(), changes))
         await self.refresh()
 
@@ -98,6 +105,7 @@ class Definitions:
 
     def _use(self, kinds: Kinds) -> None:
         self._leader.kinds = kinds
+        self._leader.definition_version = self.applied.version if self.applied else 0
         self._leader.rounds.planner.shares.floors = kinds.floors
         for callback in self.on_change:
             callback()

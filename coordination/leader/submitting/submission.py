@@ -77,12 +77,14 @@ class Submission:
         publisher: Publisher | None = None,
         indirect: bool = False,
         by: Submitter = "user",
+        definition_version: int = 0,
     ) -> None:
         """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes.
         `lanes_by_user` is whether every voter can read a lane that names a user, and `lanes_by_secrets` likewise.
         `publisher` is by default the caller. `indirect` is whether a job or a schedule submits. `by` decides
-        whether the jobs are part of their kinds' series, which every voter must support."""
-        self._by = by
+        whether the jobs are part of their kinds' series, which every voter must support. `definition_version`
+        is that of the applied `kinds`, for the jobs' records."""
+        self._by, self._definition_version = by, definition_version
         self._lanes_by_secrets = lanes_by_secrets
         self._user, self._lanes_by_user, self._indirect = user, lanes_by_user, indirect
         self._nodes = nodes
@@ -126,7 +128,8 @@ class Submission:
 
     @property
     def _given(self) -> tuple[object, ...]:
-        return self._kinds, self._env, self._user, self._lanes_by_user, self._indirect, self._by
+        definition = (self._kinds, self._definition_version)
+        return *definition, self._env, self._user, self._lanes_by_user, self._indirect, self._by
 
     def _new_id(self) -> str:
         """Generates ids in growing batches. One system call per id would be a quarter of the leader's time per job."""
@@ -250,6 +253,8 @@ class Submission:
             carried[provenance.TEMPLATE] = template
         if self._indirect:
             carried[provenance.INDIRECT] = True
+        if self._definition_version and (name != "command" or self._by != "user") and not spec.rerun_of:
+            carried[provenance.DEFINITION_VERSION] = self._definition_version
         if mark := named_files.mark_of(spec, name, kind, self._by):
             if mark["by"] == "populator":
                 mark["definition"] = definition_digests.of_kind(self._kinds, name)

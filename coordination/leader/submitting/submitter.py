@@ -66,6 +66,7 @@ class Submitter:
             lanes_by_secrets=leader.level() >= c.CONFINEMENT,
             indirect=indirect,
             by=self.as_submitted_by(by),
+            definition_version=self.definition_version,
         )
         submission.follow(self._precedent)
         await self.validator.run(partial(submission.add_all, bodies), is_quick=is_quick)
@@ -132,6 +133,11 @@ class Submitter:
         """Whether every voter can read a lane that names a user. A stored quota proves that, even while the release of
         some voter is unknown."""
         return bool(self._leader.rounds.planner.quotas) or self._leader.level() >= c.TEAMS
+
+    @property
+    def definition_version(self) -> int:
+        """No job names one while an older voter could lead, because that would include it in the job's cache key."""
+        return self._leader.definition_version if self._leader.level() >= c.HISTORY else 0
 
     def as_submitted_by(self, by: series.Submitter) -> series.Submitter:
         """No job is part of a series while a voter would not track it."""

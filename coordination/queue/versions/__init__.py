@@ -8,6 +8,7 @@ can be traced to the job and the versions that made it. Nothing here is kept in 
 - `series` records the jobs, failures and used versions of each series (`coordination.jobs.series`).
 - `stale_starts` decides whether a job may publish what it has made (`coordination.queue.publishing`).
 - `keeping` finds what a kind's `keep` deletes.
+- `withdrawing` takes back the populator's waiting jobs after a change of the definition.
 
 `coordination.queue.tables.lineage` records what each version was made from.
 

@@ -12,7 +12,8 @@ import typer
 from config import documents
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag
+from coordination.wording import clock, count
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import plain, say
 from p2p.system.errors import Failed, Usage
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer()
 SIGNS = {"add": "+", "change": "~", "remove": "-"}
+MOST_FILES = 20  # changed ones that are printed for a definition
 
 
 @command(app, "apply")
@@ -31,31 +33,82 @@ def apply(
     dry_run: Annotated[bool, flag("--dry-run", "Only validate, and show what would change.")] = False,
     show: Annotated[bool, flag("--show", "Print the jobs.yaml that is in force, as it was written.")] = False,
     reset: Annotated[bool, flag("--reset", "Delete the applied definition, and use the leader's own file.")] = False,
+    replace: Annotated[
+        bool, flag("--replace", "Also replace the populator's jobs that have not started, if their kind has changed.")
+    ] = False,
+    history: Annotated[bool, flag("--history", "List the last ten applied definitions, with their changes.")] = False,
+    version: Annotated[
+        int | None, option("--version", "N", "With --show, the version to print (default: the one in force).", min=1)
+    ] = None,
+    revert: Annotated[
+        int | None, option("--revert", "N", "Version to return to, with its code. Implies --replace.", min=1)
+    ] = None,
     yes: Annotated[bool, flag("--yes", "Upload a working_dir larger than 1 GiB without confirmation.")] = False,
 ) -> Answer | None:
-    """Apply a jobs.yaml with kinds, schedules and loops to the whole cluster.
+    """Apply a jobs.yaml with kinds, schedules and loops to the whole cluster, or return to an earlier one.
 
     The folders that its kinds name are uploaded. New jobs use the definition immediately, and existing jobs keep
     theirs. The nodes' own files then have no effect. Needs the role admin.
     """
-    if (file is not None) + show + reset != 1:
-        raise Usage("give one of FILE, --show and --reset", "for example: p2pctl jobs apply config/jobs.yaml")
+    if (file is not None) + show + reset + history + (revert is not None) != 1:
+        choices = "FILE, --show, --history, --revert and --reset"
+        raise Usage(f"give one of {choices}", "for example: p2pctl jobs apply config/jobs.yaml")
+    if version is not None and not show:
+        raise Usage("--version needs --show", f"to return to that version: p2pctl jobs apply --revert {version}")
+    if replace and (show or history):
+        raise Usage("--replace needs FILE or --reset", "for example: p2pctl jobs apply --replace config/jobs.yaml")
     client = call.client()
-    path = "/definition?dry_run=1" if dry_run else "/definition"
     try:
         if show:
-            return _show(client, as_json=call.as_json)
-        plan = client.delete(path) if file is None else _send(client, file, path, yes=yes)
+            return _show(client, _path("/definition", version=version), as_json=call.as_json)
+        if history:
+            return _history(client)
+        if revert is not None:
+            plan = client.post_once(_path("/definition/revert", dry_run=dry_run), {"version": revert})
+        else:
+            path = _path("/definition", dry_run=dry_run, replace=replace)
+            plan = client.delete(path) if file is None else _send(client, file, path, yes=yes)
     except Failed as error:
+        if error.status == 404 and error.field == "version":
+            raise Failed(error.sentence, "list the versions with p2pctl jobs apply --history", status=404) from None
         if error.status == 404:
-            raise Failed("the cluster runs an older release without definitions", "upgrade every voter") from None
+            lacking = "a history of definitions" if history or revert else "definitions"
+            raise Failed(f"the cluster runs an older release without {lacking}", "upgrade every voter") from None
         raise
-    lines = [*map(_change, plan["changes"]), *(f"warning: {text}" for text in plan["warnings"]), _outcome(plan)]
+    warnings = (f"warning: {text}" for text in plan["warnings"])
+    lines = [*_changes(plan), *warnings, _outcome(plan, replaces=replace or revert is not None)]
     return Answer(plan, [plain(line) for line in lines])
 
 
-def _show(client: Client, *, as_json: bool) -> Answer | None:
-    with client.stream("/definition") as response:
+def _path(route: str, **query: int | None) -> str:
+    """Leaves out the parameters that are not set, because older nodes do not know them all."""
+    given = "&".join(f"{name}={int(value)}" for name, value in query.items() if value)
+    return f"{route}?{given}" if given else route
+
+
+def _history(client: Client) -> Answer:
+    found = client.get("/definition/history")
+    lines = [line for version in found["versions"] for line in _about_version(version)]
+    if not any(version["in_force"] for version in found["versions"]):
+        lines.insert(0, "the leader's file is in force" if lines else "no definition has been applied")
+    return Answer(found, [plain(line) for line in lines])
+
+
+def _about_version(version: JsonObject) -> list[str]:
+    facts = [
+        f"version {version['version']}{' (in force)' if version['in_force'] else ''}",
+        f"applied {clock(version['applied_at'])}" + (f" by {version['user']}" if version["user"] else ""),
+        f"a return to version {version['reverted_to']}" if version["reverted_to"] else "",
+    ]
+    changes = _changes(version)
+    if version["unlisted_changes"]:
+        changes.append(f"and {count(version['unlisted_changes'], 'further change')}")
+    nothing = "no change that affects jobs" if version["changes_known"] else "its changes were not recorded"
+    return [", ".join(filter(None, facts)), *(f"  {line}" for line in changes or [nothing])]
+
+
+def _show(client: Client, path: str, *, as_json: bool) -> Answer | None:
+    with client.stream(path) as response:
         content = response.read()
         version = int(response.headers["X-P2P-Definition"])
     if as_json:
@@ -102,6 +155,14 @@ def _send_folder(client: Client, kinds: Kinds, file: Path, folder: str, *, yes: 
     return fields
 
 
+def _changes(plan: JsonObject) -> list[str]:
+    """Of a plan or a version."""
+    files = [f"{SIGNS[change['action']]} file {change['path']}" for change in plan.get("changed_files", ())]
+    if len(files) > MOST_FILES:
+        files[MOST_FILES:] = [f"and {count(len(files) - MOST_FILES, 'further file')}; --json lists them"]
+    return [*map(_change, plan["changes"]), *files]
+
+
 def _change(change: JsonObject) -> str:
     line = f"{SIGNS[change['action']]} {change['path']}"
     if "after" not in change:
@@ -110,10 +171,12 @@ def _change(change: JsonObject) -> str:
     return f"{line}: {before} -> {after}"
 
 
-def _outcome(plan: JsonObject) -> str:
+def _outcome(plan: JsonObject, *, replaces: bool) -> str:
     in_force = f"version {plan['version']}" if plan["version"] else "the leader's file"
+    jobs = count(plan["replaced"], "waiting job") if replaces else ""
+    replaced = jobs and (f"; {jobs} would be replaced" if plan["dry_run"] else f"; replaced {jobs}")
     if not plan["changes"]:
-        return f"no changes; {in_force} is in force"
+        return f"no changes; {in_force} is in force{replaced}"
     if plan["dry_run"]:
-        return f"dry run; {in_force} stays in force"
-    return f"{in_force} is in force; existing jobs keep their definition"
+        return f"dry run; {in_force} stays in force{replaced}"
+    return f"{in_force} is in force{replaced or '; existing jobs keep their definition'}"

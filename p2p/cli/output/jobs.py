@@ -312,6 +312,7 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
         ("confined", "yes" if record.get("unconfined_on") == [] else None),
         ("cwd", record.get("cwd")),
         ("working dir", (record.get("working_dir") or "")[:12]),
+        ("definition", f"version {record['definition_version']}" if "definition_version" in record else None),
         ("git", provenance.in_words(git) if (git := record.get("git")) else None),
         ("rerun of", numbered(record.get("rerun_of") or "")),
         ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),

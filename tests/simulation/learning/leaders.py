@@ -44,7 +44,7 @@ class Node:
         )
         dispatcher.submitter.validator.run = access.validate
         self.scheduler, self.populator = Scheduler(dispatcher), Populator(dispatcher)
-        self.applier = Applier(dispatcher, self.scheduler, self.populator.warnings_about)
+        self.applier = Applier(dispatcher, self.scheduler, self.populator)
         self._leads = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self.loops: list[Loop] = []

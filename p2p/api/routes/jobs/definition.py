@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -12,16 +13,20 @@ from pydantic import Field, create_model
 from coordination.errors import InvalidInput, Refused
 from coordination.http.link import BYTES
 from coordination.jobs import kind_programs
-from coordination.jobs.field_types import Root, StrictModel, Text
+from coordination.jobs.features import upgrade_first
+from coordination.jobs.field_types import Root, StrictModel, Text, Whole
 from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
 from coordination.jobs.names import shortened_list
-from coordination.leader.definitions.applying import DefinitionPlan
-from coordination.queue.commands import DEFINITIONS
+from coordination.leader.definitions import history
+from coordination.leader.definitions.applying import DefinitionPlan, Revert
+from coordination.leader.definitions.history import DefinitionHistory
+from coordination.queue.commands import DEFINITIONS, HISTORY
 from p2p.api.routes.jobs.queue import Nothing
+from p2p.api.server import ownership
 from p2p.api.server.bodies import read_model, read_raw
-from p2p.api.server.context import Context, answer, context
+from p2p.api.server.context import Context, answer, context, idempotency_key
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, Json, flag, operation
+from p2p.api.server.operation import KEY, TEXT, DeclaredAnswer, Header, Json, flag, integer, operation
 from p2p.api.server.policy import ADMIN, Policy, Routes
 from p2p.cluster.releases import voters_below
 from p2p.transfer.download import Unavailable
@@ -29,8 +34,12 @@ from p2p.transfer.download import Unavailable
 routes = Routes()
 
 DRY_RUN = flag("dry_run", "only validate, and show what would change")
+REPLACE = flag("replace", "also replace the populator's jobs that have not started, if their kind has changed")
+MAX_VERSION = 1 << 53
+EARLIER = integer("version", "a version of the history, instead of the one in force", least=1, most=MAX_VERSION)
 VERSION = Header("X-P2P-Definition", "version of the applied definition; 0: the leader's file", {"type": "integer"})
 UPLOAD_SECONDS = 60.0  # to pass an archive to the leader, and to copy its folders to another node
+LISTING_SECONDS = 5.0  # to list an earlier folder for comparison, which must not hold up a new definition
 
 UploadedFolder: Any = create_model(
     "UploadedFolder",
@@ -51,6 +60,12 @@ class NewDefinition(StrictModel):
     )
 
 
+class EarlierDefinition(StrictModel):
+    """The definition to return to."""
+
+    version: Whole = Field(ge=1, le=MAX_VERSION, description="one of those that `GET /definition/history` lists")
+
+
 async def check_voters(request: web.Request) -> None:
     """Raises Refused (409) during an upgrade. Also receives the body, so that a slow client keeps its deadline."""
     await read_raw(request)
@@ -58,8 +73,20 @@ async def check_voters(request: web.Request) -> None:
         raise Refused(409, f"upgrade every voter first; these would use their own jobs.yaml: {shortened_list(older)}")
 
 
+async def check_voters_replace(request: web.Request) -> None:
+    """Like `check_voters`, for a return."""
+    await read_raw(request)
+    if older := voters_below(context(request).cluster, HISTORY):
+        raise Refused(409, upgrade_first("returning to an earlier definition", older))
+
+
 @routes.get("/definition", Policy(ADMIN))
-@operation("getDefinition", DeclaredAnswer(about="the file as it was written", media=TEXT, headers=(VERSION,)))
+@operation(
+    "getDefinition",
+    DeclaredAnswer(about="the file as it was written", media=TEXT, headers=(VERSION,)),
+    query=(EARLIER,),
+    problems=(404,),
+)
 async def show(request: web.Request) -> web.Response:
     """Returns the jobs.yaml that is in force: the applied one, or else the one that the leader last read."""
     await context(request).read_point(request)
@@ -67,7 +94,19 @@ async def show(request: web.Request) -> web.Response:
     await definitions.refresh()
     applied = definitions.applied
     text, version = (applied.text, applied.version) if applied else (definitions.from_file.text, 0)
+    if (wanted := EARLIER.of(request)) is not None:
+        text, version = history.find(await definitions.versions(), wanted).text, wanted
     return web.Response(text=text, headers={VERSION.name: str(version), "X-Content-Type-Options": "nosniff"})
+
+
+@routes.get("/definition/history", Policy(ADMIN))
+@operation("listDefinitions")
+async def versions(request: web.Request) -> Json[DefinitionHistory]:
+    """Lists the last ten applied definitions, with who applied each, when, and what it changed."""
+    await context(request).read_point(request)
+    definitions = context(request).dispatcher.definitions
+    await definitions.refresh()
+    return answer(request, history.listed(await definitions.versions(), definitions.applied))
 
 
 @routes.post(
@@ -75,7 +114,7 @@ async def show(request: web.Request) -> web.Response:
 )
 @operation(
     "applyDefinition",
-    query=(DRY_RUN,),
+    query=(DRY_RUN, REPLACE),
     reads=NewDefinition,
     example={"text": "kinds: {hello: {command: [echo, hello]}}"},
     problems=(409, 507),
@@ -91,19 +130,53 @@ async def apply(request: web.Request) -> Json[DefinitionPlan]:
     await node.read_point(request)  # a deposed leader must not respond that nothing changes
     kinds, warnings = await _from_bytes(request) if request.content_type == BYTES else (await _from_json(request), [])
     await _check_folders(node, kinds)
-    plan = await node.operations.applier.apply(kinds, dry_run=DRY_RUN.of(request))
+    plan = await node.operations.applier.apply(
+        kinds, dry_run=DRY_RUN.of(request), replace=REPLACE.of(request), list_files=partial(_list_files, node)
+    )
     plan["warnings"][:0] = warnings
     await node.access.refresh()
     return answer(request, plan)
 
 
-@routes.delete("/definition", Policy(ADMIN, check=check_voters, audit="response"))
-@operation("resetDefinition", query=(DRY_RUN,), body=Nothing, problems=(409,))
-async def reset(request: web.Request, body: Nothing) -> Json[DefinitionPlan]:
-    """Deletes the applied definition, so that the leader's own jobs.yaml is in force again."""
+@routes.post(
+    "/definition/revert",
+    Policy(ADMIN, extra_seconds=UPLOAD_SECONDS, keyed=True, check=check_voters_replace, audit="response"),
+)
+@operation(
+    "revertDefinition",
+    query=(DRY_RUN,),
+    body=EarlierDefinition,
+    headers=(KEY,),
+    example={"version": 1},
+    problems=(404, 409),
+    beyond={"version": "the definition is still valid, and a node has its folders"},
+)
+async def revert(request: web.Request, body: EarlierDefinition) -> Json[DefinitionPlan]:
+    """Applies an earlier definition again, with the code that it had, as a new version. It also replaces the
+    populator's jobs that have not started, if their kind has changed. Repeating a request makes no further version."""
     node = context(request)
     await node.read_point(request)
-    plan = await node.operations.applier.return_to_files(dry_run=DRY_RUN.of(request))
+    applier, key = node.operations.applier, ownership.scoped_key(node, idempotency_key(request))
+    kinds = await applier.stored(body.version)
+    await _check_folders(node, kinds)
+    plan = await applier.apply(
+        kinds,
+        dry_run=DRY_RUN.of(request),
+        replace=True,
+        revert=Revert(body.version, key),
+        list_files=partial(_list_files, node),
+    )
+    await node.access.refresh()
+    return answer(request, plan)
+
+
+@routes.delete("/definition", Policy(ADMIN, check=check_voters, audit="response"))
+@operation("resetDefinition", query=(DRY_RUN, REPLACE), body=Nothing, problems=(409,))
+async def reset(request: web.Request, body: Nothing) -> Json[DefinitionPlan]:
+    """Deletes the applied definition, so that the leader's own jobs.yaml is in force again. The history keeps it."""
+    node = context(request)
+    await node.read_point(request)
+    plan = await node.operations.applier.return_to_files(dry_run=DRY_RUN.of(request), replace=REPLACE.of(request))
     await node.access.refresh()
     return answer(request, plan)
 
@@ -134,6 +207,16 @@ async def _from_json(request: web.Request) -> Kinds:
     except InvalidInput as error:
         raise InvalidInput("text", str(error)) from None
     return kinds.with_folders({name: one.model_dump(exclude_unset=True) for name, one in body.folders.items()})
+
+
+async def _list_files(node: Context, root: str) -> dict[str, object] | None:
+    """See `FileLister`."""
+    try:
+        async with asyncio.timeout(LISTING_SECONDS):
+            tree = await node.files.listed_anywhere(root)
+    except (Unavailable, TimeoutError):
+        return None
+    return {entry.path.decode(errors="backslashreplace"): entry for entry in tree.entries}
 
 
 async def _check_folders(node: Context, kinds: Kinds) -> None:

@@ -61,6 +61,7 @@ EVERY_COMMAND = [
     c.NoteWaiting(1, ("a.0", "a.1"), 7),
     c.Watch(1, (c.Watched("kind", "play", "0a1b"), c.Watched("kind", "train", "2c3d", 2, 1, "j1", "w", "boom"))),
     c.Trim(1, "play size=9", 5, (("games-9", 7),)),
+    c.Withdraw(1, ("a", "b"), "replaced", "key"),
     c.PinImage(1, "a", "a python:3", "[]", "", True),
     c.NoteHang(1, "a", 2, "it may be hung", True),
     c.KeepResumeChecks(1, (c.ResumeCheck("a", 2, False, "out/last.pt", "", 1, "out/last.pt"),)),

@@ -7,9 +7,10 @@ import pytest
 from coordination.daemon_types import DaemonState
 from coordination.jobs.kinds import Kinds
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.definitions.applying import Applier
+from coordination.leader.definitions.applying import Applier, Revert
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
+from coordination.queue.keys import new_key
 from coordination.unified_queue_populator import Populator
 from p2p.loops.scheduler import SchedulerLoop
 from tests.unit.coordination.leader.test_new_leader import LocalLeader
@@ -30,12 +31,16 @@ class Fleet(LocalLeader):
         )
         self.scheduler = Scheduler(self.dispatcher)
         self.populator = Populator(self.dispatcher, **populator)
-        self.applier = Applier(self.dispatcher, self.scheduler, self.populator.warnings_about)
+        self.applier = Applier(self.dispatcher, self.scheduler, self.populator)
         await self.dispatcher.begin_term()
 
     async def define(self, text, *, dry_run=False, **roots):
         folders = {name: {"working_dir": root} for name, root in roots.items()}
         return await self.applier.apply(Kinds.parse(text).with_folders(folders), dry_run=dry_run)
+
+    async def revert(self, version, *, dry_run=False, key=None):
+        kinds, revert = await self.applier.stored(version), Revert(version, key or new_key())
+        return await self.applier.apply(kinds, dry_run=dry_run, replace=True, revert=revert)
 
     async def submit(self, **body):
         response = await self.dispatcher.submitter.submit([body], batch=False, key="", digest="")

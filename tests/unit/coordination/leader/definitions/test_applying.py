@@ -135,11 +135,11 @@ async def test_file_without_its_folder_keeps_the_earlier_one_and_says_so(fleet):
 async def test_folder_is_kept_and_copied_while_the_definition_names_it(fleet):
     files = fleet.reader.files
     await fleet.define(WITH_CODE, game=OLD)
-    await fleet.define(WITH_CODE, game=NEW)
-    assert (files.needed([OLD, NEW]), files.wanted_copies("", 9)) == ({NEW}, [(NEW, 0)])
+    for text in (WITH_CODE, f"{WITH_CODE} # edited"):
+        await fleet.define(text, game=NEW)
+    assert (files.needed([OLD, NEW]), files.wanted_copies("", 9)) == ({OLD, NEW}, [(OLD, 0), (NEW, 0)])
     assert [*map(str, files.owners.of_trees([NEW]))] == ["folder game of the applied jobs.yaml"]
-    await fleet.applier.return_to_files(dry_run=False)
-    assert not files.needed([OLD, NEW])
+    assert [*map(str, files.owners.of_trees([OLD]))] == ["folder game (version 1) of the applied jobs.yaml"]
 
 
 async def test_removed_parts_stop_but_their_jobs_can_still_be_found(fleet):
@@ -185,7 +185,7 @@ async def test_nothing_is_applied_while_a_voter_might_ignore_it(fleet):
 async def test_leader_that_cannot_read_the_definition_leads_without_its_file_and_keeps_the_schedules(fleet):
     await fleet.define(numbered(1))
     later = Applied(2, 0, None, "kinds: {play: {of_a_later_release: 1}}", {})
-    fleet.apply(c.ChangeAccess(fleet.clock.now, changes_for(later, [], replaced=None)))
+    fleet.apply(c.ChangeAccess(fleet.clock.now, changes_for(later, [], {}, replaced=None)))
     await fleet.elect(numbered(7))
     fleet.clock.advance(MINUTE)
     await fleet.turn()
