@@ -13,7 +13,7 @@ PROGRAMS = Path(__file__).with_name("learning_programs")
 
 def test_guide_makes_both_sizes_learn_and_its_roll_back_lasts():
     with Page("docs/operating/self-play.md") as page:
-        (jobs, _, _), (start, apply, watch, roll_back, _) = page.take("yaml"), page.take("bash")
+        (jobs, _, _), (start, apply, watch, _, roll_back, _) = page.take("yaml"), page.take("bash")
     with Lab() as lab:
         operator = Operator(lab)
         lab.laptop.write({"jobs.yaml": jobs, **{f"game/{file.name}": file.read_text() for file in PROGRAMS.iterdir()}})

@@ -18,7 +18,7 @@ EVALUATE = "command: [python3, evaluate.py]"
 @pytest.fixture(scope="module")
 def after_guide() -> Iterator[Operator]:
     with Page("docs/operating/self-play.md") as page:
-        (_, _, jobs), (start, apply, watch, _, first_model) = page.take("yaml"), page.take("bash")
+        (_, _, jobs), (start, apply, watch, _, _, first_model) = page.take("yaml"), page.take("bash")
     with Lab() as lab:
         operator = Operator(lab)
         lab.laptop.write({"jobs.yaml": jobs})

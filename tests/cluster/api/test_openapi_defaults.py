@@ -25,6 +25,7 @@ BODIES: dict[str, list[dict[str, Any]]] = {
     "/worker/fail": [{**ATTEMPT, "error": "failed"}, {"items": [{**ATTEMPT, "error": "failed"}]}],
     "/confinement": [{"allow": "n9"}],
     "/definition": [{"text": "kinds: {}"}],
+    "/definition/revert": [{"version": 1}],
     "/alerts": [{"name": "backup"}],
     "/alerts/clear": [{"name": "backup"}],
     "/schedules": [{"name": "yearly", "cron": "@yearly", "job": JOB}],

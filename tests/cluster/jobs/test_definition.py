@@ -1,5 +1,6 @@
 """``p2pctl jobs apply`` and ``/definition`` on real nodes."""
 
+import signal
 import subprocess
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.platforms.builds import SIXTH_RELEASE, node_prefix
 
 TEXT = """# Züge
 kinds:
@@ -75,6 +77,14 @@ def test_command_and_archive_change_the_code_of_new_jobs_alike(worker, project):
     assert post(worker, project, "tar cz config game")[0] == 200
     assert play(worker) == "later 2\n"
 
+    newest, first = apply(worker, project, "--history").out.split("\nversion ")[:2]
+    assert "(in force)" in newest and "  ~ kinds.play.params.games: 1 -> 2\n  ~ file ../game/play" in newest
+    version = first.partition(",")[0]
+    assert apply(worker, project, "--show", "--version", version).out == TEXT
+    assert apply(worker, project, "--revert", version).out.endswith("is in force; replaced 0 waiting jobs\n")
+    assert play(worker) == "first 1\n"
+    assert "no version 99 among the last 10" in apply(worker, project, "--revert", "99").err
+
     assert "- kinds.play\n" in apply(worker, project, "--reset").out
     assert worker.request("POST", "/jobs", {"kind": "play"})[0] == 422
 
@@ -119,8 +129,14 @@ def test_command_names_the_line_of_its_file(worker, project, line):
 
 
 def test_definition_and_its_code_survive_a_backup_and_the_replacement_of_every_machine(project):
-    """No job has used the folder, so only the definition keeps it."""
-    with NodeProcess(project / "first", ["--no-populate", "--no-worker"]) as first:
+    """No job has used the folder, so only the history keeps it. Release 0.5.0 has applied the first version."""
+    old = node_prefix(SIXTH_RELEASE, project / "old")
+    with NodeProcess(project / "first", ["--no-populate", "--no-worker"], prefix=old) as first:
+        assert apply(first, project, "config/jobs.yaml").code == DONE
+        first.kill(signal.SIGTERM)
+        first.prefix = []
+        first.start()
+        write_program(project, "later")
         assert apply(first, project, "config/jobs.yaml").code == DONE
         assert p2pctl("cluster", "backup", project / "backup", via=first).code == DONE
     second = NodeProcess(project / "second", ["--no-populate", "--no-worker"])
@@ -129,6 +145,9 @@ def test_definition_and_its_code_survive_a_backup_and_the_replacement_of_every_m
     with second, third:
         assert p2pctl("nodes", "drain", "n1", "--remove", via=third).code == DONE
         second.kill()
+        assert play(third) == "later 1\n"
+        assert apply(third, project, "--history").out.endswith("  its changes were not recorded\n")
+        assert "version 3 is in force" in apply(third, project, "--revert", "1").out
         assert play(third) == "first 1\n"
 
 
