@@ -138,7 +138,7 @@ class Operations:
         self._limits, self._join_at = limits, join_at or ""
         self._node_status = node_status
         self._scheduler = scheduler
-        self.applier = Applier(dispatcher, scheduler, populator.warnings_about)
+        self.applier = Applier(dispatcher, scheduler, populator)
         self._queue_stats, self._leader_events = queue_stats, leader_events
         self._depth = Depth()
         self.stalls = Stalls(dispatcher, gpu_idle_seconds=gpu_idle_seconds)

@@ -11,7 +11,8 @@ from __future__ import annotations
 import asyncio
 import secrets
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from http import HTTPStatus
 
@@ -122,11 +123,26 @@ class Populator:
         return await self._one_by_one(force=force, by_hand=True)
 
     async def _one_by_one(self, *, force: bool, by_hand: bool) -> int:
-        """Serializes calls, because two concurrent ones would fill the queue twice."""
+        async with self._exclusively():
+            return await self._populate(force=force, by_hand=by_hand)
+
+    @asynccontextmanager
+    async def suspended(self) -> AsyncIterator[None]:
+        """Submits nothing while its jobs are withdrawn, and replaces them immediately afterwards."""
+        async with self._exclusively():
+            try:
+                yield
+            finally:
+                self._added_at.clear()  # the queue knows which kinds need not wait for `every_seconds`
+                self.loops.on_ready()
+
+    @asynccontextmanager
+    async def _exclusively(self) -> AsyncIterator[None]:
+        """Serializes turns, because two concurrent ones would fill the queue twice."""
         while not self._filling.acquire(blocking=False):  # noqa: ASYNC110 - the holder may be on another loop
             await asyncio.sleep(WAIT_SECONDS)
         try:
-            return await self._populate(force=force, by_hand=by_hand)
+            yield
         finally:
             self._filling.release()
 

@@ -52,6 +52,7 @@ class AnyRecord(_Sources, total=False):
     resumed_with: list[str]
     unconfined_on: list[str]
     confined_because: str
+    definition_version: int
     published: int
     outputs: list[LeftFiles]
     files_deleted: FilesDeleted

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from coordination.jobs.series import KEY_PREFIX, Series
-from coordination.queue.versions import keeping
+from coordination.queue.versions import keeping, withdrawing
 from coordination.queue.versions.failures import marked_job
 from coordination.queue.versions.series import count_unused, last_used
 
@@ -61,6 +61,8 @@ class SeriesReads:
         self.last_used = partial(last_used, run)
         self.marked_job = partial(marked_job, run)
         self.surplus = partial(keeping.surplus, run)
+        self.populated_jobs = partial(withdrawing.unfinished_jobs, run)
+        self.may_withdraw = partial(withdrawing.may_withdraw, run)
 
     def keys(self, kind: str) -> list[str]:
         """Includes the series of earlier definitions."""

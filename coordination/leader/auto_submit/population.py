@@ -66,7 +66,8 @@ class KindCounts:
     """What the queue says about one kind."""
 
     unfinished: int = 0
-    submitted_ever: int = 0
+    submitted_ever: int = 0  # without those that were `replaced`
+    replaced: int = 0  # their seeds are not used again
     since_added: float = math.inf  # seconds since the populator last added some
     whole: SeriesState = field(default_factory=SeriesState)  # without a trigger, the failures of the kind as a whole
     series: Mapping[str, SeriesState] = field(default_factory=dict)  # by key; without a trigger, those with trouble
@@ -110,7 +111,7 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
     variants = have.series if rule.vary and not force else {}
     room = {key: int(not state.pause_left) for key, state in variants.items() if state.is_paused}
     room |= {key: 0 for key, state in have.series.items() if state.held}
-    jobs = _next_jobs(name, kind, rule, have.submitted_ever, min(lacking, MAX_ADDED_AT_ONCE), room)
+    jobs = _next_jobs(name, kind, rule, have, min(lacking, MAX_ADDED_AT_ONCE), room)
     troubles = {
         key: trouble
         for key, state in have.series.items()
@@ -121,12 +122,12 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
 
 
 def _next_jobs(
-    name: str, kind: Kind, rule: Populate, first: int, lacking: int, room: dict[str, int]
+    name: str, kind: Kind, rule: Populate, have: KindCounts, lacking: int, room: dict[str, int]
 ) -> list[dict[str, Any]]:
     """`room` limits the jobs of some series. A job that its series cannot take goes to the next one that can."""
     jobs: list[dict[str, Any]] = []
     cycle = min(math.prod(map(len, rule.vary.values())), MAX_TRIGGERS)
-    place = first
+    place = have.submitted_ever
     skipped = 0
     while len(jobs) < lacking and skipped < cycle:
         params = _varied(rule, place)
@@ -138,7 +139,7 @@ def _next_jobs(
         if key in room:
             room[key] -= 1
         skipped = 0
-        jobs.append(job_of(name, kind, params, first + len(jobs)))
+        jobs.append(job_of(name, kind, params, have.submitted_ever + have.replaced + len(jobs)))
     return jobs
 
 
@@ -152,7 +153,7 @@ def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: 
         number = have.submitted_ever + len(jobs)
         wait = f"{number} of {total} ever" if total is not None and number >= total else wait_of(state, rule, force)
         if not wait:
-            jobs.append(job_of(name, kind, combinations[key], number))
+            jobs.append(job_of(name, kind, combinations[key], number + have.replaced))
         notes[key] = _about(name, key, wait or "a job was submitted")
     problems = (_about(name, key, trouble) for key, state in states.items() if (trouble := trouble_of(state)))
     return Wanted(name, jobs, _explained(list(notes.values())), problems=tuple(problems))
@@ -205,7 +206,7 @@ class PopulatorTarget(TypedDict):
     pending: Annotated[int, says("target number of unfinished jobs; 0 for a kind with `populate.after`")]
     unfinished: Annotated[int, says("current number of unfinished jobs")]
     total: Annotated[int | None, says("limit on the total number of jobs; null: no limit")]
-    submitted: Annotated[int, says("total number of jobs submitted, by any user")]
+    submitted: Annotated[int, says("total number of jobs submitted by any user, without replaced ones")]
     every_seconds: Annotated[float, says("minimum interval between two refills")]
 
 

@@ -249,6 +249,9 @@ def test_definition(api: Described) -> None:
     assert api.ask("POST", "/definition?dry_run=1", {"text": "kinds: {selfplay: {}}"})["changes"]
     assert api.ask("POST", "/definition", {"text": text})["version"] == 1
     api.ask("POST", "/definition", {"text": "kinds: 7"}, status=422)
+    assert api.ask("POST", "/definition/revert", {"version": 1})["replaced"] == 0
+    api.ask("POST", "/definition/revert", {"version": 2}, status=404)
+    assert api.ask("GET", "/definition/history")["versions"][0]["in_force"]
     assert api.ask("DELETE", "/definition")["version"] == 0
     no_more_games(api)
 

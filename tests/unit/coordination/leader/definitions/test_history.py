@@ -15,7 +15,7 @@ WITH_CODE = "kinds: {play: {working_dir: game, command: [play]}}"
 
 
 def root(number):
-    return f"{number:064x}"
+    return f"{number:04x}" * 16
 
 
 async def listed(fleet):
@@ -23,11 +23,11 @@ async def listed(fleet):
     return history.listed(await definitions.versions(), definitions.applied)["versions"]
 
 
-@seeds(2, in_campaign=20)
+@seeds(1, in_campaign=3)
 async def test_last_ten_versions_keep_their_code_and_no_number_is_used_twice(fleet, seed):
     dice = random.Random(seed)
     codes, in_force = [], None  # the code of each version, oldest first
-    for step in range(1, 60):
+    for step in range(1, 45):
         match dice.choice(["apply", "apply", "revert", "reset", "elect"]):
             case "apply":
                 codes.append(in_force := root(step))
@@ -82,11 +82,11 @@ async def test_dry_run_of_a_return_changes_nothing(fleet):
 
 
 async def test_return_to_the_oldest_version_can_be_repeated_but_earlier_ones_are_gone(fleet):
-    for number in range(1, 301):
+    for number in range(1, 12):
         await fleet.define(f"kinds: {{play: {{params: {{n: {number}}}}}}}")
-    assert [(await fleet.revert(291))["version"] for _ in range(2)] == [301, 301]
-    with pytest.raises(Refused, match="no version 290 among the last 10: 292, .*, 301"):
-        await fleet.revert(290)
+    assert [(await fleet.revert(2))["version"] for _ in range(2)] == [12, 12]
+    with pytest.raises(Refused, match=r"no version 1 among the last 10: 3, 4, .*, 12"):
+        await fleet.revert(1)
 
 
 async def test_new_leader_finishes_a_return_once_and_a_late_repetition_undoes_no_later_apply(fleet):

@@ -7,7 +7,11 @@ import pytest
 from coordination.jobs.kinds import Kinds
 from coordination.queue import commands as c
 
-PLAYERS = "kinds: {play: {command: [%s], keep: 12, populate: {%s}}, other: {command: [same], populate: {pending: 1}}}"
+PLAYERS = """
+kinds:
+  play: {command: [%s], params: {n: 0, seed: 0}, keep: 12, populate: {%s}}
+  other: {command: [same], populate: {pending: 1}}
+"""
 TRIGGERED = """
 kinds:
   infer:
