@@ -9,6 +9,7 @@ import pytest
 from tests.lab.checkouts import Operator
 from tests.lab.lab import Lab, eventually
 from tests.support.sources.documents import Page
+from tests.support.warned_jobs import warned
 
 campaign = pytest.mark.campaign("unattended")
 TICK = """  tick: {cron: "* * * * *", job: {command: [sh, -c, 'echo $P2P_JOB_ID >> ~/ticks'], priority: 90}}\n"""
@@ -33,6 +34,7 @@ def test_guide_keeps_three_checkouts_playing_with_the_newest_model(after_guide):
     assert [model["games"] for model in operator.reports("training")][:2] == [60, 120]
     assert [game["generation"] for game in operator.reports("selfplay")][:6] == [1, 1, 1, 2, 2, 2]
     assert eventually(lambda: operator.reports("evaluation"))[0]["generation"] >= 1
+    assert warned(operator.get("/jobs?state=completed")["jobs"]) == {}
     for host in operator.hosts:
         assert operator.get("/populator", host)["is_healthy"]
         assert operator.get("/nodes")["nodes"][host]["address"] == f"{operator.lab[host].address}:8770"
