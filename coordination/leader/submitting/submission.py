@@ -254,13 +254,10 @@ class Submission:
             carried[provenance.TEMPLATE] = template
         if self._indirect:
             carried[provenance.INDIRECT] = True
-<<<<<<< HEAD
         if self._by != "user":
             carried[RECURRING] = True
-=======
         if self._definition_version and (name != "command" or self._by != "user") and not spec.rerun_of:
             carried[provenance.DEFINITION_VERSION] = self._definition_version
->>>>>>> next
         if mark := named_files.mark_of(spec, name, kind, self._by):
             if mark["by"] == "populator":
                 mark["definition"] = definition_digests.of_kind(self._kinds, name)
