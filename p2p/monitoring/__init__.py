@@ -1,1 +1,1 @@
-"""Reports on a node: `status` for users and other nodes, `prometheus`, `alerting`, `drift` and `tracing`."""
+"""Reports on a node: `status` for users and other nodes, `prometheus`, `alerting`, `history`, `drift` and `tracing`."""

@@ -17,7 +17,7 @@ from coordination.reads.history.response import History
 from coordination.reads.reader import QueueReader
 from tests.simulation.world import Violation
 
-MOST_BYTES = 2_000_000  # for this fleet, with every table at its limit
+MOST_BYTES = 4_000_000  # this fleet has 20 subjects, each with at most 880 steps of about 200 bytes on disk
 _ENDS = {EventType.WORK_COMPLETED: "completed", EventType.WORK_FAILED: "failed", EventType.WORK_RETRIED: "retried"}
 _MOST_ROWS = {  # of one group
     "history_steps GROUP BY subject": sum(tier.most_steps for tier in TIERS),

@@ -5,7 +5,7 @@ import pytest
 from coordination.alert_catalogue import FAILURE_RATE, NODE_DEAD
 from coordination.alerts import AlertBook
 from coordination.errors import OutcomeUnknown
-from coordination.leader.files.reports import FilesReport
+from coordination.leader.files.holders import FilesReport
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import GpuOffer, Offer
