@@ -19,7 +19,7 @@ from p2p.cli.jobs import row_notes
 from p2p.cli.output import archive_status, terminal
 from p2p.cli.output import cluster as show
 from p2p.system.background import Background
-from p2p.system.errors import CliError
+from p2p.system.errors import CliError, Usage
 
 app = typer.Typer()
 STATUS_CONNECTIONS = 3  # for the voters, the alerts and the archive
@@ -27,12 +27,28 @@ JOBS_CHECKED = 100  # for warnings; the list starts with the running ones
 
 
 @command(app, "status")
-def status(call: Call) -> Answer:
+def status(
+    call: Call,
+    since: Annotated[
+        str | None,
+        option("--since", "WHEN", "Summarize the period since an age such as 7d, or a time such as 2026-01-31T08:00."),
+    ] = None,
+    whole: Annotated[bool, flag("--all", "With --since, show everything instead of one screen.")] = False,
+) -> Answer:
     """Show each node's role, state and replication lag.
 
     Works without a leader. LAG is the number of journal entries that a node's replica of the queue is behind, and JOBS
     is the number of jobs running on the node. On a terminal, recent jobs with warnings are listed too.
+
+    With --since, show what happened instead: how busy the GPUs were, the work of each kind, the current models, the
+    deploys and the incidents.
     """
+    if since is not None:
+        from p2p.cli.commands import summary  # the plain status starts faster without it
+
+        return summary.summarize(call, since, whole=whole)
+    if whole:
+        raise Usage("--all needs --since", "p2pctl status --since 7d --all")
     client = call.client()
     shows_jobs = terminal.is_terminal(sys.stdout) and not call.as_json
     client.open_ahead(row_notes.MOST_ARRAYS if shows_jobs else STATUS_CONNECTIONS)

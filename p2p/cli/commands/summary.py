@@ -1,0 +1,40 @@
+"""``status --since``: what happened in a period."""
+
+from __future__ import annotations
+
+from typing import cast
+from urllib.parse import urlencode
+
+from config import units
+from coordination.reads.summary import screen
+from coordination.reads.summary.response import Summary
+from p2p.cli.call import Answer, Call
+from p2p.system.errors import Failed, Usage
+
+
+def summarize(call: Call, since: str, *, whole: bool) -> Answer:
+    """Raises Usage or Failed."""
+    query = urlencode({"since": _for_node(since)})
+    try:
+        summary = cast(Summary, call.client().get(f"/summary?{query}"))
+    except Failed as error:
+        if error.status == 404:
+            older = "--since: this node or the leader runs an older release, which keeps no history"
+            raise Failed(older, "upgrade the cluster, or run p2pctl status without --since", status=404) from None
+        if error.field == "since":
+            raise Usage(f"--{error.sentence}") from None
+        raise
+    return Answer(summary, screen.render(summary, None, whole=whole, how_to_see_all="add --all."))
+
+
+def _for_node(since: str) -> str:
+    """The node gets a duration as it is, because the clocks may differ. It cannot know this machine's time zone."""
+    try:
+        units.seconds(since)
+    except units.InvalidValue:
+        try:
+            return f"{units.moment(since, None):.0f}"
+        except units.InvalidValue:
+            forms = "an age such as 7d, or a time such as 2026-01-31T08:00"
+            raise Usage(f"--since: must be {forms}, not {since[:40]!r}") from None
+    return since
