@@ -26,6 +26,7 @@ from p2p.api.routes import (
     node,
     package_settings,
     peer,
+    summary,
     withheld_variables,
 )
 from p2p.api.routes.access import audit, authority, cluster_token, confinement, invites, quotas, removal, secrets, users
@@ -173,7 +174,7 @@ def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
         directory, files, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, drift, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, confinement, users, invites, specs, dashboard, untrusted, package_settings,
-        withheld_variables, definition, fleet_history, named_downloads,
+        withheld_variables, definition, fleet_history, named_downloads, summary,
     )  # fmt: skip
     tables = [*(part.routes for part in parts), *of_features]
     return [route for table in tables for route in table]

@@ -84,7 +84,8 @@ def _head(summary: r.Summary, zone: tzinfo | None) -> Iterator[str]:
         yield f"From {start_text} to {_time(until, zone)} {zone_name} ({duration(until - start)}): {incidents}."
     if summary["as_of"]["consistency"] == "stale":
         age = summary["as_of"]["age_seconds"]
-        yield f"No leader has confirmed this. It is a node's copy, {'of unknown age' if age is None else f'{span(age)} old'}."
+        how_old = "of unknown age" if age is None else f"{span(age)} old"
+        yield f"No leader has confirmed this. It is a node's copy, {how_old}."
     if use := summary["use"]:
         yield from wrapped("", _use(use), indent=2)
 
@@ -179,7 +180,7 @@ def _changes(summary: r.Summary, zone: tzinfo | None, *, whole: bool) -> Section
 def _deploy(change: DefinitionChange) -> str:
     if change["version"] is None:
         return "the definition was reset to the nodes' files"
-    if earlier := change.get("reverted_to"):
+    if earlier := change["reverted_to"]:
         return f"definition {change['version']}, a return to definition {earlier}, was applied"
     return f"definition {change['version']} was applied"
 

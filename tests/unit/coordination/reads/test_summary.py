@@ -153,7 +153,9 @@ def test_any_history_fits_on_a_screen_stays_text_and_counts_what_it_omits(seed):
             for kind in range(kinds)
         ]
         + [work("varied", [step(1, 1)], size=f"{size}{rng.choice(TEXTS)}") for size in range(variants)],
-        definitions=[{"at": START + n, "version": n, "user": rng.choice(TEXTS)} for n in range(changes)],
+        definitions=[
+            {"at": START + n, "version": n, "user": rng.choice(TEXTS), "reverted_to": None} for n in range(changes)
+        ],
         incidents=[
             incident(n, rng.random() * 300 * DAY, rng.choice(TEXTS)[:200], rng.choice(TEXTS)) for n in range(incidents)
         ],
