@@ -14,15 +14,15 @@ from p2p.system.errors import Failed, Usage
 
 def summarize(call: Call, since: str, *, whole: bool) -> Answer:
     """Raises Usage or Failed."""
-    query = urlencode({"since": _for_node(since)})
+    value = _for_node(since)
     try:
-        summary = cast(Summary, call.client().get(f"/summary?{query}"))
+        summary = cast(Summary, call.client().get(f"/summary?{urlencode({'since': value})}"))
     except Failed as error:
         if error.status == 404:
             older = "--since: this node or the leader runs an older release, which keeps no history"
             raise Failed(older, "upgrade the cluster, or run p2pctl status without --since", status=404) from None
         if error.field == "since":
-            raise Usage(f"--{error.sentence}") from None
+            raise Usage(f"--since: {error.sentence.replace(value, since)}") from None
         raise
     return Answer(summary, screen.render(summary, None, whole=whole, how_to_see_all="add --all."))
 
