@@ -52,7 +52,10 @@ class AnyRecord(_Sources, total=False):
     resumed_with: list[str]
     unconfined_on: list[str]
     confined_because: str
+    definition_version: int
     published: int
+    recurring: bool
+    not_published: str
     outputs: list[LeftFiles]
     files_deleted: FilesDeleted
     depends_on: list[str]
