@@ -84,7 +84,7 @@ class Described:
         fitting = []
         for known, template in self.operations:
             pattern = re.sub(r"\\\{\w+\\\}", "[^/]+", re.escape(template))
-            if "/files/" in template:
+            if "/files/" in template or template.startswith("/download/"):
                 pattern = pattern.removesuffix("[^/]+") + ".+"
             if known == method and re.fullmatch(pattern, path):
                 fitting.append(template)

@@ -85,7 +85,7 @@ def _head(summary: r.Summary, zone: tzinfo | None) -> Iterator[str]:
     if summary["as_of"]["consistency"] == "stale":
         age = summary["as_of"]["age_seconds"]
         how_old = "of unknown age" if age is None else f"{span(age)} old"
-        yield f"No leader has confirmed this. It is a node's copy, {how_old}."
+        yield f"No leader confirmed this in time, so it comes from a node's copy, {how_old}."
     if use := summary["use"]:
         yield from wrapped("", _use(use), indent=2)
 

@@ -193,6 +193,10 @@ def test_job_outputs_and_named_files(api: Described) -> None:
     api.ask("POST", "/files", {**body, "root": "ab" * 32}, status=409)
     assert api.ask("GET", "/files?prefix=data")["files"][0]["nodes"] == ["n1"]
     assert api.ask("GET", "/files/data/x@1")["versions"][0]["root"] == left["root"]
+    api.ask("GET", "/download/data/x")
+    api.ask("GET", "/download/data/x@1", status=206, headers={"Range": "bytes=1-2"})
+    assert [row["name"] for row in api.ask("GET", "/summary", headers={"Accept": "application/json"})["names"]]
+    assert "data/x" in api.ask("GET", "/summary?since=7d&all=1")
     assert api.ask("GET", "/missing-files")["missing"] == []
     assert api.ask("GET", "/file-usage")["names"] == [{"name": "data/x", "versions": 1, "size": left["size"]}]
     assert api.ask("POST", "/delete-job-files", {"ids": [job]})["jobs"] == 1
