@@ -3436,6 +3436,20 @@ FAULTS: dict[str, Fault] = {
         "for node in reversed(self._waiting):",
         "tests/unit/p2p/filestore/test_evacuation.py::test_bundles_begin_with_the_trees_that_no_staying_node_has",
     ),
+    "a follower remembers every empty lane": Fault(
+        "860a7140",
+        "coordination/queue/pending_lanes.py",
+        "self._resized.clear()\n        self._forget_old_changes()",
+        "self._resized.clear()",
+        "tests/unit/coordination/queue/test_pending_lanes.py::test_empty_lanes_are_forgotten_although_nobody_asks_for_the_changes",
+    ),
+    "an outage withdraws the day of warning": Fault(
+        "b7c39721",
+        "coordination/leader/file_expiry.py",
+        " or self._awaits_node()",
+        "",
+        "tests/unit/coordination/leader/test_retention.py::test_warning_continues_while_the_node_that_needs_space_is_away",
+    ),
     "port-forward misses a signal": Fault(
         "d21a9c19",
         "p2p/features/services/commands.py",
