@@ -6,7 +6,7 @@ result reflects the entries that this node has applied. The API layer decides wh
 
 - `job_list`, `ended_jobs` and `failed_attempts` list and count jobs.
 - `files` reports stored files, `experiments` metrics and results, and `timeline` where a job's time went.
-- `history` reports the work and the incidents of the past year.
+- `history` reports the work and the incidents of the past year, and `summary` condenses them to one screen.
 - `progress`, `trace` and `error_groups` compute reports from records, without any I/O.
 - `tries` defines the records by which `coordination.scheduling.blame` judges nodes.
 

@@ -197,6 +197,7 @@ def test_job_outputs_and_named_files(api: Described) -> None:
     api.ask("GET", "/download/data/x@1", status=206, headers={"Range": "bytes=1-2"})
     assert [row["name"] for row in api.ask("GET", "/summary", headers={"Accept": "application/json"})["names"]]
     assert "data/x" in api.ask("GET", "/summary?since=7d&all=1")
+    assert api.ask("GET", "/history?since=7d")["publications"]
     assert api.ask("GET", "/missing-files")["missing"] == []
     assert api.ask("GET", "/file-usage")["names"] == [{"name": "data/x", "versions": 1, "size": left["size"]}]
     assert api.ask("POST", "/delete-job-files", {"ids": [job]})["jobs"] == 1
