@@ -63,7 +63,8 @@ def table(rows: Sequence[Sequence[str]], *, numeric: Collection[int], most_first
 
 def wrapped(start: str, text: str, *, indent: int, most_lines: int | None = None) -> list[str]:
     """The text after `start`, continued on indented lines."""
-    lines, rest = [], " ".join(plain(text).split())
+    lines: list[str] = []
+    rest = " ".join(plain(text).split())
     while width(start + rest) > COLUMNS and len(lines) + 1 != most_lines:
         end = COLUMNS - width(start)
         while width(start + rest[:end]) > COLUMNS:
