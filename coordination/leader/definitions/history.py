@@ -31,7 +31,7 @@ class DefinitionVersion(Summary):
     version: int
     in_force: bool
     applied_at: At
-    user: Annotated[str | None, says("who has applied it; null in a cluster without users")]
+    user: Annotated[str | None, says("who has applied it; null if the caller had no name")]
     reverted_to: Annotated[int | None, says("the version to which it has returned, if any")]
     changes_known: Annotated[bool, says("false if an earlier release has stored it without its changes")]
 

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from coordination.errors import OutcomeUnknown, Refused
+from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.kinds import Kinds
 from coordination.leader.definitions import history
 from coordination.queue import commands as c
@@ -71,6 +71,17 @@ async def test_version_lists_its_changes_up_to_a_limit(fleet):
         ("change", "game/play"),
     ]
     assert large["unlisted_changes"] == 5_000 - len(large["changed_files"]) > 0
+
+
+async def test_rejected_applies_and_returns_that_change_nothing_push_no_version_out(fleet):
+    for number in (1, 2, 1):
+        await fleet.define(WITH_CODE, game=root(number))
+    for _ in range(10):
+        with pytest.raises(InvalidInput):
+            await fleet.define("kinds: {play: {populate: {pending: 1}}}")
+        plan = await fleet.revert(1)
+        assert (plan["version"], plan["changes"]) == (3, [])
+    assert [found["version"] for found in await listed(fleet)] == [3, 2, 1]
 
 
 async def test_dry_run_of_a_return_changes_nothing(fleet):

@@ -1,6 +1,7 @@
 """Which jobs a change of the definition replaces, and that replacing them costs nothing."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -119,11 +120,15 @@ async def test_submission_that_is_under_way_is_replaced_too(fleet):
             await may_commit.wait()
         return await propose(command)
 
-    def suspended(suspend=fleet.populator.suspended):
-        asyncio.get_running_loop().call_soon(may_commit.set)
-        return suspend()
+    def acquire(*, blocking):
+        """The submission commits only once the return waits for it."""
+        if is_proposed.is_set():
+            may_commit.set()
+        return lock.acquire(blocking=blocking)
 
-    fleet.dispatcher.propose, fleet.populator.suspended = delayed, suspended
+    lock = fleet.populator._filling
+    fleet.populator._filling = SimpleNamespace(acquire=acquire, release=lock.release)
+    fleet.dispatcher.propose = delayed
     turn = asyncio.create_task(fleet.populate())
     await is_proposed.wait()
     assert (await fleet.revert(1))["replaced"] == 2
