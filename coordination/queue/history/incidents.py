@@ -92,7 +92,7 @@ def _close(run: Run, key: tuple[str, str, str], now_ms: int) -> None:
     )
     ended = [_Ended(*row) for row in run(f"{_ENDED} {_SUBJECT} ORDER BY n", key).fetchall()]
     if len(ended) > MOST_OF_SUBJECT:
-        _merge(run, *min(pairwise(ended), key=lambda pair: _length_for_age(*pair, now_ms)))
+        _merge(run, *min(pairwise(ended), key=lambda pair: _length_for_age(pair[0], pair[1], now_ms)))
 
 
 def _length_for_age(first: _Ended, second: _Ended, now_ms: int) -> float:

@@ -149,7 +149,7 @@ class Recording:
             spec = specs.parsed(self._run("SELECT spec FROM jobs WHERE seq = ?", (job.seq,)).fetchall()[0][0])
         mark = place_of(spec)
         if mark is not None and mark["by"] == POPULATOR:
-            submitter = POPULATOR
+            submitter: str = POPULATOR
         elif (schedule := self._schedule_of(job.seq)) is not None:
             submitter = f"{SCHEDULE} {schedule}"
         else:

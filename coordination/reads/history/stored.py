@@ -46,7 +46,8 @@ class HistoryReads:
         start = run("SELECT at_ms, dropped_until_ms FROM history_start", ()).fetchall() or [(None, 0)]
         subjects = run("SELECT id, type, name, variant, submitter FROM history_subjects", ()).fetchall()
         return Stored(
-            *start[0],
+            started_ms=start[0][0],
+            dropped_until_ms=start[0][1],
             subjects={id: Subject(*columns) for id, *columns in subjects},
             steps=[row for tier in reversed(range(len(TIERS))) for row in run(_STEPS, (tier, since_ms))],
             moments=run(_MOMENTS, (since_ms,)).fetchall(),
