@@ -16,6 +16,7 @@ from tests.support.platforms.checkout import checkout, on_free_ports
 from tests.support.ports import free_port
 from tests.support.sources.documents import SECONDS, Page, run
 
+BOARD_SIZES = re.compile(r'--size, "{size}", |-{size}|, vary: {size: .*?}|"| +#.*')
 TUTORIAL = "docs/getting-started/tutorial.md"
 SLOW = "-- python train.py --pause 3"
 # The first attempt cannot finish before it is killed. The second one waits only until `run` has reported it.
@@ -49,6 +50,8 @@ def test_readme_commands_work(tmp_path: Path) -> None:
     with Page("README.md") as page, checkout(tmp_path) as here:
         first, fleet, _by_hand = page.take("bash")
         assert "p2pctl fleet up" in fleet  # tests/lab/test_fleet_page.py runs it
+        guide = Page("docs/operating/self-play.md").take("yaml")[0]  # tests/lab/test_learning_fleet.py runs it
+        assert page.take("yaml") == [BOARD_SIZES.sub("", guide)]
         move_default_port(here)
         script = first.replace("scripts/test ", "scripts/test -n 0 tests/unit/p2p/raft/test_quorum.py ")
         output = run(f"{script}scripts/p2pctl node stop; scripts/demo --help", here, XDG_STATE_HOME=f"{here}/state")
