@@ -8,19 +8,25 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from functools import reduce
 from math import fsum
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from coordination.queue.history import incidents, moments, subjects, totals
 from coordination.queue.history.steps import TIERS
 from coordination.queue.history.subjects import OTHERS, Subject
 from coordination.queue.history.totals import Totals
 from coordination.reads.history import response as r
-from coordination.reads.history.stored import Stored
+from coordination.reads.history.stored import HistoryReads, Stored
 from coordination.reads.masking import masked_text
-from coordination.reads.reader import QueueReader
 from coordination.wording import count, few
 
-Ask = Callable[[Callable[[QueueReader], Stored]], Awaitable[Stored]]
+
+class Reader(Protocol):
+    """A `QueueReader`, which imports this package."""
+
+    history: HistoryReads
+
+
+Ask = Callable[[Callable[[Reader], Stored]], Awaitable[Stored]]
 Steps = dict[int, Totals]  # by their start, oldest first
 
 SLACK_MS = 1_000  # between the times at which a request's `since` and `until` are taken
