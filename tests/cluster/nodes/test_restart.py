@@ -34,6 +34,7 @@ def test_killed_node_returns_to_its_checkout_from_the_home(tmp_path, release):
     for name in ("scripts", "p2p", "coordination", "config"):
         shutil.copytree(ROOT / name, checkout / name)
     (checkout / "config/cluster.yaml").write_text("node_id: n1")
+    (checkout / "config/jobs.yaml").write_text("kinds: {}")  # the earlier releases cannot read the shipped one
     home.mkdir()
     link.symlink_to(checkout)
     node = NodeProcess(checkout)
