@@ -147,7 +147,7 @@ def dashboard(out: Path) -> list[Path]:
 
 
 def fleet(out: Path) -> list[Path]:
-    """See `bench.pictures_dashboard`. It takes a quarter of an hour."""
+    """See `bench.pictures_dashboard`. It takes ten minutes."""
     from bench.pictures_dashboard import fleet
 
     return fleet(out)

@@ -30,7 +30,7 @@ from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms.programs import needs
 
 SETTLE_SECONDS = 360.0  # the period that the charts show
-LEARN_SECONDS = 900.0  # likewise, on the Fleet page
+LEARN_SECONDS = 600.0  # likewise, on the Fleet page
 STEP_SECONDS = 5.0
 WIDTH, HEIGHT = 1280, 860
 ARGUMENTS = ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"]

@@ -69,7 +69,8 @@ DEFINITION = {
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     folder = tmp_path_factory.mktemp("fleet")
     (folder / "jobs.yaml").write_text("kinds: {}")
-    with NodeProcess(folder, ["--jobs-file", str(folder / "jobs.yaml")]) as node:
+    settings = {"populator": {"interval_seconds": 0.5}}
+    with NodeProcess(folder, ["--jobs-file", str(folder / "jobs.yaml")], settings) as node:
         status, applied = node.request("POST", "/definition", {"text": json.dumps(DEFINITION)})
         assert status == 200, applied
 
@@ -95,7 +96,7 @@ def test_dashboard_opens_on_the_fleet_only_if_that_is_what_runs(
     watched.go("#/")
     watched.load()
     expect(watched.page.locator("h1")).to_have_text("Trainings")
-    expect(watched.go("#/jobs?kind=large").get_by_role("rowheader").first).to_have_text("large size=19")
+    expect(watched.go("#/jobs?kind=large").get_by_role("link", name="large size=19")).to_have_count(3)
     expect(watched.go("#/jobs?kind=selfplay").get_by_role("link", name="selfplay", exact=True)).to_have_count(2)
     watched.load(f"{node.url}/dashboard")  # its populator is switched off
     expect(watched.page.locator("h1")).to_have_text("Trainings")

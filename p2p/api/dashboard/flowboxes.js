@@ -82,7 +82,8 @@ function triggerRow({ name, unused, needed }, label, triggers) {
 /** A variant as a cell that fills up towards its trigger. */
 function cell({ params, state, why, triggers }, linkTo) {
   const words = `${inPairs(params)}: ${why || state}`;
-  const node = h("a", { class: state, href: linkTo(params), title: words, "aria-label": words }, { stopped: "×", running: "▸", done: "✓" }[state]);
+  const values = Object.values(params).join();
+  const node = h("a", { class: state, href: linkTo(params), title: words, "aria-label": words }, { stopped: "×", running: "▸", done: "✓" }[state], values.length <= 3 && values);
   node.style.setProperty("--share", `${triggers.length ? 100 * Math.min(...triggers.map(({ unused, needed }) => unused / needed)) : 0}%`);
   return node;
 }

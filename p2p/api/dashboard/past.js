@@ -59,7 +59,7 @@ export function pastOf(history, steps) {
     const marks = [
       ...[...near].filter((name) => promoted.has(name)).flatMap(promotionsOf),
       ...history.drops.filter(({ name }) => near.has(name)).map(({ at, name, version, user }) => ({ type: "roll-back", at, text: `${name}${version ? `@${version}` : ""} dropped${by(user)}` })),
-      ...history.definitions.map(({ at, version, user }) => ({ type: "deploy", at, text: `${version ? `definition ${version}` : "the nodes' files"}${by(user)}` })),
+      ...history.definitions.map(({ at, version, reverted_to, user }) => ({ type: reverted_to ? "roll-back" : "deploy", at, text: `${version ? `definition ${reverted_to ?? version}` : "the nodes' files"}${reverted_to ? " restored" : ""}${by(user)}` })),
     ];
     return marks.sort((a, b) => a.at - b.at);
   }

@@ -84,9 +84,9 @@ export function nameOf(job) {
 }
 
 /** A job's kind and params. A user's job without params is better known by its command, which may be its own. */
-function byKind({ kind = "command", params, recurring }) {
+function byKind({ kind = "command", params, recurring, user }) {
   const pairs = inPairs(params ?? {});
-  return kind !== "command" && (pairs || recurring) ? `${kind} ${pairs}`.trim() : null;
+  return kind !== "command" && (pairs || recurring || user === "populator") ? `${kind} ${pairs}`.trim() : null;
 }
 
 export function attemptOf(job) {

@@ -82,7 +82,7 @@ def title_of(record: AnyRecord) -> str:
     by its command, which may be its own."""
     kind, params = record.get("kind", "command"), record.get("params")
     pairs = [f"{name}={param_text(value)}" for name, value in params.items()] if isinstance(params, dict) else []
-    is_of_kind = kind != "command" and (pairs or record.get("recurring"))
+    is_of_kind = kind != "command" and (pairs or record.get("recurring") or record.get("user") == "populator")
     return name_of(record) or (" ".join([str(kind), *pairs]) if is_of_kind else "")
 
 
