@@ -54,6 +54,8 @@ class AnyRecord(_Sources, total=False):
     confined_because: str
     definition_version: int
     published: int
+    recurring: bool
+    not_published: str
     outputs: list[LeftFiles]
     files_deleted: FilesDeleted
     depends_on: list[str]
