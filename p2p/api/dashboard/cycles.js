@@ -41,7 +41,7 @@ export function ordered({ ids, edges }) {
 }
 
 /** Arranges the result of `ordered` in about `room` pixels of width. `heightsAt(width)` returns each box's height by id. Returns the size, the
- * boxes as {x, y, width, height} by id, the points of each forward edge, and the corners of each back edge. */
+ * most boxes abreast, the boxes as {x, y, width, height} by id, the points of each forward edge, and the corners of each back edge. */
 export function arranged({ ids, forward, back }, room, heightsAt) {
   const flat = (width) => layOut(ids, forward, { along: 1, across: width }, { along: 1, across: GAP.across }); // layer n is from 2n to 2n + 1
   const bare = flat(0);
@@ -59,6 +59,7 @@ export function arranged({ ids, forward, back }, room, heightsAt) {
   const returns = returning(back, boxes, size.across);
   return {
     size: { width: Math.max(size.across, ...returns.flat().map(({ x }) => x + 2)), height: levels.at(-1) },
+    abreast,
     boxes,
     lines: lines.map((points) => points.map(({ along, across }) => ({ along: levels[along], across }))),
     returns,

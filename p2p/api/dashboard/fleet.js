@@ -47,7 +47,7 @@ export function mount(root, { query: first }) {
   const empty = h("section", { class: "card empty", hidden: true }, h("h2", {}, "No recurring work"), h("p", {}, "Give a kind in jobs.yaml a populate: section, or add a loop or a schedule, and apply the file:"), h("pre", { class: "json" }, "p2pctl jobs apply jobs.yaml"));
   const flowCard = h("section", { class: "card", "aria-label": "Flow" }, h("div", { class: "row" }, h("h2", {}, "Flow"), graph.legend), graph.node, omitted);
   const body = h("div", { class: "fleet", hidden: true }, flowCard, h("div", { class: "stack" }, pastTrouble, models.node, incidents.node));
-  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Fleet"), sums, h("div", { class: "filters push" }, variants, periods)), problem.node, flowTrouble, empty, body]);
+  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Fleet"), sums, h("div", { class: "row choices push" }, variants, periods)), problem.node, flowTrouble, empty, body]);
 
   const askFlows = source({ name: "The flow", path: () => ["/flows"], draw: (found) => ((flows = found), draw()), trouble: flowTrouble, signal });
   const askHistory = source({ name: "The history", load: loadHistory, every: HISTORY_EVERY_MS, draw: (found) => ((history = found), draw()), trouble: pastTrouble, signal });
@@ -71,7 +71,7 @@ export function mount(root, { query: first }) {
     showVariants([["", `All ${plural(known.size, "variant")}`], ...[...known.keys()].map((text) => [text, middle(text, 60)])]);
     variants.value = wanted ? query.get("variant") : "";
     [variants.hidden, empty.hidden, body.hidden, omitted.hidden] = [known.size < 2, steps.length > 0, !steps.length, !flows.omitted_steps];
-    say(omitted, `${plural(flows.omitted_steps, "more step is", "more steps are")} not shown. The Automation page lists all.`);
+    say(omitted, `${plural(flows.omitted_steps, "more step is", "more steps are")} not shown.`);
     say(sums, history ? capacityOf(history.capacity.total) : "");
     graph.update(steps, flows.names, { past, linkTo: (params) => linkWith("variant", inPairs(params)) });
     models.update(steps, past, query.get("number"));

@@ -73,6 +73,7 @@ function partOf(frame) {
         for (const id of ids) nodes.get(id).style.width = `${width}px`;
         return new Map(heights().map((height, i) => [graph.ids[i], height]));
       });
+      node.classList.toggle("broad", layout.abreast > 2); // it then gets the whole width of the page
       Object.assign(node.style, { width: `${layout.size.width}px`, height: `${layout.size.height}px` });
       for (const [id, { x, y, height }] of layout.boxes) Object.assign(nodes.get(id).style, { left: `${x}px`, top: `${y}px`, height: `${height}px` });
       const upright = ({ along, across }) => ({ x: across, y: along });
