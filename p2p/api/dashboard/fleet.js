@@ -12,7 +12,8 @@ import { marksLegend, minute, trend } from "./trend.js";
 
 const PERIODS = { "3h": "3 hours", "24h": "24 hours", "7d": "7 days", "30d": "30 days", "90d": "90 days", "365d": "1 year" };
 const HISTORY_EVERY_MS = 15_000;
-const MOST_LARGE = 4; // with more charts, those of one step are shown at a time
+const MOST_LARGE = 4;
+const MOST_TOGETHER = 9; // with more charts, those of one step are shown at a time
 const MOST_SMALL = 24;
 const MOST_INCIDENTS = 200;
 const INCIDENTS = { alert: "", pause: "paused: ", cordon: "cordoned: ", node_lost: "node lost: ", no_leader: "no leader" };
@@ -117,7 +118,7 @@ function modelsPart(linkWith) {
       if (!past) return;
       const measured = steps.toReversed().map((step) => ({ step, key: `${step.type} ${step.name}`, number: past.chosenOf(step) })).filter(({ number }) => number);
       const all = measured.flatMap((entry) => entry.step.variants.map((variant) => ({ ...entry, variant })));
-      const current = all.length > MOST_LARGE && (measured.find(({ key }) => key === wanted) ?? measured[0]).key;
+      const current = all.length > MOST_TOGETHER && (measured.find(({ key }) => key === wanted) ?? measured[0]).key;
       const hasTabs = Boolean(current) && measured.some(({ step }) => step.variants.length > 1);
       const shown = all.filter(({ key }) => !hasTabs || key === current);
       const isSmall = shown.length > MOST_LARGE;
