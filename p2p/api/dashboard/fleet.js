@@ -12,7 +12,8 @@ import { marksLegend, minute, trend } from "./trend.js";
 
 const PERIODS = { "3h": "3 hours", "24h": "24 hours", "7d": "7 days", "30d": "30 days", "90d": "90 days", "365d": "1 year" };
 const HISTORY_EVERY_MS = 15_000;
-const MOST_LARGE = 4; // with more charts, those of one step are shown at a time
+const MOST_LARGE = 4;
+const MOST_TOGETHER = 9; // with more charts, those of one step are shown at a time
 const MOST_SMALL = 24;
 const MOST_INCIDENTS = 200;
 const INCIDENTS = { alert: "", pause: "paused: ", cordon: "cordoned: ", node_lost: "node lost: ", no_leader: "no leader" };
@@ -47,7 +48,7 @@ export function mount(root, { query: first }) {
   const empty = h("section", { class: "card empty", hidden: true }, h("h2", {}, "No recurring work"), h("p", {}, "Give a kind in jobs.yaml a populate: section, or add a loop or a schedule, and apply the file:"), h("pre", { class: "json" }, "p2pctl jobs apply jobs.yaml"));
   const flowCard = h("section", { class: "card", "aria-label": "Flow" }, h("div", { class: "row" }, h("h2", {}, "Flow"), graph.legend), graph.node, omitted);
   const body = h("div", { class: "fleet", hidden: true }, flowCard, h("div", { class: "stack" }, pastTrouble, models.node, incidents.node));
-  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Fleet"), sums, h("div", { class: "filters push" }, variants, periods)), problem.node, flowTrouble, empty, body]);
+  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Fleet"), sums, h("div", { class: "row choices push" }, variants, periods)), problem.node, flowTrouble, empty, body]);
 
   const askFlows = source({ name: "The flow", path: () => ["/flows"], draw: (found) => ((flows = found), draw()), trouble: flowTrouble, signal });
   const askHistory = source({ name: "The history", load: loadHistory, every: HISTORY_EVERY_MS, draw: (found) => ((history = found), draw()), trouble: pastTrouble, signal });
@@ -71,7 +72,7 @@ export function mount(root, { query: first }) {
     showVariants([["", `All ${plural(known.size, "variant")}`], ...[...known.keys()].map((text) => [text, middle(text, 60)])]);
     variants.value = wanted ? query.get("variant") : "";
     [variants.hidden, empty.hidden, body.hidden, omitted.hidden] = [known.size < 2, steps.length > 0, !steps.length, !flows.omitted_steps];
-    say(omitted, `${plural(flows.omitted_steps, "more step is", "more steps are")} not shown. The Automation page lists all.`);
+    say(omitted, `${plural(flows.omitted_steps, "more step is", "more steps are")} not shown.`);
     say(sums, history ? capacityOf(history.capacity.total) : "");
     graph.update(steps, flows.names, { past, linkTo: (params) => linkWith("variant", inPairs(params)) });
     models.update(steps, past, query.get("number"));
@@ -117,7 +118,7 @@ function modelsPart(linkWith) {
       if (!past) return;
       const measured = steps.toReversed().map((step) => ({ step, key: `${step.type} ${step.name}`, number: past.chosenOf(step) })).filter(({ number }) => number);
       const all = measured.flatMap((entry) => entry.step.variants.map((variant) => ({ ...entry, variant })));
-      const current = all.length > MOST_LARGE && (measured.find(({ key }) => key === wanted) ?? measured[0]).key;
+      const current = all.length > MOST_TOGETHER && (measured.find(({ key }) => key === wanted) ?? measured[0]).key;
       const hasTabs = Boolean(current) && measured.some(({ step }) => step.variants.length > 1);
       const shown = all.filter(({ key }) => !hasTabs || key === current);
       const isSmall = shown.length > MOST_LARGE;
