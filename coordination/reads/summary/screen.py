@@ -104,18 +104,8 @@ def _use(use: r.ResourceUse) -> str:
 
 def _kinds(summary: r.Summary, *, whole: bool, with_variants: bool) -> Section:
     kinds, has_gpus = summary["kinds"], any(kind["gpu_seconds"] for kind in summary["kinds"])
-    rows = [
-        (
-            "KIND",
-            "COMPLETED",
-            "FAILED",
-            "RETRIED",
-            "PER HOUR",
-            "TREND",
-            f"{'GPU' if has_gpus else 'RUN'} HOURS",
-            "RESULT",
-        )
-    ]
+    hours = "GPU HOURS" if has_gpus else "RUN HOURS"
+    rows: list[tuple[str, ...]] = [("KIND", "COMPLETED", "FAILED", "RETRIED", "PER HOUR", "TREND", hours, "RESULT")]
     places = []  # of each kind's rows
     for kind in kinds:
         variants, first = kind["variants"], len(rows)
