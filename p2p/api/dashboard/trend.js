@@ -61,7 +61,7 @@ export function trend() {
     update(curve) {
       if (drawn === (drawn = JSON.stringify(curve))) return;
       const { points, marks, threshold, from, until, isSmall } = curve;
-      const ys = axis([...points.flatMap(({ min, max }) => [min, max]), threshold].filter(Number.isFinite), "linear", isSmall ? 3 : 5);
+      const ys = axis([...points.flatMap(({ min, max }) => [min, max]), threshold].filter(Number.isFinite), "linear", 5);
       const across = (at) => Math.min(Math.max((at - from) / (until - from || 1), 0), 1);
       const down = (y) => 1 - BOTTOM - (1 - TOP - BOTTOM) * ys.at(y);
       const through = (some, field) => some.map((point) => `${(across(point.at) * W).toFixed(1)} ${(down(point[field]) * H).toFixed(1)}`).join("L");
