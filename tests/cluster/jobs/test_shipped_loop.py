@@ -84,7 +84,7 @@ def test_node_without_options_trains_three_times_and_promotes_within_five_minute
         assert seconds < patient(300)
         assert not failures(node)
         assert warned(queue_of(node).values()) == {}
-        assert p2pctl("jobs", "populator", via=node).out.startswith("populating")
+        assert p2pctl("jobs", "populator", via=node).out.startswith("healthy")
 
 
 @pytest.mark.campaign("learning")
