@@ -20,7 +20,7 @@ from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain, say
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import Usage
 from p2p.transfer.fetching.landing import Wanted
 from p2p.transfer.fetching.results import differing
 
@@ -146,7 +146,7 @@ def _made_from(version: JsonObject) -> str:
 
 
 def _versions(client: Client, text: str) -> JsonObject:
-    """The versions of NAME, or only the one that NAME@VERSION selects. Raises Usage or Failed."""
+    """The versions of NAME, or only the one that NAME@VERSION selects. Raises Usage."""
     name, version, wants_newest = read_name(text)
     response = client.read(f"/files/{quote(f'{name}@{version}' if version else name)}")
     return {**response, "versions": response["versions"][:1]} if wants_newest else response
@@ -214,7 +214,7 @@ def get(
 
 
 def _one_version(client: Client, text: str) -> JsonObject:
-    """The version that NAME, NAME@VERSION or NAME@TAG selects. Raises Usage or Failed."""
+    """The version that NAME, NAME@VERSION or NAME@TAG selects. Raises Usage."""
     name, at, form = text.partition("@")
     try:
         wanted = choices.parse_single(read_name(name)[0] + at + form)
@@ -224,7 +224,7 @@ def _one_version(client: Client, text: str) -> JsonObject:
     try:
         return wanted.among(versions)
     except LookupError as error:
-        raise Failed(str(error), f"p2pctl files show {wanted.name}", status=404) from None
+        raise Usage(f"NAME: {error}", f"list the tags with p2pctl files show {wanted.name}") from None
 
 
 @command(app, "drop")

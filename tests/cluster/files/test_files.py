@@ -250,7 +250,7 @@ def test_files_commands_accept_common_spellings_of_names(cluster: ClusterProcess
     (tmp_path / "best.pt").write_text("two")
     files("put", "best.pt", "models/best")
     assert files("get", "models/best@v1", "old") == "old: models/best@1, 1 file, 3 B\n"
-    assert "no version of models/best has the tag 'good'" in files("get", "models/best@good", code=REFUSED)
+    assert "no version of models/best has the tag 'good'" in files("get", "models/best@good", code=USAGE)
     files("put", "best.pt", "models/best", "--tag", "good")
     assert files("get", "models/best@good", "good") == "good: models/best@2, 1 file, 3 B\n"
     assert files("get", "models/best@latest", "old", code=REFUSED).startswith(
