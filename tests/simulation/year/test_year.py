@@ -30,7 +30,7 @@ def test_work_resumes_after_faults_and_undone_work_has_an_alert():
     incidents = {
         (incident["subject"], incident["ended_at"] is not None) for incident in simulation.history["incidents"]
     }
-    assert incidents >= {("kind_failing:selfplay", True), ("loop league", True), ("schedule_failing:nightly", True)}
+    assert incidents >= {("kind_failing:selfplay", True), ("kind selfplay", True), ("schedule_failing:nightly", True)}
 
 
 @pytest.mark.system

@@ -137,6 +137,18 @@ async def test_jobs_and_arrays_count_for_their_loop_or_schedule(fleet):
     assert [(row["name"], row["numbers"]) for row in history["publications"]] == [("loops/main", {"accuracy": 0.9})]
 
 
+async def test_failed_loop_is_a_pause_until_it_runs_again(fleet):
+    await fleet.define("kinds: {}\nloops:\n  main: {jobs: [{command: [./play]}]}")
+    await fleet.turn()
+    fleet.finish_all(ok=False)
+    await fleet.turn()
+    await fleet.wait(10)
+    await fleet.populator.populate(force=True)
+    await fleet.turn()
+    await fleet.wait(2)
+    assert fleet.incidents() == {("pause", "loop main", None, 10)}
+
+
 async def test_changes_of_leader_neither_end_nor_repeat_incidents(fleet):
     await fleet.define(PLAYERS)
     await fleet.populate()
