@@ -38,6 +38,7 @@ BUGS = {
     "loop_stays_paused": Bug(iterations, "repeat_in", lambda *_: None, "^not resumed: league"),
     "keeps_due_time": Bug(due_times, "corrected", lambda cron, zone, due_ms, *_, **__: due_ms, "^not resumed: nightly"),
     "ignores_repeated_hour": Bug(due_times, "due_after", ignores_repeated_hour, "^due in the past"),
+    "watches_no_kind": Bug(recurring_work, "_of_kinds", lambda _: (), "^no alert: selfplay"),
     "watches_no_schedule": Bug(recurring_work, "_of_schedules", lambda _: (), "^no alert: nightly"),
     "clears_no_alert": Bug(AlertBook, "_may_clear", lambda *_: False, "^alert not cleared"),
     "needs_nothing": Bug(FileQueries, "needed", needs_nothing, "^files lost"),

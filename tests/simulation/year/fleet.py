@@ -39,20 +39,22 @@ GUIDE = Definition(players=30, window="last100", after=5, keeps=(100, 5, 5))
 
 class Work(NamedTuple):
     """A series, a schedule or a loop. Without a fault, one of its jobs completes at least every `period_seconds`. If
-    they keep failing, an alert says so within `alert_seconds`."""
+    they keep failing, an alert says so within `alert_seconds` of the first failed attempt, or of the last of
+    `failed_jobs`. Each attempt waits for a GPU for a random time, so no duration bounds the failures of a series."""
 
     name: str
     kind: str
     size: int | None
     period_seconds: float
-    alert_seconds: float = 12 * HOUR
+    alert_seconds: float
+    failed_jobs: int = 0
 
     def __str__(self) -> str:
         return self.name if self.size is None else f"{self.name} size={self.size}"
 
 
 def _series(kind: str, period_seconds: float) -> list[Work]:
-    return [Work(kind, kind, size, period_seconds) for size in GUIDE.sizes]
+    return [Work(kind, kind, size, period_seconds, alert_seconds=2 * HOUR, failed_jobs=5) for size in GUIDE.sizes]
 
 
 SELFPLAY, TRAINING, GAUNTLET = _series("selfplay", DAY), _series("training", 36 * HOUR), _series("gauntlet", 36 * HOUR)

@@ -5,7 +5,7 @@ They judge by what the machines ran and by the faults that were injected, and us
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
@@ -14,7 +14,7 @@ from coordination.queue import commands as c
 from tests.simulation.learning.scenario import HOUR
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
-from tests.simulation.year.fleet import BROKEN, Work, work_of
+from tests.simulation.year.fleet import BROKEN, GUIDE, Work, work_of
 
 
 class Progress:
@@ -23,7 +23,8 @@ class Progress:
         self._faults = Counter[Work]()  # those that last, and keep it from succeeding
         self._fault_ended_at = dict.fromkeys(declared, 0.0)
         self._completed_at = dict.fromkeys(declared, 0.0)
-        self._broken_since: dict[Work, float] = {}  # its first failure with the folder that is in force
+        self._failed_attempts = defaultdict[Work, Counter[str]](Counter)  # with the folder that is in force, by job
+        self._broken_since: dict[Work, float] = {}  # when those were enough for an alert
         self._named: set[Work] = set()  # those of them that an alert has named
         self.alerts: dict[str, str] = {}  # the messages of the last leader's, by name
         self.longest_wait = dict.fromkeys(declared, 0.0)
@@ -36,6 +37,7 @@ class Progress:
         self._fault_ended_at |= dict.fromkeys(works, self._world.now)
 
     def on_deploy(self) -> None:
+        self._failed_attempts.clear()
         self._broken_since.clear()
         self._named.clear()
 
@@ -46,7 +48,10 @@ class Progress:
         if work is not None and done.ok:
             self._completed_at[work] = self._world.now
         elif work is not None and done.error == BROKEN and is_current:
-            self._broken_since.setdefault(work, self._world.now)
+            attempts = self._failed_attempts[work]
+            attempts[done.id] += 1
+            if sum(count >= GUIDE.attempts for count in attempts.values()) >= work.failed_jobs:
+                self._broken_since.setdefault(work, self._world.now)
 
     def on_entry(self, command: c.Command, *_: object) -> None:
         if isinstance(command, c.RunSchedule) and command.next_ms <= command.at_ms:
@@ -62,8 +67,8 @@ class Progress:
 
     def check(self) -> None:
         for work in self.declared:
-            if work in self._broken_since:
-                self._check_alert(work, self._world.now - self._broken_since[work])
+            if work in self._failed_attempts:
+                self._check_alert(work, self._world.now - self._broken_since.get(work, self._world.now))
             if not self._faults[work]:
                 self._check_resumed(work)
 
