@@ -28,6 +28,7 @@ from coordination.leader.auto_submit.population import KindCounts, PopulatorTarg
 from coordination.leader.auto_submit.standing import Standing
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.monitoring import failing_work
 from coordination.leader.monitoring.flow_states import PopulatorView
 from coordination.queue import commands as c
 
@@ -294,6 +295,13 @@ class Populator:
             return {}
         term, pauses = self._pauses
         return pauses if term == self._dispatcher.terms_begun else None
+
+    async def failures(self) -> list[failing_work.Failure]:
+        """The kinds, loops and schedules that failed jobs have stopped."""
+        kinds, is_populated = self._dispatcher.kinds, self.enabled
+        return await self._dispatcher.ask(
+            lambda reader: failing_work.read(reader, kinds, self._totals, is_populated=is_populated)
+        )
 
     def _find_pauses(self, kinds: Kinds) -> dict[str, str]:
         stopped = self._paused | self._rejected

@@ -110,6 +110,7 @@ def _add_fleet_history(node: NodeParts, context: Context) -> None:
         node.alerts,
         name,
         pauses=node.populator.pauses,
+        failures=node.populator.failures,
         ask_nodes=partial(alerts.own_alerts_of_others, context),
         absent_seconds=lambda lost: node.cluster.last_seen_age(NodeId(lost)),
     )

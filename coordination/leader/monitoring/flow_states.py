@@ -70,7 +70,7 @@ def of_series(name: str, kind: Kind, key: str, populator: PopulatorView, jobs: J
     if total is not None and counts.submitted_ever >= total and not jobs.running + jobs.queued:
         return _activity("done", f"all {count(total, 'job')} of its `total` were submitted", jobs)
     # The queue's count starts again with a changed definition, which the streak's does not.
-    if streak is not None and series.failures >= (1 if kind.trigger else FAILURES_AMONG_MANY):
+    if streak is not None and series.failures >= failures_to_stop(kind):
         return _failing(streak, "job", jobs)
     if name in populator.stopped:
         return _activity("stopped", reason, jobs)
@@ -100,9 +100,18 @@ def of_schedule(row: ScheduleRecord, jobs: Jobs, streak: Streak | None) -> Activ
     return _unhindered(jobs, "")
 
 
-def _failing(streak: Streak, unit: str, jobs: Jobs) -> Activity:
+def failures_to_stop(kind: Kind) -> int:
+    """In a row, of one series."""
+    return 1 if kind.trigger else FAILURES_AMONG_MANY
+
+
+def failures_in_words(streak: Streak, unit: str) -> str:
     failed = f"the last {unit if streak.failures == 1 else count(streak.failures, unit)} failed"
-    return _activity("stopped", f"{failed}: {last_line(streak.error) or 'no error message'}", jobs, streak.job)
+    return f"{failed}: {last_line(streak.error) or 'no error message'}"
+
+
+def _failing(streak: Streak, unit: str, jobs: Jobs) -> Activity:
+    return _activity("stopped", failures_in_words(streak, unit), jobs, streak.job)
 
 
 def _unhindered(jobs: Jobs, wait: str) -> Activity:

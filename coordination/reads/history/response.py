@@ -12,7 +12,7 @@ from coordination.responses import At, says
 StepStart = Annotated[float, says("start of the step, in unix seconds")]
 AdminsOnly = Annotated[str | None, says("null unless the caller is an admin")]
 SubmittedBy = Literal["populator", "loop", "schedule", "user", "*"]
-IncidentType = Literal["alert", "pause", "cordon", "node_lost", "no_leader"]
+IncidentType = Literal["alert", "failing", "pause", "cordon", "node_lost", "no_leader"]
 IdleCause = Literal["no_jobs", "paused", "jobs_do_not_fit", "node_cordoned", "node_away", "gpu_unavailable"]
 
 
@@ -118,7 +118,7 @@ class DefinitionChange(TypedDict):
 class Incident(TypedDict):
     type: IncidentType
     subject: Annotated[
-        str, says("an alert's name, a node, or what was paused, such as `kind training`; empty for `no_leader`")
+        str, says("an alert's name, a node, or failing or paused work, such as `kind training`; empty for `no_leader`")
     ]
     node: Annotated[str | None, says("the node that raised an alert about itself")]
     severity: Annotated[Severity, says("the highest that it reached")]

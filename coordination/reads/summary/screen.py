@@ -209,7 +209,7 @@ def _by_importance(incidents: Sequence[Incident]) -> list[int]:
 
 def _incident(incident: Incident) -> str:
     subject = incident["subject"]
-    titles = {"pause": f"{subject} paused", "alert": subject}
+    titles = {"failing": f"{subject} failing", "pause": f"{subject} paused", "alert": subject}
     title = titles.get(incident["type"]) or f"{incident['type']} {subject}".rstrip()
     title += f" on {incident['node']}" if incident["node"] else ""
     title += f", {incident['times']:,} times" if incident["times"] > 1 else ""

@@ -16,7 +16,7 @@ const MOST_LARGE = 4;
 const MOST_TOGETHER = 9; // with more charts, those of one step are shown at a time
 const MOST_SMALL = 24;
 const MOST_INCIDENTS = 200;
-const INCIDENTS = { alert: "", pause: "paused: ", cordon: "cordoned: ", node_lost: "node lost: ", no_leader: "no leader" };
+const INCIDENTS = { alert: "", failing: "failing: ", pause: "paused: ", cordon: "cordoned: ", node_lost: "node lost: ", no_leader: "no leader" };
 
 /** Whether recurring work is most of what the cluster does. */
 export async function isMainWork() {

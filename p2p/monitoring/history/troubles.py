@@ -1,4 +1,4 @@
-"""Lists what is wrong now: alerts, lost nodes, cordons and paused work.
+"""Lists what is wrong now: alerts, lost nodes, cordons, and failing or paused work.
 
 Whatever this leader cannot judge yet stays as the history has it, so a change of leader neither ends nor repeats it.
 """
@@ -12,13 +12,14 @@ from typing import NamedTuple
 from coordination.alert_catalogue import NO_LEADER, NODE_DEAD, SEVERITIES, SHARED
 from coordination.alerts import AlertBook, StandingAlert
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.monitoring.failing_work import Failure
 from coordination.leader.monitoring.takeover import REPORTS_SECONDS
 from coordination.leader.node_maintenance import AUTOMATIC, LEAVING
 from coordination.queue.commands import Trouble
 from coordination.reads.masking import masked_text
 from coordination.reads.reader import QueueReader
 
-ALERT, PAUSE, CORDON, NODE_LOST = "alert", "pause", "cordon", "node_lost"
+ALERT, FAILING, PAUSE, CORDON, NODE_LOST = "alert", "failing", "pause", "cordon", "node_lost"
 MOST = 200  # open incidents, of which the most severe are reported
 MOST_CAUSE_CHARS, MOST_SUBJECT_CHARS = 600, 200
 ASK_NODES_MS = 10_000
@@ -30,6 +31,10 @@ class NodeAlerts(NamedTuple):
 
     by_node: Mapping[str, Sequence[StandingAlert]] = {}  # of each node whose alerts are known, even if it has none
     unreachable: Collection[str] = ()
+
+
+async def _no_failures() -> Sequence[Failure]:
+    return ()
 
 
 class Troubles:
@@ -44,10 +49,13 @@ class Troubles:
         pauses: Callable[[], Mapping[str, str] | None],
         ask_nodes: Callable[[], Awaitable[NodeAlerts]],
         absent_seconds: Callable[[str], float | None],
+        failures: Callable[[], Awaitable[Sequence[Failure]]] = _no_failures,
     ) -> None:
-        """`pauses` is `Populator.pauses`. `absent_seconds` is the time since any node has heard from a dead one."""
+        """`pauses` and `failures` are the `Populator`'s. `absent_seconds` is the time since any node has heard from a
+        dead one."""
         self._dispatcher, self._alerts, self._node = dispatcher, alerts, node
         self._pauses, self._ask_nodes, self._absent_seconds = pauses, ask_nodes, absent_seconds
+        self._failures = failures
         self._of_nodes = NodeAlerts()
         self._asked = (0, 0)  # the term, and the monotonic time
 
@@ -58,6 +66,7 @@ class Troubles:
             self._asked = (dispatcher.terms_begun, dispatcher.mono_ms())
             self._of_nodes = await self._ask_nodes()
         schedules = await dispatcher.ask_again(_paused_schedules)
+        failing = [Trouble(FAILING, work, "", "warning", why, at_ms) for work, why, at_ms in await self._failures()]
         is_new = dispatcher.led_for_seconds() < REPORTS_SECONDS
         active = {alert["alert"] for alert in self._alerts.standing() if not alert["over"]}
         inherited = active & self._alerts.inherited().keys() if is_new else set()
@@ -73,7 +82,7 @@ class Troubles:
         now_ms = dispatcher.now_ms()
         paused = (Trouble(PAUSE, work, "", "warning", why, now_ms) for work, why in (pauses or {}).items())
         switched_off = (Trouble(PAUSE, f"schedule {name}", "", "info", "it is disabled", now_ms) for name in schedules)
-        seen = map(_shortened, (*self._of_alerts(now_ms), *self._cordons(), *paused, *switched_off))
+        seen = map(_shortened, (*self._of_alerts(now_ms), *self._cordons(), *failing, *paused, *switched_off))
         found = [trouble for trouble in seen if not is_undecided(trouble)] + list(filter(is_undecided, ongoing))
         known = {trouble.key for trouble in ongoing}
         return sorted(found, key=lambda trouble: (-_rank(trouble.severity), trouble.key not in known))[:MOST]
