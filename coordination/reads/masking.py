@@ -12,6 +12,7 @@ from coordination.access.callers import CALLER, Role
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
 _WITH_URLS = ("command", "setup", "params", "grid", "env", "error", "failure", "from", "resume_with", "resumed_with")
 Job = TypeVar("Job", bound=Mapping[str, Any])
+Body = TypeVar("Body")
 
 
 def masked(shown: Job) -> Job:
@@ -51,6 +52,11 @@ def masked_body(body: dict[str, Any], owner: str | None) -> tuple[dict[str, Any]
         elif shown.get(name) != value:
             hidden.append(name)
     return shown, hidden
+
+
+def masked_texts(body: Body) -> Body:
+    """A copy of a JSON value, with `masked_text` applied to every text in it except the keys."""
+    return cast(Body, _masked_value(body, is_url=False))
 
 
 def _masked_value(value: Any, *, is_url: bool) -> Any:

@@ -12,6 +12,7 @@ from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values import choices
 from coordination.jobs.values.name_params import PLACEHOLDER
+from coordination.reads.masking import masked_text
 
 
 class Reading(NamedTuple):
@@ -88,10 +89,11 @@ def _flow(
     trigger: Mapping[str, int],
     texts: Mapping[str, str],
 ) -> Flow:
-    """A name that is read with a param that varies freely is left out."""
+    """A name that is read with a param that varies freely is left out. Params are masked first, because a name ends
+    at an ``@``, and a password cannot be recognized without it."""
 
     def filled(text: str) -> str:
-        return PLACEHOLDER.sub(lambda found: texts.get(found[1], found[0]), text)
+        return PLACEHOLDER.sub(lambda found: masked_text(texts.get(found[1], found[0])), text)
 
     readings = [Reading(filled(name), "populate.after", "", least, name) for name, least in trigger.items()]
     for written in (text for text in inputs.values() if "://" not in text):

@@ -25,6 +25,7 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring import flow_states
 from coordination.leader.monitoring.flow_states import Activity, Jobs, PopulatorView
 from coordination.queue.tables.streaks import LOOP, SCHEDULE, SERIES
+from coordination.reads.masking import masked_texts
 from coordination.reads.reader import QueueReader
 from coordination.reads.streaks import Unstarted
 from coordination.responses import At, says
@@ -84,11 +85,12 @@ async def gather(dispatcher: Dispatcher, populator: PopulatorView) -> Flows:
     scans: dict[str, list[Any]] = {}
     for variant, record in zip(queued, records, strict=True):
         if record is not None and record["state"] == "pending":
-            variant["why"] = dispatcher.waiting.why_pending(record, cache=scans)
+            variant["why"] = masked_texts(dispatcher.waiting.why_pending(record, cache=scans))
     return flows
 
 
 def read(kinds: Kinds, populator: PopulatorView, reader: QueueReader) -> Flows:
+    """The passwords of URLs are masked throughout, as they are in job records and in the history."""
     graph = _Graph(kinds, populator, reader)
     schedules = reader.schedules()
     steps = list(islice(graph.steps(schedules), MOST_STEPS))
@@ -98,13 +100,14 @@ def read(kinds: Kinds, populator: PopulatorView, reader: QueueReader) -> Flows:
     loops = set(map(name_of, kinds.loops))
     without_series = sum(jobs for kind, group, jobs in unfinished if kind == "command" and group in loops)
     recurring = reader.series.count_recurring() + without_series
-    return {
+    flows: Flows = {
         "steps": steps,
         "omitted_steps": declared - len(steps),
         "names": [graph.name(name) for name in sorted(shown)],
         "recurring_jobs": recurring,
         "other_jobs": max(sum(jobs for _, _, jobs in unfinished) - recurring, 0),
     }
+    return masked_texts(flows)
 
 
 class _Graph:
