@@ -36,6 +36,7 @@ from coordination.jobs import exposure
 from coordination.jobs.experiments import result_rows
 from coordination.jobs.received import AnyRecord, as_submitted, get_record
 from coordination.jobs.values import indexes
+from coordination.jobs.values.file_names import temporary_name
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, python_command, split
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
@@ -277,7 +278,7 @@ class Client:
         if not pickled.files:
             return self._post_job(body, key)
         # The name follows from the key, so that a repeated submit has the same body.
-        tree, name = send_files(self.connection, pickled.files), f"calls/{sha256(key.encode()).hexdigest()[:16]}"
+        tree, name = send_files(self.connection, pickled.files), temporary_name(sha256(key.encode()).hexdigest())
         named = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": "calls"}
         self.connection.post("/files", named)
         try:

@@ -6,6 +6,17 @@ import re
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*(/[A-Za-z0-9][A-Za-z0-9._-]*)*")
 MAX_NAME = 200
+CALLS = "calls/"  # `p2p.Client` stores large function arguments under such a name, and drops it after the submission
+_TEMPORARY = re.compile(CALLS + "[0-9a-f]{16}")
+
+
+def temporary_name(key: str) -> str:
+    """For the function arguments of one submission. `key` has at least 16 hexadecimal digits."""
+    return CALLS + key[:16]
+
+
+def is_temporary(name: str) -> bool:
+    return _TEMPORARY.fullmatch(name) is not None
 
 
 def check_name(name: str) -> str:

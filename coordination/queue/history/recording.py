@@ -16,6 +16,7 @@ from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.series import place_of
 from coordination.jobs.states import JobState
 from coordination.jobs.training_loops import name_of
+from coordination.jobs.values.file_names import is_temporary
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.history import incidents, moments, numbers, steps, subjects, totals
@@ -172,7 +173,7 @@ class Recording:
     def put(self, command: c.PutFiles, version: int, now_ms: int) -> None:
         """For a new version that is an upload, a loop's state or a cached result. The package of an invite lacks
         `numbers_once`, and is only for admins."""
-        if self.is_on and command.numbers_once:
+        if self.is_on and command.numbers_once and not is_temporary(command.name):
             query = f"SELECT kind, result, ({_LAST_METRICS}) FROM jobs j WHERE id = ?"  # noqa: S608 - a constant
             ((kind, result, metrics),) = self._run(query, (command.job,)).fetchall() or [(None, None, None)]
             fields = {"version": version, "job": command.job or None, "kind": kind}
@@ -188,7 +189,7 @@ class Recording:
         moments.add(self._run, id, moments.PUBLICATION, now_ms, {"name": name, **fields, "numbers": kept})
 
     def dropped(self, command: c.DropFiles, now_ms: int) -> None:
-        if self.is_on and command.by_hand:
+        if self.is_on and command.by_hand and not is_temporary(command.name):
             id = self._subjects.id_of(Subject(subjects.NAME, command.name), now_ms, is_recurring=False)
             fields = {"name": command.name, "version": command.version or None, "user": command.user or None}
             moments.add(self._run, id, moments.DROP, now_ms, fields)

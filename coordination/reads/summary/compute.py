@@ -50,7 +50,7 @@ def summarize(history: History, present: Present) -> r.Summary:
         "kinds": [_kind(kind, rows[kind], period) for kind in sorted(rows)],
         "names": _names(history, present.versions),
         "definitions": history["definitions"],
-        # To drop all versions of any other name is to tidy up, which the Python client does after each call.
+        # To drop all versions of any other name is to tidy up.
         "drops": [drop for drop in history["drops"] if drop["version"] or drop["name"] in present.declared_names],
         "incidents": history["incidents"],
         "left_out": history["left_out"],

@@ -14,6 +14,7 @@ from coordination.http.connection import new_key
 from coordination.jobs import provenance
 from coordination.jobs.received import as_record, as_submitted
 from coordination.jobs.values import choices, images
+from coordination.jobs.values.file_names import CALLS, temporary_name
 from p2p.cli import job_specs
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, with_options
 from p2p.cli.client import Client
@@ -27,7 +28,6 @@ from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.sending import git_state
 
 app = typer.Typer()
-CALLS = "calls/"  # `p2p.Client` stores large function arguments under such a name, and drops it after the submission
 Id = Annotated[str, argument("ID", "Job, array or run (ARRAY.INDEX) to run again.", a_job)]
 
 
@@ -180,7 +180,7 @@ def _function_arguments(client: Client, earlier: Spec, body: JsonObject) -> Iter
 
     with transfers.errors():
         tree = fetch_tree(earlier.input_roots[path], [client.address()])
-    name = inputs[path] = CALLS + new_key()[-16:].lower()
+    name = inputs[path] = temporary_name(new_key())
     client.post_once(
         "/files", {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": "calls"}
     )

@@ -84,6 +84,18 @@ def test_frequent_and_one_off_names_do_not_push_out_a_rare_one():
     assert f"up to {1_344 - len(history['publications']):,} older publications" in history["left_out"][-1]
 
 
+def test_temporary_names_of_function_calls_are_not_recorded():
+    queue = RecordingQueue()
+    queue.put("calls/model")
+    queue.now += 2 * DAY
+    for number in range(subjects.MOST[subjects.NAME]):
+        queue.put(name := f"calls/{number:016x}")
+        assert queue.apply(c.DropFiles(queue.now, name, 0, by_hand=True)) == 1
+    history = queue.read()
+    assert [row["name"] for row in history["names"] + history["publications"]] == ["calls/model"] * 2
+    assert history["drops"] == history["left_out"] == []
+
+
 def test_flapping_keeps_its_total_time_and_spares_rare_incidents():
     queue = RecordingQueue()
     lasts(queue, alert(queue, "files_lost"), MINUTE)
