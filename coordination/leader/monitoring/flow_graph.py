@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NamedTuple
 
-from pydantic import ValidationError
 from typing_extensions import TypedDict
 
+from config.typed import Place
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import FINISHED
 from coordination.jobs.training_loops import TrainingLoop, name_of
+from coordination.jobs.validation import validated
 from coordination.leader.auto_submit.iterations import Progress
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
 from coordination.leader.definitions.flows import Flow, flow_of_job, flow_of_series
@@ -110,6 +110,14 @@ def read(kinds: Kinds, populator: PopulatorView, reader: QueueReader) -> Flows:
     return masked_texts(flows)
 
 
+class _Work(NamedTuple):
+    """What the definition says about the jobs of a variant."""
+
+    flows: list[Flow]
+    condition: Any = None  # the first `publish_if` of a loop or schedule
+    mistake: str = ""  # why it is invalid, in which case it has no flows
+
+
 class _Graph:
     """Builds the steps from one state of the queue."""
 
@@ -142,18 +150,19 @@ class _Graph:
     def _of_kind(self, name: str, kind: Kind) -> FlowStep:
         counts, variants = self._populator.counts.get(name, KindCounts()), []
         for params in kind.combinations():
-            series, flow = kind.series(name, params), flow_of_series(name, kind, params)
+            series, work = kind.series(name, params), _guarded(partial(_work_of_series, name, kind, params))
             jobs = _jobs(self._of_series, series.key, self._oldest_of_series.get(series.key))
             streak = self._streaks.get((SERIES, series.key))
             activity = flow_states.of_series(name, kind, series.key, self._populator, jobs, streak)
-            variant = _variant(activity, [flow])
+            variant = _variant(activity, work)
             variant["params"] = dict(series.params)
             for files, (unused, needed) in counts.series.get(series.key, SeriesState()).unused.items():
                 variant["triggers"].append({"name": files, "unused": unused, "needed": needed})
             variants.append(variant)
-            for reading in flow.readings:
-                self._templates.setdefault(reading.name, reading.template)
-            self._templates[flow.publishes] = kind.publish or ""
+            for flow in work.flows:
+                for reading in flow.readings:
+                    self._templates.setdefault(reading.name, reading.template)
+                self._templates[flow.publishes] = kind.publish or ""
         if len(variants) > MOST_VARIANTS:
             variants.sort(key=lambda variant: variant["state"] != "stopped")
         return _step("kind", name, [name], variants, kind.publish_if)
@@ -164,26 +173,35 @@ class _Graph:
         is_over = Progress.of(loop, self._reader.files.find(group, 0)).is_enough(loop)
         jobs, streak = _jobs(self._of_groups, group, oldest), self._streaks.get((LOOP, group))
         activity = flow_states.of_loop(group, self._populator, jobs, streak, is_over=is_over)
-        flows = [flow_of_job(("loops", name), job, self._kinds) for job in loop.jobs]
-        variant = _variant(activity, flows)
+        work = _guarded(lambda: self._work_of_jobs(("loops", name), loop.jobs))
+        variant = _variant(activity, work)
         variant["reads"].append(group)
         variant["publishes"].append(group)
-        return _step("loop", name, [flow.kind for flow in flows], [variant], self._condition(loop.jobs))
+        return _step("loop", name, [flow.kind for flow in work.flows], [variant], work.condition)
 
     def _of_schedule(self, row: ScheduleRecord) -> FlowStep:
-        name, flows, condition = row["name"], [], None
-        with suppress(InvalidInput, ValidationError):  # its kind is gone, which its next run reports
-            job = JobSpec.model_validate(row["schedule"]["job"])
-            flows, condition = [flow_of_job(("schedules", name), job, self._kinds)], self._condition([job])
+        name, job = row["name"], row["schedule"]["job"]
+        work = _guarded(lambda: self._work_of_jobs(("schedules", name), [validated(JobSpec, job)]))
         jobs = _jobs(self._of_schedules, name, self._oldest_of_schedules.get(name))
-        variant = _variant(flow_states.of_schedule(row, jobs, self._streaks.get((SCHEDULE, name))), flows)
-        step = _step("schedule", name, [flow.kind for flow in flows], [variant], condition)
+        variant = _variant(flow_states.of_schedule(row, jobs, self._streaks.get((SCHEDULE, name))), work)
+        step = _step("schedule", name, [flow.kind for flow in work.flows], [variant], work.condition)
         return step | {"next_due_at": row["next_due_at"]}
 
-    def _condition(self, jobs: Iterable[JobSpec]) -> Any:
-        """The first `publish_if` among these jobs."""
+    def _work_of_jobs(self, place: Place, jobs: Sequence[JobSpec]) -> _Work:
         conditions = (job.publish_if or self._kinds.by_name[self._kinds.canonical(job.kind)].publish_if for job in jobs)
-        return next(filter(None, conditions), None)
+        return _Work([flow_of_job(place, job, self._kinds) for job in jobs], next(filter(None, conditions), None))
+
+
+def _work_of_series(name: str, kind: Kind, params: dict[str, Any]) -> _Work:
+    return _Work([flow_of_series(name, kind, params)])
+
+
+def _guarded(describe: Callable[[], _Work]) -> _Work:
+    """A node's own file need not have been checked, and a schedule may have been set under another definition."""
+    try:
+        return describe()
+    except (InvalidInput, ValueError) as error:
+        return _Work([], mistake=f"its jobs cannot be submitted: {error}")
 
 
 def _jobs(unfinished: Counter[tuple[str, str]], key: str, oldest: Unstarted | None) -> Jobs:
@@ -191,12 +209,15 @@ def _jobs(unfinished: Counter[tuple[str, str]], key: str, oldest: Unstarted | No
     return Jobs(running, unfinished[key, "pending"] + unfinished[key, "waiting"], oldest)
 
 
-def _variant(activity: Activity, flows: list[Flow]) -> FlowVariant:
+def _variant(activity: Activity, work: _Work) -> FlowVariant:
+    if work.mistake:
+        state = activity["state"] if activity["state"] in ("off", "done") else "stopped"
+        activity = {**activity, "state": state, "why": work.mistake, "job": None}
     return {
         "params": {},
         **activity,
-        "reads": list(dict.fromkeys(reading.name for flow in flows for reading in flow.readings)),
-        "publishes": list(dict.fromkeys(flow.publishes for flow in flows if flow.publishes)),
+        "reads": list(dict.fromkeys(reading.name for flow in work.flows for reading in flow.readings)),
+        "publishes": list(dict.fromkeys(flow.publishes for flow in work.flows if flow.publishes)),
         "triggers": [],
     }
 
