@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from coordination.causes import RETRY
 from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.series import place_of
+from coordination.jobs.spelling import RECURRING
 from coordination.jobs.states import JobState
 from coordination.jobs.training_loops import name_of
 from coordination.jobs.values.file_names import is_temporary
@@ -144,17 +145,21 @@ class Recording:
         self._work[subject] = self._work[subject].plus(amounts) if subject in self._work else amounts
 
     def _subject_of(self, job: Job) -> tuple[Subject, StoredSpec]:
-        """Also returns the spec of a tracked job."""
+        """Also returns the spec of a tracked job. Anyone may submit to a loop's group, but only the leader marks a job
+        as recurring."""
         spec: StoredSpec = {}
-        if self._is_tracked(job.seq):
+        is_in_loop_group = job.group.startswith(_LOOPS)
+        if is_in_loop_group or self._is_tracked(job.seq):
             spec = specs.parsed(self._run("SELECT spec FROM jobs WHERE seq = ?", (job.seq,)).fetchall()[0][0])
         mark = place_of(spec)
         if mark is not None and mark["by"] == POPULATOR:
             submitter: str = POPULATOR
         elif (schedule := self._schedule_of(job.seq)) is not None:
             submitter = f"{SCHEDULE} {schedule}"
+        elif is_in_loop_group and spec.get(RECURRING):
+            submitter = f"{LOOP} {job.group.removeprefix(_LOOPS)}"
         else:
-            submitter = f"{LOOP} {job.group.removeprefix(_LOOPS)}" if job.group.startswith(_LOOPS) else USER
+            submitter = USER
         if mark is None or not mark["params"]:
             return Subject(subjects.KIND, job.kind, _NO_VARIANT, submitter), spec
         subject = Subject(subjects.VARIANT, job.kind, json.dumps(mark["params"], sort_keys=True), submitter)

@@ -15,11 +15,12 @@ VARIANT, KIND, NAME, CAPACITY, DEFINITION = "variant", "kind", "name", "capacity
 MOST = {VARIANT: 128, KIND: 64, NAME: 128}
 OTHERS = "*"  # stands for what was merged
 IDLE_MS = steps.DAY
+RETIRED_MS = 32 * steps.DAY  # until recurring work gives way to that of users; a monthly schedule keeps its place
 _COLUMNS = "type, name, variant, submitter"
-_WEAKEST = (
-    f"SELECT {_COLUMNS}, is_recurring, "  # noqa: S608 - constants
+_IDLEST = (
+    f"SELECT {_COLUMNS}, "  # noqa: S608 - constants
     "coalesce((SELECT max(at_ms) FROM history_steps WHERE subject = id AND tier = 0), 0) AS active_ms "
-    f"FROM history_subjects WHERE type = ? AND name <> '{OTHERS}' ORDER BY is_recurring, active_ms, id LIMIT 1"
+    f"FROM history_subjects WHERE type = ? AND is_recurring = ? AND name <> '{OTHERS}' ORDER BY active_ms, id LIMIT 1"
 )
 
 
@@ -63,11 +64,13 @@ class Subjects:
             return True
         if sum(known.type == new.type and known.name != OTHERS for known in self._ids) < MOST[new.type]:
             return True
-        *columns, was_recurring, active_ms = self._run(_WEAKEST, (new.type,)).fetchall()[0]
-        gives_way = now_ms - active_ms >= IDLE_MS if was_recurring == is_recurring else is_recurring
-        if gives_way:
-            self._merge(Subject(*columns), now_ms, is_recurring=bool(was_recurring))
-        return bool(gives_way)
+        for was_recurring in (False, True):
+            least_idle_ms = RETIRED_MS if was_recurring and not is_recurring else IDLE_MS
+            for *columns, active_ms in self._run(_IDLEST, (new.type, was_recurring)).fetchall():
+                if (is_recurring and not was_recurring) or now_ms - active_ms >= least_idle_ms:
+                    self._merge(Subject(*columns), now_ms, is_recurring=was_recurring)
+                    return True
+        return False
 
     def _merge(self, subject: Subject, now_ms: int, *, is_recurring: bool) -> None:
         parent = self.id_of(subject.parent, now_ms, is_recurring=is_recurring)

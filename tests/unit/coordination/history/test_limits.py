@@ -63,6 +63,20 @@ def test_kinds_of_users_give_way_to_recurring_work():
     assert "kinds are merged" in history["left_out"][0]
 
 
+def test_recurring_work_gives_way_to_users_after_32_idle_days():
+    queue, most = RecordingQueue(), subjects.MOST[subjects.KIND]
+    for number in range(most - 1):
+        queue.run(populated(f"j{number}", f"old{number}"))
+    queue.now += 32 * DAY - HOUR
+    queue.run(new_job("busy", kind="busy"))
+    queue.run(new_job("early", kind="early"))
+    queue.now += 2 * HOUR
+    queue.run(new_job("late", kind="late"))
+    completed = {work["kind"]: work["total"]["completed"] for work in queue.read()["work"]}
+    assert completed.keys() & {"old0", "old1", "busy", "early", "late"} == {"old1", "busy", "late"}
+    assert (completed["*"], sum(completed.values())) == (2, most + 2)
+
+
 def test_frequent_and_one_off_names_do_not_push_out_a_rare_one():
     queue = RecordingQueue()
     for number in range(1_000):

@@ -123,6 +123,8 @@ async def test_jobs_and_arrays_count_for_their_loop_or_schedule(fleet):
     fleet.clock.advance(fleet.reader.next_schedule_ms() - fleet.clock.now)
     await fleet.turn()
     await fleet.job()
+    await fleet.job(group="loops/main", unique_key="loops/main/mine")
+    await fleet.job(group="loops/other")
     fleet.finish_all()
     fleet.run(fleet.ids("step")[0], "state", result={"accuracy": 0.9})
     fleet.dispatcher.files.report(FilesReport("w", "", 1, (root_of("state"),), (), whole=True))
@@ -132,7 +134,7 @@ async def test_jobs_and_arrays_count_for_their_loop_or_schedule(fleet):
         ("command", "loop", "main"): 2,
         ("step", "loop", "main"): 1,
         ("command", "schedule", "nightly"): 3,
-        ("command", "user", None): 1,
+        ("command", "user", None): 3,
     }
     assert [(row["name"], row["numbers"]) for row in history["publications"]] == [("loops/main", {"accuracy": 0.9})]
 
