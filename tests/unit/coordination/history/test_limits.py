@@ -63,6 +63,20 @@ def test_kinds_of_users_give_way_to_recurring_work():
     assert "kinds are merged" in history["left_out"][0]
 
 
+def test_recurring_work_gives_way_to_users_after_32_idle_days():
+    queue, most = RecordingQueue(), subjects.MOST[subjects.KIND]
+    for number in range(most - 1):
+        queue.run(populated(f"j{number}", f"old{number}"))
+    queue.now += 32 * DAY - HOUR
+    queue.run(new_job("busy", kind="busy"))
+    queue.run(new_job("early", kind="early"))
+    queue.now += 2 * HOUR
+    queue.run(new_job("late", kind="late"))
+    completed = {work["kind"]: work["total"]["completed"] for work in queue.read()["work"]}
+    assert completed.keys() & {"old0", "old1", "busy", "early", "late"} == {"old1", "busy", "late"}
+    assert (completed["*"], sum(completed.values())) == (2, most + 2)
+
+
 def test_frequent_and_one_off_names_do_not_push_out_a_rare_one():
     queue = RecordingQueue()
     for number in range(1_000):
@@ -82,6 +96,18 @@ def test_frequent_and_one_off_names_do_not_push_out_a_rare_one():
     assert len(published) == subjects.MOST[subjects.NAME] + 1
     assert (published["loops/games"], sum(published.values())) == (1_000, 1_344)
     assert f"up to {1_344 - len(history['publications']):,} older publications" in history["left_out"][-1]
+
+
+def test_temporary_names_of_function_calls_are_not_recorded():
+    queue = RecordingQueue()
+    queue.put("calls/model")
+    queue.now += 2 * DAY
+    for number in range(subjects.MOST[subjects.NAME]):
+        queue.put(name := f"calls/{number:016x}")
+        assert queue.apply(c.DropFiles(queue.now, name, 0, by_hand=True)) == 1
+    history = queue.read()
+    assert [row["name"] for row in history["names"] + history["publications"]] == ["calls/model"] * 2
+    assert history["drops"] == history["left_out"] == []
 
 
 def test_flapping_keeps_its_total_time_and_spares_rare_incidents():
