@@ -43,6 +43,7 @@ class RecordingFleet(LearningFleet):
             self.alerts,
             "n1",
             pauses=self.populator.pauses,
+            failures=self.populator.failures,
             ask_nodes=self.ask,
             absent_seconds=lambda _: 40,
         )
@@ -148,7 +149,7 @@ async def test_failed_loop_is_a_pause_until_it_runs_again(fleet):
     await fleet.populator.populate(force=True)
     await fleet.turn()
     await fleet.wait(2)
-    assert fleet.incidents() == {("pause", "loop main", None, 10)}
+    assert fleet.incidents() == {("pause", "loop main", None, 10), ("failing", "loop main", None, None)}
 
 
 async def test_changes_of_leader_neither_end_nor_repeat_incidents(fleet):
@@ -162,6 +163,7 @@ async def test_changes_of_leader_neither_end_nor_repeat_incidents(fleet):
     await fleet.wait(20)
     ongoing = fleet.incidents()
     assert ongoing == {
+        ("failing", "kind play", None, None),
         ("pause", "kind play", None, None),
         ("alert", "failure_rate", None, None),
         ("node_lost", "n9", None, None),
@@ -172,7 +174,7 @@ async def test_changes_of_leader_neither_end_nor_repeat_incidents(fleet):
     for _ in range(3):
         await fleet.elect()
         await fleet.wait(20)
-    assert fleet.incidents() == ongoing and len(fleet.history()["incidents"]) == 4
+    assert fleet.incidents() == ongoing and len(fleet.history()["incidents"]) == 5
 
     fleet.others = NodeAlerts({"n2": []})
     await fleet.define(PLAYERS.replace("./play", "./fixed"))
@@ -181,7 +183,7 @@ async def test_changes_of_leader_neither_end_nor_repeat_incidents(fleet):
         fleet.alerts.reconcile(source, {}, fleet.clock.now)
     await fleet.wait(10)
     ended = fleet.incidents()
-    seconds = {subject: seconds for _, subject, _, seconds in ended}
+    seconds = {subject: seconds for type, subject, _, seconds in ended if type != "failing"}
     assert (seconds["failure_rate"], seconds["kind play"]) == (83, 81) and seconds["n9"] > 120 and seconds["disk_low"]
 
     await fleet.elect()  # it inherits the alerts, which were in their quiet period
