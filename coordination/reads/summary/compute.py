@@ -15,6 +15,7 @@ from coordination.responses import AsOf
 
 HOUR = 3_600
 LEAST_FOR_TREND = 5  # jobs in the first half of the period
+TURN_OF_RANGE, TURN_OF_VALUE = 0.25, 0.05  # a turn lies outside both ends by more than each of these shares
 
 
 class Present(NamedTuple):
@@ -150,6 +151,7 @@ def _names(history: History, versions: Sequence[CurrentVersion]) -> list[r.NameS
     publications: defaultdict[str, list[Publication]] = defaultdict(list)
     for publication in history["publications"]:
         publications[publication["name"]].append(publication)
+    dropped = {(drop["name"], drop["version"]) for drop in history["drops"]}
     return [
         {
             "name": current.name,
@@ -157,7 +159,8 @@ def _names(history: History, versions: Sequence[CurrentVersion]) -> list[r.NameS
             "created_at": current.created_at,
             "age_seconds": max(history["until"] - current.created_at, 0),
             "published": published.get(current.name, 0),
-            "number": _number_of_version(publications[current.name], current.version),
+            "number": (number := _number_of_version(publications[current.name], current.version)),
+            "turn": _turn(publications[current.name], number, dropped) if number else None,
         }
         for current in sorted(versions, key=lambda current: (current.role, current.created_at, current.name))
     ]
@@ -170,3 +173,19 @@ def _number_of_version(publications: list[Publication], version: int) -> r.Chose
         first = next(listed["numbers"][name] for listed in publications if name in listed["numbers"])
         return {"name": name, "first": first, "last": last, "per_hour": None}
     return None
+
+
+def _turn(
+    publications: list[Publication], number: r.ChosenNumber, dropped: Collection[tuple[str, int | None]]
+) -> r.TurningPoint | None:
+    """The version that lies furthest outside both ends, and the newest among equals."""
+    low, high = sorted((number["first"], number["last"]))
+    points = (
+        (max(value - high, low - value), listed["version"], value)
+        for listed in publications
+        if (value := listed["numbers"].get(number["name"])) is not None
+        and (listed["name"], listed["version"]) not in dropped
+    )
+    excess, version, value = max(points, default=(0.0, 0, 0.0))
+    is_clear = excess > max(TURN_OF_RANGE * (high - low + excess), TURN_OF_VALUE * abs(value))
+    return {"version": version, "value": value} if is_clear else None

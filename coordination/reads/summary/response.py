@@ -53,6 +53,13 @@ class KindSummary(WorkFigures):
     variants: Annotated[list[VariantSummary], says("empty if it has none")]
 
 
+class TurningPoint(TypedDict):
+    """A peak or a trough that lies clearly outside the first and the last value. Dropped versions do not count."""
+
+    version: int
+    value: float
+
+
 class NameSummary(TypedDict):
     """The current version of a name."""
 
@@ -62,6 +69,7 @@ class NameSummary(TypedDict):
     age_seconds: float
     published: Annotated[int, says("number of new versions in the period")]
     number: Annotated[ChosenNumber | None, says("null unless a job of the period made this version")]
+    turn: Annotated[TurningPoint | None, says("of `number`; null if it has not turned")]
 
 
 class Summary(TypedDict):

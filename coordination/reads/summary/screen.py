@@ -14,8 +14,8 @@ from typing import get_args
 from coordination.alert_catalogue import Severity
 from coordination.reads.history.response import DefinitionChange, DroppedVersion, Incident
 from coordination.reads.summary import response as r
-from coordination.reads.summary.layout import GAP, Item, Section, share_lines, table, wrapped
-from coordination.widths import MORE, both_ends
+from coordination.reads.summary.layout import COLUMNS, GAP, Item, Section, share_lines, table, wrapped
+from coordination.widths import MORE, both_ends, width
 from coordination.wording import count, figure, span
 
 LINES = 40
@@ -137,20 +137,23 @@ def _work_row(label: str, work: r.WorkFigures, has_gpus: bool) -> tuple[str, ...
 
 def _names(names: list[r.NameSummary], *, whole: bool) -> Section:
     rows = [("NAME", "VERSION", "AGE", "NEW VERSIONS", "RESULT")]
-    rows += [
-        (row["name"], str(row["version"]), span(row["age_seconds"]), f"{row['published']:,}", _number(row["number"]))
-        for row in names
-    ]
-    head, *lines = table(rows, numeric=(1, 2, 3), most_first=None if whole else 2 * NAME_COLUMNS)
+    for row in names:
+        result = _number(row["number"], row["turn"])
+        rows.append((row["name"], str(row["version"]), span(row["age_seconds"]), f"{row['published']:,}", result))
+    others = max(map(width, table([("", *row[1:]) for row in rows], numeric=(1, 2, 3), most_first=None)))
+    name_columns = min(max(COLUMNS - others, NAME_COLUMNS), 2 * NAME_COLUMNS)
+    head, *lines = table(rows, numeric=(1, 2, 3), most_first=None if whole else name_columns)
     return Section(head, [Item([line], at) for at, line in enumerate(lines)], weight=4)
 
 
-def _number(number: r.ChosenNumber | None) -> str:
+def _number(number: r.ChosenNumber | None, turn: r.TurningPoint | None = None) -> str:
     if number is None:
         return NOTHING
     name, first, last = both_ends(number["name"], NUMBER_COLUMNS), figure(number["first"]), figure(number["last"])
     if number["per_hour"] is not None:
         return f"{_rounded(number['per_hour'])} {name} per hour"
+    if turn is not None:
+        return f"{name} {first} -> {figure(turn['value'])} (@{turn['version']}) -> {last}"
     return f"{name} {last}" if first == last else f"{name} {first} -> {last}"
 
 

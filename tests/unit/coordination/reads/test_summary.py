@@ -135,6 +135,29 @@ def test_rates_and_trends_count_only_the_time_since_the_records_begin():
     assert second == "The CPUs were 100% busy (1 of 1 CPU hours)."
 
 
+@pytest.mark.parametrize(
+    ("values", "current", "dropped", "shown"),
+    [
+        ((10, 70, 70, 30, 2), 5, (), "10 -> 70 (@3) -> 2"),
+        ((9, 1, 8), 3, (), "9 -> 1 (@2) -> 8"),
+        ((10, 72, 70), 3, (), "10 -> 70"),
+        ((100, 101, 100), 3, (), "100"),
+        ((10, 70, 2), 2, (3,), "10 -> 70"),
+        ((10, 70, -99, 80), 4, (3,), "10 -> 80"),
+    ],
+)
+def test_name_shows_where_its_number_has_clearly_turned(values, current, dropped, shown):
+    name = "n" * 100
+    recorded = history(
+        publications=[publication(name, version, strength=value) for version, value in enumerate(values, 1)],
+        drops=[{"at": START, "name": name, "version": version, "user": None} for version in dropped],
+    )
+    (row,) = (
+        line for line in text(recorded, [CurrentVersion(name, current, START, Role.PROMOTED)]) if "7 days" in line
+    )
+    assert row.endswith(f"  strength {shown}") and width(row) <= COLUMNS
+
+
 def test_flapping_alert_does_not_hide_a_short_incident():
     flapping = [incident(hour, HOUR, f"kind_failing:{hour % 9}", "again", severity="critical") for hour in range(160)]
     lines = text(history(incidents=[incident(0, 20, "box-2", "the rare one", "cordon", severity="info"), *flapping]))
