@@ -38,13 +38,14 @@ class _Period(NamedTuple):
         return amount * HOUR / max(self.end - self.start, 1)
 
 
-def summarize(history: History, present: Present) -> r.Summary:
+def summarize(history: History, present: Present, requested_since: float) -> r.Summary:
     period = _period(history)
     rows: dict[str, list[WorkHistory]] = {kind: [] for kind in present.populated_kinds}
     for row in history["work"]:
         rows.setdefault(row["kind"], []).append(row)
     return {
         "since": history["since"],
+        "requested_since": requested_since,
         "until": history["until"],
         "recorded_since": history["recorded_since"],
         "use": _use(history["capacity"]["total"]),

@@ -76,6 +76,7 @@ class Summary(TypedDict):
     """What happened in a period. All lists of events are oldest first."""
 
     since: Annotated[float, says("start of the period or of the records, rounded down to a step, in unix seconds")]
+    requested_since: Annotated[float, says("the start that the request named, in unix seconds")]
     until: At
     recorded_since: Annotated[
         float | None, says("when the records begin, in unix seconds; null until every voter's release keeps them")

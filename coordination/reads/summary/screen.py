@@ -74,14 +74,19 @@ def _sections(summary: r.Summary, zone: tzinfo | None, *, whole: bool, with_vari
 def _head(summary: r.Summary, zone: tzinfo | None) -> Iterator[str]:
     recorded, until = summary["recorded_since"], summary["until"]
     start = min(max(summary["since"], recorded or 0), until)
-    start_text = _time(start, zone) + (", when the records begin," if start == recorded else "")
+    start_text = _time(start, zone)
+    if (early := summary["requested_since"] - start) >= 1:
+        start_text += f", {duration(early)} earlier than requested,"
+    elif start == recorded:
+        start_text += ", when the records begin,"
     zone_name = datetime.fromtimestamp(until, zone).astimezone(zone).tzname()
     ongoing = sum(incident["ended_at"] is None for incident in summary["incidents"])
     incidents = count(len(summary["incidents"]), "incident") + (f", {ongoing} ongoing" if ongoing else "")
     if recorded is None:
         yield "Nothing is recorded yet. The history begins once the cluster has a leader and every voter is upgraded."
     else:
-        yield f"From {start_text} to {_time(until, zone)} {zone_name} ({duration(until - start)}): {incidents}."
+        period = f"From {start_text} to {_time(until, zone)} {zone_name} ({duration(until - start)})"
+        yield from wrapped("", f"{period}: {incidents}.", indent=2)
     if summary["as_of"]["consistency"] == "stale":
         age = summary["as_of"]["age_seconds"]
         how_old = "of unknown age" if age is None else f"{span(age)} old"

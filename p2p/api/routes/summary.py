@@ -47,11 +47,13 @@ async def summary(request: web.Request) -> Json[Summary] | web.Response:
 async def _summary(request: web.Request) -> Summary:
     node_context = context(request)
     as_of = await node_context.read_point(request, page=True)
-    history = await history_of(request)
+    since = SINCE.of(request)
+    history = await history_of(request, since=since)
     if (recorded_since := history["recorded_since"] or 0) > history["since"]:
         history = await history_of(request, since=recorded_since)  # a shorter period has finer steps
     kinds, published = node_context.dispatcher.kinds, [row["name"] for row in history["names"]]
     declared = await asyncio.to_thread(names.declared_roles, kinds)
     versions = await node_context.dispatcher.ask(lambda reader: names.current_versions(reader, declared, published))
     populated = [name for name, kind in kinds.by_name.items() if kind.populate is not None]
-    return await asyncio.to_thread(compute.summarize, history, compute.Present(populated, declared, versions, as_of))
+    present = compute.Present(populated, declared, versions, as_of)
+    return await asyncio.to_thread(compute.summarize, history, present, since)

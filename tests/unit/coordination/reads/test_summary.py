@@ -69,8 +69,8 @@ def publication(name, version, **numbers):
     return {"at": START + version * HOUR, "name": name, "version": version, "numbers": numbers}
 
 
-def text(recorded, versions=(), populated=(), *, whole=False):
-    summary = summarize(recorded, Present(populated, (), versions, AS_OF))
+def text(recorded, versions=(), populated=(), *, whole=False, since=START):
+    summary = summarize(recorded, Present(populated, (), versions, AS_OF), since)
     return screen.render(summary, UTC, whole=whole, how_to_see_all="add all=1 to the query.")
 
 
@@ -128,7 +128,7 @@ STARTED                LASTED  INCIDENT AND CAUSE
 def test_rates_and_trends_count_only_the_time_since_the_records_begin():
     steps = [step(hour, 6) for hour in range(158, 168)]
     young = history(recorded_since=START + 158 * HOUR, work=[work("play", steps)], capacity=capacity("cpu", HOUR))
-    (kind,) = summarize(young, Present((), (), (), AS_OF))["kinds"]
+    (kind,) = summarize(young, Present((), (), (), AS_OF), START)["kinds"]
     assert (kind["per_hour"], kind["trend"]) == (6, 0)
     first, second, *_ = text(young)
     assert "when the records begin" in first
@@ -156,6 +156,20 @@ def test_name_shows_where_its_number_has_clearly_turned(values, current, dropped
         line for line in text(recorded, [CurrentVersion(name, current, START, Role.PROMOTED)]) if "7 days" in line
     )
     assert row.endswith(f"  strength {shown}") and width(row) <= COLUMNS
+
+
+@pytest.mark.parametrize(
+    ("recorded", "requested", "start"),
+    [
+        (1, 40, "00:00, 40 s earlier than requested, to"),
+        (START + 10, 40, "00:00, 30 s earlier than requested, to"),
+        (START + 60, 40, "00:01, when the records begin, to"),
+        (1, 0, "00:00 to"),
+    ],
+)
+def test_headline_says_if_it_counts_from_before_the_requested_start(recorded, requested, start):
+    minutes = history(until=START + 160, step_seconds=60, recorded_since=recorded)
+    assert text(minutes, since=START + requested)[0].startswith(f"From 2026-01-01 {start} 2026-01-01 00:02 UTC")
 
 
 def test_flapping_alert_does_not_hide_a_short_incident():
