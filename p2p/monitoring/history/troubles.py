@@ -33,10 +33,6 @@ class NodeAlerts(NamedTuple):
     unreachable: Collection[str] = ()
 
 
-async def _no_failures() -> Sequence[Failure]:
-    return ()
-
-
 class Troubles:
     """Used only on the leader's event loop."""
 
@@ -49,7 +45,7 @@ class Troubles:
         pauses: Callable[[], Mapping[str, str] | None],
         ask_nodes: Callable[[], Awaitable[NodeAlerts]],
         absent_seconds: Callable[[str], float | None],
-        failures: Callable[[], Awaitable[Sequence[Failure]]] = _no_failures,
+        failures: Callable[[], Awaitable[Sequence[Failure]]],
     ) -> None:
         """`pauses` and `failures` are the `Populator`'s. `absent_seconds` is the time since any node has heard from a
         dead one."""

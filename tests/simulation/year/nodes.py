@@ -57,7 +57,13 @@ class Node(leaders.Node):
         file_alerts = FileAlertsLoop(peers, dispatcher, alerts, node=NAME, expiry=expiry, monotonic=clock)
         file_alerts._alive = lambda: set(peers.others()) or {NAME}  # or the leader would count as an endless disk
         troubles = Troubles(
-            dispatcher, alerts, NAME, pauses=self.populator.pauses, ask_nodes=_no_alerts, absent_seconds=lambda _: None
+            dispatcher,
+            alerts,
+            NAME,
+            pauses=self.populator.pauses,
+            failures=self.populator.failures,
+            ask_nodes=_no_alerts,
+            absent_seconds=lambda _: None,
         )
         tick = world.scenario.tick_seconds
         self._history = FleetHistoryLoop(dispatcher, troubles, follows=lambda: False, interval_seconds=tick)
