@@ -254,7 +254,7 @@ def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
             ours = re.sub(r'"ids": \["\w+"\]', f'"ids": ["{job}"]', ours)
             ours = re.sub(r'"root": "\w+"', f'"root": "{root}"', ours)
             subject = node.node_id if "/nodes/$ID" in ours else left if "/files/$FILE" in ours else job
-            name = "models/best" if "/files/$NAME" in ours else "nightly"
+            name = "models/best" if re.search(r"/(files|download)/\$NAME", ours) else "nightly"
             if ours.endswith("/events"):  # an endless stream
                 asked = f"head -1 < <({ours} -iN) | cut -d' ' -f2"
             else:

@@ -35,7 +35,7 @@ from p2p.transfer.tar_layout import Segment
 from p2p.transfer.tree import Tree
 
 log = logging.getLogger(__name__)
-routes = Routes(tag="files")
+routes = Routes(tag="download")
 
 VERSION = "X-P2P-Version"
 NAME = {
