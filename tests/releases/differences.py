@@ -22,6 +22,9 @@ def _any_of(*patterns: str) -> str:
 
 
 WORDING = {
+    "ec71545f": {
+        r"reads_the_file_again_unless_it_is_invalid\n.*nothing publishes": "A new warning names a missing input.",
+    },
     "93d43de6": {
         r"path_of_the_guide\nPath\(path\).read_bytes": "The guide for coding agents has a new text.",
         r"only_what_has_changed\n.*(P2P_CONTINUE=true|too many values)": "A new warning names withheld files.",
@@ -71,7 +74,8 @@ WORDING = {
 
 # The old test demands that something does not exist, or is an error.
 ADDITIONS = {
-    "93d43de6": {
+    "ec71545f": {
+        r"in DaemonType\}\n(?!.*left set).*right set": "Daemons were added.",
         r"default_is_accepted.*item: \('POST', '/(definition|confinement)": "The test has no body for new routes.",
     },
     "75a3d704": {
@@ -80,7 +84,6 @@ ADDITIONS = {
         r"reference_is_valid\n.*assert not \[\('404', [^,]*/pools/": "The test makes its pool from a removed constant.",
         r"\napi.operations - api.asked": "The test demands a call of every route, and routes were added.",
         r"an_old_attempt.*Differing items:\s+\{'timeline'[^\n]*\s+Use -v": "The new field `timeline` grows with time.",
-        r"in DaemonType\}\n(?!.*left set).*right set": "Daemons were added.",
     },
     "cbc1c88c": {
         ADDED_FIELDS: "The response has further fields, and the old ones are equal.",
