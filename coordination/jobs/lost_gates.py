@@ -1,4 +1,4 @@
-"""Separates the verdict of `publish_if` from the warnings of a job that the cluster submits by itself. Pure.
+"""Separates the verdict of `publish_if` from the warnings of a job that the cluster submits automatically. Pure.
 
 Most candidates of a healthy fleet lose, and jobs.yaml asks that those are not published. The queue stores the warnings
 of every job alike, because it decides by them, so they are separated when a record is read.

@@ -110,8 +110,10 @@ class Recording:
 
     def completed_in_bulk(self, ends: Sequence[tuple[Job, str, c.AttemptDone]], now_ms: int) -> None:
         """Equals `reported` and `moved` for each job, which comes with its lane."""
+        if not self.is_on:
+            return
         counted: dict[Subject, list[int]] = {}
-        for job, lane, item in ends if self.is_on else ():
+        for job, lane, item in ends:
             self.reported(job, item.result, item.metrics)
             started_ms = job.started_ms if job.state == JobState.RUNNING else item.started_ms
             ran_ms = self._ran_ms(job.seq, started_ms, now_ms)
@@ -200,7 +202,9 @@ class Recording:
             moments.add(self._run, id, moments.DROP, now_ms, fields)
 
     def access_changed(self, command: c.ChangeAccess, now_ms: int) -> None:
-        for change in command.changes if self.is_on else ():
+        if not self.is_on:
+            return
+        for change in command.changes:
             if (change.kind, change.name) == (definition.DEFINITION, definition.NAME):
                 self._add_definition(change.body, now_ms)
 

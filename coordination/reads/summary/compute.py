@@ -85,7 +85,7 @@ def _use(total: CapacityTotals) -> r.ResourceUse | None:
 
 
 def _kind(kind: str, rows: list[WorkHistory], period: _Period) -> r.KindSummary:
-    steps: defaultdict[str, list[WorkStep]] = defaultdict(list)  # by variant, whoever submitted the jobs
+    steps: defaultdict[str, list[WorkStep]] = defaultdict(list)  # by variant, for all submitters
     for row in rows:
         steps[json.dumps(row["variant"], sort_keys=True)] += row["steps"]
     recurring = [step for row in rows if row["by"] != "user" for step in row["steps"]]

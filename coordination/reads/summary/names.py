@@ -19,7 +19,7 @@ class Role(IntEnum):
     PROMOTED = 0  # it has a threshold to pass, or is a model by its category or tag
     PUBLISHED = 1  # by a kind or a loop
     OTHER = 2
-    DATA = 3  # a kind reads many of its versions at once
+    DATA = 3  # a kind reads many of its versions in one job
 
 
 class CurrentVersion(NamedTuple):

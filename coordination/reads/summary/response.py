@@ -47,7 +47,7 @@ class VariantSummary(WorkFigures):
 
 
 class KindSummary(WorkFigures):
-    """The jobs of a kind, whoever submitted them. Its `number` is the mean of its variants'."""
+    """The jobs of a kind, from all submitters. Its `number` is the mean of its variants'."""
 
     kind: str
     variants: Annotated[list[VariantSummary], says("empty if it has none")]

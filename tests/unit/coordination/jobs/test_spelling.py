@@ -20,7 +20,7 @@ from tests.support.repository import ROOT
 
 IN_FILE = Spelling(uses_keys=True)
 FLAG = re.compile(r"(?<![\w-])--[a-z][\w-]*")
-COMMAND = re.compile(r"p2pctl [^;]*|`[^`]+`")  # a user types these, whoever has submitted the job
+COMMAND = re.compile(r"p2pctl [^;]*|`[^`]+`")  # a user types these, even for a recurring job
 MAKES_ADVICE = re.compile(r"^from coordination.*\b(job_warnings|jobs\.spelling)\b", re.MULTILINE)
 SPELLS = ("option", "use")
 # The flags that stay in the texts of modules that make warnings.
