@@ -19,4 +19,5 @@ Each package imports only from those below it, and its ``__init__`` says where t
 
 Above them, `operations` implements every operator request once, for both HTTP and Python. The operators' Python API is
 `work_queue`, `unified_queue_populator`, `daemon_manager` and `alerts`, and `live` decides which node it calls.
+`unified_queue_populator` also has the populator itself, which the leader runs.
 """

@@ -11,9 +11,11 @@
    record what else its worker reports, and `hangs` responds if it makes no progress.
 6. `results` records how it finished, and `retry_decision` decides whether a failed job is retried.
 
-The other modules handle operators' commands (`operator_commands`, `node_maintenance`), jobs that the cluster submits
-itself (`auto_submit`), stored files (`files`, `file_queries`, `file_expiry`, `space_survey`), `retention` and
-`monitoring`.
+The other modules handle operators' commands (`operator_commands`, `node_maintenance`), stored files (`files`,
+`file_queries`, `file_expiry`, `space_survey`), `retention` and `monitoring`.
+
+Two parts of the leader are outside this package. The populator is `coordination.unified_queue_populator`, and
+`auto_submit` has its rules. The reaper is `p2p.loops.job_reaper`, which acts on what `leases` finds.
 
 One event loop owns all of this, and its state is in memory only. A new leader rebuilds the state from the queue and
 from the workers' reports, so anything that must survive a failover has to be a command.

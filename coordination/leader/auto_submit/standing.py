@@ -1,4 +1,4 @@
-"""Reads what `population` decides by. Everything comes from the queue, so every leader finds the same."""
+"""Reads the counts from which `population` decides. They all come from the queue, so a new leader gets the same."""
 
 from __future__ import annotations
 
