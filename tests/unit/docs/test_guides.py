@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.support.nodes import ROOT
@@ -18,4 +20,5 @@ GUIDES = [
 def test_guide_starts_with_an_example(name: str) -> None:
     text = Page(name).text
     example = next(found for found in FENCE.finditer(text) if found[2] != "text")
-    assert len(text[: example.start()].split()) <= 80, "write a title and one or two sentences before the example"
+    sections = re.findall(r"^## .*", text[: example.start()], re.MULTILINE)
+    assert sections[1:] == [], "put an example in the introduction or in the first section"
