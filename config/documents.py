@@ -213,7 +213,9 @@ class _Builder:
         self._open.add(id(node))
         outside, self._deepest = self._deepest, depth
         value = (
-            self._mapping(node, depth) if node.id == "mapping" else [self.build(one, depth + 1) for one in node.value]
+            self._mapping(node, depth)
+            if node.id == "mapping"
+            else [self.build(child, depth + 1) for child in node.value]
         )
         self._open.discard(id(node))
         self._built[id(node)] = (value, self._written_out - before, self._deepest - depth)
@@ -230,10 +232,10 @@ class _Builder:
                 raise Unreadable("has a key that is not a scalar", line)
             built = self.build(value, depth + 1)
             if key.value == "<<" and _is_plain(key):
-                for one in reversed(built if isinstance(built, list) else [built]):
-                    if not isinstance(one, dict):
+                for mapping in reversed(built if isinstance(built, list) else [built]):
+                    if not isinstance(mapping, dict):
                         raise Unreadable("<< takes a mapping, or a list of them", line)
-                    merged |= one
+                    merged |= mapping
                 continue
             if key.value in own:
                 raise Unreadable(f"{key.value} is there twice, first in line {lines[key.value]}", line)

@@ -198,7 +198,8 @@ def _put(value: Any, where: Place, again: Any) -> None:
 
 
 def _misfit(model: type[BaseModel], problems: list[Any]) -> InvalidField:
-    problem = min(problems, key=lambda one: one["type"] != "extra_forbidden")  # a misspelt key may leave one missing
+    # A misspelt key may leave one missing.
+    problem = min(problems, key=lambda detail: detail["type"] != "extra_forbidden")
     where = steps_of(model, problem["loc"])
     if problem["type"] == "extra_forbidden":
         return InvalidField(where, _unknown(model, where), field=where[:-1])

@@ -98,7 +98,11 @@ def listed(given: Any) -> Any:
         given = [given] if given != "" else []
     if not isinstance(given, list):
         return given
-    return [part for one in given for part in ([p.strip() for p in one.split(",")] if isinstance(one, str) else [one])]
+    return [
+        part
+        for argument in given
+        for part in ([p.strip() for p in argument.split(",")] if isinstance(argument, str) else [argument])
+    ]
 
 
 def _number(word: str) -> float | None:

@@ -97,7 +97,7 @@ class Supervisor:
 
     def get(self, name: str) -> Daemon:
         """Looks up a daemon by name, ignoring case. Raises Refused (404) with the known names."""
-        daemon = next((one for one in self.daemons.values() if one.type == name.lower()), None)
+        daemon = next((candidate for candidate in self.daemons.values() if candidate.type == name.lower()), None)
         if daemon is None:
             known = ", ".join(sorted(self.daemons))
             raise Refused(404, f"there is no daemon {name[:60]!r}; there are: {known}", field="type")

@@ -246,7 +246,7 @@ class EventLog:
                     self._gathers = False
                 batch = self._next_batch()
             self._write(self._events, batch)
-            self._write(self._queue, [one for event in batch if event.type in TROUBLES for one in event.each()])
+            self._write(self._queue, [single for event in batch if event.type in TROUBLES for single in event.each()])
 
     def _next_batch(self) -> list[Event]:
         """Takes up to `BATCH` events, plus the rest of the last journal entry, so that no entry is split."""

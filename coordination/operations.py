@@ -277,7 +277,7 @@ class Operations:
         n = int(check_number("limit", limit, least=1, most=MAX_PAGE))
         since = self._dispatcher.now_ms() - round(check_number("hours", hours) * 3_600_000)
         found, whole = await self._dispatcher.ask(lambda reader: reader.failed_attempts(since))
-        here = [one for one in found if node in (None, one["node"])]
+        here = [attempt for attempt in found if node in (None, attempt["node"])]
         return {"nodes": by_node(here), "attempts": here[:n], "whole": whole}
 
     async def slow_nodes(self) -> results.SlowNodeList:
@@ -327,7 +327,7 @@ class Operations:
             if limit is not None and any(j.has_unfetched and not j.is_pinned for j in reader.retention.finished([id])):
                 kept["files_expire_after_jobs"] = limit
             sent = reader.notifications.of_job(id, notifications.MOST_OF_JOB)
-            return job, ahead, kept, [notifications.shown(one) for one in sent]
+            return job, ahead, kept, [notifications.shown(notification) for notification in sent]
 
         job, ahead, kept, sent = await self._dispatcher.ask(read)
         record = await self._array(id) if job is None else self._annotate({**job, **kept}, ahead)
@@ -343,8 +343,8 @@ class Operations:
             with suppress(Refused):  # it has just been deleted
                 row["warnings"] = as_record(await self.job(row["id"]))["warnings"]
         if missing := await missing_of_job(self._dispatcher, id):
-            record["missing_files"] = [one.as_json() for one in missing]
-            add_warnings(record, map(FILES_MISSING, dict.fromkeys(one.warning() for one in missing)))
+            record["missing_files"] = [loss.as_json() for loss in missing]
+            add_warnings(record, map(FILES_MISSING, dict.fromkeys(loss.warning() for loss in missing)))
         add_warnings(record, await single_log_copies(self._dispatcher, record, self._dispatcher.now_ms()))
         return record
 
@@ -384,7 +384,7 @@ class Operations:
     async def numbered(self, number: int, prefix: str = "", user: str | None = None) -> Ids:
         """Like `ids`, for the one job, array or member with this number."""
         found = await self._dispatcher.ask(lambda reader: reader.numbered(number, user))
-        return {"ids": [one for one in found if one["id"].startswith(prefix)], "more": False}
+        return {"ids": [job for job in found if job["id"].startswith(prefix)], "more": False}
 
     async def named(self, search: NameSearch) -> Named:
         """Runs a search by name to its end."""
@@ -524,7 +524,7 @@ class Operations:
             record["how_far"] = _how_far(lease, record["progress"], self._dispatcher.mono_ms())
             record["last_sign_of_life_seconds"] = max((self._dispatcher.mono_ms() - lease.alive_at) / 1000, 0.0)
             if exits := self._dispatcher.rounds.exits_of(record["id"]):
-                record["storing"] = [one.shown(worker) for worker, one in exits.items()]
+                record["storing"] = [exited.shown(worker) for worker, exited in exits.items()]
             add_warnings(record, snapshot_warnings.of_job(self._dispatcher.leases, record["id"]))
         if record.get("service") and self._dispatcher.leads:
             port, problem = (

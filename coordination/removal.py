@@ -50,7 +50,7 @@ def lost_with(nodes: Collection[str], rows: JsonObject, report: JsonObject) -> l
     before the report. None if the leader cannot know it yet."""
     if not report["complete"] or not all(_is_long_gone(rows[node]) for node in nodes if node in rows):
         return None
-    return [one for one in report["missing"] if not one["nodes"] or set(one["nodes"]).intersection(nodes)]
+    return [loss for loss in report["missing"] if not loss["nodes"] or set(loss["nodes"]).intersection(nodes)]
 
 
 def _is_long_gone(row: JsonObject) -> bool:
@@ -65,7 +65,7 @@ def checking_line(nodes: Iterable[str]) -> str:
 def loss_lines(lost: list[JsonObject] | None) -> list[str]:
     if lost is None:
         return ["warning: the leader cannot tell yet whether files were lost; check later: p2pctl files missing"]
-    lines = [plain(f"lost: {one['kind']} {one['id']}") for one in lost[:SHOWN]] or ["no files were lost"]
+    lines = [plain(f"lost: {loss['kind']} {loss['id']}") for loss in lost[:SHOWN]] or ["no files were lost"]
     return lines + [f"and {len(lost) - SHOWN} more: p2pctl files missing"] * (len(lost) > SHOWN)
 
 

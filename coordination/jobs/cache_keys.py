@@ -42,8 +42,8 @@ def key_of(spec: Mapping[str, Any], array: str) -> str:
     parts = {key: value for key, value in spec.items() if key not in NOT_IN_KEY}
     parts["env"] = {name: text for name, text in spec.get("env", {}).items() if name != TRACE_VARIABLE}
     parts["inputs"] = {
-        path: one.get("root") or [one["name"], *sorted(one.get("published_by", ()))]
-        for path, one in spec.get("inputs", {}).items()
+        path: spec_input.get("root") or [spec_input["name"], *sorted(spec_input.get("published_by", ()))]
+        for path, spec_input in spec.get("inputs", {}).items()
     }
     parts["depends_on"] = sorted(set(spec.get("depends_on", ())))
     parts["array"] = array.partition("%")[0]

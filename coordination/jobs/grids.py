@@ -34,7 +34,7 @@ class Grid:
         self._samples, self._seed = samples, seed
         self._rows = grid if isinstance(grid, list) else []
         axes = grid if isinstance(grid, dict) else {}
-        self._axes = {name: parse_range(one) if isinstance(one, str) else one for name, one in axes.items()}
+        self._axes = {name: parse_range(axis) if isinstance(axis, str) else axis for name, axis in axes.items()}
         self.names = list(axes or self._rows[0])
         self._counts = {name: _count(axis) for name, axis in self._axes.items()}
         self._combinations = len(self._rows) or math.prod(self._counts.values())  # 0: a range is continuous

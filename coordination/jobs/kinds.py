@@ -311,7 +311,7 @@ class Kinds:
 
     def _timeout_seconds(self, name: str) -> float | None:
         variables = timeout_variables(name, self.by_name[name])
-        variable = next((each for each in variables if each in self._environment), None)
+        variable = next((candidate for candidate in variables if candidate in self._environment), None)
         if variable is None:
             return self.by_name[name].timeout_seconds
         text = self._environment[variable]
@@ -389,7 +389,7 @@ def field_steps(field: str) -> list[str | int]:
 def timeout_variables(name: str, kind: Kind) -> list[str]:
     """The variables that override a kind's timeout. The first that is set counts."""
     names = (name, *kind.aliases, *SHIPPED_LOOP.get(name, ()))
-    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', each).upper()}_TIMEOUT" for each in names]
+    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', spelling).upper()}_TIMEOUT" for spelling in names]
 
 
 def _seconds(text: str) -> float:

@@ -19,16 +19,16 @@ def least_bytes(value: Any, enough: int) -> int:
     """A lower bound for the size of a value as JSON. Counting stops once it exceeds `enough`."""
     size, unseen = 0, [value]
     while unseen and size <= enough:
-        one = unseen.pop()
-        if isinstance(one, str):
-            size += len(one) + 2
-        elif isinstance(one, dict):
-            size += 2 * len(one) + 1
-            unseen += one
-            unseen += one.values()
-        elif isinstance(one, list):
-            size += len(one) + 1
-            unseen += one
+        part = unseen.pop()
+        if isinstance(part, str):
+            size += len(part) + 2
+        elif isinstance(part, dict):
+            size += 2 * len(part) + 1
+            unseen += part
+            unseen += part.values()
+        elif isinstance(part, list):
+            size += len(part) + 1
+            unseen += part
         else:
             size += 1
     return size

@@ -180,10 +180,10 @@ def not_resumed_lines(record: AnyRecord) -> list[str]:
 def choices(record: AnyRecord) -> list[str]:
     """``'model' is from ID.3, which has the lowest val: 0.25``, for each best member that a job or an array took."""
     lines = []
-    for path, one in (record.get("from") or {}).items():
-        if "member" in one:
-            goal, note = Objective.parse(one["best"]).in_words, f" ({one['note']})" if "note" in one else ""
-            lines.append(plain(f"{path!r} is from {one['member']}, which has the {goal}: {one['score']:g}{note}"))
+    for path, source in (record.get("from") or {}).items():
+        if "member" in source:
+            goal, note = Objective.parse(source["best"]).in_words, f" ({source['note']})" if "note" in source else ""
+            lines.append(plain(f"{path!r} is from {source['member']}, which has the {goal}: {source['score']:g}{note}"))
     return lines
 
 

@@ -51,7 +51,7 @@ async def _needs_down(
 ) -> dict[str, str]:
     """For the components whose program has stopped working, the name of a needed one that was down, or ""."""
     crashed = [done for done in items if done.id in jobs and not done.ok and done.cause in STOPPED_WORKING]
-    ids = [one.id for one in crashed if jobs[one.id].policy.is_component and jobs[one.id].attempt == one.attempt]
+    ids = [done.id for done in crashed if jobs[done.id].policy.is_component and jobs[done.id].attempt == done.attempt]
     return dict(zip(ids, await asyncio.gather(*(needed_is_down(leader, id) for id in ids)), strict=True)) if ids else {}
 
 
@@ -163,4 +163,4 @@ def _failed_gpu(leader: LeaderCore, job: str, workers: list[str]) -> str:
 def _gpus_of(leader: LeaderCore, job: str, worker: str) -> tuple[str, ...]:
     if exited := leader.rounds.exits_of(job).get(worker):
         return exited.gpus
-    return next((one.gpus for one in leader.rounds.planner.usage.attempts(worker) if one.job == job), ())
+    return next((attempt.gpus for attempt in leader.rounds.planner.usage.attempts(worker) if attempt.job == job), ())

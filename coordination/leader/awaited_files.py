@@ -80,16 +80,16 @@ def _bound(job: Unbound, sources: _Sources) -> tuple[bytes, tuple[str, ...]]:
     received = _each(carried.get("from", {}), partial(sources.outputs, job))
     inputs = _each(carried.get("inputs", {}), sources.version)
     changes = {"from": received or None, "inputs": inputs or None, specs.AWAITS: None}
-    untrusted = (path for path, one in (*received.items(), *inputs.items()) if sources.is_untrusted(one))
+    untrusted = (path for path, given in (*received.items(), *inputs.items()) if sources.is_untrusted(given))
     spec = specs.changed(job.spec, changes | {origins.INPUT: carried.get(origins.INPUT) or next(untrusted, None)})
     if _is_too_long(spec, job):
         received = _without_times(received)
         spec = specs.changed(spec, {"from": received or None})
     if _is_too_long(spec, job):
         raise NoFiles("the list of its sources' outputs is too long; collect them in a single job first")
-    roots = {root for one in received.values() for ranks in one["trees"].values() for root in ranks.values()}
+    roots = {root for source in received.values() for ranks in source["trees"].values() for root in ranks.values()}
     roots.update(file_times.roots_of([*received.values(), *inputs.values()]))
-    return spec, tuple(sorted(roots | {one["root"] for one in inputs.values() if "root" in one}))
+    return spec, tuple(sorted(roots | {job_input["root"] for job_input in inputs.values() if "root" in job_input}))
 
 
 def _is_too_long(spec: bytes, job: Unbound) -> bool:
@@ -107,9 +107,9 @@ def _without_times(received: Mapping[str, JsonObject]) -> dict[str, JsonObject]:
 
 def _each(by_path: Mapping[str, JsonObject], bind: Callable[[JsonObject], JsonObject]) -> dict[str, JsonObject]:
     bound = {}
-    for path, one in by_path.items():
+    for path, given in by_path.items():
         try:
-            bound[path] = one | bind(one)
+            bound[path] = given | bind(given)
         except NoFiles as error:
             raise NoFiles(f"there are no files for {path!r}: {error}") from None
     return bound
@@ -128,7 +128,9 @@ class _Sources:
         if "published_by" not in input:
             return {}
         name, records = input["name"], [self._reader.job(id, history=False) for id in input["published_by"]]
-        versions = [one["published"] for one in records if one and one["publish"] == name and "published" in one]
+        versions = [
+            record["published"] for record in records if record and record["publish"] == name and "published" in record
+        ]
         found = self._reader.files.find(name, max(versions, default=0))
         if found is None and versions:
             raise NoFiles(f"{name}@{max(versions)} was dropped")
@@ -238,7 +240,7 @@ def _placed(records: Mapping[str, JobRecord]) -> JsonObject:
 
 
 def _stopped_without_files(record: JobRecord) -> bool:
-    has_files = any(one["files"] for one in record["outputs"] if one["attempt"] == record["attempt"])
+    has_files = any(output["files"] for output in record["outputs"] if output["attempt"] == record["attempt"])
     return record["stopped_early"] and not has_files and "files_deleted" not in record
 
 
@@ -276,19 +278,19 @@ def _in_snapshot(record: JobRecord) -> list[LeftFiles]:
 def _last_files(record: JobRecord) -> JsonObject:
     """What the newest attempt of a failed or cancelled job left."""
     left = [*_in_snapshot(record), *record["outputs"]]  # an attempt's published files replace its snapshot
-    return _placed({"": record | {"outputs": left, "attempt": max((one["attempt"] for one in left), default=0)}})
+    return _placed({"": record | {"outputs": left, "attempt": max((output["attempt"] for output in left), default=0)}})
 
 
 def _times(record: JobRecord) -> dict[str, str]:
     """For those of the job's `_trees` that have times."""
-    left = (one for one in record["outputs"] if one["attempt"] == record["attempt"])
-    return {str(one["rank"]): one["times"] for one in left if "times" in one}
+    left = (output for output in record["outputs"] if output["attempt"] == record["attempt"])
+    return {str(output["rank"]): output["times"] for output in left if "times" in output}
 
 
 def _trees(record: JobRecord) -> dict[str, str]:
-    left = [one for one in record["outputs"] if one["attempt"] == record["attempt"]]
-    if any(one["files"] for one in left):
-        return {str(one["rank"]): one["root"] for one in left}
+    left = [output for output in record["outputs"] if output["attempt"] == record["attempt"]]
+    if any(output["files"] for output in left):
+        return {str(output["rank"]): output["root"] for output in left}
     if "files_deleted" in record:
         raise NoFiles(f"the outputs of {record['id']} were {deleted_files.describe(record['files_deleted'])}")
     if record["stopped_early"]:

@@ -79,14 +79,18 @@ class Hangs:
         if report.longest_seconds > self._longest.get(report.job, 0.0):
             _remember(self._longest, report.job, report.longest_seconds)
         members, first = leases.members(report.job), leases.by_job[report.job]
-        fresh = [(one, one.hang_report) for one in members if one.hang_report and now - one.hang_reported_at < FRESH_MS]
+        fresh = [
+            (member, member.hang_report)
+            for member in members
+            if member.hang_report and now - member.hang_reported_at < FRESH_MS
+        ]
         if len(fresh) < len(members) or not all(said.evidence for _, said in fresh):
             first.hang_warning = ""
         elif error := await self._respond(first, fresh):
             return HangAnswer(restart=error)
         ages = [
-            said.progress_age_seconds + (now - one.hang_reported_at) / 1000
-            for one, said in fresh
+            said.progress_age_seconds + (now - member.hang_reported_at) / 1000
+            for member, said in fresh
             if said.progress_age_seconds is not None
         ]
         return HangAnswer(len(fresh) < len(members), min(ages, default=None), self._longest.get(report.job, 0.0))
@@ -155,7 +159,7 @@ def _evidence(members: list[tuple[Lease, HangReport]]) -> str:
         return f"all ranks wait in a collective. On {lease.worker}, {report.evidence}"
     if len(outside) == len(members):
         return f"no rank advances. On {lease.worker}, {report.evidence}"
-    more = first_of([f"rank {said.rank} on {one.worker}" for one, said in others])
+    more = first_of([f"rank {said.rank} on {member.worker}" for member, said in others])
     return f"{name} is not in the collective in which the others wait{more and f' (nor is {more})'}: {report.evidence}"
 
 

@@ -105,7 +105,9 @@ class Heartbeats:
             await leader.propose(c.Begin(self._clock.now_ms(), worker, ()))
             listed = {AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats}
             leases = leader.leases.by_worker.get(worker, {})
-            await self._end_forgotten([one for one in leases.values() if AttemptId(one.job, one.attempt) not in listed])
+            await self._end_forgotten(
+                [lease for lease in leases.values() if AttemptId(lease.job, lease.attempt) not in listed]
+            )
         elif whole:
             patience_ms = min(round(leader.leases.lease_ms * ARRIVAL_SHARE), LONGEST_ARRIVAL_MS)
             if is_delayed:
@@ -135,9 +137,9 @@ class Heartbeats:
         if unstarted := [lease.job for lease in leases if lease.started_ms is None]:
             await self._leader.release_in_progress(unstarted, reason)
         if started := tuple(
-            c.AttemptDone(one.job, one.attempt, one.worker, False, None, reason, None, True, 0, "runner_lost")
-            for one in leases
-            if one.started_ms is not None
+            c.AttemptDone(lease.job, lease.attempt, lease.worker, False, None, reason, None, True, 0, "runner_lost")
+            for lease in leases
+            if lease.started_ms is not None
         ):
             await self._results.finish(started)
 

@@ -94,20 +94,20 @@ class NextHosts:
     def note_end(self, job: str) -> None:
         """Call before the leases of an attempt that may be followed by another are dropped."""
         leases = self._leader.leases.members(job)
-        large = [one.whole.root for one in self._snapshots.get(job, ()) if one.whole.size >= LARGE_BYTES]
+        large = [snapshot.whole.root for snapshot in self._snapshots.get(job, ()) if snapshot.whole.size >= LARGE_BYTES]
         if leases and job not in self._next and (large or leases[0].gang):
             hosts = dict.fromkeys([*(lease.worker for lease in leases), *self._holders(large)])
             self._prefer(
                 job, _Next(leases[0].seq, list(hosts), self._leader.mono_ms() + KEPT_MS, is_gang=leases[0].gang)
             )
 
-    def _prefer(self, job: str, one: _Next) -> None:
-        self._next[job] = one
-        self._leader.rounds.planner.preferred[one.seq] = one.hosts
+    def _prefer(self, job: str, next_hosts: _Next) -> None:
+        self._next[job] = next_hosts
+        self._leader.rounds.planner.preferred[next_hosts.seq] = next_hosts.hosts
 
     def _forget(self, job: str) -> None:
-        if (one := self._next.pop(job, None)) is not None:
-            self._leader.rounds.planner.preferred.pop(one.seq, None)
+        if (next_hosts := self._next.pop(job, None)) is not None:
+            self._leader.rounds.planner.preferred.pop(next_hosts.seq, None)
 
     def _holders(self, roots: Iterable[str]) -> list[str]:
         return sorted({node for root in roots for node in self._leader.files.holders(root)})
@@ -121,7 +121,11 @@ class NextHosts:
         leaving = suspected | self._draining()
         at_risk = self._at_risk(leaving)
         self._forget_settled(at_risk)
-        between = [job for job, one in self._next.items() if (one.hint or one.is_gang) and job not in at_risk]
+        between = [
+            job
+            for job, next_hosts in self._next.items()
+            if (next_hosts.hint or next_hosts.is_gang) and job not in at_risk
+        ]
         spare = self._next_spare(at_risk)
         if wanted := [*at_risk, *between, *spare]:
             jobs = {job.id: job for job in await leader.ask(lambda reader: reader.next_attempts(wanted))}
@@ -152,16 +156,19 @@ class NextHosts:
 
         leases = [lease for worker in leaving for lease in self._leader.leases.by_worker.get(worker, {}).values()]
         jobs = dict.fromkeys(lease.job for lease in sorted(leases, key=urgency) if not lease.interactive)
-        between = sum(one.hint is not None and job not in self._leader.leases.by_job for job, one in self._next.items())
+        between = sum(
+            next_hosts.hint is not None and job not in self._leader.leases.by_job
+            for job, next_hosts in self._next.items()
+        )
         return list(jobs)[: max(MOST_JOBS - between, 0)]
 
     def _forget_settled(self, at_risk: Collection[str]) -> None:
         running, now = self._leader.leases.by_job, self._leader.mono_ms()
-        for job, one in list(self._next.items()):
-            if job not in at_risk and (job in running or now >= one.until + one.is_gang * RANKS_KEPT_MS):
+        for job, next_hosts in list(self._next.items()):
+            if job not in at_risk and (job in running or now >= next_hosts.until + next_hosts.is_gang * RANKS_KEPT_MS):
                 self._forget(job)
-            elif job not in at_risk and now >= one.until:
-                one.hint = None
+            elif job not in at_risk and now >= next_hosts.until:
+                next_hosts.hint = None
         for job in [job for job in self._snapshots if job not in running]:
             del self._snapshots[job]
             self._spared.discard(job)
@@ -169,11 +176,11 @@ class NextHosts:
 
     def _publish(self) -> None:
         hints: defaultdict[str, list[Hint]] = defaultdict(list)
-        for one in self._next.values():
-            if one.hint is not None:
-                for rank, host in enumerate(one.hosts):
+        for next_hosts in self._next.values():
+            if next_hosts.hint is not None:
+                for rank, host in enumerate(next_hosts.hosts):
                     if host:
-                        hints[host].append(_for_rank(one.hint, rank))
+                        hints[host].append(_for_rank(next_hosts.hint, rank))
         new, self._hints = hints.keys() - self._hints.keys(), dict(hints)
         self.uninformed = set(filter(self.has_hints, self.uninformed | new))
         for worker in self.uninformed:
@@ -199,7 +206,7 @@ class NextHosts:
             apart = [name for member in members if member not in leaving for name in routes.apart.get(member, ())]
             if job.get("restore") == "own":  # a new host needs only the files of a member that it replaces
                 lost = {rank for rank, member in enumerate(members) if member in leaving}
-                claimed = claimed._replace(snapshots=tuple(_of_ranks(one, lost) for one in claimed.snapshots))  # noqa: PLW2901
+                claimed = claimed._replace(snapshots=tuple(_of_ranks(snapshot, lost) for snapshot in claimed.snapshots))  # noqa: PLW2901
             free = iter(self._free_hosts(claimed, count, {*leaving, *members, *full, *apart}, later))
             hosts = [next(free, "") if member in leaving else member for member in members]
             counts.update(found := list(filter(None, hosts)))
@@ -246,7 +253,7 @@ class NextHosts:
         for job in self._snapshots.keys() - self._spared:
             lease = leases.by_job[job]
             is_long = lease.started_ms is not None and now - lease.started_ms >= leases.lease_ms
-            if is_long and job not in at_risk and any(one.resumes for one in self._snapshots[job]):
+            if is_long and job not in at_risk and any(snapshot.resumes for snapshot in self._snapshots[job]):
                 self._spared.add(job)
                 return [] if lease.gang or lease.interactive else [job]  # every member of a gang has a copy
         return []
@@ -270,7 +277,7 @@ def _hinted(claimed: Claimed) -> dict[str, Any]:
 
 
 def _of_ranks(snapshot: Recorded, ranks: Collection[int]) -> Recorded:
-    return snapshot._replace(members={rank: one for rank, one in snapshot.members.items() if rank in ranks})
+    return snapshot._replace(members={rank: member for rank, member in snapshot.members.items() if rank in ranks})
 
 
 def _for_rank(hint: Hint, rank: int) -> Hint:

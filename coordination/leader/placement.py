@@ -206,7 +206,11 @@ class Placement:
     def _request_preemptions(self, node: str, reason: str, *, only_services: bool = False) -> None:
         now = self._clock.mono_ms()
         running = self._leader.leases.by_worker.get(node, {}).values()
-        leases = [one for one in running if one.preempt_reason is None and (one.probe is not None or not only_services)]
+        leases = [
+            lease
+            for lease in running
+            if lease.preempt_reason is None and (lease.probe is not None or not only_services)
+        ]
         for lease in leases:
             self._leader.leases.request_preemption(lease, reason, now)
         if leases:

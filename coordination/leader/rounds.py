@@ -169,21 +169,21 @@ class PlacementRounds:
         """Frees the resources of a worker's exited attempts. Returns whether there were any, because a freed quota also
         concerns other workers."""
         has_released = False
-        for one in self.capacities[worker].exits if worker in self.capacities else ():
-            running = self.planner.running.get(worker, {}).get(one.job)
-            if running is not None and running.attempt == one.attempt and not one.holds_resources:
-                self.planner.ended(one.job, worker, self._mono_ms())
+        for exited in self.capacities[worker].exits if worker in self.capacities else ():
+            running = self.planner.running.get(worker, {}).get(exited.job)
+            if running is not None and running.attempt == exited.attempt and not exited.holds_resources:
+                self.planner.ended(exited.job, worker, self._mono_ms())
                 has_released = True
         return has_released
 
     def exits_of(self, job: str) -> dict[str, Exit]:
         """The members of the job's attempt in progress that only store their files, by worker."""
         return {
-            lease.worker: one
+            lease.worker: exited
             for lease in self._leases.members(job)
             if (capacity := self.capacities.get(lease.worker)) is not None
-            for one in capacity.exits
-            if (one.job, one.attempt) == (job, lease.attempt)
+            for exited in capacity.exits
+            if (exited.job, exited.attempt) == (job, lease.attempt)
         }
 
     @property
@@ -600,7 +600,7 @@ class PlacementRounds:
                 continue
             for job in its:
                 if missing := self.trust.of_job(job) - self.features_of(worker):
-                    lane = next(one.requires for one in claimed if one.id == job["id"])
+                    lane = next(claim.requires for claim in claimed if claim.id == job["id"])
                     if unlisted := missing - self.trust.of_lane(lane) - need_of(lane).features:
                         self.late_features.add(job, unlisted)
                         self._reads_all_lanes = True

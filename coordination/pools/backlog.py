@@ -104,6 +104,6 @@ class _Allowance:
         if not self._quotas:
             return jobs
         left, asked = self._left.setdefault(lane.user, list(self._quotas.left(lane.user))), Amounts.of(lane.need)
-        jobs = min(jobs, *(most // each for most, each in zip(left, asked, strict=True) if each))
-        left[:] = [most - jobs * each for most, each in zip(left, asked, strict=True)]
+        jobs = min(jobs, *(most // per_job for most, per_job in zip(left, asked, strict=True) if per_job))
+        left[:] = [most - jobs * per_job for most, per_job in zip(left, asked, strict=True)]
         return jobs

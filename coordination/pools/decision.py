@@ -114,7 +114,13 @@ class _Turn:
             elif limits.is_over_budget(pool, self._of(pool), self._now):
                 self._give_up(staying, "its pool has spent its budget")
             else:
-                staying.sort(key=lambda one: (one.state.is_coming, not self._facts.node(one).jobs, one.requested_ms))
+                staying.sort(
+                    key=lambda machine: (
+                        machine.state.is_coming,
+                        not self._facts.node(machine).jobs,
+                        machine.requested_ms,
+                    )
+                )
                 self._give_up(staying[pool.max_nodes :], "the maximum of its pool was lowered")
 
     def follow_demand(self) -> None:
@@ -144,7 +150,9 @@ class _Turn:
             dropped_pools=dropped,
             last_number=self._last_number,
             request=self._requested,
-            drain=[one for one in given_up if facts.node(one).is_present and not facts.node(one).is_drained],
+            drain=[
+                machine for machine in given_up if facts.node(machine).is_present and not facts.node(machine).is_drained
+            ],
             delete=[machine for machine in self._in(State.RELEASING) if self._is_deletion_due(machine)],
         )
 
@@ -165,8 +173,12 @@ class _Turn:
         """Own nodes first, then those of pools, then the machines that are coming, the surest first."""
         present = self._facts.rooms
         rooms = {name: room.copy() for name, room in present.items() if name not in self._machines}
-        rooms |= {one.name: present[one.name].copy() for one in self._in(State.READY) if one.name in present}
-        for machine in sorted(self._in(State.STARTING, State.REQUESTED), key=lambda one: one.started_ms is None):
+        rooms |= {
+            machine.name: present[machine.name].copy() for machine in self._in(State.READY) if machine.name in present
+        }
+        for machine in sorted(
+            self._in(State.STARTING, State.REQUESTED), key=lambda machine: machine.started_ms is None
+        ):
             supply, waited_ms = supplies[machine.pool], self._now - machine.requested_ms
             is_delayed = machine.started_ms is None and waited_ms > self._pools[machine.pool].join_seconds * 1000
             (supply.delayed if is_delayed else rooms)[machine.name] = supply.template.copy()
@@ -175,7 +187,8 @@ class _Turn:
     def _note_who_confines(self) -> None:
         """Only a machine shows whether a pool can confine jobs. If it cannot, it still serves those of admins."""
         for pool in list(self._pools.values()) if self._facts.trust.confined_users else ():
-            if answers := {self._facts.node(one).can_confine for one in self._in(State.READY, pool=pool)} - {None}:
+            answers = {self._facts.node(machine).can_confine for machine in self._in(State.READY, pool=pool)} - {None}
+            if answers:
                 self._change(pool.name, cannot_confine=not any(answers))
 
     def _note_open_pools(self) -> None:
@@ -193,7 +206,9 @@ class _Turn:
         if room is None or self._facts.node(machine).jobs:
             return
         unfit = [
-            one.need for one in self._facts.backlog if expected.accepts(one) and room.node.admits(one.need) is None
+            waiting.need
+            for waiting in self._facts.backlog
+            if expected.accepts(waiting) and room.node.admits(waiting.need) is None
         ]
         unfit = [need for need in unfit if machine.name not in need.not_nodes]
         if self._for_ms("unfit", machine.name, bool(unfit)) > UNFIT_MS:
@@ -259,12 +274,19 @@ class _Turn:
         self._pools[name] = replace(self._pools[name], **fields)  # type: ignore[arg-type]
 
     def _of(self, pool: Pool) -> list[Machine]:
-        return [one for one in self._machines.values() if one.pool == pool.name and one.state is not State.RELEASED]
+        return [
+            machine
+            for machine in self._machines.values()
+            if machine.pool == pool.name and machine.state is not State.RELEASED
+        ]
 
     def _in(self, *states: State, pool: Pool | None = None) -> list[Machine]:
         """The oldest first."""
         machines = self._machines.values() if pool is None else self._of(pool)
-        return sorted((one for one in machines if one.state in states), key=lambda one: names.number_of(one.name))
+        return sorted(
+            (machine for machine in machines if machine.state in states),
+            key=lambda machine: names.number_of(machine.name),
+        )
 
     def _for_ms(self, condition: str, name: str, holds: bool) -> int:
         """How long a condition has held in every decision so far; -1 if it does not hold."""

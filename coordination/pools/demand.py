@@ -32,7 +32,7 @@ class Demand:
 
 def plan(backlog: Sequence[Waiting], rooms: dict[str, Room], supplies: Iterable[Supply]) -> Demand:
     """`rooms` are the present and coming nodes, in the order in which they are to be used. Changes its arguments."""
-    packing = _Packing(rooms, sorted(supplies, key=lambda one: (bool(one.delayed), one.price, one.pool)))
+    packing = _Packing(rooms, sorted(supplies, key=lambda supply: (bool(supply.delayed), supply.price, supply.pool)))
     for waiting in backlog:
         if waiting.beside:
             trial = packing.copy()  # machines for only some components would stay idle
@@ -55,7 +55,9 @@ class _Packing:
         def copies(rooms: dict[str, Room]) -> dict[str, Room]:
             return {name: room.copy() for name, room in rooms.items()}
 
-        made = _Packing(copies(self._rooms), [replace(one, delayed=copies(one.delayed)) for one in self._supplies])
+        made = _Packing(
+            copies(self._rooms), [replace(supply, delayed=copies(supply.delayed)) for supply in self._supplies]
+        )
         made.demand = Demand(self.demand.new.copy(), self.demand.wanted.copy())
         return made
 

@@ -31,9 +31,13 @@ class Troubles:
         found = {}
         for name, pool in facts.pools.items():
             machines = [machine for machine in facts.machines.values() if machine.pool == name]
-            for one in machines:
-                if (listed := facts.listed(one)) is not None and listed.may_be_stuck and lasts(f"stuck {one.name}"):
-                    found[POOL_FAILING.about(name)] = f"pool {name}: {one.name} may never start: {listed.message}"
+            for machine in machines:
+                if (
+                    (listed := facts.listed(machine)) is not None
+                    and listed.may_be_stuck
+                    and lasts(f"stuck {machine.name}")
+                ):
+                    found[POOL_FAILING.about(name)] = f"pool {name}: {machine.name} may never start: {listed.message}"
             if (why := losses.why_paused(pool)) and not pool.removing:
                 found[POOL_PAUSED.about(name)] = f"pool {name} is paused: {why}"
             if pool.error:
@@ -44,7 +48,7 @@ class Troubles:
                 )
             if budget := _budget(pool, machines, facts.now_ms):
                 found[POOL_BUDGET.about(name)] = budget
-            problems = [(one.name, obstacles.get(one.name, "")) for one in machines]
+            problems = [(machine.name, obstacles.get(machine.name, "")) for machine in machines]
             strays = (
                 node for node in pool_nodes if node not in facts.machines and names.is_ours(node, name, facts.label)
             )

@@ -62,7 +62,7 @@ class Bulk:
         """The same for pending jobs that `are_alike`, numbered from `first` on."""
         job = jobs[0]
         limits = (job.max_attempts, job.backoff_ms, job.timeout_ms, job.no_retry)
-        own = [(seq, one.id, one.spec) for seq, one in enumerate(jobs, first)]
+        own = [(seq, new_job.id, new_job.spec) for seq, new_job in enumerate(jobs, first)]
         self._insert("insert_alike", (job.kind, job.group, shape, job.priority, *limits, now_ms), own)
 
     def _insert(self, statement: str, shared: tuple[Any, ...], rows: Sequence[tuple[Any, ...]]) -> None:

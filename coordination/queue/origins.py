@@ -73,8 +73,8 @@ def _mark_components(run: Run, arrays: ArrayTable, id: str, node: str, token: in
             arrays.set_spec(array, marked)
         else:
             run("UPDATE jobs SET spec = ? WHERE id = ?", (marked, id))
-        for one in first["component"]["ids"].values():
-            for (seq,) in run(_EARLIER_COPIES, (one, token)).fetchall():
+        for component_id in first["component"]["ids"].values():
+            for (seq,) in run(_EARLIER_COPIES, (component_id, token)).fetchall():
                 _mark_copy(run, seq, node, "components")
 
 

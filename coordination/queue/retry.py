@@ -86,7 +86,7 @@ def note_uncounted(run: Callable[..., Any], seq: int, attempt: int, *, is_back: 
     """`is_back` removes the note, because the attempt continues after all."""
     (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
     noted = specs.parsed(spec).get("uncounted", [])
-    attempts = [one for one in noted if one != attempt] + ([] if is_back else [attempt])
+    attempts = [number for number in noted if number != attempt] + ([] if is_back else [attempt])
     if attempts != noted:
         changes = {"uncounted": attempts[-MAX_UNCOUNTED:] or None}
         run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))

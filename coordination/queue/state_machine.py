@@ -896,7 +896,9 @@ class QueueState:
                 continue
             if first.state in FINISHED:
                 others = self._components.others(first.id).values()
-                unfinished = (id for id in others if (one := self._deps.find(id)) and one.state not in FINISHED)
+                unfinished = (
+                    id for id in others if (component := self._deps.find(id)) and component.state not in FINISHED
+                )
                 self._on_cancel(0, c.Cancel(self.now_ms, tuple(unfinished), causes.job_ended(first.state)))
             elif change.id.partition(".")[0] == first.id:
                 continue  # the first component's other copies keep running, as in any array

@@ -20,11 +20,11 @@ _TELLING = ("failed", "claimed", "waiting", "pending")  # the states of the copy
 
 def rows_of(reader: QueueReader, id: str) -> Iterator[tuple[ComponentRow, JobRecord | None]]:
     """Each component of the job, with the record of a copy that has failed or does not run yet."""
-    for name, one in job.components.items() if (job := reader.component_job(id)) else ():
-        counts = _counts(reader, one)
-        nodes = sorted({copy.worker for copy in one.copies if copy.worker})
-        row = ComponentRow(name=name, id=one.id, counts=dict(counts.most_common()), nodes=nodes, warnings=[])
-        telling = next((copy for state in _TELLING for copy in one.copies if copy.state == state), None)
+    for name, component in job.components.items() if (job := reader.component_job(id)) else ():
+        counts = _counts(reader, component)
+        nodes = sorted({copy.worker for copy in component.copies if copy.worker})
+        row = ComponentRow(name=name, id=component.id, counts=dict(counts.most_common()), nodes=nodes, warnings=[])
+        telling = next((copy for state in _TELLING for copy in component.copies if copy.state == state), None)
         yield row, reader.job(telling.id, history=False) if telling else None
 
 

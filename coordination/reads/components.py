@@ -102,7 +102,7 @@ class ComponentJob(NamedTuple):
 
     def component_of(self, id: str) -> Component | None:
         """The component of the copy with this id."""
-        return next((one for one in self.components.values() if one.id == id.partition(".")[0]), None)
+        return next((component for component in self.components.values() if component.id == id.partition(".")[0]), None)
 
     def is_outdated(self, copy: Copy) -> bool:
         """Whether the copy's newest attempt may have started before the restart of a component that it restarts

@@ -33,7 +33,9 @@ def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
     """About the first member that was confined for another reason than its owner's role, and the first that was not."""
     if rows := run(_FIRST, (after, before, None)).fetchall():  # most arrays have none, and need only this scan
         rows += run(_FIRST, (after, before, json.loads(rows[0][2]).get("unconfined_on") == [])).fetchall()
-    return [about(id, one, job=id) for id, attempt, facts in rows for one in _warnings(attempt, json.loads(facts))]
+    return [
+        about(id, warning, job=id) for id, attempt, facts in rows for warning in _warnings(attempt, json.loads(facts))
+    ]
 
 
 def _warnings(attempt: int, note: Confinement) -> list[JobWarning]:

@@ -75,20 +75,26 @@ def failed_attempts(execute: Callable[[str, Any], Any], since_ms: int) -> tuple[
                 found.append(
                     FailedAttempt(job=job, attempt=attempt, node=node, at=at, cause=cause, state=state, worker=worker)
                 )
-    return sorted(found, key=lambda one: (-one["at"], one["job"])), whole and len(tried) <= JOBS
+    return sorted(found, key=lambda attempt: (-attempt["at"], attempt["job"])), whole and len(tried) <= JOBS
 
 
 def by_node(attempts: Iterable[FailedAttempt]) -> list[NodeFailures]:
     """The failures of each node, with suspect nodes first and then by number of failed attempts."""
     nodes: dict[str, list[FailedAttempt]] = {}
-    for one in attempts:
-        nodes.setdefault(one["node"], []).append(one)
+    for attempt in attempts:
+        nodes.setdefault(attempt["node"], []).append(attempt)
     found = (_of_node(node, failed) for node, failed in nodes.items())
-    return sorted(found, key=lambda one: (not one["suspect"], -one["attempts"], one["node"]))
+    return sorted(found, key=lambda row: (not row["suspect"], -row["attempts"], row["node"]))
 
 
 def _of_node(node: str, failed: list[FailedAttempt]) -> NodeFailures:
-    jobs = len({one["job"] for one in failed})
-    elsewhere = len({one["job"] for one in failed if one["state"] == "completed" and one["worker"] not in (None, node)})
+    jobs = len({attempt["job"] for attempt in failed})
+    elsewhere = len(
+        {
+            attempt["job"]
+            for attempt in failed
+            if attempt["state"] == "completed" and attempt["worker"] not in (None, node)
+        }
+    )
     suspect = elsewhere >= max(LEAST_ELSEWHERE, jobs / 2)
     return {"node": node, "attempts": len(failed), "jobs": jobs, "succeeded_elsewhere": elsewhere, "suspect": suspect}

@@ -19,9 +19,9 @@ MOST_OF_JOB = 10  # notifications in a job's record
 MAX_REASON_CHARS = 600
 
 
-def subject(one: Notification) -> str:
+def subject(notification: Notification) -> str:
     """``Job 1ma… (train) of ann failed``, on one line."""
-    facts = one.facts
+    facts = notification.facts
     name = f" ({facts['name']})" if facts["name"] else ""
     owner = f" of {facts['user']}" if facts["user"] else ""
     what = {"running": "started", "cancelled": "was cancelled"}.get(facts["state"], facts["state"])
@@ -30,10 +30,10 @@ def subject(one: Notification) -> str:
     return plain(f"{'Array' if facts.get('array') else 'Job'} {facts['id']}{name}{owner} {what}")
 
 
-def summary(one: Notification) -> str:
+def summary(notification: Notification) -> str:
     """The subject with the counts of an array, or with the node, run time and error of a job."""
-    facts = one.facts
-    text = subject(one)
+    facts = notification.facts
+    text = subject(notification)
     if "hang" in facts:
         return plain(f"{text}: {masked_text(facts['text'])}")
     if facts["event"] == notify.WARNING:
@@ -43,7 +43,7 @@ def summary(one: Notification) -> str:
     if facts.get("worker") and facts["state"] != "cancelled":
         text += f" on {facts['worker']}"
     if facts.get("started_ms") and facts["event"] != notify.BEGIN:
-        text += f" after {span(max(one.at_ms - facts['started_ms'], 0) / 1000)}"
+        text += f" after {span(max(notification.at_ms - facts['started_ms'], 0) / 1000)}"
     if "counts" in facts:
         text += f": {outcome.counts(as_record(facts))}"
         text += f" ({request_in_words(facts['reason'])})" if facts["reason"] else ""
@@ -55,13 +55,17 @@ def summary(one: Notification) -> str:
 def _choices(facts: dict[str, Any]) -> list[str]:
     """The best members that a pipeline's step took, and the warnings about them."""
     sources = facts.get("from", {}).items()
-    doubts = [f"warning: {path!r} {one['warning']}" for path, one in sources if "member" in one and "warning" in one]
-    return [masked_text(one)[:MAX_REASON_CHARS] for one in (*outcome.choices(as_record(facts)), *doubts)]
+    doubts = [
+        f"warning: {path!r} {source['warning']}"
+        for path, source in sources
+        if "member" in source and "warning" in source
+    ]
+    return [masked_text(line)[:MAX_REASON_CHARS] for line in (*outcome.choices(as_record(facts)), *doubts)]
 
 
-def next_step(one: Notification) -> str:
+def next_step(notification: Notification) -> str:
     """The command that shows more."""
-    facts = one.facts
+    facts = notification.facts
     if facts["event"] == notify.WARNING:
         return f"p2pctl job {facts['id']}"
     if facts.get("array"):
@@ -70,12 +74,14 @@ def next_step(one: Notification) -> str:
     return f"p2pctl {verb} {facts['id']}"
 
 
-def shown(one: Notification) -> JobNotification:
+def shown(notification: Notification) -> JobNotification:
     return {
-        "job": one.facts["id"],
-        "event": one.facts["event"],
-        "at": one.at_ms / 1000,
-        "message": summary(one),
-        "state": one.state,
-        "deliveries": [{"to": to, "state": state, "error": why or None} for to, (state, why) in one.deliveries.items()],
+        "job": notification.facts["id"],
+        "event": notification.facts["event"],
+        "at": notification.at_ms / 1000,
+        "message": summary(notification),
+        "state": notification.state,
+        "deliveries": [
+            {"to": to, "state": state, "error": why or None} for to, (state, why) in notification.deliveries.items()
+        ],
     }

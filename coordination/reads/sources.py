@@ -88,7 +88,9 @@ class SourceReads:
         """The name that a job or an array publishes, and its dependencies. Both are empty once it has completed."""
         query = "SELECT {} FROM {} WHERE id = ? AND state <> 'completed'"
         found = [spec for (spec,) in self._run(query.format("spec", "jobs"), (id,))]
-        found = found or [job_of_template(one).spec for (one,) in self._run(query.format("template", "arrays"), (id,))]
+        found = found or [
+            job_of_template(template).spec for (template,) in self._run(query.format("template", "arrays"), (id,))
+        ]
         carried = parsed(found[0] if found else b"{}")
         return carried.get("publish", ""), listed(self._run, carried.get("depends_on"), carried.get("depends_on_list"))
 

@@ -78,14 +78,16 @@ class StoredJobs:
         if (root := carried.get("working_dir")) and not self._files.needed([root]):
             deletion = self._files.deletion(seq)
             found["working_dir"] = f"its code was {deleted_files.describe(deletion) if deletion else 'deleted'}"
-        for path, one in carried.get("inputs", {}).items():
-            if "versions" in one:
-                if deleted := self._files.deleted_among(one["name"], one["versions"]):
+        for path, job_input in carried.get("inputs", {}).items():
+            if "versions" in job_input:
+                if deleted := self._files.deleted_among(job_input["name"], job_input["versions"]):
                     found[f"inputs.{path}"] = f"its input {deleted}"
-            elif "root" in one:
-                version = self._files.find(one["name"], one["version"])
-                if version is None or version.root != one["root"]:  # older releases reuse the numbers of dropped ones
-                    found[f"inputs.{path}"] = f"its input {one['name']}@{one['version']} was deleted"
+            elif "root" in job_input:
+                version = self._files.find(job_input["name"], job_input["version"])
+                if (
+                    version is None or version.root != job_input["root"]
+                ):  # older releases reuse the numbers of dropped ones
+                    found[f"inputs.{path}"] = f"its input {job_input['name']}@{job_input['version']} was deleted"
         for path, received in carried.get("from", {}).items():
             source = received.get("member", received["job"])
             if (number := JobNumbers(self._run).of(source)) is None:
@@ -108,13 +110,13 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "timeout_seconds": job.timeout_ms / 1000 if job.timeout_ms and carried.get("own_limit") else None,
         "max_attempts": job.max_attempts,
         "retry_backoff_seconds": job.backoff_ms / 1000,
-        "no_retry_exit_codes": [int(one) if one.isdigit() else one for one in job.no_retry.split(",") if one],
+        "no_retry_exit_codes": [int(code) if code.isdigit() else code for code in job.no_retry.split(",") if code],
         "unique_key": _given_key(job.unique_key, is_triggered="after" in carried.get(series.MARK, ())),
         "array": (job.array or None) if stored.member is None else str(stored.member),
         "user": None,
         "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},
-        "inputs": {path: _input(one) for path, one in values["inputs"].items()},
-        "from": {path: _source(one) for path, one in values["from"].items()},
+        "inputs": {path: _input(job_input) for path, job_input in values["inputs"].items()},
+        "from": {path: _source(source) for path, source in values["from"].items()},
     }
     values["command"] = values["command"] or None  # the image's
     if component := values["component"]:  # `of` is its place in a batch of the components, in the order of `ids`
@@ -179,4 +181,8 @@ def _has_command_of_kind(values: Mapping[str, Any], kinds: Kinds) -> bool:
 
 def input_roots(stored: Stored) -> dict[str, str]:
     """The root of each named input, by path."""
-    return {path: one["root"] for path, one in parsed(stored.job.spec).get("inputs", {}).items() if "root" in one}
+    return {
+        path: job_input["root"]
+        for path, job_input in parsed(stored.job.spec).get("inputs", {}).items()
+        if "root" in job_input
+    }

@@ -184,10 +184,13 @@ class Candidates:
     def could_among(self, need: Need, is_usable: Callable[[Node], bool]) -> Need | None:
         """Like `could`, for some of the nodes only. It is not cached."""
         nodes = list(filter(is_usable, self.nodes.values()))
-        names = {one: [node.name for node in nodes if node.admits(one) is not None] for one in without_hints(need)}
-        variants = [one for one in names if len(names[one]) >= need.nodes]
+        names = {
+            variant: [node.name for node in nodes if node.admits(variant) is not None]
+            for variant in without_hints(need)
+        }
+        variants = [variant for variant in names if len(names[variant]) >= need.nodes]
         if need.nodes > 1 and need.routes != "ignore" and self.routes.has_gaps:  # a hint must not split a gang
-            variants.sort(key=lambda one: self.routes.group(names[one], need.nodes) is None)
+            variants.sort(key=lambda variant: self.routes.group(names[variant], need.nodes) is None)
         return next(iter(variants), None)
 
     def _first_variant(self, need: Need) -> Need | None:

@@ -73,7 +73,7 @@ def decide(jobs: Sequence[Incomplete], planner: Planner) -> Verdict:
 
 
 def _needs(job: Incomplete) -> list[Need]:
-    return [one.need for one in job.missing]
+    return [part.need for part in job.missing]
 
 
 def _kind(job: Incomplete) -> str:
@@ -81,11 +81,13 @@ def _kind(job: Incomplete) -> str:
 
 
 def _all_needs(job: Incomplete) -> list[Need]:
-    return _needs(job) + [without_hints(one.attempts[0].need)[-1] for one in job.held if not one.is_surplus]
+    return _needs(job) + [
+        without_hints(component.attempts[0].need)[-1] for component in job.held if not component.is_surplus
+    ]
 
 
 def _attempts(held: Iterable[Held]) -> list[Running]:
-    return [attempt for one in held for attempt in one.attempts]
+    return [attempt for component in held for attempt in component.attempts]
 
 
 def _is_within(most: Amounts, needs: Iterable[Need]) -> bool:
@@ -118,18 +120,20 @@ class _Decision:
 
     def _without(self, jobs: Iterable[Incomplete]) -> Room:
         room = self._idle.emptied({})
-        room.take(room.spots_of(_attempts(one for job in jobs for one in job.held)))
+        room.take(room.spots_of(_attempts(component for job in jobs for component in job.held)))
         return room
 
     def _fits_when_idle(self, job: Incomplete) -> bool:
         """A copy may also stay where no new one could start, as on a cordoned node."""
-        kept = job._replace(held=[one for one in job.held if not one.is_surplus])
+        kept = job._replace(held=[component for component in job.held if not component.is_surplus])
         return bool(self._idle.pack(_all_needs(job)) or (job.held and self._without([kept]).pack(_needs(job))))
 
     def _with_usable_hints(self, job: Incomplete) -> Incomplete:
         if not any(need.gpu_memory_above_mb for need in _needs(job)) or self._fits_when_idle(job):
             return job
-        return job._replace(missing=[one._replace(need=without_hints(one.need)[-1]) for one in job.missing])
+        return job._replace(
+            missing=[component._replace(need=without_hints(component.need)[-1]) for component in job.missing]
+        )
 
     def _is_possible(self, job: Incomplete) -> bool:
         if not job.missing:
@@ -139,7 +143,9 @@ class _Decision:
             verdict.waits[job.id] = f"{OVER_QUOTA}, which an admin must raise: it does not allow them together"
         elif not self._fits_when_idle(job):
             verdict.unplaceable.append(job)
-            verdict.waits[job.id] = next((one for one in job.missing if not self._idle.pack([one.need])), NOT_TOGETHER)
+            verdict.waits[job.id] = next(
+                (component for component in job.missing if not self._idle.pack([component.need])), NOT_TOGETHER
+            )
         else:
             return True
         self._release_unstarted(job)
@@ -147,14 +153,17 @@ class _Decision:
 
     def _release_unstarted(self, job: Incomplete) -> None:
         if job.held and not job.has_started:
-            self.verdict.releases[job.id] = [one.id for one in job.held]
+            self.verdict.releases[job.id] = [component.id for component in job.held]
 
     @staticmethod
     def _hardest(job: Incomplete, room: Room) -> Missing:
         """The copy that comes first, so that the others hold no resources while it waits."""
         return min(
             job.missing,
-            key=lambda one: (len(room.fitting(one.need, one.need.nodes)) >= one.need.nodes, -one.need.gpu_milli),
+            key=lambda component: (
+                len(room.fitting(component.need, component.need.nodes)) >= component.need.nodes,
+                -component.need.gpu_milli,
+            ),
         )
 
     def _admit(self, job: Incomplete, jobs: Sequence[Incomplete]) -> bool:
@@ -165,7 +174,12 @@ class _Decision:
         if not (has_quota or job.held):
             verdict.waits[job.id] = f"{OVER_QUOTA}: what is left of it does not allow them together"
             return True
-        reserved = {name for one in planner.reservations.values() if one.seq != first.seq for name in one.members}
+        reserved = {
+            name
+            for reservation in planner.reservations.values()
+            if reservation.seq != first.seq
+            for name in reservation.members
+        }
         without = set[str]() if job.held else reserved
         if has_quota and (spots := self._free.pack(needs, without)) is not None:
             verdict.is_starting = True
@@ -173,7 +187,7 @@ class _Decision:
             self._contested |= {spot.node: job.number for spot in spots if spot.node not in self._contested}
             self._free.take(spots)
             return True
-        surplus = [one for one in job.held if one.is_surplus]
+        surplus = [component for component in job.held if component.is_surplus]
         if victims := self._victims(job, self._free, surplus, planner.quotas.left(job.user)):
             verdict.releases[job.id] = victims
         quota = self._quota_without(job.user, jobs)
@@ -194,10 +208,12 @@ class _Decision:
         """Counts on the copies of less urgent incomplete jobs. Otherwise a job would give way to the one that it has
         just preempted, and then preempt it again. The planner may spare them, but not while this job holds a node."""
         most = job.priority - self._planner.policy.preempt_gap
-        held = [one for other in reversed(jobs) if other.priority <= most for one in other.held]
-        held = [one for one in held if one.attempts[0].preemptible and one.id not in self._preempted]
+        held = [component for other in reversed(jobs) if other.priority <= most for component in other.held]
+        held = [
+            component for component in held if component.attempts[0].preemptible and component.id not in self._preempted
+        ]
         victims = self._victims(job, self._later, held, quota)
-        self._later.give(self._later.spots_of(_attempts(one for one in held if one.id in victims)))
+        self._later.give(self._later.spots_of(_attempts(component for component in held if component.id in victims)))
         self._preempted.update(victims)
         if victims and job.held:
             self.verdict.releases.setdefault(job.id, victims)
@@ -205,7 +221,7 @@ class _Decision:
 
     def _permit(self, job: Incomplete, first: Missing, room: Room, spots: list[Spot], without: Collection[str]) -> None:
         """Lets `first` use the nodes on which it leaves room for the job's other copies. `spots` is one solution."""
-        rest = [one.need for one in job.missing if one is not first]
+        rest = [component.need for component in job.missing if component is not first]
         own, others = ({spot.node for spot in spots if (spot.need is first.need) == is_own} for is_own in (True, False))
         barred = {name for name in room.nodes if room is self._later and room.spot(first.need, name) is None}
         for name in others - own - barred:
@@ -224,7 +240,7 @@ class _Decision:
         self._promised[job.user] += _needs(job)
 
     def _quota_without(self, user: str, jobs: Iterable[Incomplete]) -> Amounts:
-        held = [Amounts.of(one.attempts[0].need) for job in jobs if job.user == user for one in job.held]
+        held = [Amounts.of(component.attempts[0].need) for job in jobs if job.user == user for component in job.held]
         return Amounts(
             *(limit - sum(used) for limit, *used in zip(self._planner.quotas.limits(user), *held, strict=True))
         )
@@ -233,7 +249,7 @@ class _Decision:
         """The fewest of these copies after whose release the job fits, preferring the first. Empty if it never does."""
 
         def is_enough(victims: Sequence[Held]) -> bool:
-            freed = [Amounts.of(one.attempts[0].need) for one in victims if one.attempts[0].user == job.user]
+            freed = [Amounts.of(victim.attempts[0].need) for victim in victims if victim.attempts[0].user == job.user]
             spots = room.spots_of(_attempts(victims))
             room.give(spots)
             fits = room.pack(_needs(job)) is not None
@@ -246,7 +262,7 @@ class _Decision:
         while not is_enough(victims):  # the last of the shortest prefix that is enough cannot be spared
             end = bisect_left(range(len(held)), True, key=lambda n: is_enough([*victims, *held[: n + 1]]))
             victims, held = [*victims, held[end]], held[:end]
-        return [one.id for one in victims]
+        return [victim.id for victim in victims]
 
     def _break_deadlock(self, stuck: Sequence[Incomplete]) -> None:
         """If each of these jobs needs what they hold, the first gets it from its own surplus or the last jobs."""
@@ -257,7 +273,9 @@ class _Decision:
         ):
             return
         first = stuck[0]
-        held = [one for job in reversed(stuck) for one in job.held if job is not first or one.is_surplus]
-        held.sort(key=lambda one: not one.is_surplus)
-        own = [one.id for one in first.held]  # it fits only if its copies are on other nodes
+        held = [
+            component for job in reversed(stuck) for component in job.held if job is not first or component.is_surplus
+        ]
+        held.sort(key=lambda component: not component.is_surplus)
+        own = [component.id for component in first.held]  # it fits only if its copies are on other nodes
         self.verdict.releases[first.id] = self._victims(first, room, held, quotas[first.user]) or own

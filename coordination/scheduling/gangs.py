@@ -103,9 +103,9 @@ class Gangs:
         if need in self.waits:
             self.waits[need].proposed = ()
 
-    def are_apart(self, one: str, other: str) -> bool:
+    def are_apart(self, node: str, other: str) -> bool:
         """For two nodes, either of which may be a `new_node_of` a pool."""
-        return other in self.routes.apart.get(one, ()) or (one, other) in self._pools_apart
+        return other in self.routes.apart.get(node, ()) or (node, other) in self._pools_apart
 
     def known_architectures(self) -> dict[str, str]:
         """By the name of a node, or of a `new_node_of` a pool."""

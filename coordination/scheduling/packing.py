@@ -43,8 +43,10 @@ class Room:
         return room
 
     def spots_of(self, attempts: Iterable[Running]) -> list[Spot]:
-        known = (one for one in attempts if one.node in self.nodes)
-        return [Spot(one.need, one.node, tuple(self.nodes[one.node].numbers(one.gpus))) for one in known]
+        known = (attempt for attempt in attempts if attempt.node in self.nodes)
+        return [
+            Spot(attempt.need, attempt.node, tuple(self.nodes[attempt.node].numbers(attempt.gpus))) for attempt in known
+        ]
 
     def take(self, spots: Iterable[Spot]) -> None:
         for spot in spots:

@@ -149,7 +149,7 @@ class PendingReasons(NamedTuple):
         if (key := f"held {id(need)} {bound_ms}") not in cache:
             _, found = self.planner.candidates.scan(need, reserved.by_node)
             cache[key] = [
-                one.name for one in found if not reserved.usable(one, need, -1, now, bound_ms, lambda _: False)
+                node.name for node in found if not reserved.usable(node, need, -1, now, bound_ms, lambda _: False)
             ]
         if len(held := cache[key]) < fitting or (first := reserved.by_node[held[0]][0]).seq == record.get("number"):
             return ""

@@ -825,7 +825,7 @@ class Planner:
                     return found
         if len(found) < need.nodes:
             return None
-        by_name = {one.name: one for one in found}
+        by_name = {node.name: node for node in found}
         names = architectures.narrow(list(by_name))
         return [by_name[name] for name in self.gangs.choose(lane.need, names, this.now) or ()] or None
 

@@ -148,13 +148,13 @@ def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     if len(right) < need.gpus:
         has = f"{node.name} has MIG instances, which NCCL cannot combine; to get several anyway, use --gpu-model MIG"
         return {"mig": Miss(f"needs {count} without MIG", len(right), has)}
-    each = "one GPU" if need.gpus == 1 else f"each of {count}"
+    which_gpus = "one GPU" if need.gpus == 1 else f"each of {count}"
     wanted = max(need.gpu_memory_mb, need.gpu_memory_above_mb + 1 if need.gpu_memory_above_mb else 0)
     large = [gpu for gpu in right if gpu.total_mb >= wanted]
     if len(large) < need.gpus:
         near, most = _nearest_memory([gpu.total_mb for gpu in right], len(large), need.gpus)
         has = f"the largest GPU has {most} MB on {node.name}" if need.gpus == 1 else f"the most on one node is {most}"
-        return {"gpu memory": Miss(f"needs {wanted} MB on {each}", near, has)}
+        return {"gpu memory": Miss(f"needs {wanted} MB on {which_gpus}", near, has)}
     if idle:
         return {}
     occupied = [gpu.occupied for gpu in large if gpu.occupied] if need.share == WHOLE else []
@@ -171,7 +171,7 @@ def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
 def _busy_gpus(need: Need, node: Node, large: Sequence[Gpu]) -> dict[str, Miss]:
     """Why these GPUs, which would serve the need on an idle node, do not serve it now."""
     count = f"{need.gpus} GPU{'s' if need.gpus > 1 else ''}"
-    each = "one GPU" if need.gpus == 1 else f"each of {count}"
+    which_gpus = "one GPU" if need.gpus == 1 else f"each of {count}"
     free = [gpu for gpu in large if gpu.share >= need.share]
     if len(free) < need.gpus:
         wants = f"needs {count}, whole" if need.share == WHOLE else f"needs {need.share / WHOLE:g} of a GPU"
@@ -183,9 +183,9 @@ def _busy_gpus(need: Need, node: Node, large: Sequence[Gpu]) -> dict[str, Miss]:
     enough = sum(gpu.memory_mb >= need.gpu_memory_mb for gpu in free)
     if enough < need.gpus:
         near, most = _nearest_memory([gpu.memory_mb for gpu in free], enough, need.gpus)
-        one, many = f"the largest free is {most} MB on {node.name}", f"the most free on one node is {most}"
-        has = one if need.gpus == 1 else many
-        return {"gpu memory": Miss(f"needs {need.gpu_memory_mb} MB on {each}", near, has)}
+        for_single, many = f"the largest free is {most} MB on {node.name}", f"the most free on one node is {most}"
+        has = for_single if need.gpus == 1 else many
+        return {"gpu memory": Miss(f"needs {need.gpu_memory_mb} MB on {which_gpus}", near, has)}
     return {}
 
 

@@ -55,8 +55,8 @@ class Routes:
         members = set(names)
         return members.isdisjoint(self.silent) and all(members.isdisjoint(self.apart.get(n, _NONE)) for n in names)
 
-    def are_linked(self, one: str, other: str) -> bool:
-        return other in self.working.get(one, ()) and one in self.working.get(other, ())
+    def are_linked(self, node: str, other: str) -> bool:
+        return other in self.working.get(node, ()) and node in self.working.get(other, ())
 
     def missing(self, names: Sequence[str]) -> str:
         """Describes a missing route between these nodes, or returns ""."""
@@ -84,7 +84,9 @@ class Routes:
                 special[rank] = found[name]
         if not special:
             return [usual] * len(names)
-        return [[special.get(rank, {}).get(name, (one,))[0] for rank, one in enumerate(usual)] for name in names]
+        return [
+            [special.get(rank, {}).get(name, (address,))[0] for rank, address in enumerate(usual)] for name in names
+        ]
 
     # -- requests ------------------------------------------------------------------------------------------------------
 

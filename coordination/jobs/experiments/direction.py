@@ -82,8 +82,8 @@ def votes_for_rising(votes: Sequence[Vote]) -> bool:
 def ends_high(summaries: Iterable[Mapping[str, Any]]) -> bool:
     """Whether most runs whose values changed are near their highest value. For when only summaries are at hand."""
     are_high = [
-        one["last"] - one["min"] >= NEAR_HIGHEST * (one["max"] - one["min"])
-        for one in summaries
-        if one["last"] is not None and one["min"] != one["max"]
+        summary["last"] - summary["min"] >= NEAR_HIGHEST * (summary["max"] - summary["min"])
+        for summary in summaries
+        if summary["last"] is not None and summary["min"] != summary["max"]
     ]
     return 2 * sum(are_high) > len(are_high)

@@ -105,6 +105,6 @@ def survivors(runs: int, factor: int) -> int:
 def cutoff(value: float, earlier: Sequence[float | None], *, factor: int, highest: bool) -> float | None:
     """The value that a run would have needed to pass a rung, or None if it passes. A tie passes. `earlier` has the
     values of the other runs at that rung, with None for NaN."""
-    ranked = sorted((one for one in (*earlier, value) if one is not None), reverse=highest)
+    ranked = sorted((score for score in (*earlier, value) if score is not None), reverse=highest)
     needed = ranked[min(survivors(len(earlier) + 1, factor), len(ranked)) - 1]
     return needed if (value < needed if highest else value > needed) else None

@@ -85,8 +85,8 @@ def packed(extents: Mapping[str, Extent]) -> bytes | None:
     """JSON: ``{name: [last, min, max, step, first step, incomplete, follows]}``, or None if there are no metrics.
     Earlier releases write and read only the first five fields."""
     rows = {
-        name: (one.last, one.min, one.max, one.step, one.first_step, one.incomplete, one.follows)
-        for name, one in extents.items()
+        name: (extent.last, extent.min, extent.max, extent.step, extent.first_step, extent.incomplete, extent.follows)
+        for name, extent in extents.items()
     }
     return json.dumps(rows, separators=(",", ":")).encode() if rows else None
 
@@ -121,4 +121,4 @@ def of_job(attempts: Sequence[bytes], result: Mapping[str, float], first_attempt
             if is_mixed and attempt > 1 and len(row) == OLD_FIELDS and extents[name].first_step == own.first_step:
                 extents[name].incomplete = OLD_RETRY
     add_result(extents, result)
-    return {name: one.summary() for name, one in extents.items()}
+    return {name: extent.summary() for name, extent in extents.items()}

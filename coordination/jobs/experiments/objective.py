@@ -148,10 +148,14 @@ class Objective(NamedTuple):
             return None
         places = [(self._diverged(run), run.stopped_early, self.rank(score)) for run, score in scored]
         first = min(places)
-        tied = [one for one, place in zip(scored, places, strict=True) if place == first]
+        tied = [candidate for candidate, place in zip(scored, places, strict=True) if place == first]
         winner, score = tied[0]
         diverged = [run.id for run in reported if self._diverged(run) and run is not winner]
-        better = [one for one in scored if not self._diverged(one[0]) and self.rank(one[1]) < self.rank(score)]
+        better = [
+            candidate
+            for candidate in scored
+            if not self._diverged(candidate[0]) and self.rank(candidate[1]) < self.rank(score)
+        ]
         notes = [*self._doubts(winner), *self._about_diverged(diverged), *self._about_stopped(better)]
         notes += self._about_tie([run.id for run, _ in tied], score, len(runs))
         return Best(winner.id, score, len(diverged) + len(better), len(runs) - len(reported), notes)
@@ -163,7 +167,7 @@ class Objective(NamedTuple):
         if self._diverged(winner):
             yield f"no run ended with a finite value: the last {self.metric} of {winner.id} is NaN or infinite too"
             return
-        if other := next((name for name, one in winner.metrics.items() if one["last"] is None), None):
+        if other := next((name for name, summary in winner.metrics.items() if summary["last"] is None), None):
             yield f"{winner.id} may have diverged, because its last {other} is NaN or infinite"
         if winner.stopped_early:
             yield f"{winner.id} was stopped early, but no run that ran to its end has a finite last {self.metric}"
@@ -180,7 +184,7 @@ class Objective(NamedTuple):
 
     def _about_stopped(self, better: Sequence[tuple[Candidate, float]]) -> Iterable[str]:
         if better:
-            run, score = min(better, key=lambda one: self.rank(one[1]))
+            run, score = min(better, key=lambda candidate: self.rank(candidate[1]))
             like = f", like {len(better) - 1:,} more" if len(better) > 1 else ""
             yield (
                 f"{run.id} has a {self.better} ({score:g}), but was passed "

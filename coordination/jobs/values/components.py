@@ -34,27 +34,27 @@ def check(components: Sequence[Mapping[str, Any]], counts: Sequence[int | None])
     for a single job. Raises BadComponent."""
     if len(components) > MAX_COMPONENTS:
         raise BadComponent(MAX_COMPONENTS, "name", f"a job has at most {MAX_COMPONENTS} components")
-    parts = [{**DEFAULTS, **one} for one in components]
-    names, copies = [one["name"] for one in parts], 0
+    parts = [{**DEFAULTS, **component} for component in components]
+    names, copies = [part["name"] for part in parts], 0
     listeners: dict[int, str] = {}
-    for number, (one, count) in enumerate(zip(parts, counts, strict=True)):
-        if one["name"] in names[:number]:
-            raise BadComponent(number, "name", f"there are two components named {one['name']}")
+    for number, (part, count) in enumerate(zip(parts, counts, strict=True)):
+        if part["name"] in names[:number]:
+            raise BadComponent(number, "name", f"there are two components named {part['name']}")
         if (copies := copies + (count or 1)) > MAX_COPIES:
             raise BadComponent(number, "count", f"a job has at most {MAX_COPIES:,} copies of all its components")
-        if one["ports"] and (count or 1) > 1:
+        if part["ports"] and (count or 1) > 1:
             sentence = "a port leads to one copy; give each server a component and a port of its own"
             raise BadComponent(number, "ports", sentence)
-        for port in one["ports"]:
-            if listeners.setdefault(port, one["name"]) != one["name"]:
+        for port in part["ports"]:
+            if listeners.setdefault(port, part["name"]) != part["name"]:
                 raise BadComponent(number, "ports", f"{port} is also a port of {listeners[port]}")
-        for key, others in (("needs", one["needs"]), ("follow", one["follow"].values())):
+        for key, others in (("needs", part["needs"]), ("follow", part["follow"].values())):
             for other in others:
-                if problem := _reference_problem(other, one["name"], names):
+                if problem := _reference_problem(other, part["name"], names):
                     raise BadComponent(number, key, problem)
         _check_folders(number, parts)
     try:
-        TopologicalSorter({one["name"]: one["needs"] for one in parts}).prepare()
+        TopologicalSorter({part["name"]: part["needs"] for part in parts}).prepare()
     except CycleError as error:
         cycle = error.args[1][::-1]
         sentence = f"the components form a cycle: {' needs '.join(cycle)}"
@@ -73,15 +73,15 @@ def _reference_problem(other: str, own: str, names: Sequence[str]) -> str:
 
 def _check_folders(number: int, parts: Sequence[Mapping[str, Any]]) -> None:
     """A folder of a component is written either by the component itself, or by one other."""
-    one = parts[number]
-    own = followed_paths(one["name"], parts)
-    pairs = [*combinations(one["follow"], 2), *((path, other) for path in one["follow"] for other in own)]
+    part = parts[number]
+    own = followed_paths(part["name"], parts)
+    pairs = [*combinations(part["follow"], 2), *((path, other) for path in part["follow"] for other in own)]
     for path, other in pairs:
         if contains(path, other) or contains(other, path):
-            whose = f"is followed in {one['name']} itself" if other in own else "it also follows"
+            whose = f"is followed in {part['name']} itself" if other in own else "it also follows"
             raise BadComponent(number, "follow", f"{path[:80]!r} overlaps {other[:80]!r}, which {whose}")
 
 
 def followed_paths(name: str, components: Sequence[Mapping[str, Any]]) -> list[str]:
     """The folders of this component that others follow."""
-    return sorted({path for one in components for path, source in one["follow"].items() if source == name})
+    return sorted({path for component in components for path, source in component["follow"].items() if source == name})

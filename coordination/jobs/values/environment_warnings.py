@@ -129,8 +129,10 @@ def _hatch_remedy(project: PyProject, spelling: Spelling) -> str:
 def _of_poetry(project: PyProject, spelling: Spelling) -> Iterator[str]:
     """Poetry leaves out extras and optional groups, which matters if there is nothing else."""
     groups = project.table("tool.poetry.group").values()
-    listed = [one for name, one in project.table("tool.poetry.dependencies").items() if name != "python"]
-    has_default = any(not (isinstance(one, dict) and one.get("optional")) for one in (*listed, *groups))
+    listed = [constraint for name, constraint in project.table("tool.poetry.dependencies").items() if name != "python"]
+    has_default = any(
+        not (isinstance(dependency, dict) and dependency.get("optional")) for dependency in (*listed, *groups)
+    )
     has_others = project.has_dependencies or project.get("tool.poetry.dev-dependencies")
     if project.is_valid and not (has_default or has_others or project.get("dependency-groups")):
         extra, group = (spelling.option("--setup", f"poetry install {flag} NAME") for flag in ("--extras", "--with"))
@@ -165,5 +167,5 @@ def _of_pixi(project: PyProject) -> Iterator[str]:
 
 
 def _without_linux(path: str, platforms: list[str], remedy: str) -> Iterator[str]:
-    if platforms and not any("linux" in one for one in platforms):
+    if platforms and not any("linux" in platform for platform in platforms):
         yield f"{path} is only for {first_of(platforms)}, and cannot be installed on Linux. {remedy}"

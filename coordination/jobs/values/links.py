@@ -17,11 +17,15 @@ def check(links: Mapping[str, str], *, cwd: str | None, inputs: Collection[str],
     for path, target in links.items():
         if nested := [other for other in links if other != path and contains(path, other)]:
             raise ValueError(f"{nested[0][:80]!r} is inside {path[:80]!r}, which is a link too")
-        overlaps = [f"the input at {one[:80]!r}" for one in inputs if contains(path, one) or contains(one, path)]
+        overlaps = [
+            f"the input at {input_path[:80]!r}"
+            for input_path in inputs
+            if contains(path, input_path) or contains(input_path, path)
+        ]
         overlaps += [
-            f"the output {one[:80]!r}"
-            for one in outputs
-            if contains(path, posixpath.normpath(posixpath.join(cwd or ".", one)))
+            f"the output {output[:80]!r}"
+            for output in outputs
+            if contains(path, posixpath.normpath(posixpath.join(cwd or ".", output)))
         ]
         if overlaps:
             raise ValueError(

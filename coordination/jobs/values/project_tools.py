@@ -118,7 +118,7 @@ def folders_up(folder: str) -> Iterator[str]:
 
 def nearest(files: Files, folder: str, name: str) -> str | None:
     """The path of the file with this name in `folder` or above it."""
-    return next(filter(files.has, (posixpath.join(one, name) for one in folders_up(folder))), None)
+    return next(filter(files.has, (posixpath.join(ancestor, name) for ancestor in folders_up(folder))), None)
 
 
 def run_option(command: Sequence[str], *names: str) -> str | None:

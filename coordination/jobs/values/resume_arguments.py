@@ -61,14 +61,16 @@ def path_in(word: str, outputs: Collection[str], cwd: str | None) -> PathWord | 
         starts.append(key.end())
     readings = [_reading(word, start, cwd, outputs) for start in starts]
     named = [output.lstrip("/") for output in outputs if output != WHOLE_DIRECTORY]
-    for one in readings:
-        if (one.variable != START and one.steps is not None) or any(_overlap(one.steps, path) for path in named):
-            return one
-    one = readings[min(len(readings) - 1, 1)]
-    value = word[len(one.before) :].rstrip("\"'")
-    if not (one.top or _PATH_LIKE.search(value)) or _NO_CHECKPOINT.search(value):
+    for reading in readings:
+        if (reading.variable != START and reading.steps is not None) or any(
+            _overlap(reading.steps, path) for path in named
+        ):
+            return reading
+    reading = readings[min(len(readings) - 1, 1)]
+    value = word[len(reading.before) :].rstrip("\"'")
+    if not (reading.top or _PATH_LIKE.search(value)) or _NO_CHECKPOINT.search(value):
         return None
-    return one if WHOLE_DIRECTORY in outputs else one._replace(steps=None)
+    return reading if WHOLE_DIRECTORY in outputs else reading._replace(steps=None)
 
 
 def _reading(word: str, start: int, cwd: str | None, outputs: Collection[str]) -> PathWord:

@@ -166,7 +166,7 @@ def weights_of(reached: Mapping[str, int]) -> dict[str, float]:
     group to its iteration."""
     ahead = max(reached.values(), default=0)
     lag = {group: min((ahead + 1) / (number + 1), MOST_LAG) for group, number in reached.items()}
-    return {group: one * len(lag) / sum(lag.values()) for group, one in lag.items()}
+    return {group: group_lag * len(lag) / sum(lag.values()) for group, group_lag in lag.items()}
 
 
 def _is_number(value: Any) -> bool:
@@ -189,5 +189,5 @@ def _filled(value: Any, iteration: str) -> Any:
     if isinstance(value, str):
         return value.replace("{iteration}", iteration)
     if isinstance(value, list):
-        return [_filled(one, iteration) for one in value]
-    return {key: _filled(one, iteration) for key, one in value.items()} if isinstance(value, dict) else value
+        return [_filled(nested, iteration) for nested in value]
+    return {key: _filled(nested, iteration) for key, nested in value.items()} if isinstance(value, dict) else value

@@ -133,7 +133,7 @@ class TrainingLoopRunner:
 
     async def _keep(self, name: str, loop: TrainingLoop, last: iterations.LastJob, version: int) -> str:
         """Stores the last job's outputs as the version after `version`. Returns an error message, or ""."""
-        left = next((one for one in last.record["outputs"] if one["ok"]), None)
+        left = next((output for output in last.record["outputs"] if output["ok"]), None)
         if left is None:
             return f"job {last.id} wrote nothing to $P2P_OUTPUT_DIR"
         if not self._dispatcher.files.holders(left["root"]):

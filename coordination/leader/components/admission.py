@@ -76,7 +76,7 @@ class Admission:
         incomplete.sort(key=lambda job: self._order(lanes[job.id], running[job.id], job.has_started))
         self._verdict = decide(incomplete, leader.rounds.planner) if incomplete else Verdict()
         leader.rounds.planner.unplaceable = [
-            [Lane(number=0, need=one.need, user=job.user, bound_ms=one.bound_ms) for one in job.missing]
+            [Lane(number=0, need=part.need, user=job.user, bound_ms=part.bound_ms) for part in job.missing]
             for job in self._verdict.unplaceable
         ]
         placed = {id for id, job in self._jobs.items() if job.is_placed and not job.ends_with(leader.rounds.exits_of)}
@@ -124,9 +124,9 @@ class Admission:
             need = rounds.need_of_lane(kept_off(lane.requires, leaving))
             head = min(lane.heads, key=lambda head: head.seq in rounds.endings)
             pending[need.component] = Missing(need.component, head.seq, candidates.could(need) or need, bound_ms)
-        names = [name for name, one in job.components.items() if not one.is_placed and name not in oldest]
+        names = [name for name, component in job.components.items() if not component.is_placed and name not in oldest]
         missing = [pending[name] for name in names] if pending.keys() >= set(names) else []
-        copies = [copy for one in job.components.values() for copy in one.copies]
+        copies = [copy for component in job.components.values() for copy in component.copies]
         has_started = any(copy.state == "running" for copy in copies)
         user, priority = lane_key(copies[0].requires).user, max(copy.priority for copy in copies)
         return Incomplete(job.id, job.first.number, user, priority, missing, held, has_started)
@@ -145,7 +145,11 @@ class Admission:
             )
 
     def _is_ending(self, job: ComponentJob) -> bool:
-        return any(copy.seq in self._leader.rounds.endings for one in job.components.values() for copy in one.copies)
+        return any(
+            copy.seq in self._leader.rounds.endings
+            for component in job.components.values()
+            for copy in component.copies
+        )
 
     async def _restart_outdated(self, job: ComponentJob) -> None:
         has_restarts = job.confined_at or any(map(job.restarted_at, job.components))
@@ -194,7 +198,11 @@ class Admission:
         if isinstance(waits, str):
             return Explanation(f"{TOGETHER}; ", record if waits == NOT_TOGETHER else None, waits)
         if waits is None and not job.is_placed:
-            late = (name for name, one in job.components.items() if all(c.state == "waiting" for c in one.copies))
+            late = (
+                name
+                for name, component in job.components.items()
+                if all(c.state == "waiting" for c in component.copies)
+            )
             return Explanation(f"{TOGETHER}, and {next(late, 'one of them')} is not due yet")
         name, number = (waits.name, waits.seq) if waits else (own, record["number"])
         placed = next((_placed_as(record, copy) for copy in job.components[name].copies if copy.seq == number), record)

@@ -92,7 +92,7 @@ class ComponentReadiness:
         if whole and whole.confined_at and any(map(whole.is_outdated, whole.components[served["name"]].copies)):
             return False  # it is about to restart, to be confined
         fields = (lease.component for lease in leader.leases.by_worker.get(node, {}).values())
-        return any(one and one["job"] == served["job"] and served["name"] in one["needs"] for one in fields)
+        return any(field and field["job"] == served["job"] and served["name"] in field["needs"] for field in fields)
 
 
 async def needed_is_down(leader: LeaderCore, job_id: str) -> str:
@@ -163,23 +163,27 @@ def _record(leader: LeaderCore, worker: str, report: ComponentReport) -> Lease |
 def _needed(job: ComponentJob, lease: Lease) -> list[Component]:
     """A finished component is not waited for."""
     names = lease.component["needs"] if lease.component else ()
-    return [one for name in names if (one := job.components.get(name)) and not one.is_finished]
+    return [component for name in names if (component := job.components.get(name)) and not component.is_finished]
 
 
 def _leases(leader: LeaderCore, component: Component) -> Iterator[Lease]:
     """Of a gang, only that of rank 0."""
-    return filter(None, (leader.leases.of_attempt(one.worker or "", one.id, one.attempt) for one in component.copies))
+    return filter(
+        None, (leader.leases.of_attempt(copy.worker or "", copy.id, copy.attempt) for copy in component.copies)
+    )
 
 
 def _waits(leader: LeaderCore, job: ComponentJob, lease: Lease) -> str:
     if lease.started_ms is not None and not lease.gang:
         return ""
-    if unplaced := [one.name for one in job.components.values() if not one.is_placed]:
+    if unplaced := [component.name for component in job.components.values() if not component.is_placed]:
         return f"waiting until one copy of {unplaced[0]} is placed"
     if any(map(job.is_outdated, _own(job, lease))):
         return "waiting to restart it, because a component that it needs has restarted"
     since = max(leader.mono_ms() - SILENT_MS, lease.first_reported_at)
-    return next((f"waiting for {why}" for one in _needed(job, lease) if (why := _not_ready(leader, one, since))), "")
+    return next(
+        (f"waiting for {why}" for needed in _needed(job, lease) if (why := _not_ready(leader, needed, since))), ""
+    )
 
 
 def _not_ready(leader: LeaderCore, component: Component, since: int) -> str:
@@ -199,11 +203,11 @@ def _not_ready(leader: LeaderCore, component: Component, since: int) -> str:
 
 
 def _ports(leader: LeaderCore, job: ComponentJob, lease: Lease) -> Iterator[NeededPort]:
-    for one in (one for one in _needed(job, lease) if one.field["ports"]):
-        server = next(_leases(leader, one), None)
-        places = ((copy.id, copy.attempt, copy.worker or "") for copy in one.copies if copy.state in IN_PROGRESS)
-        place = next(places, (one.id, 0, ""))
-        yield from (NeededPort(port, one.name, *place, _mode(lease, server, port)) for port in one.field["ports"])
+    for needed in (component for component in _needed(job, lease) if component.field["ports"]):
+        server = next(_leases(leader, needed), None)
+        places = ((copy.id, copy.attempt, copy.worker or "") for copy in needed.copies if copy.state in IN_PROGRESS)
+        place = next(places, (needed.id, 0, ""))
+        yield from (NeededPort(port, needed.name, *place, _mode(lease, server, port)) for port in needed.field["ports"])
 
 
 def _mode(client: Lease, server: Lease | None, port: int) -> str:
@@ -220,8 +224,8 @@ def _cut_off_from(leader: LeaderCore, job: ComponentJob, lease: Lease) -> str:
     """The component to which the attempt may have lost a forwarded connection, or ""."""
     if lease.report is None or not lease.report.is_interrupted:
         return ""
-    return next((one.name for one in _ports(leader, job, lease) if one.mode not in (DIRECT, UNKNOWN)), "")
+    return next((port.name for port in _ports(leader, job, lease) if port.mode not in (DIRECT, UNKNOWN)), "")
 
 
 def _own(job: ComponentJob, lease: Lease) -> list[Copy]:
-    return [copy for one in job.components.values() for copy in one.copies if copy.id == lease.job]
+    return [copy for component in job.components.values() for copy in component.copies if copy.id == lease.job]

@@ -138,9 +138,17 @@ class CachedTrees:
             return Turn(offers)
         if request.state == FAILED:
             # It does not wait for a second try of another node, or a stream of failing jobs could keep it forever.
-            others = (one for one in (demand.maker, *demand.heard_ms) if one and one not in demand.failed)
+            others = (
+                candidate
+                for candidate in (demand.maker, *demand.heard_ms)
+                if candidate and candidate not in demand.failed
+            )
             return Turn(maker=next(others, ""))
-        unheard = (one for one in expected if one != node and one not in away and one not in self._by_node)
+        unheard = (
+            candidate
+            for candidate in expected
+            if candidate != node and candidate not in away and candidate not in self._by_node
+        )
         if not demand.maker and (awaited := next(unheard, "")):
             return Turn(maker=awaited)
         demand.maker = demand.maker or node

@@ -80,7 +80,7 @@ class DepartureReports:
     def note(self, node: str, remaining: Remaining, removal_ms: int) -> None:
         """`removal_ms` identifies the drain that the report responds to."""
         now = self._clock.mono_ms()
-        self._reports = {name: one for name, one in self._reports.items() if now - one.at_ms < KEPT_MS}
+        self._reports = {name: report for name, report in self._reports.items() if now - report.at_ms < KEPT_MS}
         self._reports[node] = _Report(remaining, removal_ms, now)
 
     def of(self, node: str, removal_ms: int, *, fresh: bool = True) -> Remaining | None:

@@ -92,7 +92,7 @@ async def lost_for_retry(leader: Leader, id: str) -> tuple[tuple[str, ...], bool
     for root in await leader.ask(lambda reader: _needed_to_start(reader, id)):
         if (absence := leader.files.absence(root)) is not None and absence.state == LOST:
             raise Refused(409, f"its working directory or inputs are {absence}; submit it again", field="id")
-    lost = [one.owner for one in await missing_of_job(leader, id) if one.absence.state == LOST]
+    lost = [missing.owner for missing in await missing_of_job(leader, id) if missing.absence.state == LOST]
     if lost and leader.level() < KEEPING:
         raise Refused(409, "a job with lost files can be retried after an upgrade of every voter", field="id")
     return tuple(sorted({owner.root for owner in lost})), any(owner.kind != LOGS for owner in lost)

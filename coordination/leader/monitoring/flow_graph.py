@@ -80,8 +80,10 @@ async def gather(dispatcher: Dispatcher, populator: PopulatorView) -> Flows:
     """On the leader."""
     flows = await dispatcher.ask(partial(read, dispatcher.kinds, populator))
     variants = (variant for step in flows["steps"] for variant in step["variants"])
-    queued = list(islice((each for each in variants if each["state"] == "queued" and each["job"]), MOST_EXPLAINED))
-    records = await dispatcher.ask(lambda reader: [reader.job(each["job"] or "", history=False) for each in queued])
+    queued = list(
+        islice((variant for variant in variants if variant["state"] == "queued" and variant["job"]), MOST_EXPLAINED)
+    )
+    records = await dispatcher.ask(lambda reader: [reader.job(job["job"] or "", history=False) for job in queued])
     scans: dict[str, list[Any]] = {}
     for variant, record in zip(queued, records, strict=True):
         if record is not None and record["state"] == "pending":
@@ -95,7 +97,9 @@ def read(kinds: Kinds, populator: PopulatorView, reader: QueueReader) -> Flows:
     schedules = reader.schedules()
     steps = list(islice(graph.steps(schedules), MOST_STEPS))
     declared = sum(kind.populate is not None for kind in kinds.by_name.values()) + len(kinds.loops) + len(schedules)
-    shown = {name for step in steps for each in step["variants"] for name in (*each["reads"], *each["publishes"])}
+    shown = {
+        name for step in steps for variant in step["variants"] for name in (*variant["reads"], *variant["publishes"])
+    }
     unfinished = [(kind, group, jobs) for state, kind, group, jobs in reader.counts() if state not in FINISHED]
     loops = set(map(name_of, kinds.loops))
     without_series = sum(jobs for kind, group, jobs in unfinished if kind == "command" and group in loops)

@@ -219,7 +219,7 @@ def history(ends: Iterable[tuple[int, str, str, int]], observed: QueueStats, las
     total = {what: [0] * count for what in WHATS}
     for minute, kind, what, n in ends:
         if first <= minute <= last and what in total:
-            of_kind = kinds.get(kind) or kinds.setdefault(kind, {each: [0] * count for each in WHATS})
+            of_kind = kinds.get(kind) or kinds.setdefault(kind, {known: [0] * count for known in WHATS})
             of_kind[what][minute - first] += n
             total[what][minute - first] += n
     seen = observed.minutes(first, count)

@@ -187,11 +187,13 @@ def common_moment(members: Sequence[Sequence[Timed]]) -> list[Timed]:
     """One candidate of each member, for the latest moment that all their periods contain; empty if there is none."""
     moment = math.inf
     while True:
-        chosen = [next((one for one in reversed(member) if one.since <= moment), None) for member in members]
-        found = [one for one in chosen if one is not None]
+        chosen = [
+            next((candidate for candidate in reversed(member) if candidate.since <= moment), None) for member in members
+        ]
+        found = [candidate for candidate in chosen if candidate is not None]
         if len(found) < len(members):
             return []
-        until = min(one.until for one in found)
+        until = min(candidate.until for candidate in found)
         if until >= moment:
             return found
         moment = until

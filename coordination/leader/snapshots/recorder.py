@@ -73,11 +73,11 @@ class SnapshotRecorder:
             c.JobSnapshot(
                 offer.job,
                 offer.attempt,
-                now_ms - now + max(one.taken for one in members),
-                tuple(one.packed for one in members),
+                now_ms - now + max(member.taken for member in members),
+                tuple(member.packed for member in members),
             )
             for offer, members in chosen
-            if any(one.packed for one in members) and (ranks or not any(map(_needs_ranking, members)))
+            if any(member.packed for member in members) and (ranks or not any(map(_needs_ranking, members)))
         )
         if items:
             command = c.KeepSnapshots(
@@ -86,7 +86,7 @@ class SnapshotRecorder:
             self._note_superseded(await leader.propose(command))
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
-            self._on_recorded(offer.job, [Snapshot.unpacked(one.packed) for one in members if one.packed])
+            self._on_recorded(offer.job, [Snapshot.unpacked(member.packed) for member in members if member.packed])
         return [offer for offer, _ in chosen]
 
     async def _at_other_sites(self, offers: Sequence[SnapshotOffer]) -> tuple[str, ...]:
@@ -114,11 +114,11 @@ class SnapshotRecorder:
         """A job with missing files keeps its fallback, which may be the only snapshot that it has left."""
         leader = self._leader
         spare = await leader.ask(lambda reader: reader.files.spare_snapshots()) if leader.level() >= c.RESUMING else []
-        lacking = {one.owner.id for one in await all_missing(leader)}
-        spare = [one for one in spare if one.snapshot.attempt or one.snapshot.id not in lacking]
+        lacking = {loss.owner.id for loss in await all_missing(leader)}
+        spare = [old for old in spare if old.snapshot.attempt or old.snapshot.id not in lacking]
         return OldSnapshots(
             [root for root in self._superseded if node in leader.files.ever_had(root)][-MAX_LISTED:],
-            [one for one in spare if any(node in leader.files.ever_had(root) for root in one.roots)][:MAX_LISTED],
+            [old for old in spare if any(node in leader.files.ever_had(root) for root in old.roots)][:MAX_LISTED],
         )
 
     async def drop_spare(self, node: str, items: Sequence[c.SpareSnapshot]) -> None:

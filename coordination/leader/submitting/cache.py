@@ -99,7 +99,9 @@ class Reuse:
         response = {"ids": list(ids), "created": list(created), "cached": [n in reused for n in range(len(ids))]}
         if any(job.array for job in self._jobs):
             response["counts"] = [parse(job.array).size if job.array else None for job in self._jobs]
-        warnings = [f"{id} is reused, but {one}" for n, id in reused.items() for one in self._warnings[n] if one]
+        warnings = [
+            f"{id} is reused, but {warning}" for n, id in reused.items() for warning in self._warnings[n] if warning
+        ]
         warnings += self._passed_over
         if len(warnings) > MOST_WARNINGS:
             warnings[MOST_WARNINGS:] = [f"there are {len(warnings) - MOST_WARNINGS:,} more such warnings"]
@@ -181,7 +183,9 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
         return None
     if warning := next(filter(OUTPUT_ABSENT.matches, record["warning_details"]), None):
         raise Refused(409, f"the same step has run as {id}, and {warning['message']}", field="publish")
-    left = next((one for one in record["outputs"] if one["attempt"] == record["attempt"] and one["files"]), None)
+    left = next(
+        (output for output in record["outputs"] if output["attempt"] == record["attempt"] and output["files"]), None
+    )
     if left is None:
         raise Refused(409, f"the same step has run as {id}, and left no outputs to publish", field="publish")
     newest = reader.files.find(name, 0)
@@ -200,14 +204,14 @@ def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set
     if not published or not job.depends_on:
         return job
     inputs, roots = parsed(job.spec).get("inputs", {}), []
-    for path, one in inputs.items():
-        if (by := one.get("published_by")) and all(id in published for id in by):
+    for path, job_input in inputs.items():
+        if (by := job_input.get("published_by")) and all(id in published for id in by):
             inputs[path] = max((published[id] for id in by), key=lambda version: version["version"])
             roots += [inputs[path]["root"], *file_times.roots_of([inputs[path]])]
     if not roots:
         return job
     changes: dict[str, Any] = {"inputs": inputs}
-    if marked := [path for path, one in inputs.items() if one.get("root") in untrusted]:
+    if marked := [path for path, job_input in inputs.items() if job_input.get("root") in untrusted]:
         changes[origins.INPUT] = marked[0]
     return job._replace(spec=specs.changed(job.spec, changes), files=tuple(dict.fromkeys((*job.files, *roots))))
 
@@ -297,5 +301,7 @@ def _identity(job: c.NewJob) -> str:
     """A key that is the same before and after the job has run. It differs from the step's own key, which has the
     publishers of inputs in place of their content."""
     spec: dict[str, Any] = json.loads(job.spec) | {"cache": True, "published": None}
-    spec["from"] = {path: [one.get(name) for name in Source.model_fields] for path, one in spec.get("from", {}).items()}
+    spec["from"] = {
+        path: [source.get(name) for name in Source.model_fields] for path, source in spec.get("from", {}).items()
+    }
     return cache_keys.key_of(spec, job.array)

@@ -76,8 +76,8 @@ def with_earlier_files(
 def warnings(given: Mapping[int, JobSpec]) -> list[str]:
     """On one machine, a forgotten `ports` goes unnoticed."""
     parts = {n: spec.component or {"name": ""} for n, spec in given.items()}
-    servers = {(one.get("of", f"#{n}"), one["name"]) for n, one in parts.items() if one.get("ports")}
-    needed = ((one.get("of", f"#{n}"), name) for n, one in parts.items() for name in one.get("needs", ()))
+    servers = {(part.get("of", f"#{n}"), part["name"]) for n, part in parts.items() if part.get("ports")}
+    needed = ((part.get("of", f"#{n}"), name) for n, part in parts.items() for name in part.get("needs", ()))
     names = dict.fromkeys(name for job, name in needed if (job, name) not in servers)
     return [f"{name} has no `ports`, so `needs` waits only for its start, and forwards nothing" for name in names][:10]
 

@@ -114,7 +114,9 @@ class GridJob:
         shared = json_text.compact({key: value for key, value in carried.items() if key not in KEYS})
         values = {**self.spec.params, **self._longest}
         size = len(shared) + MAX_NAME_CHARS + len(json_text.compact(self._longest))
-        size += sum(shared.count(f"{{{name}}}".encode()) * len(json_text.compact(one)) for name, one in values.items())
+        size += sum(
+            shared.count(f"{{{name}}}".encode()) * len(json_text.compact(value)) for name, value in values.items()
+        )
         if size > MAX_JOB_BYTES:
             raise InvalidInput("grid", f"a job is at most {MAX_JOB_BYTES >> 20} MiB; one run has {size:,} bytes")
         return size

@@ -54,7 +54,9 @@ def _has_tag(spec: StoredSpec) -> bool:
 
 def _nodes(leader: LeaderCore, feature: str) -> list[str]:
     capacities = leader.rounds.capacities
-    return [node for node, one in capacities.items() if feature in one.free.features and leader.is_present(node)]
+    return [
+        node for node, capacity in capacities.items() if feature in capacity.free.features and leader.is_present(node)
+    ]
 
 
 # -- pins --------------------------------------------------------------------------------------------------------------

@@ -162,9 +162,11 @@ class Steps:
         """Replaces the jobs that await files by ones whose specs say so, and returns their positions."""
         positions = self._sources.keys() | self.awaited.keys()
         for n in positions:
-            sources = {path: {**one, "job": self._id(one["job"])} for path, one in self._sources.get(n, {}).items()}
-            ids = {one["job"] for one in sources.values()}
-            ids.update(id for one in self.awaited.get(n, {}).values() for id in one["published_by"])
+            sources = {
+                path: {**source, "job": self._id(source["job"])} for path, source in self._sources.get(n, {}).items()
+            }
+            ids = {source["job"] for source in sources.values()}
+            ids.update(id for awaited in self.awaited.get(n, {}).values() for id in awaited["published_by"])
             changes = {"from": sources or None, specs.AWAITS: sorted(ids)}
             jobs[n] = jobs[n]._replace(spec=specs.changed(jobs[n].spec, changes))
         for n, named in self._services.items():  # a service never completes
@@ -204,7 +206,9 @@ def _check_source(path: str, source: Mapping[str, Any], field: str, size: int, o
             raise InvalidInput(
                 field, "the runs of an array would overwrite each other at '.'; name a folder, or take the best"
             )
-    elif not is_in_place(path) and (output := next((one for one in outputs if contains(path, one)), None)):
+    elif not is_in_place(path) and (
+        output := next((declared for declared in outputs if contains(path, declared)), None)
+    ):
         raise InvalidInput(
             field,
             f"the source's output {output[:80]!r} would arrive at {f'{path}/{output}'[:160]!r}; "

@@ -111,11 +111,13 @@ class UntrustedCalls(FileCalls):
         given = await self._given(beat.activity for beat in beats)
         own = await asyncio.to_thread(lambda: [_checked_beat(beat) for beat in beats if beat.activity[:2] in given])
         warnings = [warning._replace(text=warning.text[:MOST_CHARS]) for warning in warnings]
-        saves = [one for one in saves if abs(one.copy_seconds) <= MOST_SECONDS and len(one.short_of_disk) <= MOST_CHARS]
+        saves = [
+            save for save in saves if abs(save.copy_seconds) <= MOST_SECONDS and len(save.short_of_disk) <= MOST_CHARS
+        ]
         stale, cancelled = await self.leader.heartbeats.receive(
             worker, own, first=first, whole=whole, moving=moving, warnings=warnings, saves=saves, is_delayed=is_delayed
         )
-        return [*stale, *(AttemptId(*one.activity[:2]) for one in beats if one.activity[:2] not in given)], cancelled
+        return [*stale, *(AttemptId(*beat.activity[:2]) for beat in beats if beat.activity[:2] not in given)], cancelled
 
     async def keep(self, worker: str, saved: tuple[c.Began, ...]) -> None:
         self.check_own(worker)
@@ -155,7 +157,7 @@ class UntrustedCalls(FileCalls):
     async def hangs(self, worker: str, reports: Sequence[HangReport]) -> list[HangAnswer]:
         self.check_own(worker)
         own = [report for report in reports if self._holds(report)]
-        longest = max((len(one.point + one.evidence + one.doubt) for one in own), default=0)
+        longest = max((len(hang.point + hang.evidence + hang.doubt) for hang in own), default=0)
         formats.require(longest <= formats.SMALL_BYTES, "reports: a text is too long")
         answers = dict(zip(own, await self.leader.hangs.receive(worker, own), strict=True))
         return [answers.get(report, HangAnswer(is_incomplete=True)) for report in reports]
@@ -163,7 +165,9 @@ class UntrustedCalls(FileCalls):
     async def components(self, worker: str, reports: Sequence[ComponentReport]) -> list[readiness.Answer]:
         self.check_own(worker)
         own = list({report.job: report for report in reports if self._holds(report)}.values())
-        longest = max((len(part) for one in own for part in (one.network, one.ports, one.loopback_ports)), default=0)
+        longest = max(
+            (len(part) for report in own for part in (report.network, report.ports, report.loopback_ports)), default=0
+        )
         formats.require(longest <= readiness.MOST_PORTS, "reports: a value is too long")
         return await self.leader.readiness.exchange(worker, own)
 
@@ -268,7 +272,9 @@ class UntrustedCalls(FileCalls):
         """The addresses go to all members of a gang, so they must be among those that the target has announced."""
         self.check_own(worker)
         checks = self.leader.rounds.route_checks
-        await checks.report(worker, [one for one in results if checks.addresses_of(one.node).issuperset(one.addresses)])
+        await checks.report(
+            worker, [result for result in results if checks.addresses_of(result.node).issuperset(result.addresses)]
+        )
 
 
 def _checked_beat(beat: Beat) -> Beat:
@@ -296,15 +302,17 @@ def _checked_result(item: c.AttemptDone) -> c.AttemptDone | Refused:
 def _checked_offer(offer: SnapshotOffer) -> tuple[SnapshotOffer, list[str]]:
     """Also returns the roots that it names."""
     candidates, roots = [], list[str]()
-    for one in offer.candidates[-MOST_CANDIDATES:]:
-        snapshot = None if one.packed is None else formats.checked_snapshot(one.packed)
+    for candidate in offer.candidates[-MOST_CANDIDATES:]:
+        snapshot = None if candidate.packed is None else formats.checked_snapshot(candidate.packed)
         roots += (tree.root for tree in (snapshot.trees.values() if snapshot else ()))
-        age_ms = min(max(one.taken_age_ms, 0), MOST_SECONDS * 1000)
-        candidates.append(one._replace(packed=snapshot.packed() if snapshot else None, taken_age_ms=age_ms))
+        age_ms = min(max(candidate.taken_age_ms, 0), MOST_SECONDS * 1000)
+        candidates.append(candidate._replace(packed=snapshot.packed() if snapshot else None, taken_age_ms=age_ms))
     return offer._replace(candidates=tuple(candidates)), roots
 
 
 def _checked_facts(facts: Facts) -> Facts:
     """Without the facts that the leader adds, such as the nodes that a slow attempt counts against."""
     own = {key: value for key, value in facts.items() if key not in _LEADERS_FACTS}
-    return cast(Facts, {key: one for key, one in own.items() if type(one) is not int or 0 <= one <= formats.LAST_MS})
+    return cast(
+        Facts, {key: fact for key, fact in own.items() if type(fact) is not int or 0 <= fact <= formats.LAST_MS}
+    )

@@ -34,7 +34,7 @@ def checked(capacity: WorkerCapacity, record: Mapping[str, Any]) -> WorkerCapaci
         pool=pool,
         host=capacity.host if is_host(capacity.host) else "",
         # Nothing is downloaded from this node, and a root that it names proves nothing.
-        exits=tuple(one._replace(outputs=None) for one in capacity.exits[:MOST_ITEMS]),
+        exits=tuple(exited._replace(outputs=None) for exited in capacity.exits[:MOST_ITEMS]),
         just_paused=capacity.just_paused[:MOST_ITEMS],
     )
 

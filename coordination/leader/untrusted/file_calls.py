@@ -81,5 +81,7 @@ class FileCalls:
     async def departure(self, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
         self.check_own(node)
         if remaining is not None:
-            remaining = remaining._replace(reasons=tuple(one[:MOST_CHARS] for one in remaining.reasons[:MOST_REASONS]))
+            remaining = remaining._replace(
+                reasons=tuple(reason[:MOST_CHARS] for reason in remaining.reasons[:MOST_REASONS])
+            )
         return await self.leader.file_queries.departure(node, remaining, removal_ms)

@@ -57,14 +57,16 @@ def _has_type(value: Any, kind: Any) -> bool:
         return type(value) is kind
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (UnionType, Union):
-        return any(_has_type(value, one) for one in arguments)
+        return any(_has_type(value, argument) for argument in arguments)
     if origin in (dict, Mapping):
         return isinstance(value, dict) and _all(value, arguments[0]) and _all(value.values(), arguments[1])
     if origin is not None:
         return isinstance(value, list | tuple | set | frozenset) and _all(value, arguments[0])
     if issubclass(kind, tuple) or dataclasses.is_dataclass(kind):
         fields = hints(cast("Any", kind))
-        return type(value) is kind and all(_has_type(getattr(value, name), one) for name, one in fields.items())
+        return type(value) is kind and all(
+            _has_type(getattr(value, name), field_type) for name, field_type in fields.items()
+        )
     return isinstance(value, dict)  # a TypedDict, which the call validates itself
 
 

@@ -66,8 +66,8 @@ class ImageReads:
 
     def pinned(self, id: str) -> Pinned | None:
         """For a job, an array or a member, which need not have a record."""
-        for one in dict.fromkeys((id, id.partition(".")[0])):
-            for image, earlier, is_replaced in self._run(_ROW, (one,)).fetchall():
+        for key in dict.fromkeys((id, id.partition(".")[0])):
+            for image, earlier, is_replaced in self._run(_ROW, (key,)).fetchall():
                 if not image:
                     return None
                 return Pinned(Pin.parse(image), Pin.parse(earlier) if earlier else None, bool(is_replaced))

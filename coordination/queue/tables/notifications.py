@@ -72,8 +72,8 @@ class NotificationTable:
             return
         self._of_jobs(events, now_ms)
         arrays, self._finished = self._finished, {}
-        for id, one in self._find(arrays).items():
-            self._finish(one, arrays[id], now_ms)
+        for id, watch in self._find(arrays).items():
+            self._finish(watch, arrays[id], now_ms)
 
     def _of_jobs(self, events: list[Event], now_ms: int) -> None:
         moves = [
@@ -84,15 +84,15 @@ class NotificationTable:
         ]
         watched = self._find({id for id, _ in moves})
         for id, state in dict.fromkeys(moves) if watched else ():
-            if (one := watched.get(id)) is None:
+            if (watch := watched.get(id)) is None:
                 continue
-            row = self._run(_JOB, (one.seq,)).fetchone()
+            row = self._run(_JOB, (watch.seq,)).fetchone()
             facts = dict(zip(_OF_JOB, row, strict=True)) if row is not None else {"array": True}
             if state is not None:
-                self._finish(one, {**facts, "state": state}, now_ms)
-            elif not one.began:
-                self._run("UPDATE watched SET began = 1 WHERE seq = ?", (one.seq,))
-                self._add(one, notify.BEGIN, {**facts, "state": "running", "error": None}, now_ms)
+                self._finish(watch, {**facts, "state": state}, now_ms)
+            elif not watch.began:
+                self._run("UPDATE watched SET began = 1 WHERE seq = ?", (watch.seq,))
+                self._add(watch, notify.BEGIN, {**facts, "state": "running", "error": None}, now_ms)
 
     def on_array_finished(self, array: Array) -> None:
         """Notes the array for `on_entry`, because the start of its first member may be in the same entry."""
@@ -103,21 +103,21 @@ class NotificationTable:
 
     def on_not_resumed(self, check: c.ResumeCheck, now_ms: int) -> None:
         """Adds a warning, unless the job or its array has had one."""
-        for one in self._find([check.id.partition(".")[0]]).values():
-            if not self._run(_WARNED, (one.seq,)).fetchone():
+        for watch in self._find([check.id.partition(".")[0]]).values():
+            if not self._run(_WARNED, (watch.seq,)).fetchone():
                 (state,) = self._run("SELECT state FROM jobs WHERE id = ?", (check.id,)).fetchone()
                 facts = {"state": state, "array": "." in check.id, "check": check}
-                self._add(one, notify.WARNING, facts, now_ms)
+                self._add(watch, notify.WARNING, facts, now_ms)
 
     def on_hang(self, command: c.NoteHang, now_ms: int) -> None:
         """Adds a warning and a notice of the restart, each once for an attempt, and only once for a whole array."""
         id, dot, _ = command.id.partition(".")
         hang = f"{0 if dot else command.attempt}:{command.is_restart:d}"
-        for one in self._find([id]).values():
-            if not self._run(_HANG_NOTED, (one.seq, hang)).fetchone():
+        for watch in self._find([id]).values():
+            if not self._run(_HANG_NOTED, (watch.seq, hang)).fetchone():
                 text = f"{command.id}: {command.text}" if dot else command.text
                 self._add(
-                    one, notify.WARNING, {"state": "running", "array": bool(dot), "hang": hang, "text": text}, now_ms
+                    watch, notify.WARNING, {"state": "running", "array": bool(dot), "hang": hang, "text": text}, now_ms
                 )
 
     def settle(self, command: c.SettleNotifications) -> None:
@@ -133,15 +133,15 @@ class NotificationTable:
         rows = self._run(_WATCHED, (json.dumps(list(ids)),)).fetchall() if ids else ()
         return {id: _Watched(seq, began, json.loads(facts)) for id, seq, began, facts in rows}
 
-    def _finish(self, one: _Watched, facts: dict[str, Any], now_ms: int) -> None:
-        self._run("UPDATE watched SET began = 0 WHERE seq = ?", (one.seq,))
-        self._add(one, notify.final_event(facts["state"], facts["reason"]), facts, now_ms)
+    def _finish(self, watch: _Watched, facts: dict[str, Any], now_ms: int) -> None:
+        self._run("UPDATE watched SET began = 0 WHERE seq = ?", (watch.seq,))
+        self._add(watch, notify.final_event(facts["state"], facts["reason"]), facts, now_ms)
 
-    def _add(self, one: _Watched, event: str, facts: dict[str, Any], now_ms: int) -> None:
-        if notify.is_wanted(event, one.facts["notify"]):
-            ((n,),) = self._run("SELECT count(*) + 1 FROM notifications WHERE seq = ?", (one.seq,)).fetchall()
-            text = json.dumps({**one.facts, **facts, "event": event})
-            row = (one.seq, n, one.facts["user"] or "", now_ms, PENDING, text)
+    def _add(self, watch: _Watched, event: str, facts: dict[str, Any], now_ms: int) -> None:
+        if notify.is_wanted(event, watch.facts["notify"]):
+            ((n,),) = self._run("SELECT count(*) + 1 FROM notifications WHERE seq = ?", (watch.seq,)).fetchall()
+            text = json.dumps({**watch.facts, **facts, "event": event})
+            row = (watch.seq, n, watch.facts["user"] or "", now_ms, PENDING, text)
             self._run("INSERT INTO notifications VALUES (?, ?, ?, ?, ?, ?, '{}')", row)
             self._added = True
 

@@ -76,7 +76,7 @@ def _judge(run: Run, array: Array, reports: int, value: float | None, command: c
     start = f"{STOPPED_EARLY_REASON} at report {reports} of {command.metric}"
     if value is None:
         return f"{start}: it was not a finite number"
-    earlier = [one for (one,) in run(_EARLIER, (reports, array.seq, array.seq + array.size, MOST_COMPARED))]
+    earlier = [score for (score,) in run(_EARLIER, (reports, array.seq, array.seq + array.size, MOST_COMPARED))]
     needed = halving.cutoff(value, earlier, factor=command.factor, highest=command.highest)
     if needed is None:
         return None

@@ -314,9 +314,9 @@ class SnapshotTable:
         self._run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
         displaced = self._drop_up_to(seq, n - KEPT)
         if by_attempt:
-            ended = [one for one in newest if one.attempt != attempt]  # it may be from before an upgrade
-            for one in (*ended, Recorded(attempt, at_ms, new)):
-                attempt_snapshots.note(self._run, seq, one.attempt, one.at_ms, one.as_json())
+            ended = [snapshot for snapshot in newest if snapshot.attempt != attempt]  # it may be from before an upgrade
+            for snapshot in (*ended, Recorded(attempt, at_ms, new)):
+                attempt_snapshots.note(self._run, seq, snapshot.attempt, snapshot.at_ms, snapshot.as_json())
             displaced |= attempt_snapshots.trim(self._run, seq)
         return displaced
 

@@ -94,7 +94,7 @@ def _about_left_out(goal: Objective, score: float, runs: Iterable[Run]) -> Itera
         and goal.rank(value) < goal.rank(score)
     ]
     if better:
-        run, value = min(better, key=lambda one: goal.rank(one[1]))
+        run, value = min(better, key=lambda candidate: goal.rank(candidate[1]))
         why = _LEFT_OUT.get(run["state"], "it has not finished")
         more = f"; so were {len(better) - 1:,} more with a better value" if better[1:] else ""
         yield f"{run['id']} has a {goal.better} ({value:g}), but was left out because {why}{more}"

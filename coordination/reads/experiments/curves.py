@@ -88,8 +88,8 @@ def _lists(name: str, value: Any) -> Iterator[Curve]:
     elif isinstance(value, list) and len(value) > 1 and len(name) <= LONGEST_NAME:
         if all(map(_is_number, value)):
             yield Curve(name or WHOLE, INDEX, [(float(at), number) for at, number in enumerate(value)])
-        elif all(isinstance(one, dict) for one in value):
-            samples = [Sample(at, numbers_of(one)) for at, one in enumerate(value)]
+        elif all(isinstance(element, dict) for element in value):
+            samples = [Sample(at, numbers_of(element)) for at, element in enumerate(value)]
             for curve in _curves(samples, None, otherwise=INDEX):
                 yield curve._replace(name=f"{name}.{curve.name}" if name else curve.name)
 

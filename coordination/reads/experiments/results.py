@@ -150,7 +150,10 @@ class Table:
         order = None if self._sort is None else _order(*self._sort, self._desc, params, metrics, is_early=is_early)
         runs = runs if order is None else in_order(runs, order)
         changing = {
-            name for run in runs for name, one in run["metrics"].items() if not one["min"] == one["max"] == one["last"]
+            name
+            for run in runs
+            for name, summary in run["metrics"].items()
+            if not summary["min"] == summary["max"] == summary["last"]
         }
         best, warnings = self._best(order, included)
         if is_early and order and order.value:
@@ -197,7 +200,7 @@ def _keep(runs: Iterable[Run], names: Iterable[str]) -> int:
     kept, left = set(names), 0
     for run in runs:
         if not run["metrics"].keys() <= kept:
-            run["metrics"] = {name: one for name, one in run["metrics"].items() if name in kept}
+            run["metrics"] = {name: summary for name, summary in run["metrics"].items() if name in kept}
         left += len(run["metrics"])
     return left
 
@@ -226,8 +229,8 @@ def _unknown(field: str, name: str, **known: Collection[str]) -> InvalidInput:
         more = f" and {len(names) - MOST_NAMED:,} more" if len(names) > MOST_NAMED else ""
         return ", ".join(list(names)[:MOST_NAMED]) + more or "none"
 
-    names = [one for some in known.values() for one in some]
-    near = "".join(f" (did you mean {one}?)" for one in difflib.get_close_matches(name[:200], names, 1))
+    names = [metric for some in known.values() for metric in some]
+    near = "".join(f" (did you mean {match}?)" for match in difflib.get_close_matches(name[:200], names, 1))
     lists = "; ".join(f"{kind}: {listed(some)}" for kind, some in known.items())
     what = "metric or parameter" if len(known) > 1 else "metric"
     return InvalidInput(field, f"no run has a {what} {name[:80]!r}{near}; {lists}")

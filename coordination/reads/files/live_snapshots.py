@@ -82,7 +82,7 @@ def _of_job(
     needed = indispensable(snapshots)
     ranking = tuple(snapshot.roots for snapshot in restorable(snapshots))
     for age, snapshot in enumerate(snapshots):
-        families = {rank: {tree.root for tree in one.trees.values()} for rank, one in snapshot.members.items()}
+        families = {rank: {tree.root for tree in member.trees.values()} for rank, member in snapshot.members.items()}
         newer, set_aside = set(seen), snapshot.ranked.set_aside
         is_continued = (snapshot.attempt == attempt or snapshot.resumes) and not set_aside
         is_reserve = age > 0 and set_aside != FAILED_TO_RESUME and snapshot.n not in needed

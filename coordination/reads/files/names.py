@@ -206,19 +206,21 @@ class FileReads:
         """Warnings about the inputs of a job or array with dependencies, if they got a newer version while it waited.
         The user may have expected the version that a dependency stores. Also about sources of which it got a part."""
         sources = record["from"].items()
-        warnings = [INPUTS(f"{path!r} {one['warning']}", path=path) for path, one in sources if "warning" in one]
+        warnings = [
+            INPUTS(f"{path!r} {source['warning']}", path=path) for path, source in sources if "warning" in source
+        ]
         since = record["created_at"] * 1000
         until = ((None if "counts" in record else record["claimed_at"]) or record["finished_at"] or math.inf) * 1000
-        for path, one in record["inputs"].items() if record["depends_on"] else ():
-            if "name" in one and "published_by" not in one and "choice" not in one:
+        for path, job_input in record["inputs"].items() if record["depends_on"] else ():
+            if "name" in job_input and "published_by" not in job_input and "choice" not in job_input:
                 rows = self._run(
                     "SELECT version, at_ms FROM files WHERE name = ? AND version > ? ORDER BY version LIMIT 1",
-                    (one["name"], one["version"]),
+                    (job_input["name"], job_input["version"]),
                 )
                 warnings += [
                     INPUTS(
-                        f"{path!r} is {one['name']}@{one['version']}, because versions are fixed at "
-                        f"submission; {one['name']}@{version} was stored later, perhaps by a dependency",
+                        f"{path!r} is {job_input['name']}@{job_input['version']}, because versions are fixed at "
+                        f"submission; {job_input['name']}@{version} was stored later, perhaps by a dependency",
                         path=path,
                     )
                     for version, at_ms in list(rows)
@@ -272,7 +274,10 @@ class FileReads:
 
     def lineage_of(self, versions: Iterable[Version]) -> dict[tuple[str, int], Lineage]:
         """By name and number, for those of these versions that a job has made."""
-        found = ((one.name, one.version, lineage.of_version(self._run, one.name, one.version)) for one in versions)
+        found = (
+            (version.name, version.version, lineage.of_version(self._run, version.name, version.version))
+            for version in versions
+        )
         return {(name, version): made_by for name, version, made_by in found if made_by is not None}
 
     def left_by(self, seq: int) -> list[Left]:
@@ -305,7 +310,7 @@ class FileReads:
         saved = _checkpoints(snapshots) if snapshots else [SavedBy(*row) for row in self._run(query, (seq,))]
         fields: SavedFields = {
             "snapshot": snapshots[0].with_projects() if snapshots else None,
-            "checkpoints": [one.as_json() for one in saved],
+            "checkpoints": [version.as_json() for version in saved],
         }
         kept, dropped = attempt_snapshots.earlier(self._run, seq, attempt)
         if kept:

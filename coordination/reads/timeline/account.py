@@ -83,11 +83,15 @@ class Account:
         if any(self.totals[part] for part in ("productive", "unknown", "repeated")):
             for number, note in sorted(self._resume_notes.items()):
                 numbers[note].append(number)
-        for one in self._attempts:
-            if not one.is_stop_known:
-                numbers[ROUGH_STOP].append(one.number)
-            if not one.is_first and one.first_work is None and one.last_progress - one.started >= LEAST_MS:
-                numbers[NO_FIRST_WORK].append(one.number)
+        for attempt in self._attempts:
+            if not attempt.is_stop_known:
+                numbers[ROUGH_STOP].append(attempt.number)
+            if (
+                not attempt.is_first
+                and attempt.first_work is None
+                and attempt.last_progress - attempt.started >= LEAST_MS
+            ):
+                numbers[NO_FIRST_WORK].append(attempt.number)
         for note, some in numbers.items():
             yield f"attempt{'s' * (len(some) > 1)} {few(some)}: {note}"
 

@@ -94,17 +94,19 @@ def _last_saved_work(attempts: Sequence[Attempt], saved_after_ms: Mapping[int, i
 
 
 def _last_snapshot(attempts: Sequence[Attempt]) -> float:
-    return next((one.snapshot for one in reversed(attempts) if one.snapshot is not None), -inf)
+    return next((attempt.snapshot for attempt in reversed(attempts) if attempt.snapshot is not None), -inf)
 
 
 def _last_checkpoint(attempts: Sequence[Attempt]) -> float:
-    return next((one.facts["checkpointed"] for one in reversed(attempts) if "checkpointed" in one.facts), -inf)
+    return next(
+        (attempt.facts["checkpointed"] for attempt in reversed(attempts) if "checkpointed" in attempt.facts), -inf
+    )
 
 
 def _on_leaders_clock(save: int, earlier: Sequence[Attempt]) -> float:
     """A file keeps the time of the node that wrote it. That is the newest attempt that has a snapshot, and had started
     by then. A file that is older than all of them came with the job."""
-    for one in reversed([one for one in earlier if one.snapshot is not None] or earlier):
-        if one.has_started and (at := save + one.facts.get("clock_offset", 0)) >= one.claimed:
-            return max(at, one.started)
+    for attempt in reversed([previous for previous in earlier if previous.snapshot is not None] or earlier):
+        if attempt.has_started and (at := save + attempt.facts.get("clock_offset", 0)) >= attempt.claimed:
+            return max(at, attempt.started)
     return -inf

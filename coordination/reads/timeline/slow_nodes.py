@@ -98,17 +98,26 @@ def work_of(id: str, spec: StoredSpec, requires: Mapping[str, Any], *, in_grid: 
 def among(runs: Iterable[Run]) -> list[SlowNode]:
     """The slowest first."""
     by_node = defaultdict(list)
-    for one in _comparisons(runs):
-        by_node[one.run.node].append(one)
-    found = (_judge(sorted(some, key=lambda one: one.run.facts["noted"])[-NEWEST:]) for some in by_node.values())
-    return sorted(filter(None, found), key=lambda one: -one["slowdown"])
+    for comparison in _comparisons(runs):
+        by_node[comparison.run.node].append(comparison)
+    found = (
+        _judge(sorted(some, key=lambda comparison: comparison.run.facts["noted"])[-NEWEST:])
+        for some in by_node.values()
+    )
+    return sorted(filter(None, found), key=lambda row: -row["slowdown"])
 
 
 def within_job(attempts: Sequence[Attempt]) -> list[str]:
     """Describes the newest attempt of a job that was much slower than those on other nodes."""
-    runs = (Run("", one.number, "", one.facts) for one in attempts)
-    slow = sorted((one for one in _comparisons(runs) if one.is_slow), key=lambda one: one.run.attempt)
-    return [f"attempt {one.run.attempt}: the job {one.in_words()} with the same GPU model" for one in slow[-1:]]
+    runs = (Run("", attempt.number, "", attempt.facts) for attempt in attempts)
+    slow = sorted(
+        (comparison for comparison in _comparisons(runs) if comparison.is_slow),
+        key=lambda comparison: comparison.run.attempt,
+    )
+    return [
+        f"attempt {comparison.run.attempt}: the job {comparison.in_words()} with the same GPU model"
+        for comparison in slow[-1:]
+    ]
 
 
 def _comparisons(runs: Iterable[Run]) -> Iterator[Comparison]:
@@ -134,12 +143,14 @@ def _of_node(node: str, by_speed: Sequence[Run], metric: str) -> Iterator[Compar
 
 
 def _judge(compared: Sequence[Comparison]) -> SlowNode | None:
-    slow = [one for one in compared if one.is_slow]
+    slow = [comparison for comparison in compared if comparison.is_slow]
     if len(slow) < max(LEAST_SLOW, SLOW_SHARE * len(compared)):
         return None
-    if len({one.run.work for one in slow}) == 1 and not _alternate([one.run for one in slow], slow[0].others):
+    if len({comparison.run.work for comparison in slow}) == 1 and not _alternate(
+        [comparison.run for comparison in slow], slow[0].others
+    ):
         return None
-    last, slowdown = slow[-1], round(median(one.slowdown for one in slow), 1)
+    last, slowdown = slow[-1], round(median(comparison.slowdown for comparison in slow), 1)
     text = (
         f"{len(slow)} of {len(compared)} comparable runs were about {slowdown:g} times slower on {last.run.node} than "
         f"on other nodes with {last.run.facts['gpu']}; for example, job {last.run.job} {last.in_words()}"
