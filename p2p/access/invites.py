@@ -117,11 +117,14 @@ class Invites:
     async def ending(self, user: str) -> AsyncIterator[dict[str, Change]]:
         """Gives the changes that end a user's unused invites, by node. Journal them with the change of that user."""
         own = {
-            name: one
-            for name, one in (await self._access.stored(KIND)).items()
-            if (one["state"], one["by_user"], one["by"]) == (OPEN, True, user) and one["expires_at"] > self._now()
+            name: invite
+            for name, invite in (await self._access.stored(KIND)).items()
+            if (invite["state"], invite["by_user"], invite["by"]) == (OPEN, True, user)
+            and invite["expires_at"] > self._now()
         }
-        yield {one["node"]: Change(KIND, name, self._closed(one, "lapsed"), one) for name, one in own.items()}
+        yield {
+            invite["node"]: Change(KIND, name, self._closed(invite, "lapsed"), invite) for name, invite in own.items()
+        }
         for name in own:
             await self._drop_release(name)
 

@@ -162,7 +162,7 @@ class AccessRecords:
             if older := dispatcher.voters_below(c.TEAMS):
                 raise Refused(409, f"upgrade every voter first; on an older release: {shortened_list(older)}")
             raise Refused(503, "the release of some voter is not known yet; nothing was done")
-        await dispatcher.propose(c.ChangeAccess(dispatcher.now_ms(), tuple(one.for_journal() for one in changes)))
+        await dispatcher.propose(c.ChangeAccess(dispatcher.now_ms(), tuple(change.for_journal() for change in changes)))
         with suppress(*UNREACHED):  # leadership may have moved on
             await self.sync()
 

@@ -121,7 +121,9 @@ def _replaced(digests: Digests, new: str, until: float) -> Digests:
     former = dict(digests["former"])
     pending = digests["pending"]
     if digest(new) != digests["current"]:
-        former |= dict.fromkeys([*(one for one in pending if one != digest(new)), digests["current"]], until)
+        former |= dict.fromkeys(
+            [*(token_digest for token_digest in pending if token_digest != digest(new)), digests["current"]], until
+        )
         pending = []
-    kept = [[one, min(its, until)] for one, its in former.items()][-MOST_FORMER:]
+    kept = [[token_digest, min(its, until)] for token_digest, its in former.items()][-MOST_FORMER:]
     return {**digests, "current": digest(new), "pending": pending, "former": kept}

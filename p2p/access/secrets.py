@@ -113,7 +113,7 @@ class Secrets:
             await self._access.change(*changes)
         if keys and not self._checked:
             self._checked = True
-            if lost := sum(not one["readable"] for one in await self.describe()):
+            if lost := sum(not secret["readable"] for secret in await self.describe()):
                 log.warning("%d of the secrets cannot be decrypted; `p2pctl jobs secrets list` shows which", lost)
 
     async def check(self, wanted: Wanted) -> None:
@@ -135,7 +135,7 @@ class Secrets:
             raise Refused(409, f"the secret {marked[0]} is trusted-only, and {node} is an untrusted node")
         stored = [(variable, record["value"]) for variable, (_, record) in sorted(found.items())]
         version = hashlib.sha256(repr(stored).encode())
-        return SecretValues({variable: one[0] for variable, one in found.items()}, version.hexdigest())
+        return SecretValues({variable: secret[0] for variable, secret in found.items()}, version.hexdigest())
 
     async def _read(self, user: str | None, name: str, variable: str | None = None) -> tuple[str, Record]:
         """A value in clear and its record. `variable` is given at submission, when `name` may be a mistyped value."""

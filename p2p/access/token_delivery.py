@@ -32,7 +32,9 @@ def receivers(cluster: Cluster) -> list[Member]:
 
 def holders(cluster: Cluster) -> list[Member]:
     """The members that need the cluster token."""
-    return [one for one in cluster.members() if one.node not in cluster.lock_out.nodes and not is_marked(one)]
+    return [
+        member for member in cluster.members() if member.node not in cluster.lock_out.nodes and not is_marked(member)
+    ]
 
 
 async def send(token: ClusterToken, access: AccessRecords, cluster: Cluster, node: str, new: str, serial: int) -> str:

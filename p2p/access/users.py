@@ -124,7 +124,11 @@ class Users:
         issued, token = _new_token(name, role, expires_seconds)
         async with self._changing:
             users = await self._access.stored(USER)
-            if same := name if name in users else next((one for one in users if one.lower() == name.lower()), None):
+            if (
+                same := name
+                if name in users
+                else next((existing for existing in users if existing.lower() == name.lower()), None)
+            ):
                 case = "" if same == name else ", and names must differ in more than case"
                 advice = f"to issue another token, run `p2pctl cluster users token {same}`"
                 raise Refused(409, f"user {same} exists already{case}; {advice}", field="name")

@@ -169,7 +169,7 @@ def _full_id(text: str, ask: Ask) -> str:
     if not found:
         raise Failed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
     if len(found) > 1:
-        named = ", ".join(_named(one) for one in found)
+        named = ", ".join(_named(job) for job in found)
         raise Ambiguous(
             f"{text!r} is a prefix of {'more than ' * response['more']}{len(found)} ids: {named}",
             "give a longer prefix; the first nine characters only encode the submission time",
@@ -210,6 +210,6 @@ def dependency(client: Client, text: str) -> str:
     return f"{whole}{colon}{end}"
 
 
-def _named(one: JsonObject) -> str:
-    name = f" {str(one['name'])[:NAME_LENGTH]!r}" if one.get("name") else ""
-    return f"{one['id']} ({one['state']}{name})"
+def _named(job: JsonObject) -> str:
+    name = f" {str(job['name'])[:NAME_LENGTH]!r}" if job.get("name") else ""
+    return f"{job['id']} ({job['state']}{name})"

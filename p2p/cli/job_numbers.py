@@ -56,9 +56,9 @@ def numbering(get: Callable[[str], Mapping[str, Any]], *known: AnyRecord) -> Cal
     `known`, which needs no leader, and keeps an id whose number is unavailable, or that their programs printed."""
     if not sys.stdout.isatty():
         return str
-    last_lines = (last_line(one.get("failure") or "") for one in known if one.get("exit_code"))
+    last_lines = (last_line(job.get("failure") or "") for job in known if job.get("exit_code"))
     printed = [line for line in last_lines if _IN_TEXT.search(line)]
-    numbers = {one["id"].partition(".")[0]: short_id(one).partition(".")[0] for one in known}
+    numbers = {job["id"].partition(".")[0]: short_id(job).partition(".")[0] for job in known}
     most = len(numbers) + MOST_LOOKUPS
 
     def replaced(match: re.Match[str]) -> str:

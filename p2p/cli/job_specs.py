@@ -88,7 +88,9 @@ def for_file(spec: Spec) -> tuple[dict[str, Any], list[str]]:
         for name in [name for name in given if shown[name] != given[name] or f"env.{name}" in spec.hidden]:
             del shown[name]
             warnings.append(f"the variable {name} is left out, because its value is private")
-    masked = [name for name in body if body[name] != spec.body[name]] + [one.split(".")[0] for one in spec.hidden]
+    masked = [name for name in body if body[name] != spec.body[name]] + [
+        hidden_key.split(".")[0] for hidden_key in spec.hidden
+    ]
     warnings += [f"a password in {name} is masked" for name in dict.fromkeys(masked) if name not in ("env", "slurm")]
     if "slurm" in spec.hidden:
         warnings.append("the batch script is left out, because only its owner may read it")
@@ -108,7 +110,7 @@ def as_yaml(value: dict[str, Any], indent: str = "") -> list[str]:
         if isinstance(item, dict) and item:
             lines += [start, *as_yaml(item, f"{indent}  ")]
         elif isinstance(item, list) and len(line) > WIDTH:
-            lines += [start, *(f"{indent}  - {_flow(one)}" for one in item)]
+            lines += [start, *(f"{indent}  - {_flow(element)}" for element in item)]
         else:
             lines.append(line)
     return lines
@@ -122,4 +124,8 @@ def _flow(value: Any) -> str:
     if isinstance(value, str) and _PLAIN.fullmatch(value) and value.lower() not in _NOT_TEXT:
         return value
     text = json.dumps(value, ensure_ascii=False)
-    return text if text.isprintable() else "".join(one if one.isprintable() else f"\\U{ord(one):08x}" for one in text)
+    return (
+        text
+        if text.isprintable()
+        else "".join(character if character.isprintable() else f"\\U{ord(character):08x}" for character in text)
+    )

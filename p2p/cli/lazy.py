@@ -97,7 +97,10 @@ class _Lazy(typer.core.TyperGroup):
     _listing = False
 
     def list_commands(self, ctx: Any) -> list[str]:
-        return [*self.commands, *(name for name, one in self.places.items() if one.under == self.noun and not one.now)]
+        return [
+            *self.commands,
+            *(name for name, place in self.places.items() if place.under == self.noun and not place.now),
+        ]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         place = self._place(cmd_name)
@@ -201,7 +204,9 @@ class Root(_Lazy):
 
     def _format_all(self, ctx: Any, formatter: Any) -> None:
         sections = {
-            "Commands": [(inner.command_path.partition(" ")[2], _summary(one)) for one, inner in walk(self, ctx)],
+            "Commands": [
+                (inner.command_path.partition(" ")[2], _summary(command)) for command, inner in walk(self, ctx)
+            ],
             "Global options": [param.get_help_record(ctx) for param in self.get_params(ctx)],
             "Older spellings, which still work": list(older_spellings(self.places).items()),
         }

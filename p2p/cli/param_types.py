@@ -27,7 +27,7 @@ class _Plain:
             return None
         try:
             if self._many:
-                return [self._one(one) for one in value]
+                return [self._one(element) for element in value]
             return self._one(value)
         except ValueError as error:
             raise typer.BadParameter(str(error), ctx=ctx, param=param) from None

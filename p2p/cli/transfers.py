@@ -122,7 +122,7 @@ def fetch_all(
             for _ in range(min(AT_ONCE, len(wanted))):
                 threads.append(threading.Thread(target=work, args=(bar,), daemon=True, name="fetch"))
                 threads[-1].start()
-            for number, one in enumerate(wanted):
+            for number, tree in enumerate(wanted):
                 while number not in found:
                     with suppress(queue.Empty):
                         which, result = ended.get(timeout=WAKE_SECONDS)
@@ -131,8 +131,8 @@ def fetch_all(
                 if not isinstance(result, Landed | CliError):
                     raise result
                 for warning in result.warnings if isinstance(result, Landed) else ():
-                    say(f"warning: {one.into}: {warning}")
-                came(one, result)
+                    say(f"warning: {tree.into}: {warning}")
+                came(tree, result)
                 if len(wanted) > 1:
                     bar.say(f"{number + 1:,} of {len(wanted):,}")
         except BaseException:

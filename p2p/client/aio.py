@@ -41,7 +41,7 @@ class AsyncClient:
         ended: asyncio.Queue[Future[T]] = asyncio.Queue()
         loop, waited = asyncio.get_running_loop(), all_of(jobs)
         for future in waited:
-            future.add_done_callback(lambda one: loop.is_closed() or loop.call_soon_threadsafe(ended.put_nowait, one))
+            future.add_done_callback(lambda done: loop.is_closed() or loop.call_soon_threadsafe(ended.put_nowait, done))
         deadline = None if timeout is None else loop.time() + timeout
         for _ in waited:
             async with asyncio.timeout_at(deadline):

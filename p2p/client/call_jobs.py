@@ -218,7 +218,7 @@ class CallJobs:
                 raise
         array = job.partition(".")[0]  # an array that waits for `depends_on` has no members yet
         self._client.cancel(array, WITHDRAWN)
-        return [one for one in list(self._sent) if one.startswith(f"{array}.")]
+        return [sent_id for sent_id in list(self._sent) if sent_id.startswith(f"{array}.")]
 
     def _unqueue(self, call: Call[Any]) -> bool:
         with self._changed:

@@ -74,7 +74,9 @@ class PackedCall(NamedTuple):
 
     @classmethod
     def of(cls, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]) -> PackedCall:
-        return cls(Function.of(function), [*map(dumps, arguments)], {name: dumps(one) for name, one in named.items()})
+        return cls(
+            Function.of(function), [*map(dumps, arguments)], {name: dumps(argument) for name, argument in named.items()}
+        )
 
 
 def name_of(function: Callable[..., Any]) -> str:
@@ -153,7 +155,11 @@ def _in_files(head: Mapping[str, Any]) -> Packed:
 
     for index, calls in enumerate(head["members"]):
         rows = [
-            (function, [piece(one) for one in arguments], {name: piece(one) for name, one in named.items()})
+            (
+                function,
+                [piece(argument) for argument in arguments],
+                {name: piece(argument) for name, argument in named.items()},
+            )
             for function, arguments, named in calls
         ]
         files[f"member-{index}"] = pickle.dumps(rows)

@@ -170,7 +170,7 @@ class Client:
         the last attempt, its future raises a subclass of `BrokenProcessPool`. On nodes of release 0.2.0, the whole job
         fails.
         """
-        if all(isinstance(one, repeat) and length_hint(one, -1) < 0 for one in iterables):
+        if all(isinstance(iterable, repeat) and length_hint(iterable, -1) < 0 for iterable in iterables):
             raise InvalidInput("iterables", "at least one must be finite")
         rows = zip(*map(_pickled, iterables), strict=False)
         pickled = Function.of(function)
@@ -500,9 +500,9 @@ class Client:
         with self.connection.stream(f"/jobs/{quote(_id(job), safe='')}/files/{quote(path)}", silence=60.0) as response:
             return response.read()
 
-    def showing(self, waited: Sequence[futures.Future[Any]], each: Iterable[Any] | None = None) -> Iterator[Any]:
+    def showing(self, waited: Sequence[futures.Future[Any]], yielded: Iterable[Any] | None = None) -> Iterator[Any]:
         """Yields `each`, or else the futures, with a progress bar if that is enabled."""
-        return with_progress(waited if each is None else each, waited, self._progress)
+        return with_progress(waited if yielded is None else yielded, waited, self._progress)
 
 
 def _tell_joblib() -> None:

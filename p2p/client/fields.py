@@ -48,9 +48,9 @@ def body_of(fields: Mapping[str, Any]) -> dict[str, Any]:
 def _plain(value: Any) -> Any:
     """A grid with lists in place of tuples, ranges and NumPy arrays, and with text in place of other objects."""
     if isinstance(value, Mapping):
-        return {name: _plain(one) for name, one in value.items()}
+        return {name: _plain(nested) for name, nested in value.items()}
     if isinstance(value, Iterable) and not isinstance(value, str | bytes):
-        return [_plain(one) for one in value]
+        return [_plain(nested) for nested in value]
     return value if value is None or isinstance(value, bool) else str(value)
 
 

@@ -176,7 +176,7 @@ class Map(Sequence[T], Generic[T]):
 
     def _cancel_unwanted(self, job: str, call: Future[T]) -> None:
         """Cancels a job once all of its calls are cancelled."""
-        if call.cancelled() and all(one.cancelled() for one in self._members[job]):
+        if call.cancelled() and all(future.cancelled() for future in self._members[job]):
             self._client.cancel(job)
 
     def ended(self, record: AnyRecord) -> bool:
@@ -208,10 +208,10 @@ class Runs(Map[Any]):
 def take_finished(jobs: set[str], record: AnyRecord, client: JobClient) -> Iterator[tuple[str, AnyRecord]]:
     """Removes and yields the `jobs` that have finished according to the record of a job or of their whole array."""
     members = client.members(record["id"]) if "counts" in record else ()
-    for one in (*members, record):
-        if one["id"] in jobs and one["state"] in STATES:
-            jobs.remove(one["id"])
-            yield one["id"], one
+    for job in (*members, record):
+        if job["id"] in jobs and job["state"] in STATES:
+            jobs.remove(job["id"])
+            yield job["id"], job
     while jobs and ("counts" in record or record["state"] == "gone"):  # these were never created, or were deleted
         yield jobs.pop(), record
 
@@ -267,10 +267,10 @@ def _outcomes(record: AnyRecord, client: JobClient, count: int | None = None) ->
     return outcomes
 
 
-def with_progress(each: Iterable[Any], waited: Sequence[Future[Any]], wanted: bool | None) -> Iterator[Any]:
+def with_progress(results: Iterable[Any], waited: Sequence[Future[Any]], wanted: bool | None) -> Iterator[Any]:
     """Yields `each` and shows how many of `waited` are done. If `wanted` is None, only notebooks show the bar."""
     if len(waited) < FEWEST_FOR_PROGRESS or not (_in_notebook() if wanted is None else wanted):
-        yield from each
+        yield from results
         return
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
 
@@ -279,7 +279,7 @@ def with_progress(each: Iterable[Any], waited: Sequence[Future[Any]], wanted: bo
         task = progress.add_task("calls", total=len(waited))
         for future in waited:
             future.add_done_callback(lambda _: progress.advance(task))
-        yield from each
+        yield from results
 
 
 def _in_notebook() -> bool:

@@ -179,7 +179,10 @@ class _Calls:
 
     def outcome(self, number: int) -> dict[str, Any]:
         index, arguments, named = self._calls[number]
-        function, paths = self._path(self._functions[index]), {name: self._path(one) for name, one in named.items()}
+        function, paths = (
+            self._path(self._functions[index]),
+            {name: self._path(argument) for name, argument in named.items()},
+        )
         return self._caller.outcome(function, [*map(self._path, arguments)], paths)
 
     def _path(self, piece: Piece) -> Piece:
@@ -222,7 +225,7 @@ class Caller:
 
     def call(self, loaded: list[Loaded], names: list[str]) -> Any:
         """`loaded` is the function and its arguments, the last of which have these `names`."""
-        function, *values = (one.value for one in loaded)
+        function, *values = (piece.value for piece in loaded)
         count = len(values) - len(names)
         return function(*values[:count], **{name: values[at] for at, name in enumerate(names, count)})
 
@@ -276,12 +279,16 @@ def load(piece: Piece) -> Loaded:
         unpickler = pickle.Unpickler(file)
         value = unpickler.load()
     memo: dict[int, Any] = unpickler.memo.copy()
-    found = [one for one in memo.values() if issubclass(type(one), (type, types.FunctionType))]
-    namespaces = {id(one.__globals__): one.__globals__ for one in found if type(one) is types.FunctionType}
+    found = [loaded for loaded in memo.values() if issubclass(type(loaded), (type, types.FunctionType))]
+    namespaces = {
+        id(definition.__globals__): definition.__globals__
+        for definition in found
+        if type(definition) is types.FunctionType
+    }
     return Loaded(
         value,
-        {one.__qualname__: one for one in found if one.__module__ == "__main__"},
-        [one for one in namespaces.values() if one.get("__name__") == "__main__"],
+        {definition.__qualname__: definition for definition in found if definition.__module__ == "__main__"},
+        [namespace for namespace in namespaces.values() if namespace.get("__name__") == "__main__"],
     )
 
 
@@ -296,8 +303,10 @@ def _is_plain(value: Any, depth: int = 0) -> bool:
     if depth > 8:
         return False
     if type(value) is list:
-        return all(_is_plain(one, depth + 1) for one in value)
-    return type(value) is dict and all(type(key) is str and _is_plain(one, depth + 1) for key, one in value.items())
+        return all(_is_plain(nested, depth + 1) for nested in value)
+    return type(value) is dict and all(
+        type(key) is str and _is_plain(nested, depth + 1) for key, nested in value.items()
+    )
 
 
 def publish(outcomes: list[dict[str, Any]]) -> None:
@@ -363,7 +372,7 @@ def _spawned_definitions() -> dict[str, Any]:
     """The content of ``__main__`` for a process that the current call has spawned."""
     _cloudpickle()
     pieces = load(_in_job_dir(MAIN)).value if os.path.exists(_in_job_dir(MAIN)) else []
-    return {name: one for piece in pieces for name, one in load(piece).definitions.items()}
+    return {name: definition for piece in pieces for name, definition in load(piece).definitions.items()}
 
 
 if __name__ == "__main__":

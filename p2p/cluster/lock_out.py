@@ -39,7 +39,9 @@ class LockOut:
 
     def update(self, records: Mapping[str, Mapping[str, Any]]) -> None:
         self.nodes = frozenset(node for node, record in records.items() if record["locked"])
-        self.certificates = {one: node for node, record in records.items() for one in record["certificates"]}
+        self.certificates = {
+            certificate: node for node, record in records.items() for certificate in record["certificates"]
+        }
         self._addresses = frozenset(filter(None, (records[node]["address"] for node in self.nodes)))
 
     def why_rejected(self, node: str, certificate: str) -> str | None:

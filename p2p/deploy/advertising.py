@@ -56,7 +56,9 @@ async def choose(pool: HostPool, names: list[str]) -> dict[str, Choice]:
         else:
             chosen[host.name] = _outbound_only(host, candidates[host.name])
     listed = [plan for plan in pool.inventory.hosts if plan.name not in names]
-    if not any(plan.dialable for plan in listed) and all(one.keys["advertise"] == "none" for one in chosen.values()):
+    if not any(plan.dialable for plan in listed) and all(
+        choice.keys["advertise"] == "none" for choice in chosen.values()
+    ):
         tried = "; ".join(f"{name} at {', '.join(addresses)}" for name, addresses in sorted(candidates.items()))
         raise Failed(
             f"no host was added: none accepts connections from all others on port {hosts[0].plan.p2p_port} ({tried})",
@@ -96,8 +98,8 @@ async def _candidates(pool: HostPool, host: Host, networks: dict[str, JsonObject
         resolved = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
         origins.append((str(resolved[0][4][0]), f"the address of {name} on this machine"))
     origins += [(address, f"its address on {interface}") for address, interface in own["addresses"]]
-    others = [one for one in networks.values() if one["machine"] != own["machine"]]
-    ambiguous = {address for one in others for address, _ in one["addresses"]}
+    others = [network for network in networks.values() if network["machine"] != own["machine"]]
+    ambiguous = {address for network in others for address, _ in network["addresses"]}
     found: dict[str, str] = {}
     for address, origin in origins:
         if address not in ambiguous and not is_loopback(address):

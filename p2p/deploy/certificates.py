@@ -100,7 +100,9 @@ class Authority:
         except ValueError:
             return False
         own = self.certificate
-        return any(_public_key(one) == _public_key(own) and one.subject == own.subject for one in trusted)
+        return any(
+            _public_key(trusted_ca) == _public_key(own) and trusted_ca.subject == own.subject for trusted_ca in trusted
+        )
 
 
 def names_of(plan: HostPlan) -> frozenset[str]:

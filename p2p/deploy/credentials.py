@@ -54,12 +54,12 @@ async def survey_of(pool: HostPool) -> Survey:
         asked |= others
     newest = max((one for _, one in asked.values()), key=lambda one: (one["serving"], one["version"]))
     members = {name: one for name, (host, one) in sorted(asked.items()) if host.plan.node_id not in newest["removed"]}
-    running = {name: one for name, one in members.items() if one["running"]}
+    running = {name: member for name, member in members.items() if member["running"]}
     return Survey(
-        reports=running or {name: one for name, one in members.items() if one["scheme"]},
+        reports=running or {name: member for name, member in members.items() if member["scheme"]},
         unreachable=unreachable,
         removed=frozenset(newest["removed"]),
-        serving=next((asked[name][0] for name, one in running.items() if one["serving"]), None),
+        serving=next((asked[name][0] for name, member in running.items() if member["serving"]), None),
     )
 
 
@@ -87,7 +87,7 @@ def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> t
 
 def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) -> bool:
     """Decides for an inventory without ``tls``. Raises Failed instead of guessing."""
-    plain = sorted(name for name, one in reports.items() if one["scheme"] == "http")
+    plain = sorted(name for name, report in reports.items() if report["scheme"] == "http")
     if plain and len(plain) < len(reports):
         raise Failed(
             f"{', '.join(plain)}: does not use TLS, but the other hosts do; nothing was changed on any host",
@@ -106,7 +106,7 @@ def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) ->
 def _copy_ca(inventory: Inventory, reports: Reports) -> list[str]:
     """Creates a missing ``ca.pem`` from the hosts' copy, if they have one. Raises CliError."""
     path = inventory.tls_dir / "ca.pem"
-    holders = {one["ca"]: name for name, one in reversed(reports.items()) if one["ca"]}
+    holders = {report["ca"]: name for name, report in reversed(reports.items()) if report["ca"]}
     if not holders or path.exists():
         return []
     if len(holders) > 1:
@@ -136,21 +136,21 @@ class TokenChoice:
 def choose_token(inventory: Inventory, reports: dict[str, JsonObject]) -> TokenChoice:
     """Creates or updates the token file as needed. `reports` are those of `Survey`. Blocks. Raises CliError."""
     path = inventory.token_file
-    records = [one["rotation"] for one in reports.values() if one["rotation"]]
+    records = [report["rotation"] for report in reports.values() if report["rotation"]]
     never_rotated: JsonObject = {"current": None, "pending": [], "former": []}
-    record: JsonObject = max(records, key=lambda one: one["serial"], default=never_rotated)
+    record: JsonObject = max(records, key=lambda rotation: rotation["serial"], default=never_rotated)
     former, pending = frozenset(dict(record["former"])), frozenset(record["pending"])
-    holders = {one["token"]: name for name, one in reversed(reports.items()) if one["token"]}
+    holders = {report["token"]: name for name, report in reversed(reports.items()) if report["token"]}
     own = token_of(inventory) if path.exists() or not holders else None
     if own is not None and digest(own) not in former | pending:
         other = former | pending if digest(own) == record["current"] else frozenset()
-        is_stopped = not any(one["running"] for one in reports.values())
+        is_stopped = not any(report["running"] for report in reports.values())
         if is_stopped and holders and own not in holders and not other:
             note = f"the hosts had another token than {path}; secrets that were stored with it must be set again"
             return TokenChoice(token=own, notes=(note,))
         return TokenChoice(token=own, other=other)
     token, host = _current_token(
-        path, {one: name for one, name in holders.items() if digest(one) not in former}, record
+        path, {held: name for held, name in holders.items() if digest(held) not in former}, record
     )
     if own is not None and digest(own) in pending:
         note = f"the rotation to the token in {path} is not finished; repeat it: p2pctl cluster token rotate"

@@ -89,7 +89,7 @@ async def lost_with(via: Host, nodes: Collection[str]) -> list[JsonObject] | Non
 
 def check_stopped(lost: list[JsonObject], nodes: Collection[str]) -> None:
     """Raises Failed if one of these nodes, whose hosts can be reached, could save files by running again."""
-    if holders := sorted({node for one in lost for node in one["nodes"] if node in nodes}):
+    if holders := sorted({node for loss in lost for node in loss["nodes"] if node in nodes}):
         raise Failed(
             f"{', '.join(holders)}: the node is stopped and has the only copy of some files; nothing was changed",
             f"list them: p2pctl files missing; start the node first: p2pctl fleet up; {FORCE}",

@@ -124,7 +124,7 @@ def _check(host: LocalHost, machine: service.Machine, ca: str, *, is_member: boo
     settings = host.dir / "config/cluster.yaml"
     if settings.exists():
         trusted = inspection.certificates(host.cluster_ca) if host.cluster_ca else None
-        is_same_cluster = any(one in (trusted or "") for one in inspection.CERTIFICATE.findall(ca))
+        is_same_cluster = any(certificate in (trusted or "") for certificate in inspection.CERTIFICATE.findall(ca))
         is_same_node = f"node_id: {host.node_id}" in settings.read_text("utf-8").replace("'", "").splitlines()
         if not (is_same_cluster and is_same_node):
             raise OrderError(

@@ -67,25 +67,25 @@ def plan(path: Path, words: Iterable[str]) -> Addition:
     wanted, text = [parse_destination(word) for word in words], inventory_text.read(path)
     draft = inventories.parse(path, text) if inventory_text.has_hosts(text) else None
     entries: Entries = {}
-    for one in wanted:
-        if draft is not None and _is_listed(one, draft):
+    for destination in wanted:
+        if draft is not None and _is_listed(destination, draft):
             continue
-        keys = {"address": one.address, "user": one.user, "port": one.port}
-        entries[one.name] = {key: value for key, value in keys.items() if value is not None}
+        keys = {"address": destination.address, "user": destination.user, "port": destination.port}
+        entries[destination.name] = {key: value for key, value in keys.items() if value is not None}
         undecided = {name: {**own, "advertise": f"{name}{UNDECIDED}"} for name, own in entries.items()}
         draft = inventories.parse(path, inventory_text.with_hosts(path, text, undecided))
     assert draft is not None, "there is at least one destination"
     return Addition(entries=entries, draft=draft)
 
 
-def _is_listed(one: Destination, inventory: Inventory) -> bool:
+def _is_listed(destination: Destination, inventory: Inventory) -> bool:
     """Whether a host has this name, or is the same ssh server. Raises Usage if its login differs."""
-    target = _target(one, inventory)
+    target = _target(destination, inventory)
     for host in inventory.hosts:
         listed = _target(host, inventory)
-        if host.name != one.name and listed.server != target.server:
+        if host.name != destination.name and listed.server != target.server:
             continue
-        if one.user not in (None, listed.login) or one.port not in (None, listed.server[1]):
+        if destination.user not in (None, listed.login) or destination.port not in (None, listed.server[1]):
             raise Usage(
                 f"{host.name} is already listed, with the user {listed.login} and the port {listed.server[1]}",
                 f"to change that, edit {inventory.path}",

@@ -145,7 +145,10 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
 def json_body(handler: Any) -> Any:
     """The `Body` of a handler that returns `Json[Body]`, alone or in a union. None for any other handler."""
     returned = get_type_hints(handler, include_extras=True)["return"]
-    return next((get_args(one)[0] for one in (returned, *get_args(returned)) if get_origin(one) is Json), None)
+    return next(
+        (get_args(annotation)[0] for annotation in (returned, *get_args(returned)) if get_origin(annotation) is Json),
+        None,
+    )
 
 
 def describe(

@@ -49,7 +49,9 @@ def audit(
         records += page["records"]
     lines: list[str | Table] = []
     if records:
-        lines.append(Table(("TIME", "USER", "FROM", "ACTION", "TARGET"), [_row(one) for one in reversed(records)]))
+        lines.append(
+            Table(("TIME", "USER", "FROM", "ACTION", "TARGET"), [_row(record) for record in reversed(records)])
+        )
         if page["cursor"]:
             lines.append(f"these are the latest {len(records)}; --limit shows more")
     else:

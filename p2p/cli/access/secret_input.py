@@ -35,7 +35,7 @@ def value_in(text: str, name: str) -> Value:
     """The value of the secret `name`. Raises ValueError with a message that continues "the value"."""
     lines = text.replace("\r", "\n")
     variables, bad_line = _variables(lines)
-    if bad_line is None and (own := [one for one in variables if one.found["name"] == name]):
+    if bad_line is None and (own := [variable for variable in variables if variable.found["name"] == name]):
         value = _of_variable(own[-1])  # as in a shell
     else:
         value = _verbatim(text)

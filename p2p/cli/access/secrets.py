@@ -41,9 +41,11 @@ def secrets(call: Call) -> Answer:
     found = response["secrets"]
     if not found:
         return Answer(response, ["there are no secrets; add one with: p2pctl jobs secrets set NAME"])
-    rows = [(one["name"], one["user"] or "(shared)", clock(one["updated_at"]), _state(one)) for one in found]
+    rows = [
+        (secret["name"], secret["user"] or "(shared)", clock(secret["updated_at"]), _state(secret)) for secret in found
+    ]
     lines: list[str | Table] = [Table(("NAME", "USER", "UPDATED", "STATE"), rows)]
-    if not all(one["readable"] for one in found):
+    if not all(secret["readable"] for secret in found):
         lines.append(
             "unreadable secrets were stored under another cluster token or key file; "
             "start the cluster with that one, or set them again"

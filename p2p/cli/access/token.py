@@ -92,8 +92,8 @@ def _places(call: Call, old: str) -> Places:
     with suppress(SettingsError):
         for name in contexts.names():
             with suppress(SettingsError):
-                if (one := contexts.load(name)).token == old:
-                    places[f"the context {name}"] = lambda new, one=one: contexts.save(  # type: ignore[misc]
+                if (context := contexts.load(name)).token == old:
+                    places[f"the context {name}"] = lambda new, one=context: contexts.save(  # type: ignore[misc]
                         one.name, one.urls, new, one.ca, make_current=False
                     )
     if os.environ.get("RINGRIFT_CLUSTER_AUTH_TOKEN") == old:

@@ -89,7 +89,10 @@ def remove(call: Call, name: Name) -> Answer:
     lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}", *_ended_invites(response)]
     if has_jobs:
         lines.append(f"unfinished jobs continue; to cancel them: p2pctl cluster users stop {name}")
-    lines += [f"a schedule still runs; to delete it: p2pctl jobs schedules drop {one}" for one in response["schedules"]]
+    lines += [
+        f"a schedule still runs; to delete it: p2pctl jobs schedules drop {schedule}"
+        for schedule in response["schedules"]
+    ]
     terminal.err(f"{name}'s named files, and any home on the nodes, remain; a new user of this name would get them")
     return _with_offer(call, name, Answer(response, lines))
 

@@ -43,7 +43,11 @@ def fetch_ca(call: Call, urls: Sequence[str], pins: Sequence[str]) -> str:
             )
         )
     responded = [failure for failure in failures if isinstance(failure, Failed)]
-    raise responded[0] if responded else Unreachable("; ".join(one.sentence for one in failures), failures[0].hint)
+    raise (
+        responded[0]
+        if responded
+        else Unreachable("; ".join(failure.sentence for failure in failures), failures[0].hint)
+    )
 
 
 def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:

@@ -70,20 +70,20 @@ def events(
     plain = call.as_json or follow or type or job or after is not None
     numbered = numbering(client.get)
     if terminal.is_terminal(sys.stdout) and not plain:
-        terminal.show(map(numbered, by_category((one.body for one in first if wanted(one)), last)))
+        terminal.show(map(numbered, by_category((event.body for event in first if wanted(event)), last)))
         if broken is not None:
             raise broken
         return
-    for one in deque(filter(wanted, first), maxlen=last if after is None else None):
-        _print(one, numbered, as_json=call.as_json)
+    for event in deque(filter(wanted, first), maxlen=last if after is None else None):
+        _print(event, numbered, as_json=call.as_json)
     if broken is not None and not follow:
         raise broken
     if follow:
         if broken is not None:
             say(f"{broken.sentence}; retrying")
         try:
-            for one in filter(wanted, _new_events(client, stream)):
-                _print(one, numbered, as_json=call.as_json)
+            for event in filter(wanted, _new_events(client, stream)):
+                _print(event, numbered, as_json=call.as_json)
         except KeyboardInterrupt:
             raise typer.Exit(130) from None
 
@@ -92,7 +92,7 @@ class EventFilter:
     """Which events are printed."""
 
     def __init__(self, types: list[str], job: str | None, of: str | None) -> None:
-        self._types, self._job, self._of = {one.upper() for one in types}, job, of
+        self._types, self._job, self._of = {event_type.upper() for event_type in types}, job, of
 
     def __call__(self, event: Event) -> bool:
         body = event.body
@@ -116,8 +116,8 @@ def _history(client: Client, stream: EventStream) -> tuple[list[Event], Unreacha
     found: list[Event] = []
     try:
         with cli_errors():
-            for one in stream.history(silence=READ_SECONDS, total=REMEMBERED_SECONDS):
-                found.append(one)
+            for event in stream.history(silence=READ_SECONDS, total=REMEMBERED_SECONDS):
+                found.append(event)
     except NETWORK_ERRORS as error:
         why = "stopped" if isinstance(error, TimeoutError) else "broke off"
         return found, Unreachable(

@@ -68,21 +68,21 @@ def _table(found: list[JsonObject]) -> Table:
     now = time.time()
     rows = [
         (
-            one["name"],
-            str(one["version"]),
-            one["kind"],
-            f"{one['files']:,}",
-            size_of(one["size"]),
-            age(now - one["created_at"]),
-            " ".join(one["tags"]) or "-",
-            one.get("user") or "-",
-            _nodes(one),
+            version["name"],
+            str(version["version"]),
+            version["kind"],
+            f"{version['files']:,}",
+            size_of(version["size"]),
+            age(now - version["created_at"]),
+            " ".join(version["tags"]) or "-",
+            version.get("user") or "-",
+            _nodes(version),
         )
-        for one in found
+        for version in found
     ]
     head = ("NAME", "VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "USER", "ON")
     table = Table(head, rows, wide=("NAME", "TAGS", "ON"), spare=("TAGS", "KIND", "AGE"))
-    return table if any(one.get("user") for one in found) else table.without({"USER"})
+    return table if any(version.get("user") for version in found) else table.without({"USER"})
 
 
 def _nodes(version: JsonObject) -> str:
@@ -99,7 +99,7 @@ def missing(call: Call) -> Answer:
 
 
 def missing_answer(response: JsonObject) -> Answer:
-    rows = [(one["kind"], one["id"], one["message"]) for one in response["missing"]]
+    rows = [(loss["kind"], loss["id"], loss["message"]) for loss in response["missing"]]
     tables = [Table(("KIND", "OF", "STATE"), rows, wide=("OF", "STATE"))] if rows else []
     if not response["complete"]:
         return Answer(response, [*tables, "the leader is new and has not checked all files yet: try again soon"], 1)
@@ -115,22 +115,22 @@ def show(call: Call, name: Name) -> Answer:
     response = _versions(call.client(), name)
     rows = [
         (
-            f"{one['name']}@{one['version']}",
-            one["kind"],
-            f"{one['files']:,}",
-            size_of(one["size"]),
-            age(time.time() - one["created_at"]),
-            " ".join(one["tags"]) or "-",
-            {0: "-", -1: "all"}.get(one["copies"], str(one["copies"])),
-            _nodes(one),
-            one["made_by"]["job"] if "made_by" in one else "-",
-            _made_from(one),
+            f"{version['name']}@{version['version']}",
+            version["kind"],
+            f"{version['files']:,}",
+            size_of(version["size"]),
+            age(time.time() - version["created_at"]),
+            " ".join(version["tags"]) or "-",
+            {0: "-", -1: "all"}.get(version["copies"], str(version["copies"])),
+            _nodes(version),
+            version["made_by"]["job"] if "made_by" in version else "-",
+            _made_from(version),
         )
-        for one in response["versions"]
+        for version in response["versions"]
     ]
     head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "FROM")
     table = Table(head, rows, wide=("TAGS", "ON", "FROM"), spare=("KIND", "COPIES", "AGE"))
-    has_lineage = any("made_by" in one for one in response["versions"])
+    has_lineage = any("made_by" in version for version in response["versions"])
     return Answer(response, [table if has_lineage else table.without({"JOB", "FROM"})])
 
 

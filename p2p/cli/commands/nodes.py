@@ -100,7 +100,7 @@ def _remove_dead_voter(client: Client, node: str) -> None:
     if row is not None and not removal.is_down(row):
         raise Failed(f"{node} is {row['state']}; nothing was changed", "to remove a running node, omit --gone")
     table = client.get("/admin/voters")
-    if any(one["node"] == node for one in (*table["voters"], *table["learners"])):
+    if any(member["node"] == node for member in (*table["voters"], *table["learners"])):
         say(plain(f"removing {node} from the voters"))
         with ignoring(404):  # the autopilot was faster
             client.post("/admin/voters/remove", {"node": node})

@@ -99,7 +99,7 @@ def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:
         ("job_names", "JOB NAME", "name", "jobs"),
         ("names", "NAMED FILES", "name", "versions"),
     ):
-        rows = [(one[label] or "-", f"{one[count]:,}", size_of(one["size"])) for one in usage[key]]
+        rows = [(group[label] or "-", f"{group[count]:,}", size_of(group["size"])) for group in usage[key]]
         tables[key] = Table((head, count.upper(), "SIZE"), rows, wide=(head,))
     for key, table in tables.items():
         if usage[key]:
@@ -111,10 +111,10 @@ def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:
     nodes = [*usage["nodes"], *({"node": node} for node in usage["silent"])]
     yield Table(
         ("NODE", "USED", "ALLOWED", "DISK FREE", "CACHES", "CACHE LIMIT"),
-        [(one["node"], *(size_of(one[size]) if size in one else "?" for size in sizes)) for one in nodes],
+        [(node["node"], *(size_of(node[size]) if size in node else "?" for size in sizes)) for node in nodes],
     )
     yield ""
-    if any(one.get("cache_bytes") for one in nodes):
+    if any(node.get("cache_bytes") for node in nodes):
         yield "Caches hold environments, URL inputs, packages, models of jobs in images, and confined users' ~/.cache."
         yield "To empty them: p2pctl nodes clean --caches NODE"
     if not usage["size"]:

@@ -223,7 +223,7 @@ class _Fetching:
         pause = LOOK_SECONDS
         with terminal.progress("waiting", None) as bar:
             while True:
-                bar.say("; ".join(outcome.counts(one.record) for one, _ in followed if "counts" in one.record))
+                bar.say("; ".join(outcome.counts(result.record) for result, _ in followed if "counts" in result.record))
                 time.sleep(pause)
                 began = time.monotonic()
                 if (found := self._look(followed)) or all(changes.is_over for changes, _ in followed):
@@ -256,7 +256,7 @@ class _Fetching:
         """A snapshot may be deleted while it is downloaded. Then the job's newest files are fetched instead."""
         for _ in range(TRIES):
             superseded = self._download(found)
-            found = [left for one in superseded if (left := self._choose(get_record(self._ask, one.job)))]
+            found = [left for result in superseded if (left := self._choose(get_record(self._ask, result.job)))]
         for left in found:
             text = f"{left.job} replaces its snapshots faster than they download; skip large files with --exclude"
             self._report.failed(left, CliError(text))
@@ -307,12 +307,18 @@ class _Fetching:
         outputs = {part.rank: part.root for part in left.parts} if left else {}
         snapshot, attempt = snapshot_of(record, self._choice.attempt), self._choice.attempt
         members = snapshot["members"] if snapshot and attempt in (None, snapshot["attempt"]) else []
-        roots = [(one["checkpoints"]["root"], outputs.get(one["rank"])) for one in members if one["checkpoints"]]
+        roots = [
+            (member["checkpoints"]["root"], outputs.get(member["rank"])) for member in members if member["checkpoints"]
+        ]
         self._with_checkpoints.pop(record["id"], None)
         is_skipped = left is None and (
             self._choice.completed or self._choice.failed or self._choice.attempt is not None
         )
-        if not self._choice.checkpoints and not is_skipped and (other := [one for one in roots if one[0] != one[1]]):
+        if (
+            not self._choice.checkpoints
+            and not is_skipped
+            and (other := [root for root in roots if root[0] != root[1]])
+        ):
             self._with_checkpoints[record["id"]] = other
 
     def _mention_checkpoints(self) -> None:

@@ -124,7 +124,7 @@ class FetchReport:
                 say("to replace the files that were left alone, add --overwrite")
             if any(getattr(error, "status", None) not in (401, 403) for error in self._problems.values()):
                 say("run the same command again to fetch what is missing")
-        there = sum(job not in self._new_files and not one.differing for job, (_, one) in self._fetched.items())
+        there = sum(job not in self._new_files and not landed.differing for job, (_, landed) in self._fetched.items())
         codes = [error.code for error in self._problems.values()]
         return Answer(
             self._document(),
@@ -143,7 +143,7 @@ class FetchReport:
             "problems": [
                 {"job": job, "error": error.sentence, "exit_code": error.code} for job, error in self._problems.items()
             ],
-            "warnings": [{"job": job, "warning": one} for job, some in self._warnings.items() for one in some],
+            "warnings": [{"job": job, "warning": warning} for job, some in self._warnings.items() for warning in some],
             "unmatched_patterns": [pattern for _, pattern in self._selection.unmatched()],
             **({"best": self.best} if self.best else {}),
         }
@@ -164,9 +164,9 @@ class FetchReport:
             "new_files": self._new_files.get(left.job, Counter())[part.rank],
             "differing": [os.path.relpath(path, folder) if folder else path for path in own],
             "conflicts": [
-                {"path": os.fsdecode(one.path), "kept_at": os.fsdecode(one.kept_at)}
-                for one in landed.conflicts
-                if one.rank == part.rank
+                {"path": os.fsdecode(conflict.path), "kept_at": os.fsdecode(conflict.kept_at)}
+                for conflict in landed.conflicts
+                if conflict.rank == part.rank
             ],
         }
 

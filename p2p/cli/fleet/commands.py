@@ -285,7 +285,9 @@ def remove(
     # Nodes that were stopped by force may have had the only copy of a file, which is not known yet.
     losses = removal.loss_lines(None if result["unsafe"] and not result["lost"] else result["lost"])
     lines = [out, *warnings, *losses, *output.removal(result), *output.user_files(known, result, erase=erase)]
-    remains = result["not_erased"] or any(one["command"] or one["linked"] for one in result["files"].values())
+    remains = result["not_erased"] or any(
+        installation["command"] or installation["linked"] for installation in result["files"].values()
+    )
     return Answer(result, [*lines, f"now take out of {known.path}: {where}", voters], 1 if erase and remains else 0)
 
 

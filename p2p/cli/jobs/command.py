@@ -139,7 +139,7 @@ def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
     if "timeline" not in record or not record["requires"].get("gpus"):
         return []
     nodes = {node for attempt in record["timeline"]["attempts"] for node in attempt["nodes"]}
-    return [one["says"] for one in client.read("/work_queue/slow_nodes")["nodes"] if one["node"] in nodes]
+    return [node["says"] for node in client.read("/work_queue/slow_nodes")["nodes"] if node["node"] in nodes]
 
 
 def _as_file(client: Client, id: str) -> Answer:

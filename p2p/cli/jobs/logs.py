@@ -176,7 +176,7 @@ def _ranks(record: AnyRecord, part: Part, *, follow: bool) -> list[int]:
     if count > MOST_MEMBERS:
         id = record["id"]
         raise Usage(f"--rank: required, because {id} is a gang of {count}", f"p2pctl logs {id} --rank 0")
-    return list(range(count)) if follow else [one["rank"] for one in record.get("members", ())]
+    return list(range(count)) if follow else [member["rank"] for member in record.get("members", ())]
 
 
 @command(app, "wait")
@@ -233,7 +233,7 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         lines += [f"{record['id']}: {choice}" for choice in outcome.choices(record)]
         lines += outcome.warning_lines(record)
     advised = [record for record in records if record.get("next_step")][:1]
-    steps = [f"{one['id']}: {line}" for one in advised for line in outcome.next_step_lines(one)]
+    steps = [f"{job['id']}: {line}" for job in advised for line in outcome.next_step_lines(job)]
     if terminal.is_terminal(sys.stdout):
         lines += steps
     else:  # scripts read the lines

@@ -26,13 +26,13 @@ RUNS_NOT = 409  # HTTP status if the job is not running
 def ask(client: Client, record: AnyRecord) -> list[JsonObject]:
     """The response or error of each node that runs the job. Gang members are queried concurrently."""
     path = f"/jobs/{quote(record['id'], safe='')}/processes"
-    members = [one for one in record.get("members") or () if one["state"] != "ended"][:MOST_MEMBERS]
+    members = [member for member in record.get("members") or () if member["state"] != "ended"][:MOST_MEMBERS]
     if not members:
         return [_ask(client, path, str(record["worker"]))]
-    calls = [partial(_ask, client, f"{path}?rank={one['rank']}", str(one["worker"])) for one in members]
+    calls = [partial(_ask, client, f"{path}?rank={member['rank']}", str(member["worker"])) for member in members]
     found = at_once(calls, time.monotonic() + ASK_SECONDS)
     answers = zip(members, found, strict=True)
-    return [{"rank": one["rank"], **(response or _nothing(one["worker"]))} for one, response in answers]
+    return [{"rank": member["rank"], **(response or _nothing(member["worker"]))} for member, response in answers]
 
 
 def _ask(client: Client, path: str, node: str) -> JsonObject:
@@ -49,19 +49,19 @@ def _nothing(node: str, why: str = "no response") -> JsonObject:
 def show(job: str, answers: list[JsonObject]) -> list[str | Table]:
     """One line per node. For a single-node job, add a table of processes and, for Python, a hint about ``stack``."""
     if len(answers) > 1:
-        return [plain(f"  rank {one['rank']} on {one['node']}: {one['says']}") for one in answers]
+        return [plain(f"  rank {answer['rank']} on {answer['node']}: {answer['says']}") for answer in answers]
     shown: list[str | Table] = []
-    for one in answers:
-        shown.append(plain(f"  now: {one['says']}"))
-        rows = [_row(process) for process in one["processes"][:MOST_ROWS]]
+    for answer in answers:
+        shown.append(plain(f"  now: {answer['says']}"))
+        rows = [_row(process) for process in answer["processes"][:MOST_ROWS]]
         if rows:
             shown += [
                 "",
                 Table(("PID", "CPU", "MEMORY", "DISK", "GPU", "PROCESS", "FOR", "NOW"), rows, wide=("PROCESS", "NOW")),
             ]
-            more = len(one["processes"]) - len(rows) + one["left_out"]
+            more = len(answer["processes"]) - len(rows) + answer["left_out"]
             shown += [f"and {more} more"] if more else []
-            if any(process["command"].startswith("python") for process in one["processes"]):
+            if any(process["command"].startswith("python") for process in answer["processes"]):
                 shown.append(f"for its Python stack trace: p2pctl jobs stack {job}")
             shown.append("")
     return shown

@@ -99,7 +99,10 @@ def grid_of(record: AnyRecord) -> str:
 
 
 def _listed(values: list[str]) -> str:
-    shown = ['"{}"'.format(one.replace('"', '""')) if "," in one or not one else one for one in values[:MOST_VALUES]]
+    shown = [
+        '"{}"'.format(value.replace('"', '""')) if "," in value or not value else value
+        for value in values[:MOST_VALUES]
+    ]
     return ",".join(shown) + (f",… ({len(values):,} values)" if len(values) > MOST_VALUES else "")
 
 

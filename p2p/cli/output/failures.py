@@ -26,7 +26,8 @@ def of_node(node: str, data: JsonObject, now: float) -> list[str | Table]:
     if not data["attempts"]:
         return [plain(f"{node}: no attempt has failed there in the last day"), *_not_all(data)]
     rows = [
-        [one["job"], str(one["attempt"]), age(now - one["at"]), _then(one), one["cause"]] for one in data["attempts"]
+        [attempt["job"], str(attempt["attempt"]), age(now - attempt["at"]), _then(attempt), attempt["cause"]]
+        for attempt in data["attempts"]
     ]
     table = Table(("ID", "TRY", "WHEN", "JOB NOW", "WHY"), rows, wide=("WHY",), spare=("TRY",))
     return [*(_sentence(found) for found in data["nodes"]), *_not_all(data), "", table]
@@ -46,6 +47,10 @@ def _not_all(data: JsonObject) -> list[str]:
     return [] if data["whole"] else ["only the newest jobs were counted, because there are too many"]
 
 
-def _then(one: JsonObject) -> str:
+def _then(attempt: JsonObject) -> str:
     """The job's current state."""
-    return f"{one['state']} on {one['worker']}" if one["worker"] not in (None, one["node"]) else str(one["state"])
+    return (
+        f"{attempt['state']} on {attempt['worker']}"
+        if attempt["worker"] not in (None, attempt["node"])
+        else str(attempt["state"])
+    )

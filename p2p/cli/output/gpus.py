@@ -74,8 +74,8 @@ def _since(gpu: JsonObject, now: float) -> tuple[int, float, str]:
 def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
     """A row for each job that holds these GPUs, and for each fault or foreign process."""
     gpu = gpus[0]
-    place = [gpu["node"], indexes([one["index"] for one in gpus])]
-    figures = [_busy([one["utilization"] for one in gpus]), _memory(gpus)]
+    place = [gpu["node"], indexes([device["index"] for device in gpus])]
+    figures = [_busy([device["utilization"] for device in gpus]), _memory(gpus)]
     rows = [
         [
             *place,
@@ -90,7 +90,10 @@ def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
         for job in gpu["jobs"]
     ]
     notes = [(NOTHING, "unhealthy", gpu["why"])] if gpu["why"] else []
-    notes += [(one.get("user") or NOTHING, one.get("job") or "not a job", _stranger(one)) for one in _strangers(gpu)]
+    notes += [
+        (process.get("user") or NOTHING, process.get("job") or "not a job", _stranger(process))
+        for process in _strangers(gpu)
+    ]
     notes = notes or ([] if rows else [(NOTHING, gpu["state"], NOTHING)])
     return rows + [[*place, NOTHING, *figures, *note, NOTHING, gpu["model"]] for note in notes]
 
@@ -98,8 +101,11 @@ def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
 def _strangers(gpu: JsonObject) -> list[JsonObject]:
     """The processes that keep jobs away, and the other foreign ones that use enough memory to affect a job."""
     slight, occupants = gpu["memory_mb"] * SLIGHT_SHARE, gpu.get("occupants", [])
-    others = [one for one in gpu["strangers"] if all(one["pid"] != other["pid"] for other in occupants)]
-    return [*occupants, *(one for one in others if one["memory_mb"] is None or one["memory_mb"] > slight)]
+    others = [process for process in gpu["strangers"] if all(process["pid"] != other["pid"] for other in occupants)]
+    return [
+        *occupants,
+        *(process for process in others if process["memory_mb"] is None or process["memory_mb"] > slight),
+    ]
 
 
 def _stranger(process: JsonObject) -> str:

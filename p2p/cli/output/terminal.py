@@ -153,11 +153,11 @@ def show(what: Iterable[str | Table]) -> None:
     """Write lines and tables to stdout. Control characters are escaped here, so that no command can omit that."""
     lines: list[str] = []
     room = _room()
-    for one in what:
-        if isinstance(one, Table):
-            lines += aligned(one, room=room, coloured=colours(sys.stdout))
+    for block in what:
+        if isinstance(block, Table):
+            lines += aligned(block, room=room, coloured=colours(sys.stdout))
         else:
-            lines += [plain(line) for line in one.split("\n")]
+            lines += [plain(line) for line in block.split("\n")]
     if lines:
         out("\n".join(lines))
 

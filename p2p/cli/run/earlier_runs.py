@@ -67,9 +67,9 @@ def choice(given: bool | None) -> bool | None:
     raise Usage(f"{VARIABLE}: {text[:40]!r} is neither true nor false")
 
 
-def is_same_program(one: Sequence[str], other: Sequence[str]) -> bool:
+def is_same_program(command: Sequence[str], other: Sequence[str]) -> bool:
     """A command that leaves the program to its image may run the same as any other."""
-    programs = {_program_of(one), _program_of(other)}
+    programs = {_program_of(command), _program_of(other)}
     return len(programs) == 1 or "" in programs
 
 

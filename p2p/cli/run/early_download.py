@@ -39,7 +39,11 @@ class EarlyDownload:
             self.close()
         if self._thread is not None and self._thread.is_alive():
             return
-        members = [one for one in record.get("storing", ()) if one["outputs"] and one["outputs"]["size"] >= LEAST_BYTES]
+        members = [
+            member
+            for member in record.get("storing", ())
+            if member["outputs"] and member["outputs"]["size"] >= LEAST_BYTES
+        ]
         if members and members != self._members:
             self._sources = [transfers.Source(self._client.address())]
             self._thread = threading.Thread(target=self._download, args=(record, members), daemon=True, name="early")
@@ -64,7 +68,7 @@ class EarlyDownload:
             cluster.check()
             bar.add(size)
 
-        outputs = [*record.get("outputs", ()), *(one["outputs"] for one in members if one["outputs"])]
+        outputs = [*record.get("outputs", ()), *(member["outputs"] for member in members if member["outputs"])]
         expected: AnyRecord = {**record, "state": "completed", "outputs": outputs}
         ignored = suppress(CliError, CoordinationError, OSError, transfers.Stopped)
         with ignored, transfers.errors(), counting("fetching", quiet=self._client.quiet) as bar:

@@ -70,11 +70,11 @@ def start_of(record: AnyRecord) -> str:
     return cwd if record.get("working_dir") and cwd != "." and not cwd.startswith("/") else ""
 
 
-def is_same(one: Entry | None, other: Entry | None) -> bool:
+def is_same(entry: Entry | None, other: Entry | None) -> bool:
     """Whether both exist, and have the same kind and content."""
-    if one is None or other is None:
+    if entry is None or other is None:
         return False
-    return stat.S_IFMT(one.mode) == stat.S_IFMT(other.mode) and one.content == other.content
+    return stat.S_IFMT(entry.mode) == stat.S_IFMT(other.mode) and entry.content == other.content
 
 
 class JobChanges:

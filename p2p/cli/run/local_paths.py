@@ -127,7 +127,7 @@ class LocalPaths:
     def _absolute(self) -> re.Pattern[str]:
         """The project's own path may contain characters that otherwise end a path."""
         shells = Path(os.environ.get("PWD", ""))  # it may lead through a link
-        tops = [self._top, *(one for one in (shells, *shells.parents) if one.anchor and self._is_top(one))]
+        tops = [self._top, *(folder for folder in (shells, *shells.parents) if folder.anchor and self._is_top(folder))]
         starts = "|".join([*map(_pattern_of, tops), _ROOT])
         return re.compile(f"(?:{_BEFORE})(?P<path>(?:{starts}){_REST})")
 
@@ -177,7 +177,9 @@ class LocalPaths:
             return found[0]
         relative = posixpath.relpath(f"/{inside}", f"/{self._place}")
         self.redirected[written] = relative
-        ending = next((one for one in ("/", "/.") if portable.with_slashes(written).endswith(one)), "")  # for rsync
+        ending = next(
+            (suffix for suffix in ("/", "/.") if portable.with_slashes(written).endswith(suffix)), ""
+        )  # for rsync
         return ("file:" if found["url"] else "") + start_paths.marked(relative) + ending
 
     def _note_relative(self, text: str) -> None:

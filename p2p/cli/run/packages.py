@@ -93,7 +93,7 @@ def _describe(project: PyProject, name: str, others: Sequence[str], command: Seq
     line += f", with {_TOOLS[tool]}" if tool in _TOOLS else ""
     text = project.files.text(project.path(name))
     read = [*used, *([PYPROJECT] if tool is Format.POETRY else [])]
-    unused = [one for one in others if one not in read and one not in text]
+    unused = [file for file in others if file not in read and file not in text]
     line += f", not from {first_of(unused)}" if unused else ""
     optional = [] if command[0] == "pixi" else _optional(project, tool)  # that command chooses its environment
     return line + (f", without {first_of(optional)}" if optional else "")

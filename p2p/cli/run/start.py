@@ -152,12 +152,12 @@ def _with_project_file(options: Options) -> tuple[list[Options], list[str]]:
     folder = next((one for one in folders if (one / project_file.NAME).exists()), folders[0])
     from_file = project_file.flags_in(folder, lines.append)
     shared, found = options | dict.fromkeys((*OF_WHOLE_JOB, "command")), list[Options]()
-    for one, given in [(from_file, options), *((other, shared) for other in from_file.pop("others", ()))]:
-        if one.get("working_dir") == str(folder / defaults.OFF):
-            one["working_dir"] = defaults.OFF
-        if one.get("command") and not given["command"] and folder != here:
-            one.setdefault("cwd", str(folder))  # the paths in its command are relative to it
-        found.append(project_file.with_flags(one, given))
+    for job, given in [(from_file, options), *((other, shared) for other in from_file.pop("others", ()))]:
+        if job.get("working_dir") == str(folder / defaults.OFF):
+            job["working_dir"] = defaults.OFF
+        if job.get("command") and not given["command"] and folder != here:
+            job.setdefault("cwd", str(folder))  # the paths in its command are relative to it
+        found.append(project_file.with_flags(job, given))
     if from_file:
         lines.append(f"options from {os.path.relpath(folder / project_file.NAME)} (flags override them)")
     return found, lines

@@ -666,7 +666,7 @@ def with_folder(
 def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
     """Completes the ids of ``--depends-on``."""
     try:
-        return depends_on and [dependency(client, one) for one in listed(depends_on)]
+        return depends_on and [dependency(client, given) for given in listed(depends_on)]
     except CliError as error:
         error.sentence = f"--depends-on: {error.sentence}"
         raise

@@ -30,32 +30,32 @@ def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> li
     top = _read({key: value for key, value in written.items() if key != KEY}, beside, names)
     found: list[Settings] = []
     for name in names:
-        one = deepcopy(top)
+        settings = deepcopy(top)
         if found:
-            one.fields = {key: value for key, value in one.fields.items() if key not in OF_WHOLE_JOB}
+            settings.fields = {key: value for key, value in settings.fields.items() if key not in OF_WHOLE_JOB}
         try:
             if not isinstance(listed[name], dict):
                 raise BadKey("", f"a component is a mapping, {_EXAMPLE}")
             if found and "name" in listed[name]:
                 raise BadKey("name", f"belongs at the top of the job; this component is called JOB/{name}")
-            _add_own_keys(one, listed[name], beside, names)
-            _add_role(one, name, listed[name], of=f"#{number}" if found else None)
+            _add_own_keys(settings, listed[name], beside, names)
+            _add_role(settings, name, listed[name], of=f"#{number}" if found else None)
         except BadKey as error:
             raise BadKey(f"{KEY}.{name}.{error.args[0]}".rstrip("."), error.args[1]) from None
-        found.append(one)
+        found.append(settings)
     try:
-        counts = [parse(one.fields["array"]).size if "array" in one.fields else None for one in found]
-        components.check([one.fields["component"] for one in found], counts)
+        counts = [parse(component.fields["array"]).size if "array" in component.fields else None for component in found]
+        components.check([component.fields["component"] for component in found], counts)
     except components.BadComponent as error:
         raise BadKey(f"{KEY}.{names[error.number]}.{error.key}".removesuffix(".name"), error.sentence) from None
     return found
 
 
 def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Settings:
-    one = Settings()
+    settings = Settings()
     try:
-        one.read(written, beside)
-        fields = one.fields = normalized(one.fields)
+        settings.read(written, beside)
+        fields = settings.fields = normalized(settings.fields)
         for key in fields.keys() & {"array", "grid"}:
             raise BadKey(key, "is not possible with components; `count` gives a component copies")
         if any(dep.partition(":")[0] in names for dep in fields.get("depends_on", ())):
@@ -63,26 +63,26 @@ def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Set
         if any(source["job"] in names for source in fields.get("from", {}).values()):
             raise BadKey("from", "names a component, but they all run at the same time; use `follow`")
     except BadKey as error:
-        raise BadKey(key_of(error.args[0], one.spelled), error.args[1]) from None
-    return one
+        raise BadKey(key_of(error.args[0], settings.spelled), error.args[1]) from None
+    return settings
 
 
-def _add_own_keys(one: Settings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
+def _add_own_keys(settings: Settings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
     for key in written.keys() & _MISTAKEN:
         raise BadKey(key, f"did you mean `{_MISTAKEN[key]}`?")
     own = _read({key: value for key, value in written.items() if key not in OF_COMPONENT}, beside, names)
     requires = own.fields.get("requires", {})
     for key in _OF_GPU if requires.get("gpus") == 0 else ():
-        one.fields.get("requires", {}).pop(key, None)
+        settings.fields.get("requires", {}).pop(key, None)
     if own.modifiers.get("no-cwd") or own.fields.get("cwd", "").startswith(("/", "~")):
-        one.fields.pop("working_dir", None)
+        settings.fields.pop("working_dir", None)
     replaced = {*own.fields, *(f"requires.{key}" for key in requires)}
-    one.spelled = {path: key for path, key in one.spelled.items() if path not in replaced} | own.spelled
-    one.change(own.fields, own.modifiers)
-    one.of_run |= own.of_run
+    settings.spelled = {path: key for path, key in settings.spelled.items() if path not in replaced} | own.spelled
+    settings.change(own.fields, own.modifiers)
+    settings.of_run |= own.of_run
 
 
-def _add_role(one: Settings, name: str, written: Mapping[str, Any], *, of: str | None) -> None:
+def _add_role(settings: Settings, name: str, written: Mapping[str, Any], *, of: str | None) -> None:
     """Sets the fields `component` and `array`."""
     role = {key: written[key] for key in OF_COMPONENT if written.get(key) is not None}
     count = role.pop("count", None)
@@ -92,23 +92,25 @@ def _add_role(one: Settings, name: str, written: Mapping[str, Any], *, of: str |
         role[key] = role[key] if isinstance(role[key], list) else str(role[key]).replace(",", " ").split()
     if not isinstance(role.get("follow", {}), dict):
         raise BadKey("follow", "maps a folder to a component, such as follow: {models: learner}")
-    field = one.fields["component"] = {"of": of} if of else {}
+    field = settings.fields["component"] = {"of": of} if of else {}
     for key, value in {"name": name, **role}.items():  # one at a time, so that an error has its key
         try:
             field |= normalized({"component": {"name": name, key: value}})["component"]
         except BadKey as error:
             raise BadKey(key.removeprefix("name"), error.args[1]) from None
-    one.spelled |= {f"component.{key}": key for key in OF_COMPONENT} | {"array": "count"}
+    settings.spelled |= {f"component.{key}": key for key in OF_COMPONENT} | {"array": "count"}
     if count is not None and (copies := int(str(count)[:9])) > (of is None):
-        one.fields["array"] = f"0-{min(copies, components.MAX_COPIES + 1) - 1}"
+        settings.fields["array"] = f"0-{min(copies, components.MAX_COPIES + 1) - 1}"
 
 
 def complete(parts: Sequence[Settings], beside: Path) -> None:
     """Names the components, and gives the file's folder to those that have a command but no place to run it."""
     homeless = []
-    for one, fields in zip(parts, with_component_names([one.fields for one in parts]), strict=True):
-        one.fields = fields
-        if "command" in fields and not (fields.keys() & {"working_dir", "cwd", "image"} or one.modifiers.get("no-cwd")):
+    for settings, fields in zip(parts, with_component_names([component.fields for component in parts]), strict=True):
+        settings.fields = fields
+        if "command" in fields and not (
+            fields.keys() & {"working_dir", "cwd", "image"} or settings.modifiers.get("no-cwd")
+        ):
             fields["working_dir"] = "."
             homeless.append(fields["component"]["name"])
     if homeless:

@@ -184,12 +184,12 @@ def _parsed(key: str, value: Any, beside: Path) -> Any:
     if key == "grid-file" and parse is not None:
         return parse(beside / Path(_typed(str, value)).expanduser())
     words = value if isinstance(value, list) else [value]
-    if key not in REPEATABLE or parse is None or value is None or any(isinstance(one, dict | list) for one in words):
+    if key not in REPEATABLE or parse is None or value is None or any(isinstance(word, dict | list) for word in words):
         return value
     try:
-        return parse([as_written(one) for one in words])
+        return parse([as_written(word) for word in words])
     except ValueError as error:
-        is_cut = len(words) > 1 and "=" in str(words[0]) and not all("=" in str(one) for one in words)
+        is_cut = len(words) > 1 and "=" in str(words[0]) and not all("=" in str(word) for word in words)
         raise ValueError(f"{error}; inside [ ], put an item with a comma in quotes" if is_cut else str(error)) from None
 
 

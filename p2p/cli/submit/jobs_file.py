@@ -261,8 +261,8 @@ def _of_document(text: _Text) -> Iterator[FileJob]:
         if not isinstance(listed, list) and listed is not None:
             raise Unreadable("jobs must be a list", text.line_of("jobs"))
     if isinstance(listed, list):
-        for number, one in enumerate(listed):
-            yield _job(text, (*at, number), one)
+        for number, job in enumerate(listed):
+            yield _job(text, (*at, number), job)
     elif listed is not None:
         yield _job(text, at, listed)
 
@@ -272,8 +272,8 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
     if not isinstance(body, dict):
         raise Unreadable("a job is a mapping, such as command: echo hello", text.line_of(*at))
     body = {name: value for name, value in body.items() if not name.startswith(FREE)}
-    for name, one in parts.items() if isinstance(parts := body.get(components.KEY), dict) else ():
-        parts[name] = _job(text, (*at, components.KEY, name), one).body if isinstance(one, dict) else one
+    for name, part in parts.items() if isinstance(parts := body.get(components.KEY), dict) else ():
+        parts[name] = _job(text, (*at, components.KEY, name), part).body if isinstance(part, dict) else part
     for name in ("cwd", "working_dir", "working-dir", "outputs", "output"):
         if text.is_tilde(*at, name):
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
@@ -332,18 +332,18 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
             components.complete(own, beside)
         whole.append(own[0])
         settings += own
-        parts += [as_component(job, one) for one in own] if components.KEY in job.body else [job]
+        parts += [as_component(job, component) for component in own] if components.KEY in job.body else [job]
     single = {
         str(name)
-        for number, one in enumerate(whole)
-        if one.fields.get("array") is None and one.fields.get("grid") is None
-        for name in (f"#{number}", one.fields.get("name"))
+        for number, job_settings in enumerate(whole)
+        if job_settings.fields.get("array") is None and job_settings.fields.get("grid") is None
+        for name in (f"#{number}", job_settings.fields.get("name"))
     }
-    for number, (job, one) in enumerate(zip(parts, settings, strict=True)):
+    for number, (job, job_settings) in enumerate(zip(parts, settings, strict=True)):
         try:
-            found.append(job._replace(body=one.body(beside, single), spelled=one.spelled))
+            found.append(job._replace(body=job_settings.body(beside, single), spelled=job_settings.spelled))
         except BadKey as error:
-            raise problem_of(job._replace(spelled=one.spelled), number, len(jobs), *error.args) from None
+            raise problem_of(job._replace(spelled=job_settings.spelled), number, len(jobs), *error.args) from None
     return found
 
 
@@ -356,8 +356,8 @@ def settings_of(job: FileJob, number: int, of: int, beside: Path, overrides: Ove
         else:
             top.read(job.body, beside)
         if overrides is not None:
-            for one in found:
-                overrides.apply(one)
+            for settings in found:
+                overrides.apply(settings)
     except BadKey as error:
         raise problem_of(job._replace(spelled=top.spelled), number, of, *error.args) from None
     return found

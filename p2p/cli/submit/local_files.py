@@ -61,6 +61,6 @@ def environment_warnings(working: WorkingDir, jobs: Iterable[Mapping[str, Any]])
 def _ignored(local: LocalFiles, sent: LocalFiles, path: str) -> Iterator[str]:
     """Libraries often list their lock file in .gitignore."""
     lock = LOCKS.get(project_tools.tool_of(local, path), posixpath.basename(path))
-    for one in {path, posixpath.join(posixpath.dirname(path), lock)}:
-        if local.has(one) and not sent.has(one):
-            yield f"{one} is ignored, so the job does not get it. To send it, add {as_line(one)} to {OWN}"
+    for file in {path, posixpath.join(posixpath.dirname(path), lock)}:
+        if local.has(file) and not sent.has(file):
+            yield f"{file} is ignored, so the job does not get it. To send it, add {as_line(file)} to {OWN}"

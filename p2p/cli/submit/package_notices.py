@@ -72,7 +72,7 @@ class PackageNotices:
         used = [line.value for line in lines if line.option in SOURCES] + [self._sent.text(config)]
         used += [source for one in configs for source in one.sources]
         has_index = any(used) or any(map(_INDEX_VARIABLE.fullmatch, (*self._own, *self._secrets)))
-        yield from _first(file, [f"{one}: {text}" for one in lines if (text := self._doubt(one, folder, has_index))])
+        yield from _first(file, [f"{line}: {text}" for line in lines if (text := self._doubt(line, folder, has_index))])
         if not any(line.option in ("index-url", "no-index") for line in lines):
             settings = self._pip_settings(file) if not named else {}
             yield from self._of_pip_settings(settings, used)
@@ -102,7 +102,7 @@ class PackageNotices:
         yield from self._of_uv_settings(folder, used)
         if file and not texts["uv.lock"]:  # its author may use `pip install -e .`
             settings = self._pip_settings(file, self._local.text)
-            if unused := self._unused([one for name in SOURCES for one in settings.get(name, "").split()], used):
+            if unused := self._unused([url for name in SOURCES for url in settings.get(name, "").split()], used):
                 yield _not_used(f"uv installs {file}, and does not read pip's settings", unused, "UV_INDEX")
 
     def _pip_settings(self, file: str, load: Callable[[str], str] | None = None) -> pip_config.Settings:
@@ -120,7 +120,7 @@ class PackageNotices:
     def _of_pip_settings(self, settings: pip_config.Settings, used: Sequence[str]) -> Iterator[str]:
         unused = {name: self._unused(settings.get(name, "").split(), used) for name in SOURCES}
         if first := next((name for name in SOURCES if unused[name]), None):
-            sources = [one for name in SOURCES for one in unused[name]]
+            sources = [source for name in SOURCES for source in unused[name]]
             yield _not_used("the job does not get this machine's settings for pip", sources, _variable(first))
         others = [name for name in fingerprints.DECISIVE if settings.get(name) and _variable(name) not in self._own]
         if others := [name for name in others if fingerprints.of_option(name, settings[name]) not in self._of_nodes()]:
@@ -132,8 +132,8 @@ class PackageNotices:
     def _of_uv_settings(self, folder: str, used: Sequence[str]) -> Iterator[str]:
         unsent = uv_config.of_project(folder, (), self._unsent_text, self._env)
         configs = [uv_config.of_variables(self._env), *unsent, *uv_config.of_machine(self._env)]
-        if unused := self._unused([source for one in configs for source in one.sources], used):
-            name = "UV_DEFAULT_INDEX" if any(one.default_index == unused[0] for one in configs) else "UV_INDEX"
+        if unused := self._unused([source for config in configs for source in config.sources], used):
+            name = "UV_DEFAULT_INDEX" if any(config.default_index == unused[0] for config in configs) else "UV_INDEX"
             yield _not_used("the job does not get this machine's settings for uv", unused, name)
 
     def _unused(self, sources: Sequence[str], used: Sequence[str]) -> list[str]:
@@ -141,9 +141,9 @@ class PackageNotices:
         if any(map(_INDEX_VARIABLE.fullmatch, self._secrets)):
             return []
         text = "\n".join([*used, *self._own.values()])
-        private = [one for one in sources if one and not pip_config.is_pypi(one)]
-        unnamed = [one for one in private if re.sub(r"^\w+://(.*@)?", "", one).rstrip("/") not in text]
-        return [one for one in unnamed if fingerprints.of_source(one) not in self._of_nodes()]
+        private = [source for source in sources if source and not pip_config.is_pypi(source)]
+        unnamed = [source for source in private if re.sub(r"^\w+://(.*@)?", "", source).rstrip("/") not in text]
+        return [source for source in unnamed if fingerprints.of_source(source) not in self._of_nodes()]
 
     def _of_python(self, file: str) -> Iterator[str]:
         folders = list(folders_up(posixpath.dirname(file)))

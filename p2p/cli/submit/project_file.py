@@ -120,7 +120,7 @@ def _read(path: Path, note: Callable[[str], None]) -> dict[str, Any]:
         note(text)  # a text is explained with the flags
     if components.KEY not in jobs[0].body:
         return _of_job(jobs[0], found[0], path)
-    first, *others = (_of_job(jobs_file.as_component(jobs[0], one), one, path) for one in found)
+    first, *others = (_of_job(jobs_file.as_component(jobs[0], component), component, path) for component in found)
     return first | {"others": others}
 
 
@@ -181,5 +181,5 @@ def _word(flag: str, name: str, value: Any) -> str:
     if flag == "input" and "://" not in value:
         return f"{value}:{name}"
     if isinstance(value, list):
-        value = ",".join('"' + one.replace('"', '""') + '"' for one in value)
+        value = ",".join('"' + element.replace('"', '""') + '"' for element in value)
     return f"{name}={str(value).lower() if isinstance(value, bool) else value}"

@@ -43,7 +43,7 @@ class _Command(typer.core.TyperCommand):
 
 
 @command(app, "rerun", cls=_Command)
-@with_options(one for one in submitting.parameters() if one.name != "file")
+@with_options(parameter for parameter in submitting.parameters() if parameter.name != "file")
 def rerun(call: Call, id: Id, **options: Any) -> Answer:
     """Submit a job again with the same code and input versions, and print the new id. Options change the new job.
 
@@ -67,7 +67,7 @@ def rerun(call: Call, id: Id, **options: Any) -> Answer:
         options["from_"] = [f"{source['job']}:{path}" for path, source in earlier.body.get("from", {}).items()]
     submitting.resolve(client, flags, options)
     changes = changes_of(client, earlier.body, flags, options)
-    body, *others = (_changed(one, changes, options) for one in (earlier, *parts))
+    body, *others = (_changed(spec, changes, options) for spec in (earlier, *parts))
     _check_params(earlier, changes, body, *others)
     with _function_arguments(client, earlier, body):
         ids, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key(), *others)
@@ -194,7 +194,7 @@ def _function_arguments(client: Client, earlier: Spec, body: JsonObject) -> Iter
 def _differences(earlier: Spec, body: JsonObject, changes: JsonObject) -> Iterator[str]:
     """Warnings about the ways in which the new job may differ although no option says so."""
     if "working_dir" not in body and "cwd" in body and "cwd" not in changes:
-        then, now = (one.get("git") and provenance.in_words(one["git"]) for one in (earlier.body, body))
+        then, now = (compared.get("git") and provenance.in_words(compared["git"]) for compared in (earlier.body, body))
         state = f" (then {then}; now {now or 'unknown'})" if then and then != now else ""
         yield f"{earlier.id} ran in {body['cwd']} on its node's disk, so the code may differ{state}"
     for path, name in body.get("inputs", {}).items():

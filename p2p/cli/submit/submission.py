@@ -133,7 +133,7 @@ def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
     own = secret_names.by_variable(filter(None, os.environ.get(secret_names.VARIABLE, "").split(",")))
     for variable, value in list(body.get("env", {}).items()):
         sources = [variable, *own] if len(value) >= secret_names.SHORTEST_MASKED else [variable]
-        if name := next((own[one] for one in sources if one in own and os.environ.get(one) == value), None):
+        if name := next((own[source] for source in sources if source in own and os.environ.get(source) == value), None):
             del body["env"][variable]
             body.setdefault("secrets", {}).setdefault(variable, name)
 

@@ -64,11 +64,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _carry_out(call: Call, asked: argparse.Namespace) -> Answer:
     client = call.client()
     if asked.list:
-        return _listed([one for versions in models.versions_of(client, asked.names) for one in versions])
+        return _listed([version for versions in models.versions_of(client, asked.names) for version in versions])
     if asked.prune:
         old = models.old_versions(client, asked.names)
-        for one in () if asked.dry_run else old:
-            models.drop(client, one)
+        for version in () if asked.dry_run else old:
+            models.drop(client, version)
         return _pruned(old, dry=asked.dry_run)
     nodes = models.nodes_of(client, [node for node in asked.nodes.split(",") if node])
     chosen = models.promoted(client, asked.names)
@@ -111,23 +111,23 @@ def _shared(chosen: Sequence[Model], shares: dict[str, Share]) -> Answer:
 
 
 def _listed(found: Sequence[Model]) -> Answer:
-    data = [{**one._asdict(), "nodes": sorted(one.nodes)} for one in found]
+    data = [{**version._asdict(), "nodes": sorted(version.nodes)} for version in found]
     if not found:
         return Answer(data, [NONE])
     rows = [
         (
-            one.label,
-            size_of(one.size),
-            " ".join(one.tags) or terminal.NOTHING,
-            ", ".join(sorted(one.nodes)) or "no node",
+            version.label,
+            size_of(version.size),
+            " ".join(version.tags) or terminal.NOTHING,
+            ", ".join(sorted(version.nodes)) or "no node",
         )
-        for one in found
+        for version in found
     ]
     return Answer(data, [Table(("MODEL", "SIZE", "TAGS", "ON"), rows, wide=("MODEL", "ON"))])
 
 
 def _pruned(old: Sequence[Model], *, dry: bool) -> Answer:
-    size = size_of(sum({one.root: one.size for one in old}.values()))
+    size = size_of(sum({version.root: version.size for version in old}.values()))
     end = f"{len(old)} old versions, {size}, {'would be' if dry else 'are'} dropped; nodes free the space in time"
-    lines = [f"{one.label}  {size_of(one.size)}" for one in old]
-    return Answer([one.label for one in old], [*lines, end] if old else ["there are no old versions"])
+    lines = [f"{version.label}  {size_of(version.size)}" for version in old]
+    return Answer([version.label for version in old], [*lines, end] if old else ["there are no old versions"])

@@ -68,21 +68,28 @@ def versions_of(client: Client, names: Iterable[str]) -> Iterator[list[Model]]:
     for name in names or _all_names(client):
         found = client.read(f"/files/{quote(name)}")["versions"]
         yield [
-            Model(one["name"], one["version"], one["root"], one["size"], tuple(one["tags"]), frozenset(one["nodes"]))
-            for one in found
+            Model(
+                version["name"],
+                version["version"],
+                version["root"],
+                version["size"],
+                tuple(version["tags"]),
+                frozenset(version["nodes"]),
+            )
+            for version in found
         ]
 
 
 def _all_names(client: Client) -> Iterator[str]:
     after = ""
     while page := client.read(f"/files?limit=1000&after={quote(after, safe='')}")["files"]:
-        yield from (one["name"] for one in page if one["kind"] == KIND)
+        yield from (row["name"] for row in page if row["kind"] == KIND)
         after = page[-1]["name"]
 
 
 def best(versions: Sequence[Model]) -> Model:
     """The current version."""
-    return next((one for one in versions if PROMOTED in one.tags), versions[0])
+    return next((version for version in versions if PROMOTED in version.tags), versions[0])
 
 
 def promoted(client: Client, names: Sequence[str]) -> list[Model]:
@@ -209,7 +216,12 @@ def _read(client: Client, model: Model, node: str, share: Share, bar: Bar) -> st
 
 def old_versions(client: Client, names: Sequence[str]) -> list[Model]:
     """The versions that are older than the current one."""
-    return [one for versions in versions_of(client, names) for one in versions if one.version < best(versions).version]
+    return [
+        version
+        for versions in versions_of(client, names)
+        for version in versions
+        if version.version < best(versions).version
+    ]
 
 
 def drop(client: Client, model: Model) -> None:

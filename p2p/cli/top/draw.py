@@ -438,7 +438,7 @@ def troubles(found: Picture, state: State) -> list[tuple[str, str]]:
         wrong.append((f"unhealthy: {found.message}", BAD))
     if found.not_ready and found.leader is not None:
         wrong.append((f"{found.asked} is not ready: {found.not_ready}", DOUBTFUL))
-    return sorted(wrong, key=lambda one: one[1] != BAD)
+    return sorted(wrong, key=lambda trouble: trouble[1] != BAD)
 
 
 def _named(nodes: Sequence[str], words: str, style: str) -> list[tuple[str, str]]:

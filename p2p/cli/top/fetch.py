@@ -350,8 +350,8 @@ class Fetcher:
 def _flat(shown: list[str | Table]) -> list[str]:
     """Lines and tables as lines."""
     lines: list[str] = []
-    for one in shown:
-        lines += terminal.aligned(one) if isinstance(one, Table) else [one]
+    for block in shown:
+        lines += terminal.aligned(block) if isinstance(block, Table) else [block]
     return lines
 
 

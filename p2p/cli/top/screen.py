@@ -48,12 +48,15 @@ def keys(typed: bytes) -> tuple[list[str], bytes]:
             length = _sequence(typed)
             if length == 0:
                 return found, typed
-            one, typed = typed[:length], typed[length:]
-            found.append(_SEQUENCES.get(one, "esc" if one == b"\x1b" else ""))
+            sequence, typed = typed[:length], typed[length:]
+            found.append(_SEQUENCES.get(sequence, "esc" if sequence == b"\x1b" else ""))
         else:
-            one, typed = typed[:1], typed[1:]
-            found.append(_SEQUENCES.get(one) or (one.decode("ascii") if one.isascii() and one.isalnum() else ""))
-            if one == b"?":
+            sequence, typed = typed[:1], typed[1:]
+            found.append(
+                _SEQUENCES.get(sequence)
+                or (sequence.decode("ascii") if sequence.isascii() and sequence.isalnum() else "")
+            )
+            if sequence == b"?":
                 found[-1] = "?"
     return [key for key in found if key], b""
 

@@ -140,8 +140,10 @@ class P2PExecutor(Executor):  # type: ignore[misc]
         env = {**self.parameters.get("env", {}), "SUBMITIT_EXECUTOR": self.name()}
         fields: Any = {"name": name_of(delayed_submissions[0].function), **self.parameters, "env": env}
         packed = [
-            PackedCall.of(submitit_call.run, (one.function, self._one_output, *one.args), one.kwargs)
-            for one in delayed_submissions
+            PackedCall.of(
+                submitit_call.run, (submission.function, self._one_output, *submission.args), submission.kwargs
+            )
+            for submission in delayed_submissions
         ]
         calls: list[Call[Any]]
         if len(packed) == 1:

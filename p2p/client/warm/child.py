@@ -74,7 +74,7 @@ class WarmCaller(Caller):
         return loaded
 
     def call(self, loaded: list[Loaded], names: list[str]) -> Any:
-        namespaces, before = [namespace for one in loaded for namespace in one.namespaces], dict(self._globals)
+        namespaces, before = [namespace for piece in loaded for namespace in piece.namespaces], dict(self._globals)
         for namespace in namespaces:
             namespace.update(before)
         try:

@@ -58,7 +58,7 @@ class Session:
             return self._large[pickled]
 
         def row(call: PackedCall) -> tuple[Any, ...]:
-            named = {name: piece(one) for name, one in call.named.items()}
+            named = {name: piece(argument) for name, argument in call.named.items()}
             return piece(call.function.pickled), [*map(piece, call.arguments)], named
 
         rows = [None if call is None else row(call) for call in calls]

@@ -43,8 +43,8 @@ class _Child:
                 signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, forwarded())
         if self.pid == 0:
-            for one in (self.socket, *inherited):
-                one.close()
+            for inherited_socket in (self.socket, *inherited):
+                inherited_socket.close()
             with suppress(ConnectionError):
                 child.serve(theirs, initializer)
             sys.exit(0)
@@ -100,7 +100,7 @@ class Supervisor:
 
     def run(self) -> NoReturn:
         while True:
-            poll, sockets = select.poll(), {one.fileno(): one for one in self._sockets()}
+            poll, sockets = select.poll(), {connection.fileno(): connection for connection in self._sockets()}
             for number in sockets:
                 poll.register(number, select.POLLIN)
             for number, _ in poll.poll(1000 * (TICK_SECONDS if self._todo else IDLE_TICK_SECONDS)):
@@ -176,7 +176,7 @@ class Supervisor:
         with suppress(OSError):
             connection, _ = self._listener.accept()
             if len(self._connections) > MOST_CONNECTIONS:
-                self._close(next(one for one in self._connections if one is not self._program))
+                self._close(next(other for other in self._connections if other is not self._program))
             self._connections[connection] = wire.Decoder()
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.settimeout(SEND_SECONDS)
@@ -208,7 +208,7 @@ class Supervisor:
     def _on_message(self, kind: str, *values: Any) -> None:
         if kind == wire.RUN:
             self._batch, calls, large = values
-            self._large = {number: self._large[number] if one is None else one for number, one in large.items()}
+            self._large = {number: self._large[number] if data is None else data for number, data in large.items()}
             self._todo, self._messages, self._batch_at = deque(calls), [], time.monotonic()
         elif kind == wire.HELLO:
             self._send(wire.HELLO, self._batch)
@@ -265,7 +265,11 @@ class Supervisor:
         def pickled(piece: bytes | int) -> bytes:
             return piece if isinstance(piece, bytes) else self._large[piece]
 
-        return pickled(function), [*map(pickled, arguments)], {name: pickled(one) for name, one in named.items()}
+        return (
+            pickled(function),
+            [*map(pickled, arguments)],
+            {name: pickled(argument) for name, argument in named.items()},
+        )
 
     def _from_child(self, process: _Child, data: bytes) -> None:
         process.is_open = bool(data)

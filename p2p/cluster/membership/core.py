@@ -434,7 +434,9 @@ class MembershipCore:
 
     def _push(self, address: str, node: NodeId, theirs: FullState) -> None:
         """Sends the records that are missing or older in the other state."""
-        lacking = tuple(one for one in self._roster.difference(theirs) if self.config.trusted or one is self.me)
+        lacking = tuple(
+            record for record in self._roster.difference(theirs) if self.config.trusted or record is self.me
+        )
         if lacking:
             state = self._roster.state_of(lacking, self._now)
             self._post(address, node, state, self.config.request_timeout_seconds, StateSent())

@@ -34,8 +34,8 @@ def own_part(message: Message, *, node: str, pool: str | None, now_ms: int) -> M
     """`node` and `pool` are those of the sender's credential. Raises MembershipError."""
 
     def own(records: Iterable[Member]) -> tuple[Member, ...]:
-        stated = (one for one in records if one.node == node and one.state in (State.ALIVE, State.LEFT))
-        return tuple(_limited(one, pool, now_ms) for one in stated)
+        stated = (record for record in records if record.node == node and record.state in (State.ALIVE, State.LEFT))
+        return tuple(_limited(record, pool, now_ms) for record in stated)
 
     if message.sender != node:
         raise MalformedMessage(f"the credential belongs to {node}, which cannot speak for another node")

@@ -288,7 +288,7 @@ class Tunnel:
 
     async def _serve_stream(self, side: _Side, stream: Stream, path: str) -> None:
         try:
-            if serve := next((one for prefix, one in self.on_connect.items() if path.startswith(prefix)), None):
+            if serve := next((handler for prefix, handler in self.on_connect.items() if path.startswith(prefix)), None):
                 side.write([HEAD, stream.number, CONNECTED, []])
                 await serve(path, stream)
                 stream.end()

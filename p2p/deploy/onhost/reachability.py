@@ -32,7 +32,7 @@ def network(host: LocalHost) -> JsonObject:
     ]
     return {
         "machine": f"{boot} {Path('/proc/self/ns/net').stat().st_ino}",
-        "addresses": sorted(found, key=lambda one: one[0] not in used),
+        "addresses": sorted(found, key=lambda address: address[0] not in used),
     }
 
 

@@ -31,7 +31,7 @@ def in_use(host: LocalHost) -> str | None:
     if configured is None or record is None or digest(configured) == record["current"]:
         return configured
     if (str(host.data), record["current"]) not in _unsealed:
-        _unsealed.update({(str(host.data), digest(one)): one for one in stored(host, configured)})
+        _unsealed.update({(str(host.data), digest(token)): token for token in stored(host, configured)})
     return _unsealed.get((str(host.data), record["current"]), configured)
 
 

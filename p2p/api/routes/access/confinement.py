@@ -181,9 +181,11 @@ def _obstacle(advertised: frozenset[str], capabilities: Mapping[str, Any] | None
 async def _unconfined_jobs(dispatcher: Dispatcher) -> list[UnconfinedJob]:
     rounds = dispatcher.rounds
     running = {
-        (one.job, one.seq, one.attempt): one.user
-        for one in rounds.planner.usage
-        if one.attempt and one.user in rounds.trust.confined_users and (one.job, one.attempt) not in rounds.being_noted
+        (attempt.job, attempt.seq, attempt.attempt): attempt.user
+        for attempt in rounds.planner.usage
+        if attempt.attempt
+        and attempt.user in rounds.trust.confined_users
+        and (attempt.job, attempt.attempt) not in rounds.being_noted
     }
 
     def read(reader: QueueReader) -> list[UnconfinedJob]:

@@ -59,7 +59,7 @@ async def listing(request: web.Request) -> Json[SecretList]:
     """Lists the caller's secrets and the shared ones, without values. An admin sees those of all users."""
     as_of, caller = await context(request).read_point(request), CALLER.get()
     found = await context(request).secrets.describe()
-    visible = [one for one in found if caller.role is Role.ADMIN or one["user"] in (None, caller.name)]
+    visible = [secret for secret in found if caller.role is Role.ADMIN or secret["user"] in (None, caller.name)]
     return answer(request, {"secrets": visible, "as_of": as_of}, as_of=as_of)
 
 

@@ -50,7 +50,7 @@ async def stream(
     """Respond with these slices. A failure after the first one closes the connection. The client then resumes at that
     slice and gets the error."""
     wanted = () if request.method == "HEAD" else slices
-    pieces = in_parallel(lambda one: archive.chunk(one.digest)[one.begin : one.end], wanted)
+    pieces = in_parallel(lambda piece: archive.chunk(piece.digest)[piece.begin : piece.end], wanted)
     with errors():
         piece = await in_thread(next, pieces, None)
     response = web.StreamResponse(status=status, headers=headers)

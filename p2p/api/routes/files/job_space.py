@@ -115,7 +115,7 @@ async def usage(request: web.Request) -> Json[FileUsage]:
         node_context, _others(node_context), "/peer/usage", lambda _, body: cast(_OwnUsage, dict(body)), shape=_OwnUsage
     )
     found[node_context.settings.node_id] = await _usage_here(node_context)
-    sizes = {root: size for one in found.values() for root, size in one.pop("large_trees").items()}
+    sizes = {root: size for node_usage in found.values() for root, size in node_usage.pop("large_trees").items()}
     body = await node_context.dispatcher.ask(lambda reader: reader.files.usage(sizes, limit))
     spaces: Mapping[str, NodeSpace] = found
     nodes: list[NodeUsage] = [{"node": node, **spaces[node]} for node in sorted(found)]
@@ -206,9 +206,9 @@ async def free_deleted(node_context: Context, attempts: Mapping[str, int], roots
 
 def _summary(freed: dict[str, dict[str, Any]]) -> Freed:
     return {
-        "freed_bytes": sum(one["bytes"] for one in freed.values()),
-        "nodes": {node: one["bytes"] for node, one in freed.items() if one["bytes"]},
-        "later": [node for node, one in freed.items() if not one["complete"]],
+        "freed_bytes": sum(result["bytes"] for result in freed.values()),
+        "nodes": {node: result["bytes"] for node, result in freed.items() if result["bytes"]},
+        "later": [node for node, result in freed.items() if not result["complete"]],
     }
 
 

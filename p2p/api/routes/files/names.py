@@ -133,7 +133,7 @@ async def one(request: web.Request) -> Json[FileVersions]:
     name, version = _named(request)
     as_of = await node_context.read_point(request)
     found = await node_context.dispatcher.ask(lambda reader: reader.files.versions(name))
-    found = [one for one in found if version in (0, one.version)]
+    found = [named for named in found if version in (0, named.version)]
     if not found:
         raise Refused(404, f"there are no files {request.match_info['name'][:200]!r}", field="name")
     return answer(request, {"name": name, "versions": await _shown(node_context, found), "as_of": as_of}, as_of=as_of)
@@ -142,8 +142,10 @@ async def one(request: web.Request) -> Json[FileVersions]:
 async def _shown(node_context: Context, found: list[Version]) -> list[FileVersion]:
     stored_at = {version.root: version.at_ms / 1000 for version in found}
     nodes = await holders(node_context, stored_at)
-    owners = await node_context.dispatcher.ask(lambda reader: reader.files.users_of({one.name for one in found}))
-    shown = [one.as_json(owners.get(one.name), nodes.get(one.root, [])) for one in found]
+    owners = await node_context.dispatcher.ask(
+        lambda reader: reader.files.users_of({version.name for version in found})
+    )
+    shown = [version.as_json(owners.get(version.name), nodes.get(version.root, [])) for version in found]
     made_by = await node_context.dispatcher.ask(lambda reader: reader.files.lineage_of(found))
     for row in shown:
         if (row["name"], row["version"]) in made_by:
@@ -161,8 +163,8 @@ async def missing(request: web.Request) -> Json[MissingFileList]:
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
-    found = sorted(await all_missing(dispatcher), key=lambda one: (one.absence.state != LOST, one.owner))
-    as_of, trees = node_context.as_of(), [one.as_json() for one in found]
+    found = sorted(await all_missing(dispatcher), key=lambda loss: (loss.absence.state != LOST, loss.owner))
+    as_of, trees = node_context.as_of(), [loss.as_json() for loss in found]
     return answer(request, {"missing": trees, "complete": dispatcher.files.is_surveyed, "as_of": as_of}, as_of=as_of)
 
 
@@ -226,7 +228,7 @@ async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
     dispatcher = node_context.dispatcher
     versions = await dispatcher.ask(lambda reader: reader.files.versions(name))
     dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version, **_acting(), by_hand=True))
-    roots = [one.root for one in versions if not version or one.version == version]
+    roots = [candidate.root for candidate in versions if not version or candidate.version == version]
     needed = set[str]()
     with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
         needed = await node_context.files.leader.needed_files(roots)

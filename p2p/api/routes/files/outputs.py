@@ -138,7 +138,7 @@ async def listing(request: web.Request) -> Json[JobFiles]:
     after, limit = AFTER.of(request), LIMIT.of(request)
     body: JobFiles = {
         "job": job["id"],
-        "left": [{**one, "nodes": nodes.get(one["root"], [])} for one in left],
+        "left": [{**output, "nodes": nodes.get(output["root"], [])} for output in left],
         "attempt": chosen["attempt"] if chosen else None,
         "rank": chosen["rank"] if chosen else None,
         "snapshot": {**snapshot, "nodes": nodes.get(snapshot["root"], [])} if snapshot else None,
@@ -191,8 +191,8 @@ def _chosen(request: web.Request, job: AnyRecord) -> dict[str, Any] | None:
     (404)."""
     attempt, rank, only_snapshot = ATTEMPT.of(request), RANK.of(request), SNAPSHOT.of(request)
     published, snapshots = (
-        [one for one in trees if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
-        for trees in ([dict(one) for one in job["outputs"]], _snapshot_trees(job, attempt))
+        [output for output in trees if attempt in (None, output["attempt"]) and rank in (None, output["rank"])]
+        for trees in ([dict(output) for output in job["outputs"]], _snapshot_trees(job, attempt))
     )
     if snapshots and (only_snapshot or not published):
         return snapshots[0]
@@ -209,10 +209,10 @@ def _chosen(request: web.Request, job: AnyRecord) -> dict[str, Any] | None:
         snapshots
         and attempt is None
         and not job.get("interactive")
-        and not any(_supersedes(one, snapshots[0]) for one in published)
+        and not any(_supersedes(output, snapshots[0]) for output in published)
     ):
         return snapshots[0]
-    return next((one for one in published if one["ok"]), published[0] if published else None)
+    return next((output for output in published if output["ok"]), published[0] if published else None)
 
 
 def _snapshot_trees(job: AnyRecord, attempt: int | None) -> list[dict[str, Any]]:
@@ -277,7 +277,9 @@ def changed_entries(entries: Sequence[Entry], uploaded: Sequence[Entry], cwd: st
     """The paths of `entries` are relative to `cwd`, which is a folder of `uploaded`."""
     before, start = {entry.path: entry.content for entry in uploaded}, os.fsencode(cwd)
     files = (entry for entry in entries if entry.is_file or entry.is_link)
-    changed = (one for one in files if before.get(posixpath.normpath(posixpath.join(start, one.path))) != one.content)
+    changed = (
+        entry for entry in files if before.get(posixpath.normpath(posixpath.join(start, entry.path))) != entry.content
+    )
     return sorted(changed, key=_importance, reverse=True)
 
 

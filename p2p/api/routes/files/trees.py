@@ -198,7 +198,7 @@ async def hold(request: web.Request) -> web.StreamResponse:
     "left", "took", "why"}``, and the client polls until `has`. With ?priority= (normal or repair), the fetch
     stops as soon as the client disconnects or pauses."""
     check_query(request, "source", "node", "priority")
-    named = query_text(request, "priority", tuple(one.name.lower() for one in priorities.Priority))
+    named = query_text(request, "priority", tuple(level.name.lower() for level in priorities.Priority))
     if (other := elsewhere(request, query_text(request, "node"))) is not None:
         return await relay(request, other, request.rel_url.raw_path_qs)
     asked = root_of(request), query_text(request, "source"), priorities.Priority[named.upper()] if named else None

@@ -206,7 +206,7 @@ async def _from_json(request: web.Request) -> Kinds:
         kinds = await asyncio.to_thread(Kinds.parse, body.text)
     except InvalidInput as error:
         raise InvalidInput("text", str(error)) from None
-    return kinds.with_folders({name: one.model_dump(exclude_unset=True) for name, one in body.folders.items()})
+    return kinds.with_folders({name: folder.model_dump(exclude_unset=True) for name, folder in body.folders.items()})
 
 
 async def _list_files(node: Context, root: str) -> dict[str, object] | None:

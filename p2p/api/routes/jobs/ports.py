@@ -86,7 +86,7 @@ async def ports(request: web.Request) -> Json[JobPorts]:
 async def ports_here(node_context: Context, job: str, attempt: int) -> JobPorts:
     """Returns the ports of a local attempt. Raises Refused (503) if they cannot be read in time."""
     found = await local_ports(node_context, job, attempt)
-    rows = [ListeningPort(port=one.port, pid=one.pid, command=one.command) for one in found]
+    rows = [ListeningPort(port=listener.port, pid=listener.pid, command=listener.command) for listener in found]
     return {"job": job, "attempt": attempt, "node": node_context.settings.node_id, "ports": rows}
 
 
@@ -163,7 +163,7 @@ async def _open(request: web.Request) -> tuple[asyncio.StreamReader, asyncio.Str
     sound = JOB_ID.fullmatch(job) and attempt.isdecimal() and port.isdecimal() and len(attempt + port) < 15
     found = await local_ports(context(request), job, int(attempt)) if sound else []
     error: OSError | TimeoutError | None = None
-    for host in (host for one in found if one.port == int(port) for host in one.hosts):
+    for host in (host for listener in found if listener.port == int(port) for host in listener.hosts):
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
                 return await asyncio.open_connection(host, int(port))

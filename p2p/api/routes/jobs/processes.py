@@ -89,7 +89,7 @@ async def running_attempt(request: web.Request, what: str) -> Running:
     job = await find_one(context(request), job_id, what)
     if job["state"] != "running":
         return Running(job["id"], job["attempt"], None)
-    if node is not None and node not in {job["worker"], *(one["worker"] for one in job.get("members") or ())}:
+    if node is not None and node not in {job["worker"], *(member["worker"] for member in job.get("members") or ())}:
         raise Refused(404, f"job {job_id} does not run on {node[:80]!r}", field="node")
     return Running(job["id"], job["attempt"], node or str(attempt_worker(job, job["attempt"], rank)))
 

@@ -66,6 +66,6 @@ def _read(reader: QueueReader, id: str) -> tuple[specs.Stored, str | None]:
         raise Refused(404, f"there is no job {id[:80]!r}", field="id")
     record = reader.array_row(stored.job.id) or reader.job(id, history=False)
     assert record is not None
-    known = reader.states([one.partition(":")[0] for one in record["depends_on"]])
-    depends_on = tuple(one for one in record["depends_on"] if one.partition(":")[0] in known)
+    known = reader.states([dependency.partition(":")[0] for dependency in record["depends_on"]])
+    depends_on = tuple(dependency for dependency in record["depends_on"] if dependency.partition(":")[0] in known)
     return stored._replace(job=stored.job._replace(depends_on=depends_on)), record["user"]

@@ -308,10 +308,10 @@ async def fail(request: web.Request) -> Json[Finished | FinishedMany]:
 
 async def _finish(
     request: web.Request,
-    one: type[CompleteBody] | type[FailBody],
+    single: type[CompleteBody] | type[FailBody],
     many: type[Completions] | type[Failures],
 ) -> Json[Finished | FinishedMany]:
-    batch, items = await read_as(request, lambda body: _attempts(as_object(body), one, many))
+    batch, items = await read_as(request, lambda body: _attempts(as_object(body), single, many))
     answers = await context(request).dispatcher.results.finish(items)
     if batch:
         results = [_shown_result(item, refused) for item, refused in zip(items, answers, strict=True)]
@@ -322,11 +322,11 @@ async def _finish(
 
 
 def _attempts(
-    body: dict[str, Any], one: type[CompleteBody] | type[FailBody], many: type[Completions] | type[Failures]
+    body: dict[str, Any], single: type[CompleteBody] | type[FailBody], many: type[Completions] | type[Failures]
 ) -> tuple[bool, tuple[AttemptDone, ...]]:
     """Whether the body is a batch, and its attempts. Raises InvalidInput."""
     batch = "items" in body
-    reports: Sequence[CompleteBody | FailBody] = validated(many, body).items if batch else [validated(one, body)]
+    reports: Sequence[CompleteBody | FailBody] = validated(many, body).items if batch else [validated(single, body)]
     done: list[AttemptDone] = []
     try:
         for report in reports:
