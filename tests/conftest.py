@@ -13,6 +13,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from coordination.retries import RetryPolicy
 from tests.support.home import (  # noqa: F401 - fixtures
     bypass_pyenv_shims,
     forget_contexts,
@@ -42,6 +43,12 @@ def pytest_configure(config: pytest.Config) -> None:
         if hasattr(providers, "_get_local_constants"):
             providers._get_local_constants = lambda: providers._local_constants
     settings.load_profile("tests")
+
+
+@pytest.fixture
+def quick_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shortens the pauses of all retry policies in this process to a millisecond."""
+    monkeypatch.setattr(RetryPolicy, "pause_seconds", lambda self, failures=1: 0.001)
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from coordination.answers import Answer
 from coordination.errors import in_words
 from coordination.responses import At
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.system.tasks import wait_for_event
+from p2p.system.tasks import run_periodically
 
 log = logging.getLogger(__name__)
 LOG_AGAIN_SECONDS = 30.0  # a repeated failure is logged once per this interval
@@ -94,12 +94,14 @@ class Loop(ABC):
 
     async def run(self) -> None:
         """Iterates until cancelled, or until an iteration fails."""
+
+        async def iterate() -> float:
+            await self.run_once()
+            return self.interval_seconds  # an iteration may have changed it
+
         self.is_running = True
         try:
-            while True:
-                await self.run_once()
-                await wait_for_event(self._poke, self.interval_seconds)
-                self._poke.clear()
+            await run_periodically(iterate, self.interval_seconds, wake=self._poke)
         finally:
             self.is_running = False
             await self.clean_up()

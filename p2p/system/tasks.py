@@ -1,4 +1,4 @@
-"""Helpers for starting, cancelling and waking asyncio tasks, and for threads and programs that may hang."""
+"""Helpers for starting, repeating, cancelling and waking asyncio tasks, and for threads and programs that may hang."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import asyncio
 import os
 import signal
 import threading
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 T = TypeVar("T")
 
@@ -42,6 +42,33 @@ async def wait_for_event(event: asyncio.Event, seconds: float | None) -> bool:
     except TimeoutError:
         return False
     return True
+
+
+async def run_periodically(
+    work: Callable[[], Awaitable[float | None]],
+    seconds: float,
+    *,
+    wait_first: bool = False,
+    wake: asyncio.Event | None = None,
+) -> NoReturn:
+    """Runs `work` again and again, with a pause of `seconds` after each run, until it raises or the task is cancelled.
+
+    If `work` returns a number, the next pause has that length instead. `wait_first` adds a pause before the first run.
+    Setting `wake` ends the current pause, or skips the next one if `work` is running.
+    """
+
+    async def pause(length: float) -> None:
+        if wake is None:
+            await asyncio.sleep(length)
+        else:
+            await wait_for_event(wake, length)
+            wake.clear()
+
+    if wait_first:
+        await pause(seconds)
+    while True:
+        requested = await work()
+        await pause(seconds if requested is None else requested)
 
 
 async def wait_unless(work: asyncio.Future[Any], is_pointless: Callable[[], bool]) -> None:
