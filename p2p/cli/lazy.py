@@ -109,7 +109,7 @@ class _Lazy(typer.core.TyperGroup):
         if self._listing or not place.is_available:
             return typer.core.TyperCommand(name=cmd_name, help=place.help, rich_help_panel=place.panel)
         command = place.load(cmd_name)
-        is_noun = any(one.under == cmd_name for one in self.places.values())
+        is_noun = any(other.under == cmd_name for other in self.places.values())
         return make_light(_Noun(command, self.places)) if is_noun else command
 
     def _place(self, name: str) -> Place | None:

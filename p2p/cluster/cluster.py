@@ -467,7 +467,7 @@ class Cluster:
             return []
         via, is_new = member.via, self._is_new(member)
         if is_new and not via:  # it has not announced its anchors yet, but every node can compute its choice
-            candidates = (one.node for one in self.members() if one.address and one.state is State.ALIVE)
+            candidates = (peer.node for peer in self.members() if peer.address and peer.state is State.ALIVE)
             via = anchors.choose(member.node, candidates, MembershipConfig().anchors)
         addresses = (self.address_of(anchor) for anchor in via if anchor != me)
         has_tunnel = (self.tunnel.reaches(member.node) or (is_new and me in via)) if open_tunnel else me in via

@@ -49,11 +49,15 @@ async def survey_of(pool: HostPool) -> Survey:
         return host, await host.order("credentials")
 
     asked, unreachable = await pool.all(report), list[str]()
-    if not any(one["serving"] for _, one in asked.values()):
+    if not any(reported["serving"] for _, reported in asked.values()):
         others, unreachable = await pool.others(report)
         asked |= others
-    newest = max((one for _, one in asked.values()), key=lambda one: (one["serving"], one["version"]))
-    members = {name: one for name, (host, one) in sorted(asked.items()) if host.plan.node_id not in newest["removed"]}
+    newest = max(
+        (reported for _, reported in asked.values()), key=lambda reported: (reported["serving"], reported["version"])
+    )
+    members = {
+        name: reported for name, (host, reported) in sorted(asked.items()) if host.plan.node_id not in newest["removed"]
+    }
     running = {name: member for name, member in members.items() if member["running"]}
     return Survey(
         reports=running or {name: member for name, member in members.items() if member["scheme"]},

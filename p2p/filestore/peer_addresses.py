@@ -58,10 +58,12 @@ class PeerAddresses:
         """The other members with which this node exchanges files. Gossip may mark an untrusted node before this node
         has its record."""
         untrusted = self._untrusted_nodes()
-        members = [one for one in self._cluster.members() if one.node != self._node and one.node not in untrusted]
+        members = [
+            member for member in self._cluster.members() if member.node != self._node and member.node not in untrusted
+        ]
         if self.is_untrusted:
-            return [one for one in members if one.address and level_of(one) >= UNTRUSTED]
-        return [one for one in members if not is_marked(one)]
+            return [member for member in members if member.address and level_of(member) >= UNTRUSTED]
+        return [member for member in members if not is_marked(member)]
 
     def staying(self) -> set[str]:
         """This node and the `others`, without those that are leaving."""
@@ -80,7 +82,7 @@ class PeerAddresses:
     def to(self, nodes: Iterable[str]) -> list[Address]:
         """The addresses of those of these nodes that are not dead, except this one, grouped by node."""
         here = {str(member.node) for member in self.partners() if member.state.here}
-        return [one for node in dict.fromkeys(nodes) if node in here for one in self._to(node)]
+        return [candidate for node in dict.fromkeys(nodes) if node in here for candidate in self._to(node)]
 
     def own(self) -> Address:
         """This node's client-facing address, which relays to other nodes and falls back to the archive."""

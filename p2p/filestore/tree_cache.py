@@ -160,8 +160,8 @@ class TreeCache:
         """Tells all callers of this key what they wait for."""
         if self._doing.get(wanted.key, wanted.waits_here) != what:
             self._doing[wanted.key] = what
-            for one in self._waiting.get(wanted.key, ()):
-                one.on_wait(what)
+            for waiter in self._waiting.get(wanted.key, ()):
+                waiter.on_wait(what)
             if what != wanted.waits_here:
                 wanted.on_wait(what)
 

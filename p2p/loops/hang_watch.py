@@ -147,7 +147,9 @@ class HangWatchLoop(Loop):
         if not due:
             return
         try:
-            answers = await self._worker.dispatcher.report_hangs(self._worker.allocations.node, [one for _, one in due])
+            answers = await self._worker.dispatcher.report_hangs(
+                self._worker.allocations.node, [hang for _, hang in due]
+            )
         except NO_ANSWER:  # there is no leader, or it runs an earlier release
             answers = [HangAnswer(is_incomplete=True)] * len(due)
         for (attempt, report), answer in zip(due, answers, strict=True):

@@ -140,10 +140,10 @@ class NodeParts:
         """Keeps the loops in the order of `DaemonType`, whichever step or feature adds them."""
         self._loop_of[type] = loop
         self.supervisor.add(type, loop.run)
-        in_order = [one for one in DaemonType if one in self._loop_of]
-        self.supervisor.daemons = {one: self.supervisor.daemons[one] for one in in_order}
+        in_order = [daemon_type for daemon_type in DaemonType if daemon_type in self._loop_of]
+        self.supervisor.daemons = {daemon_type: self.supervisor.daemons[daemon_type] for daemon_type in in_order}
         self.loops.clear()  # other parts hold this dictionary
-        self.loops.update((self._loop_of[one].name, self._loop_of[one]) for one in in_order)
+        self.loops.update((self._loop_of[daemon_type].name, self._loop_of[daemon_type]) for daemon_type in in_order)
 
     def leader_client(self, notice_seconds: float = 0.0) -> DispatcherClient:
         """Returns a client for the leader's dispatcher, whether that is local or remote."""

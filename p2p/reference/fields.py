@@ -41,7 +41,7 @@ def rows_of(schema: dict[str, Any], *, defaults: bool) -> Iterator[list[str]]:
 
 def _empty(field: dict[str, Any]) -> Any:
     """Returns the default of a list or mapping field, which the schema omits. None for other fields."""
-    kinds = [each.get("type") for each in (field, *field.get("anyOf", ()))]
+    kinds = [variant.get("type") for variant in (field, *field.get("anyOf", ()))]
     return next(({"array": [], "object": {}}[kind] for kind in kinds if kind in ("array", "object")), None)
 
 
@@ -54,7 +54,7 @@ def type_of(schema: dict[str, Any], name: str = "") -> str:
     if "$ref" in schema:
         return link(schema["$ref"])
     if "anyOf" in schema:
-        kinds = list(dict.fromkeys(type_of(each, name) for each in schema["anyOf"]))
+        kinds = list(dict.fromkeys(type_of(variant, name) for variant in schema["anyOf"]))
         return " or ".join(kinds)
     if "enum" in schema or "const" in schema:
         return ", ".join(f"`{value}`" for value in schema.get("enum", [schema.get("const")]))

@@ -148,7 +148,7 @@ def _purpose(operation: dict[str, Any]) -> str:
 
 def _details(operation: dict[str, Any], shapes: dict[str, Any], common: set[str]) -> Iterator[str]:
     """Yields the parameters, body and responses of an operation, and the errors specific to it."""
-    own = [each for each in operation["parameters"] if each["name"] not in FRESHNESS_PARAMETERS]
+    own = [parameter for parameter in operation["parameters"] if parameter["name"] not in FRESHNESS_PARAMETERS]
     if own:
         yield from table(("parameter", "type", "default", "meaning"), map(_parameter, own))
     if "requestBody" in operation:
@@ -156,8 +156,12 @@ def _details(operation: dict[str, Any], shapes: dict[str, Any], common: set[str]
     if operation["x-checked-beyond"]:
         yield "Also checked:\n"
         yield "".join(f"- `{field}`: {check}\n" for field, check in operation["x-checked-beyond"].items())
-    takes = [f"`{each['name']}`" for each in operation["parameters"] if each["name"] in FRESHNESS_PARAMETERS]
-    answers = [_answer(status, each) for status, each in operation["responses"].items() if "$ref" not in each]
+    takes = [
+        f"`{parameter['name']}`" for parameter in operation["parameters"] if parameter["name"] in FRESHNESS_PARAMETERS
+    ]
+    answers = [
+        _answer(status, response) for status, response in operation["responses"].items() if "$ref" not in response
+    ]
     special = [f"[{status}](#errors)" for status in _errors(operation) if status not in common]
     yield "; ".join(answers) + (f"; or {', '.join(special)}" if special else "") + ".\n"
     by = f"Role: {operation['x-role']}. Served by {operation['x-answered-by']}"
@@ -229,7 +233,11 @@ def _curl(method: str, path: str, operation: dict[str, Any]) -> str:
     url = f"localhost:8770{path}".replace("{id}", "$ID").replace("{name}", "$NAME").replace("{path}", "$FILE")
     url = url.replace("{user}", "$NAME").replace("{node}", "$NAME")
     url = url.replace("{type}", "queue_populator").replace("{asset}", "app.css")
-    asked = [one["name"] for one in operation.get("parameters", ()) if one["in"] == "query" and one["required"]]
+    asked = [
+        parameter["name"]
+        for parameter in operation.get("parameters", ())
+        if parameter["in"] == "query" and parameter["required"]
+    ]
     url += "".join(f"?{name}=$ID" for name in asked)
     quoted = f'"{url}"' if "$" in url else url
     if method == "GET":

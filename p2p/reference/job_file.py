@@ -45,12 +45,18 @@ def text() -> str:
 def schema() -> Schema:
     spec = normalized(JobSpec.model_json_schema())
     keys: Schema = spec["properties"] | _IN_FILE
-    fields = keys | {f"requires.{name}": one for name, one in spec["$defs"]["Requires"]["properties"].items()}
+    fields = keys | {
+        f"requires.{name}": property_schema for name, property_schema in spec["$defs"]["Requires"]["properties"].items()
+    }
     for flag, (kind, help) in flags().items():
         if flag in MODIFIERS or flag in NEGATED or flag == "grid-file":
             keys[flag] = {"description": help, **_of_type(kind)}
         elif flag not in _FIELD_ONLY:
-            field = {name: one for name, one in fields[field_of(flag)[0]].items() if name != "description"}
+            field = {
+                name: property_schema
+                for name, property_schema in fields[field_of(flag)[0]].items()
+                if name != "description"
+            }
             has_choices = "enum" in field or kind in (int, float)
             keys[flag] = {"description": help, **(field if has_choices else {"anyOf": [field, _of_type(kind)]})}
     keys |= {key: {"description": help, **_of_type(bool)} for key, help in OF_RUN.items()}
@@ -60,7 +66,7 @@ def schema() -> Schema:
     role = spec["$defs"]["ComponentField"]["properties"]
     own = {key: role[key] for key in ("follow", "reconnects")} | _OF_COMPONENT
     own |= {key: {"description": role[key]["description"], **_of_type(list[str])} for key in ("ports", "needs")}
-    own |= {key: one for key, one in keys.items() if key not in ("array", "grid")}
+    own |= {key: property_schema for key, property_schema in keys.items() if key not in ("array", "grid")}
     kinds = {"Job": dict(sorted((keys | {"components": _COMPONENTS}).items())), "Component": dict(sorted(own.items()))}
     job = {"$ref": "#/$defs/Job"}
     closed = {"patternProperties": {f"^{FREE}": {}, "^<<$": {}}, "additionalProperties": False}
@@ -75,7 +81,10 @@ def schema() -> Schema:
             "then": {"type": "object", "properties": {"jobs": {"type": "array", "items": job}}, **closed},
             "else": job,
         },
-        "$defs": spec["$defs"] | {name: {"type": "object", "properties": one, **closed} for name, one in kinds.items()},
+        "$defs": spec["$defs"]
+        | {
+            name: {"type": "object", "properties": property_schema, **closed} for name, property_schema in kinds.items()
+        },
     }
 
 
@@ -84,7 +93,9 @@ def flags() -> dict[str, tuple[Any, str]]:
     found: dict[str, tuple[Any, str]] = {}
     for hint in get_type_hints(submit, include_extras=True).values():
         for option in getattr(hint, "__metadata__", ())[:1]:
-            kind = next((one for one in get_args(hint.__origin__) if one is not type(None)), hint.__origin__)
+            kind = next(
+                (argument for argument in get_args(hint.__origin__) if argument is not type(None)), hint.__origin__
+            )
             if isinstance(option.default, str):  # in an annotation, typer keeps the option's name there
                 found |= {name.removeprefix("--"): (kind, option.help) for name in option.default.split("/")}
     return {flag: about for flag, about in found.items() if flag not in OF_COMMAND}

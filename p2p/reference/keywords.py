@@ -31,7 +31,11 @@ def stub() -> str:
 
 def _type(schema: dict[str, Any]) -> str:
     """The Python type for a JSON schema, including the alternatives that it lists under ``x-or``."""
-    options = [_type(one) for one in (*schema.get("anyOf", ()), *schema.get("x-or", ())) if one.get("type") != "null"]
+    options = [
+        _type(variant)
+        for variant in (*schema.get("anyOf", ()), *schema.get("x-or", ()))
+        if variant.get("type") != "null"
+    ]
     if schema.get("type") == "array":
         options.insert(0, f"Sequence[{_type(schema['items'])}]")
     elif schema.get("type") == "object":

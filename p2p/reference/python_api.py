@@ -109,7 +109,7 @@ def _entries(entries: tuple[str, ...]) -> Iterator[str]:
         if inspect.isfunction(found) or name == "Client":  # users create no other objects themselves
             yield f"`{name}{_parameters(found)}`\n"
         yield _text(found.__doc__)
-        for member in [one for one in vars(found) if one[0] != "_"] if members == ["*"] else members:
+        for member in [attribute for attribute in vars(found) if attribute[0] != "_"] if members == ["*"] else members:
             method = getattr(found, member)
             yield f"#### {name}.{member}\n"
             if callable(method):
@@ -120,7 +120,11 @@ def _entries(entries: tuple[str, ...]) -> Iterator[str]:
 def _parameters(function: Any) -> str:
     """The signature without ``self`` and without annotations, whose aliases would mean nothing to a reader."""
     parameters = inspect.signature(function).parameters.values()
-    return str(inspect.Signature([one.replace(annotation=one.empty) for one in parameters if one.name != "self"]))
+    return str(
+        inspect.Signature(
+            [parameter.replace(annotation=parameter.empty) for parameter in parameters if parameter.name != "self"]
+        )
+    )
 
 
 def _module_text(file: str, *, skip: int = 1) -> str:

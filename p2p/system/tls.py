@@ -210,9 +210,9 @@ def _stat(path: Path) -> object:
 def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, Any]:
     """Does a whole handshake in memory and returns the server's certificate. Raises ssl.SSLError."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    one = client.wrap_bio(to_client, to_server)
+    client_side = client.wrap_bio(to_client, to_server)
     other = server.wrap_bio(to_server, to_client, server_side=True)
-    unfinished = [one, other]
+    unfinished = [client_side, other]
     for _ in range(10):
         for side in list(unfinished):
             try:
@@ -221,5 +221,5 @@ def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, An
             except ssl.SSLWantReadError:
                 pass  # it is the other's turn
         if not unfinished:
-            return dict(one.getpeercert() or {})
+            return dict(client_side.getpeercert() or {})
     raise ssl.SSLError("the handshake does not finish")

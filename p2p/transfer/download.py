@@ -152,8 +152,10 @@ class Download:
             by_node.setdefault(address.node, []).append(address)
         while missing := [number for number in self._arrival.missing() if number not in but]:
             self._missing, self._left = set(missing), deque(missing)
-            each = STREAMS // min(len(by_node) or 1, STREAMS) if self._arrival.missing_bytes > MOST_BATCH_BYTES else 1
-            self._sources = deque((addresses, turn > 0) for turn in range(each) for addresses in by_node.values())
+            per_node = (
+                STREAMS // min(len(by_node) or 1, STREAMS) if self._arrival.missing_bytes > MOST_BATCH_BYTES else 1
+            )
+            self._sources = deque((addresses, turn > 0) for turn in range(per_node) for addresses in by_node.values())
             self._is_fast = dict.fromkeys(by_node, False)
             if threads := min(len(self._sources), STREAMS):
                 with ThreadPoolExecutor(threads, thread_name_prefix="fetch") as pool:
@@ -227,8 +229,10 @@ class Download:
         with self._changed:
             while not self._is_over() and (is_fast := self._is_fast.get(link.address.node)) is not None:
                 now = time.monotonic()
-                late = [one for to, one in self._asked.items() if not one.doubled and to.address != link.address]
-                first = min(late, key=lambda one: one.late_at, default=None)
+                late = [
+                    request for to, request in self._asked.items() if not request.doubled and to.address != link.address
+                ]
+                first = min(late, key=lambda request: request.late_at, default=None)
                 if not self._left and not self._asked:
                     return None
                 is_due = (self._left or (first and first.late_at <= now)) and (is_fast or not is_extra)
@@ -254,10 +258,10 @@ class Download:
             if batch is not None:
                 if link.address.node in self._is_fast:
                     self._is_fast[link.address.node] &= not batch.parts and time.monotonic() < batch.late_at
-                elsewhere = {number for one in self._asked.values() for number in one.parts}
+                elsewhere = {number for request in self._asked.values() for number in request.parts}
                 self._left.extend(n for n in batch.parts if n in self._missing and n not in elsewhere)
-                for one in self._asked.values() if batch.parts else ():
-                    one.doubled = False  # this link may have been the duplicate
+                for request in self._asked.values() if batch.parts else ():
+                    request.doubled = False  # this link may have been the duplicate
                 self._changed.notify_all()
 
     def _fetch(self, link: Link, batch: _Batch, buffer: memoryview) -> None:

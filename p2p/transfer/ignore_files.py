@@ -52,7 +52,7 @@ class IgnoreFile:
         """The last one first."""
         numbered = list(enumerate(self._rows, 1))
         if self._is_lenient:
-            numbered = [(number, one) for number, row in numbered for one in _readings(row)]
+            numbered = [(number, reading) for number, row in numbered for reading in _readings(row)]
         return [line for number, row in numbered if (line := _line(row, number)) is not None][::-1]
 
     @property
@@ -161,7 +161,7 @@ def _any_of(lines: Iterable[Line]) -> re.Pattern[str]:
     plain = [_NAMED.sub("(?:", line.regex.pattern).removeprefix("^") for line in lines]
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        return re.compile("|".join(f"(?:{one})" for one in plain) or "(?!)")
+        return re.compile("|".join(f"(?:{pattern})" for pattern in plain) or "(?!)")
 
 
 def read(path: Path, name: str, *, is_lenient: bool = False) -> IgnoreFile:

@@ -58,7 +58,7 @@ class Drafts:
             return
         places = _places(f"{folder}{os.sep}{_DRAFT}", sizes)
         self.places = {id: places[id] for id in lacking if id in places}
-        for pack, planned in groupby(self.places.items() if begun else (), lambda one: one[1].pack):
+        for pack, planned in groupby(self.places.items() if begun else (), lambda placed: placed[1].pack):
             if pack in begun:
                 content = memoryview(Path(pack).read_bytes())
                 for id, (_, offset, length) in planned:

@@ -39,7 +39,9 @@ def users(call: Call) -> Answer:
         return Answer(response, ["there are no users; add one with: p2pctl cluster users add NAME"])
     rows = []
     for user in response["users"]:
-        tokens = [(one["id"], clock(one["created_at"]), expiry(one["expires_at"])) for one in user["tokens"]]
+        tokens = [
+            (issued["id"], clock(issued["created_at"]), expiry(issued["expires_at"])) for issued in user["tokens"]
+        ]
         rows += [(user["name"], user["role"], *token) for token in tokens or [("-", "-", "-")]]
     return Answer(response, [Table(("USER", "ROLE", "TOKEN ID", "ISSUED", "EXPIRES"), rows, spare=("ISSUED",))])
 

@@ -150,7 +150,7 @@ class FetchReport:
 
     def _row(self, left: Left, part: Part, landed: Landed) -> JsonObject:
         """A path that is in no rank's own folder is listed in the first rank's row."""
-        folders = {f"rank-{one.rank}": one for one in left.parts} if left.rank_folders else {}
+        folders = {f"rank-{left_part.rank}": left_part for left_part in left.parts} if left.rank_folders else {}
         folder = f"rank-{part.rank}" if left.rank_folders else ""
         own = [path for path in landed.differing if folders.get(path.partition("/")[0], left.parts[0]) == part]
         return {

@@ -115,14 +115,14 @@ def invites(call: Call) -> Answer:
     response = _invites(call)
     rows = [
         (
-            one["node"],
-            one["state"],
-            one["by"] or "-",
-            clock(one["expires_at"]),
-            one["used_from"] or "-",
-            "yes" if one.get("trusted", True) else "no",
+            row["node"],
+            row["state"],
+            row["by"] or "-",
+            clock(row["expires_at"]),
+            row["used_from"] or "-",
+            "yes" if row.get("trusted", True) else "no",
         )
-        for one in response["invites"]
+        for row in response["invites"]
     ]
     table = Table(("NODE", "STATE", "BY", "EXPIRES", "USED FROM", "TRUSTED"), rows)
     return Answer(response, [table if rows else "there are no invites; create one with: p2pctl fleet invite NAME"])

@@ -383,7 +383,7 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
                 error.hint = f"for those that failed: p2pctl retry --failed --array {id}; for one: ARRAY.INDEX"
             error.sentence = numbering(client.get)(error.sentence)
             if done:
-                error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"
+                error.sentence += f"; already done: {', '.join(record['id'] for record in done)}"
             raise
     if verb == "retry" and any(record.get("working_dir") for record in done):
         say("a retry uses the files that were uploaded at first; to include later edits, run or submit the job again")

@@ -272,7 +272,7 @@ class LocalPaths:
 
     def _has_ignored_part(self, inside: str) -> bool:
         """As a folder of data has whose README is tracked. The folder where the job starts is never one."""
-        omitted = (one.pattern for one in self._working.chosen.omitted if one.rule != ENVIRONMENT)
+        omitted = (omission.pattern for omission in self._working.chosen.omitted if omission.rule != ENVIRONMENT)
         is_start = f"{self._place}/".startswith(f"{inside}/")
         return not is_start and any(pattern.startswith(f"{inside}/") for pattern in omitted)
 

@@ -149,7 +149,7 @@ def _with_project_file(options: Options) -> tuple[list[Options], list[str]]:
     if options["working_dir"] not in (None, defaults.OFF):
         top = working_folder.find(options["working_dir"]).resolve()
         folders = project.folders_up(top, here) or [top]
-    folder = next((one for one in folders if (one / project_file.NAME).exists()), folders[0])
+    folder = next((candidate for candidate in folders if (candidate / project_file.NAME).exists()), folders[0])
     from_file = project_file.flags_in(folder, lines.append)
     shared, found = options | dict.fromkeys((*OF_WHOLE_JOB, "command")), list[Options]()
     for job, given in [(from_file, options), *((other, shared) for other in from_file.pop("others", ()))]:

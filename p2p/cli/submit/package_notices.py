@@ -66,11 +66,11 @@ class PackageNotices:
             yield f"pip's settings in {config} apply to {file}, although pip does not read that file by default"
         packages = [line.path for line in lines if line.path and not line.option]
         configs = uv_config.of_project(folder, packages, self._sent.text, self._own)
-        for one in configs:
-            yield f"uv's settings in {one.place} ({', '.join(one.settings)}) apply to {file}, unlike with pip"
+        for uv_file in configs:
+            yield f"uv's settings in {uv_file.place} ({', '.join(uv_file.settings)}) apply to {file}, unlike with pip"
 
         used = [line.value for line in lines if line.option in SOURCES] + [self._sent.text(config)]
-        used += [source for one in configs for source in one.sources]
+        used += [source for uv_file in configs for source in uv_file.sources]
         has_index = any(used) or any(map(_INDEX_VARIABLE.fullmatch, (*self._own, *self._secrets)))
         yield from _first(file, [f"{line}: {text}" for line in lines if (text := self._doubt(line, folder, has_index))])
         if not any(line.option in ("index-url", "no-index") for line in lines):

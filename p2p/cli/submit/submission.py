@@ -181,7 +181,9 @@ def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]],
     """Checks the first job that starts in a directory of the host. A job that starts later is skipped, because its
     directory may exist by then."""
     folders = (job.get("cwd") for job in jobs if not any(map(job.get, ("depends_on", "from", "not_before", "image"))))
-    if folder := next((one for one in folders if isinstance(one, str) and one[:1] == "/" and "{" not in one), None):
+    if folder := next(
+        (path for path in folders if isinstance(path, str) and path[:1] == "/" and "{" not in path), None
+    ):
         with suppress(CliError):  # an older node cannot tell
             if client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is False:
                 fix = "upload it with --working-dir . or `p2pctl run`, or start elsewhere with --cwd DIR or --no-cwd"

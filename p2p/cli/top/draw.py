@@ -285,9 +285,9 @@ def _cells(column: Column, size: int, rows: Sequence[Any]) -> list[Text]:
 def _chosen(line: Text) -> Text:
     """Highlight the line. Errors stay red, because the first row is selected initially and often has them."""
     marked = Text(line.plain, CHOSEN)
-    for one in line.spans:
-        if one.style == BAD:
-            marked.stylize(BAD, one.start, one.end)
+    for styled in line.spans:
+        if styled.style == BAD:
+            marked.stylize(BAD, styled.start, styled.end)
     return marked
 
 

@@ -84,10 +84,12 @@ class StartGate(AttemptHook):
         self._network = await asyncio.to_thread(_network)
         while True:
             self._changed.clear()
-            self._attempts = {key: one for key, one in self._attempts.items() if key in self._worker.allocations.jobs}
+            self._attempts = {
+                key: attempt for key, attempt in self._attempts.items() if key in self._worker.allocations.jobs
+            }
             with suppress(*NO_ANSWER):
                 await self._turn(list(self._attempts.values()))
-            seconds = WAITING_SECONDS if any(one.waits for one in self._attempts.values()) else REPORT_SECONDS
+            seconds = WAITING_SECONDS if any(attempt.waits for attempt in self._attempts.values()) else REPORT_SECONDS
             await wait_for_event(self._changed, seconds if self._attempts or self._forwards else None)
 
     async def stop(self) -> None:
@@ -95,18 +97,18 @@ class StartGate(AttemptHook):
 
     async def _turn(self, attempts: list[_Attempt]) -> None:
         for key, forward in list(self._forwards.items()):
-            forward.is_patient = not all(one.job.is_ending for one in self._users(key))
+            forward.is_patient = not all(attempt.job.is_ending for attempt in self._users(key))
             if not self._users(key):
                 await forward.stop_listening()
                 if not forward.connections:  # what a program sent before it exited is still delivered
                     del self._forwards[key]
         reports = [await self._report(attempt) for attempt in attempts]
         answers = await self._worker.dispatcher.report_components(self._node, reports) if reports else []
-        current = {one: answer for answer in answers if not (one := self._attempts[answer[:2]]).job.ended}
+        current = {user: answer for answer in answers if not (user := self._attempts[answer[:2]]).job.ended}
         for attempt, answer in current.items():
-            attempt.needed = {(attempt.component["job"], one.port): one for one in answer.ports}
-        wanted = {key: target for one in current for key, target in one.ports.items()}
-        wanted |= {key: None for one in current for key, target in one.ports.items() if target is None}
+            attempt.needed = {(attempt.component["job"], port.port): port for port in answer.ports}
+        wanted = {key: target for port_user in current for key, target in port_user.ports.items()}
+        wanted |= {key: None for port_user in current for key, target in port_user.ports.items() if target is None}
         taken = [key for key, target in wanted.items() if not await self._provide(key, target)]
         self._taken_at = {key: self._taken_at.get(key, time.monotonic()) for key in taken}
         for attempt, answer in current.items():
@@ -116,7 +118,7 @@ class StartGate(AttemptHook):
                 if not attempt.job.doing:
                     attempt.may_start.set()
         for key in (key for key in taken if time.monotonic() - self._taken_at[key] >= TAKEN_SECONDS):
-            await self._fail([one for one in current if key in one.ports], key[1])
+            await self._fail([port_user for port_user in current if key in port_user.ports], key[1])
             del self._taken_at[key]
 
     async def _report(self, attempt: _Attempt) -> ComponentReport:
@@ -124,9 +126,9 @@ class StartGate(AttemptHook):
         if own and job.is_running:
             with suppress(Refused):  # its processes cannot be read now
                 found = await asyncio.to_thread(listening, await self._pids(job.key))
-                attempt.listens = sorted(found, key=lambda one: one.port not in own)[:MOST_PORTS]
-        ports = list(dict.fromkeys(one.port for one in attempt.listens))
-        loopback = [one.port for one in attempt.listens if LOOPBACK[0] in one.hosts]
+                attempt.listens = sorted(found, key=lambda listener: listener.port not in own)[:MOST_PORTS]
+        ports = list(dict.fromkeys(listener.port for listener in attempt.listens))
+        loopback = [listener.port for listener in attempt.listens if LOOPBACK[0] in listener.hosts]
         runs = job.phase is Phase.RUNNING
         return ComponentReport(*job.key, self._network, runs, ports, loopback, attempt.is_interrupted)
 
@@ -146,25 +148,34 @@ class StartGate(AttemptHook):
     async def _fail(self, attempts: list[_Attempt], port: int) -> None:
         """An earlier attempt of their own job is waited for."""
         id, holder = await asyncio.to_thread(_listener, port)
-        for one in (one for one in attempts if id.partition(".")[0] not in one.component["ids"].values()):
-            await self._worker.kill_attempt(one.job, PORT_TAKEN, f"port {port} on {self._node} is taken by {holder}")
+        for attempt in (
+            waiting for waiting in attempts if id.partition(".")[0] not in waiting.component["ids"].values()
+        ):
+            await self._worker.kill_attempt(
+                attempt.job, PORT_TAKEN, f"port {port} on {self._node} is taken by {holder}"
+            )
 
     def _users(self, key: JobPort) -> list[_Attempt]:
-        return [one for one in self._attempts.values() if key in one.needed and not one.job.ended]
+        return [attempt for attempt in self._attempts.values() if key in attempt.needed and not attempt.job.ended]
 
     async def _on_interrupt(self, key: JobPort) -> None:
         """Returns once the leader has stopped the attempts that do not reconnect, so that they cannot exit first."""
-        users = [one for one in self._users(key) if one.job.is_running]
-        for one in users:
-            one.is_interrupted = True
-        while any(key in one.needed and not (one.component["reconnects"] or one.job.is_ending) for one in users):  # noqa: ASYNC110 - phases have no event
+        users = [attempt for attempt in self._users(key) if attempt.job.is_running]
+        for attempt in users:
+            attempt.is_interrupted = True
+        while any(  # noqa: ASYNC110 - phases have no event
+            key in attempt.needed and not (attempt.component["reconnects"] or attempt.job.is_ending)
+            for attempt in users
+        ):
             await asyncio.sleep(WAITING_SECONDS)
 
 
 def _listener(port: int) -> tuple[str, str]:
     """The id of the job that listens on the port, if any, and a description of the listener. Blocks."""
-    for one in (one for one in listening([stat.pid for stat in processes.scan()]) if one.port == port):
-        mark, program = processes.mark_of(one.pid), f"{one.command} (pid {one.pid})"
+    for listener in (
+        candidate for candidate in listening([stat.pid for stat in processes.scan()]) if candidate.port == port
+    ):
+        mark, program = processes.mark_of(listener.pid), f"{listener.command} (pid {listener.pid})"
         return (mark.job, f"{program} of job {mark.job}") if mark else ("", program)
     return "", "another program"
 

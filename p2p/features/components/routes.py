@@ -75,7 +75,7 @@ async def _serve(node_context: Context, path: str, stream: ByteStream) -> None:
     job, attempt, port = path.split("/")[-3:]
     with suppress(Refused, *BROKEN):
         found = await local_ports(node_context, job, int(attempt))
-        for host in (host for one in found if one.port == int(port) for host in one.hosts):
+        for host in (host for listener in found if listener.port == int(port) for host in listener.hosts):
             with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as local:
                 set_up(local)
                 try:

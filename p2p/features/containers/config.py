@@ -71,7 +71,7 @@ def read(engine: Engine, source: str) -> Config:
         # A converted image has the original configuration in one of its JSON objects, and labels in the other.
         numbers = re.findall(r"(?m)^\s*(\d+)\s*\|.*\|JSON", _output(engine, "sif", "list", source))
         objects = (json.loads(_output(engine, "sif", "dump", number, source)) for number in numbers)
-        return Config.of(next((one for one in objects if "data" not in one), {}))
+        return Config.of(next((record for record in objects if "data" not in record), {}))
     except (Unusable, ValueError) as error:
         raise Unreadable(str(error)) from None
 

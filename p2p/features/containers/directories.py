@@ -109,7 +109,7 @@ class ImageDirectories(AttemptHook):
             return applied  # the engine sets HOME
         path = configs.normal(given) if given else f"~{applied.config.user}"
         home = await self._exports[job.spec.confined].get(image, Request(path, writer)) if path != "/" else None
-        if home is None or not home.path or any(below(home.path, one) for one in image.shared):
+        if home is None or not home.path or any(below(home.path, shared) for shared in image.shared):
             return applied
         is_in_work = image_layout.on_host(job, home.path).is_relative_to(job.work)
         if home.files is None or (is_in_work and not job.spec.setup):

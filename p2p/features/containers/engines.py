@@ -52,7 +52,7 @@ class Mount(NamedTuple):
     def option(self) -> str:
         """All engines read this as a line of CSV."""
         fields = ["type=bind", f"source={self.source}", f"target={self.target}", *["readonly"] * (not self.writable)]
-        return ",".join('"' + one.replace('"', '""') + '"' if {*one} & {*',"\n'} else one for one in fields)
+        return ",".join('"' + field.replace('"', '""') + '"' if {*field} & {*',"\n'} else field for field in fields)
 
 
 class Container(NamedTuple):

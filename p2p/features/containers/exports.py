@@ -129,8 +129,8 @@ def _check(member: tarfile.TarInfo, path: Path, top: Path, *, is_first: bool) ->
     """The archive was written inside the image, so it is not trusted. Raises ValueError."""
     if member.name.startswith("/") or ".." in member.name.split("/") or (is_first and not member.isreg()):
         raise ValueError(f"{member.name!r} leads out of the directory")
-    below = [one for one in path.parents if top in one.parents]
-    if any(one.is_symlink() for one in below) or (path == top / FILES and not member.isdir()):
+    below = [ancestor for ancestor in path.parents if top in ancestor.parents]
+    if any(ancestor.is_symlink() for ancestor in below) or (path == top / FILES and not member.isdir()):
         raise ValueError(f"{member.name!r} leads out of the directory")
 
 

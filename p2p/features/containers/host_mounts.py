@@ -33,14 +33,14 @@ def _confined(reach: Reach, path: Path) -> Iterator[Mount]:
     real = Path(os.path.realpath(path))
     if not reach.allows(str(real)):
         raise Denied(f"its container cannot get a path of the host: {outside(str(path), str(real))}")
-    top = next((one for one in reversed((real, *real.parents)) if str(one) in reach.write), None)
+    top = next((ancestor for ancestor in reversed((real, *real.parents)) if str(ancestor) in reach.write), None)
     if top is None:
         if not (real.is_dir() or real.is_file()):  # a socket works through a read-only mount too
             raise Denied(f"its container cannot get {path}, which is neither a file nor a directory")
         yield Mount(str(real), str(path), writable=False)
         return
     yield Mount(str(top), str(top))
-    for alias in (one for one in (path, *path.parents) if os.path.realpath(one) == str(top)):
+    for alias in (ancestor for ancestor in (path, *path.parents) if os.path.realpath(ancestor) == str(top)):
         if not alias.is_relative_to(top):
             yield Mount(str(top), str(alias))
 

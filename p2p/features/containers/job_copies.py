@@ -52,7 +52,7 @@ def settle(job: LocalJob, start: str, shared: Sequence[str]) -> None:
     except ValueError as error:
         raise Unfit(str(error)) from None
     for path in folders:
-        if link := next((one for one in shared if below(path, one)), None):
+        if link := next((shared_path for shared_path in shared if below(path, shared_path)), None):
             raise Unfit(f"it needs {path!r} of its image, but one of its links mounts the node's {link!r} there")
 
 
@@ -114,7 +114,7 @@ def _make(job: LocalJob, sources: Mapping[str, Path | None], applied: Applied, s
 
 def _as_directories(points: Sequence[Path], work: Path) -> dict[bytes, tuple[int, int]]:
     """The manifest for mount points and their parents, which are not results of the job."""
-    inside = (one for point in points for one in (point, *point.parents) if work in one.parents)
+    inside = (ancestor for point in points for ancestor in (point, *point.parents) if work in ancestor.parents)
     return {os.fsencode(folder.relative_to(work)): image_layout.DIRECTORY for folder in inside}
 
 

@@ -189,7 +189,11 @@ def _launch(
     )
     inside = _renumbered(env, indexes) if engine.gpus.hides_others and indexes else env
     # The job's own P2P_ variables keep their names, because the runner recognizes the keeper by them.
-    carried = {one if one.startswith("P2P_") else keeper.PREFIX + one: inside[one] for one in inside if one != PASSWORD}
+    carried = {
+        variable if variable.startswith("P2P_") else keeper.PREFIX + variable: inside[variable]
+        for variable in inside
+        if variable != PASSWORD
+    }
     argv = [*import_path.isolated_command(keeper.__name__), json.dumps(plan._asdict()), *command]
     return Launch(argv, {**engine.env, **carried}, name)
 

@@ -41,10 +41,10 @@ def describe() -> NodePython:
     # A Python's own libraries, as in conda, come before the system's.
     searched = sorted({str(path.parent) for path in libraries}, key=lambda path: (not path.startswith(prefix), path))
     loader = next((path for path in libraries if _LOADER.match(path.name)), None)
-    start = () if loader is None else (f"{HOST}{loader}", "--library-path", ":".join(HOST + one for one in searched))
+    start = () if loader is None else (f"{HOST}{loader}", "--library-path", ":".join(HOST + path for path in searched))
     folders = {prefix, str(Path(program).parent), *sites, *searched, *(str(ROOT / name) for name in _PACKAGES)}
-    outermost = [one for one in folders if not any(one.startswith(f"{other}/") for other in folders)]
-    path = ":".join(HOST + one for one in dict.fromkeys([str(ROOT), *sites]))
+    outermost = [folder for folder in folders if not any(folder.startswith(f"{other}/") for other in folders)]
+    path = ":".join(HOST + folder for folder in dict.fromkeys([str(ROOT), *sites]))
     return NodePython(tuple(sorted(outermost)), (*start, HOST + program), path)
 
 

@@ -268,6 +268,6 @@ def _link(link: Path, file: str) -> None:
     """Also removes the links to deleted files. Without a link, the registry is asked again. Blocks."""
     with suppress(OSError):
         link.parent.mkdir(exist_ok=True)
-        for gone in [one for one in link.parent.iterdir() if not one.exists()]:
+        for gone in [sibling for sibling in link.parent.iterdir() if not sibling.exists()]:
             gone.unlink()
         link.symlink_to(file)

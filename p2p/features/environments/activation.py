@@ -29,7 +29,7 @@ def recorded(before: bytes, after: bytes, work: str) -> dict[str, str]:
 
 def _with_placeholders(name: str, value: str, previous: str) -> str:
     if name == "PATH":  # activation may also remove or add folders of the building host
-        return os.pathsep.join([*(one for one in value.split(os.pathsep) if WORK in one), PREVIOUS])
+        return os.pathsep.join([*(part for part in value.split(os.pathsep) if WORK in part), PREVIOUS])
     return value.replace(previous, PREVIOUS) if previous and WORK in value else value
 
 

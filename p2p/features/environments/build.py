@@ -230,9 +230,9 @@ class Build:
         written = (path for path, status in changed.written.items() if not stat.S_ISDIR(status.st_mode))
         # The tracer watches directories, and misses a file that is mounted on its own.
         mounted = (
-            os.fsencode(os.path.relpath(one.target, work))
-            for one in self.job.launch.mounts
-            if Path(one.target).is_file()
+            os.fsencode(os.path.relpath(mount.target, work))
+            for mount in self.job.launch.mounts
+            if Path(mount.target).is_file()
         )
         reads = self._opened([*written, *changed.deleted, *mounted])
         tops = [work / os.fsdecode(top) for top in changed.environments]

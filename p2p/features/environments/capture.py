@@ -120,7 +120,9 @@ def _with_deleted_folders(work: Path, deleted: Iterable[bytes]) -> list[bytes]:
     found = set()
     for path in deleted:
         parents = reversed(Path(os.fsdecode(path)).parents[:-1])
-        gone = next((one for one in parents if (work / one).is_symlink() or not (work / one).is_dir()), None)
+        gone = next(
+            (parent for parent in parents if (work / parent).is_symlink() or not (work / parent).is_dir()), None
+        )
         found.add(path if gone is None else os.fsencode(gone))
     return sorted(found)
 

@@ -129,9 +129,9 @@ def _of_urls(text: str) -> Installation:
 def _of_lock(path: str, text: str) -> Installation:
     """conda would create an empty environment from this file, and so would mamba if it lacks the platform."""
     try:
-        packages = [one for one in _load(text)["package"] if one["platform"] == PLATFORM]
-        lines = [_url_line(one) for one in packages if one.get("category", "main") == "main"]
-        others = sorted({str(one.get("category", "main")) for one in packages} - {"main"})
+        packages = [package for package in _load(text)["package"] if package["platform"] == PLATFORM]
+        lines = [_url_line(package) for package in packages if package.get("category", "main") == "main"]
+        others = sorted({str(package.get("category", "main")) for package in packages} - {"main"})
     except (KeyError, TypeError, AttributeError):
         raise Unusable("is not a lock file of conda-lock") from None
     if not lines:

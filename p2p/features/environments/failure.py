@@ -73,7 +73,7 @@ class Output(NamedTuple):
     def _advice(self, cause: str) -> str:
         """The end of the output, unless it repeats the cause or follows every failure."""
         if explained := _EXPLAINED.findall(self.tail):
-            return "\n".join(one for one in explained if one[:80] not in cause)
+            return "\n".join(line for line in explained if line[:80] not in cause)
         lines = self.tail.rpartition("\n\n")[2].splitlines()[-ADVICE_LINES:]
         is_useful = lines and _bare(lines[-1])[:80] not in cause and not _BOILERPLATE.search(lines[-1])
         return "\n".join(lines) if is_useful else ""
@@ -87,7 +87,7 @@ def cause(output: str) -> str:
     lines = [line[:LONGEST_LINE] for line in _COLOURS.sub("", output).splitlines()]
     text = "\n".join(lines)
     matches = (re.search(pattern, text, re.MULTILINE) for pattern in _LINES)
-    found = next((_bare(one[0]) for one in matches if one), "") or _explanation(lines) or _last_error(lines)
+    found = next((_bare(match[0]) for match in matches if match), "") or _explanation(lines) or _last_error(lines)
     if found and (package := _PACKAGE.search(text)) and not _PACKAGE.match(found):
         found += f", while building {package[1]}"
     if explained := _EXPLAINED.search(text):

@@ -63,8 +63,10 @@ def _read(path: str) -> str:
 
 def choose(wanted: Python, available: Iterable[Python], *, exact: bool) -> Python | None:
     """The best interpreter for an environment that was built with `wanted`. Does not block."""
-    fitting = [one for one in available if one.abi == wanted.abi and (one.version == wanted.version or not exact)]
-    return max(fitting, key=lambda one: (one.version == wanted.version, one.path == wanted.path), default=None)
+    fitting = [
+        python for python in available if python.abi == wanted.abi and (python.version == wanted.version or not exact)
+    ]
+    return max(fitting, key=lambda python: (python.version == wanted.version, python.path == wanted.path), default=None)
 
 
 class Pythons:
@@ -93,7 +95,7 @@ class Pythons:
         with self._lock:
             if env["PATH"] not in self._found:
                 listed = _query(["uv", "python", "list", "--only-installed", "--output-format=json"], env, job)
-                self._found[env["PATH"]] = [one["path"] for one in listed or ()]
+                self._found[env["PATH"]] = [python["path"] for python in listed or ()]
             paths = {*self._found[env["PATH"]], *_read(str(self._file)).splitlines()}
             return sorted(set(filter(None, (self._describe(path, env, job) for path in paths))))
 

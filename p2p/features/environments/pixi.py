@@ -22,7 +22,7 @@ def script(files: Files, folder: str, command: Sequence[str], env: Mapping[str, 
     manifest, lock = (posixpath.join(folder, name) for name in ("pixi.toml", "pixi.lock"))
     manifest = manifest if files.has(manifest) else posixpath.join(folder, PYPROJECT)
     name = run_option(run, "-e", "--environment") or env.get(_VARIABLE) or "default"
-    switches = [one for one in ("--frozen", "--locked") if run_option(run, one) is not None]
+    switches = [flag for flag in ("--frozen", "--locked") if run_option(run, flag) is not None]
     options = shlex.join(["--manifest-path", f"./{manifest}", f"--environment={name}", *switches])
     lines = [_START, f"pixi install {options}"]
     if files.has(lock):

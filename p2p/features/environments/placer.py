@@ -72,7 +72,11 @@ class EnvironmentPlacer:
         result = prepared.result
         self._activate(job, prepared)
         tops = tuple(top + b"/" for top in result.manifest.environments)
-        if large := [one.path for one in result.relocated if one.size >= LARGE_BYTES and one.path.startswith(tops)]:
+        if large := [
+            relocated.path
+            for relocated in result.relocated
+            if relocated.size >= LARGE_BYTES and relocated.path.startswith(tops)
+        ]:
             with self._lock:
                 self._relocated.append((job, [job.work / os.fsdecode(path) for path in large]))
 
@@ -137,8 +141,10 @@ class EnvironmentPlacer:
     def tidy(self) -> None:
         """Deletes the binaries that were adapted for jobs which have finished. A conda environment has tens of MB."""
         with self._lock:
-            finished = [one for one in self._relocated if one[0].ended]
-            self._relocated = [one for one in self._relocated if not any(one is other for other in finished)]
+            finished = [relocated for relocated in self._relocated if relocated[0].ended]
+            self._relocated = [
+                relocated for relocated in self._relocated if not any(relocated is other for other in finished)
+            ]
         for job, files in finished:
             job.act(_unlink, files)
 

@@ -84,12 +84,15 @@ def _create_venv(project: PyProject) -> str:
         return venv
     # With "--python ", `reuse` asks other hosts for the same patch release.
     option = "--python " if re.search(r"\d\.\d+\.\d", constraint) else "--python="
-    return " || ".join(f"{venv} {option}{shlex.quote(one or 'any')}" for one in specifiers(constraint))
+    return " || ".join(f"{venv} {option}{shlex.quote(specifier or 'any')}" for specifier in specifiers(constraint))
 
 
 def specifiers(constraint: str) -> list[str]:
     """The alternatives of one of Poetry's constraints, in the syntax of PEP 440."""
-    return [",".join(_bound(*found) for found in _BOUND.findall(one)) for one in re.split(r"\|\|?", constraint)]
+    return [
+        ",".join(_bound(*found) for found in _BOUND.findall(alternative))
+        for alternative in re.split(r"\|\|?", constraint)
+    ]
 
 
 def _bound(operator: str, version: str, wildcard: str) -> str:

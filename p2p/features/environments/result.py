@@ -66,7 +66,7 @@ class Result(NamedTuple):
     @classmethod
     def of(cls, tree: Tree, manifest: Manifest, warnings: bytes) -> Result:
         tops, moved = tuple(top + b"/" for top in manifest.environments), set(manifest.relocated)
-        plain = [one for one in tree.entries if one.path not in moved and one.path not in (MANIFEST, WARNINGS)]
+        plain = [entry for entry in tree.entries if entry.path not in moved and entry.path not in (MANIFEST, WARNINGS)]
         # The parts are never encoded. Their `raw` only gives each a root of its own, by which a job's copy passes to
         # the next job. The build's random path is known before its files are hashed.
         shared = Tree(tuple(entry for entry in plain if entry.path.startswith(tops)), manifest.built_in + b" shared")

@@ -74,18 +74,18 @@ class EarlyStops(AttemptHook):
         """An attempt that has exited is followed to its last value, which still counts for the other members."""
         watched = list(self._watched.values())
         try:
-            for one, rungs, trend in await asyncio.to_thread(_new_rungs, watched):
-                one.lost = await self._dispatcher.reach_rungs(*one.job.key, rungs, trend)
-                one.answered = rungs[-1].reports if rungs else 0
+            for watch, rungs, trend in await asyncio.to_thread(_new_rungs, watched):
+                watch.lost = await self._dispatcher.reach_rungs(*watch.job.key, rungs, trend)
+                watch.answered = rungs[-1].reports if rungs else 0
         except NO_ANSWER as error:
             log.info("rungs will be reported again: %s", error)
         else:
-            for one in watched:
-                if one.is_complete or (one.lost and one.job.ended):
-                    del self._watched[one.job.key]
-        if losers := [one for one in watched if one.lost and not one.job.is_ending]:
+            for watch in watched:
+                if watch.is_complete or (watch.lost and watch.job.ended):
+                    del self._watched[watch.job.key]
+        if losers := [watch for watch in watched if watch.lost and not watch.job.is_ending]:
             due = await asyncio.to_thread(list, filter(self._may_stop, losers))
-            await self._stop([Notice(*one.job.key, STOPPED_EARLY) for one in due])
+            await self._stop([Notice(*watch.job.key, STOPPED_EARLY) for watch in due])
 
     def _may_stop(self, loser: _Watched) -> bool:
         """Most programs save a checkpoint right after they report, and SIGTERM would truncate it. Blocks."""
@@ -97,12 +97,12 @@ class EarlyStops(AttemptHook):
 def _new_rungs(watched: list[_Watched]) -> list[tuple[_Watched, list[Rung], float]]:
     """What to report, best values first: a poor run passes a rung if it is judged before the others. Blocks."""
     news = []
-    for one in (one for one in watched if not one.lost):
-        points, one.is_complete, lacks_earlier = one.read()
-        rungs = rungs_of(one.rule, points, lacks_earlier=lacks_earlier, beyond=one.answered)
-        if rungs or one.answered < 0:
+    for watch in (watch for watch in watched if not watch.lost):
+        points, watch.is_complete, lacks_earlier = watch.read()
+        rungs = rungs_of(watch.rule, points, lacks_earlier=lacks_earlier, beyond=watch.answered)
+        if rungs or watch.answered < 0:
             reached = _reports(points)[: rungs[-1].reports] if rungs else []
-            news.append((one, rungs, direction.trend([points[at].value for at in reached])))
+            news.append((watch, rungs, direction.trend([points[at].value for at in reached])))
     return sorted(news, key=lambda new: [new[0].rule.objective.rank(rung.value) for rung in new[1]])
 
 

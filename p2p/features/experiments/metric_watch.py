@@ -192,7 +192,11 @@ class MetricWatch(AttemptHook, MetricReader):
                 summary, warnings = metric_summary.packed(extents), attempt.collector.warnings()
                 warnings += not_compared.while_running(job, attempt.collector)
                 counts = attempt.collector.counts()
-                steps = {name: one.step for name, one in extents.items() if counts.get(name) and one.step is not None}
+                steps = {
+                    name: extent.step
+                    for name, extent in extents.items()
+                    if counts.get(name) and extent.step is not None
+                }
                 job.pace = job.pace or Pace()
                 job.pace.note(steps, time.monotonic())
                 if (values := sum(counts.values())) > attempt.values:

@@ -28,7 +28,7 @@ def main(pid: str, *command: str) -> int:
 def _join(pid: str) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     theirs = {kind: os.open(f"/proc/{pid}/ns/{kind}", os.O_RDONLY) for kind in ("user", "mnt")}
-    differing = [one for kind, one in theirs.items() if os.fstat(one).st_ino != os.stat(f"/proc/self/ns/{kind}").st_ino]  # noqa: PTH116
+    differing = [fd for kind, fd in theirs.items() if os.fstat(fd).st_ino != os.stat(f"/proc/self/ns/{kind}").st_ino]  # noqa: PTH116
     for namespace in differing:
         if libc.setns(namespace, 0):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -99,14 +99,14 @@ class IdleWatch(AttemptHook):
     async def run(self) -> None:
         while True:
             self._added.clear()
-            self._watched = {key: one for key, one in self._watched.items() if not one[0].ended}
+            self._watched = {key: watch for key, watch in self._watched.items() if not watch[0].ended}
             pauses = [min(clock.limit / POLLS, POLL_SECONDS) for _, clock in self._watched.values()]
             if pauses:
                 await self._poll()
             await wait_for_event(self._added, max(min(pauses), SHORTEST_POLL_SECONDS) if pauses else None)
 
     async def _poll(self) -> None:
-        cpu = {(one.job, one.attempt): one.cpu_seconds for one in await self._sample()}
+        cpu = {(sample.job, sample.attempt): sample.cpu_seconds for sample in await self._sample()}
         gpu = gpu_use_of(self._allocations)
         for job, clock in list(self._watched.values()):
             stamp, now = await asyncio.to_thread(_input_stamp, job), time.monotonic()

@@ -98,7 +98,7 @@ async def enter(request: web.Request) -> web.StreamResponse:
         await _refuse(client, error)
     finally:
         await asyncio.gather(
-            *(byte_streams.close(one) for one in (onward, client if response.prepared else None) if one)
+            *(byte_streams.close(stream) for stream in (onward, client if response.prepared else None) if stream)
         )
     return response
 

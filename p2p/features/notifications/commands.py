@@ -41,6 +41,9 @@ def notify(
         plain(f"sent by:  {', '.join(response['destinations']) or 'nothing'}"),
         *(plain(f"warning:  {problem}") for problem in response["problems"]),
     ]
-    if rows := [[clock(one["at"]), one["job"], one["event"], delivery(one)] for one in response["notifications"]]:
+    if rows := [
+        [clock(notification["at"]), notification["job"], notification["event"], delivery(notification)]
+        for notification in response["notifications"]
+    ]:
         lines += ["", Table(("WHEN", "JOB", "EVENT", "DELIVERY"), rows, wide=("DELIVERY",))]
     return Answer(response, lines)

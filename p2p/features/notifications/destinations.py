@@ -48,7 +48,9 @@ class Destinations:
         alerts = self._alerts = settings.alerts
         self._smtp, self._stored = settings.smtp, stored
         sinks = {WEBHOOKS: webhook_sinks(alerts), COMMAND: command_sinks(alerts)}
-        self._shared = [Destination(name, one) for name in sinks if name in alerts.job_channels for one in sinks[name]]
+        self._shared = [
+            Destination(name, sink) for name in sinks if name in alerts.job_channels for sink in sinks[name]
+        ]
         self.has_email = settings.smtp.host is not None and EMAIL in alerts.job_channels
 
     def of(self, user: str | None, words: Sequence[str] = ()) -> Routes:
@@ -82,17 +84,17 @@ class Destinations:
         all_routes = [self.of(user, words) for user, words in wanted]
         warnings = [
             f"notify: {'no e-mail is sent' if routes.destinations else 'no notification can be sent'}: {problem}"
-            if not any(one.channel == EMAIL for one in routes.destinations)
+            if not any(destination.channel == EMAIL for destination in routes.destinations)
             else f"notify: {problem}"
             for routes in all_routes
             for problem in routes.problems
         ]
-        channels = {one.channel for routes in all_routes for one in routes.destinations}
+        channels = {destination.channel for routes in all_routes for destination in routes.destinations}
         return {"notify_channels": sorted(channels), "warnings": list(dict.fromkeys(warnings))[:10]}
 
     async def close(self) -> None:
-        for one in self._shared:
-            await one.sink.close()
+        for destination in self._shared:
+            await destination.sink.close()
 
     def _own_address(self, user: str | None) -> list[str]:
         if (record := self._stored(user or "")) is not None:

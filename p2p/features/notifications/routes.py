@@ -102,7 +102,7 @@ async def _report(request: web.Request, user: str | None, limit: int) -> UserNot
     return {
         "user": user,
         "email": (node_context.access.get(users.EMAIL, user or "") or {}).get("address"),
-        "destinations": [one.sink.name for one in routes.destinations],
+        "destinations": [destination.sink.name for destination in routes.destinations],
         "problems": routes.problems,
-        "notifications": [shown(one) for one in newest],
+        "notifications": [shown(notification) for notification in newest],
     }

@@ -69,53 +69,57 @@ class Sender:
         """Sends to all servers concurrently, and to each in order."""
         work: defaultdict[str, list[tuple[Notification, Destination, Deliveries]]] = defaultdict(list)
         outcomes: list[Deliveries] = []
-        for one in page:
-            deliveries = {to: how for to, how in one.deliveries.items() if how[0] != PENDING}
+        for notification in page:
+            deliveries = {to: how for to, how in notification.deliveries.items() if how[0] != PENDING}
             outcomes.append(deliveries)
-            for destination in self._plan(one, deliveries):
-                work[destination.server].append((one, destination, deliveries))
+            for destination in self._plan(notification, deliveries):
+                work[destination.server].append((notification, destination, deliveries))
         async with asyncio.TaskGroup() as group:
             for items in work.values():
                 group.create_task(self._send_each(items))
-        settled = (self._settled(one, deliveries) for one, deliveries in zip(page, outcomes, strict=True))
+        settled = (
+            self._settled(notification, deliveries) for notification, deliveries in zip(page, outcomes, strict=True)
+        )
         self._dispatcher.check_leads()
         if changes := tuple(filter(None, settled)):
             await self._dispatcher.propose(c.SettleNotifications(self._dispatcher.now_ms(), changes))
 
-    def _plan(self, one: Notification, deliveries: Deliveries) -> list[Destination]:
+    def _plan(self, notification: Notification, deliveries: Deliveries) -> list[Destination]:
         """The destinations that have yet to get this notification. Records a lack of destinations in `deliveries`."""
-        routes = self._destinations.of(one.facts["user"], one.facts["notify"])
+        routes = self._destinations.of(notification.facts["user"], notification.facts["notify"])
         problem = "; ".join(routes.problems)
-        waiting = dict.fromkeys(_unavailable(one, routes.destinations), f"not configured on {self._node}")
+        waiting = dict.fromkeys(_unavailable(notification, routes.destinations), f"not configured on {self._node}")
         if not routes.destinations and not waiting:
             waiting[UNROUTED] = problem
         if waiting:  # the user may add an address, or the next leader may have the channel
             deliveries |= {to: (PENDING, why) for to, why in waiting.items()}
             self._retry_at(self._dispatcher.mono_ms() + DELIVERY_PAUSES_MS[1])
-        elif problem and notify.addresses(one.facts["notify"]):
+        elif problem and notify.addresses(notification.facts["notify"]):
             deliveries["e-mail"] = (FAILED, problem)
         return [destination for destination in routes.destinations if destination.sink.name not in deliveries]
 
     async def _send_each(self, items: list[tuple[Notification, Destination, Deliveries]]) -> None:
-        for one, destination, deliveries in items:
+        for notification, destination, deliveries in items:
             leads = self._dispatcher.leads
-            deliveries[destination.sink.name] = await self._send(one, destination) if leads else (PENDING, "")
+            deliveries[destination.sink.name] = await self._send(notification, destination) if leads else (PENDING, "")
 
-    async def _send(self, one: Notification, destination: Destination) -> tuple[DeliveryState, str]:
+    async def _send(self, notification: Notification, destination: Destination) -> tuple[DeliveryState, str]:
         """Tries one delivery unless it is paused, and returns its state and error."""
-        key, server = (one.seq, one.n, destination.sink.name), destination.server
+        key, server = (notification.seq, notification.n, destination.sink.name), destination.server
         pause = max(self._pauses.get(key, _Pause()), self._pauses.get(server, _Pause()))
         if pause.until_ms > self._dispatcher.mono_ms():
             self._retry_at(pause.until_ms)
-            return one.deliveries.get(destination.sink.name) or (PENDING, f"not tried yet: {pause.error}")
+            return notification.deliveries.get(destination.sink.name) or (PENDING, f"not tried yet: {pause.error}")
         state: DeliveryState = SENT
         why = ""
         try:
-            await _deliver(destination.sink, notice_of(one, self._node))
+            await _deliver(destination.sink, notice_of(notification, self._node))
         except DeliveryFailed as error:
             state, why = PENDING if error.retry else FAILED, str(error)
             if key not in self._pauses and server not in self._pauses:
-                log.warning("%s: cannot send the notification of %s: %s", destination.sink.name, one.facts["id"], why)
+                log.warning(
+                    "%s: cannot send the notification of %s: %s", destination.sink.name, notification.facts["id"], why
+                )
             if error.retry:
                 self._pause(key, DELIVERY_PAUSES_MS, error)
             if error.retry and not error.only_this:
@@ -136,25 +140,25 @@ class Sender:
     def _retry_at(self, at_ms: int) -> None:
         self._next_ms = min(self._next_ms, at_ms)
 
-    def _settled(self, one: Notification, deliveries: Deliveries) -> c.Settled | None:
+    def _settled(self, notification: Notification, deliveries: Deliveries) -> c.Settled | None:
         """The item for the journal, or None if nothing has changed."""
-        if self._dispatcher.now_ms() - one.at_ms >= GIVE_UP_MS:
+        if self._dispatcher.now_ms() - notification.at_ms >= GIVE_UP_MS:
             for to, (state, why) in deliveries.items():
                 if state == PENDING:
                     deliveries[to] = (FAILED, f"gave up after a day: {why}")
-                    self._pauses.pop((one.seq, one.n, to), None)
+                    self._pauses.pop((notification.seq, notification.n, to), None)
         states = {state for state, _ in deliveries.values()}
         state = PENDING if PENDING in states else FAILED if FAILED in states else SENT
-        if (state, deliveries) == (one.state, one.deliveries):
+        if (state, deliveries) == (notification.state, notification.deliveries):
             return None
-        return c.Settled(one.seq, one.n, state, json.dumps(deliveries, sort_keys=True))
+        return c.Settled(notification.seq, notification.n, state, json.dumps(deliveries, sort_keys=True))
 
 
-def _unavailable(one: Notification, destinations: list[Destination]) -> list[str]:
+def _unavailable(notification: Notification, destinations: list[Destination]) -> list[str]:
     """The pending destinations that this leader does not have. An address that the user has replaced is not one."""
     names = {UNROUTED, *(destination.sink.name for destination in destinations)}
     has_email = any(destination.channel == EMAIL for destination in destinations)
-    pending = [to for to, (state, _) in one.deliveries.items() if state == PENDING and to not in names]
+    pending = [to for to, (state, _) in notification.deliveries.items() if state == PENDING and to not in names]
     return [to for to in pending if not (has_email and to.startswith("e-mail"))]
 
 
@@ -168,19 +172,21 @@ async def _deliver(sink: Sink, notice: Notice) -> None:
         raise DeliveryFailed(type(error).__name__, retry=False) from None
 
 
-def notice_of(one: Notification, node: str) -> Notice:
+def notice_of(notification: Notification, node: str) -> Notice:
     """The notice for the channels. It has the fields of an alert too, which existing receivers may rely on."""
-    facts, at = one.facts, one.at_ms / 1000
+    facts, at = notification.facts, notification.at_ms / 1000
     job = {
         "job": facts["id"],
         "name": facts["name"] or "",
         "user": facts["user"] or "",
         "event": facts["event"],
         "job_state": facts["state"],
-        "subject": wording.subject(one),
-        "command": wording.next_step(one),
+        "subject": wording.subject(notification),
+        "command": wording.next_step(notification),
         **facts.get("counts", {}),
     }
     severity = "warning" if facts["event"] in (notify.FAIL, notify.WARNING) else "info"
-    key = f"job/{facts['id']}/{one.n}"
-    return Notice("job", key, f"job_{facts['event']}", severity, wording.summary(one), "notify", node, at, at, job=job)
+    key = f"job/{facts['id']}/{notification.n}"
+    return Notice(
+        "job", key, f"job_{facts['event']}", severity, wording.summary(notification), "notify", node, at, at, job=job
+    )

@@ -69,9 +69,15 @@ async def join_command(pool: Pool, name: str, token: str, cluster: Leader) -> st
 def peers_of(cluster: Cluster) -> list[str]:
     """The addresses of live members, those first that are likely to be there when a queued machine starts."""
     voting = cluster.voting()
-    members = [one for one in cluster.members() if one.state is State.ALIVE and one.node not in cluster.lock_out.nodes]
-    members.sort(key=lambda one: (bool(one.meta.get("leaving")), bool(one.meta.get("spot")), one.node not in voting))
-    return [one.address for one in members if one.address][:MAX_PEERS]
+    members = [
+        member
+        for member in cluster.members()
+        if member.state is State.ALIVE and member.node not in cluster.lock_out.nodes
+    ]
+    members.sort(
+        key=lambda member: (bool(member.meta.get("leaving")), bool(member.meta.get("spot")), member.node not in voting)
+    )
+    return [member.address for member in members if member.address][:MAX_PEERS]
 
 
 def node_settings(pool: Pool, machine: Machine, cluster: Cluster) -> dict[str, Any]:

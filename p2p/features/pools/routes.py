@@ -140,7 +140,10 @@ async def remove(request: web.Request, body: Nothing) -> Json[PoolList]:
         if not FORCE.of(request):
             await store.write(stored, pools=[replace(pool, removing=True)])
             return
-        ended = [replace(one, state=State.RELEASED, released_ms=now_ms, reason="it was abandoned") for one in machines]
+        ended = [
+            replace(machine, state=State.RELEASED, released_ms=now_ms, reason="it was abandoned")
+            for machine in machines
+        ]
         await store.write(stored, machines=ended, dropped_pools=[pool.name])
         abandoned.extend(machine.name for machine in machines)
 

@@ -98,4 +98,4 @@ def machine_from(record: Record) -> Machine:
 
 
 def _known(kind: type, record: Record) -> dict[str, Any]:
-    return {one.name: record[one.name] for one in fields(kind) if one.name in record}
+    return {field.name: record[field.name] for field in fields(kind) if field.name in record}

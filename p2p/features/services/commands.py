@@ -115,7 +115,7 @@ def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tu
     def now() -> JobPort:
         """A new attempt may listen on a different port."""
         response = client.get(path)
-        is_same = any(one["port"] == found.port for one in response["ports"])
+        is_same = any(listener["port"] == found.port for listener in response["ports"])
         return _target(response, found.port if is_same else port)
 
     return found, now
@@ -176,7 +176,7 @@ def _ports(text: str | None) -> tuple[int | None, int | None]:
 
 def _target(response: JsonObject, port: int | None) -> JobPort:
     """Raises NotYet if the job has no such port, and Usage if it has several and none is named."""
-    ports = {one["port"]: one["command"] for one in response["ports"]}
+    ports = {listener["port"]: listener["command"] for listener in response["ports"]}
     known = ", ".join(f"{number} ({command})" for number, command in ports.items())
     if port is None and len(ports) > 1:
         sentence = f"job {response['job']} listens on several ports: {known}"

@@ -93,7 +93,7 @@ async def probe_here(node_context: Context, job: str, attempt: int, wanted: Prob
 
 async def readiness(probe: Probe, ports: Sequence[Port]) -> Readiness:
     """Probes a service that listens on these ports. It connects to no other port, and follows no redirect."""
-    by_number = {one.port: one for one in ports}
+    by_number = {listener.port: listener for listener in ports}
     known = ", ".join(map(str, list(by_number)[:MOST_NAMED]))
     if probe.port is None and len(by_number) > 1:
         return Readiness(problem=f"it listens on several ports ({known}); submit it with --port")

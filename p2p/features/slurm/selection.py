@@ -97,7 +97,7 @@ def _add(client: Client, found: Found, id: str, some: set[int] | None) -> bool:
         found.add([record] if some is None else [])
         return some is None
     all_ = indexes.parse(record["array"])
-    chosen = set(_indexes(record)) if some is None else {one for one in some if all_.position(one) is not None}
+    chosen = set(_indexes(record)) if some is None else {member for member in some if all_.position(member) is not None}
     found.add([record])
     found.only.setdefault(id, set()).update(chosen)
     return bool(chosen)
@@ -148,7 +148,7 @@ def listed(client: Client, states: Sequence[str], users: People, *, since: float
         if state not in FINISHED:
             found.add(_of(client, {"state": state}, users, pages.JOBS))
             continue
-        for user in [[one] for one in users] or [[]]:
+        for user in [[name] for name in users] or [[]]:
             newest_first = _of(client, {"state": state}, user, pages.FOR_PEOPLE)
             for row in itertools.takewhile(lambda row: (row.get("finished_at") or since) >= since, newest_first):
                 if row["id"] not in found.arrays:

@@ -19,9 +19,9 @@ HOUR = 3600
 def expired(manifests: Sequence[ManifestKey], now: float, keep_hours: float) -> list[ManifestKey]:
     """Return the manifests, given newest first, that an archive does not keep. It keeps the newest few, and the last
     one of each hour for `keep_hours`."""
-    recent = (one for one in reversed(manifests) if now - one.taken_at < keep_hours * HOUR)
-    kept = {*manifests[:NEWEST], *{one.taken_at // HOUR: one for one in recent}.values()}
-    return [one for one in manifests if one not in kept]
+    recent = (manifest for manifest in reversed(manifests) if now - manifest.taken_at < keep_hours * HOUR)
+    kept = {*manifests[:NEWEST], *{manifest.taken_at // HOUR: manifest for manifest in recent}.values()}
+    return [manifest for manifest in manifests if manifest not in kept]
 
 
 def prune(archive: Archive, cluster: str, old: Collection[ManifestKey], links: Links) -> int:
@@ -29,8 +29,8 @@ def prune(archive: Archive, cluster: str, old: Collection[ManifestKey], links: L
     manifest names cannot be read (BadObject). Raises BucketError if another writer is at work or a listing is
     incomplete, and Stopped."""
     bucket = archive.bucket
-    kept = [one for one in archive.manifests() if one not in old]
-    queues = {archive.manifest(one.key).queue for one in kept}
+    kept = [manifest for manifest in archive.manifests() if manifest not in old]
+    queues = {archive.manifest(manifest.key).queue for manifest in kept}
     stored_trees, stored_chunks = bucket.keys(TREES), bucket.keys(CHUNKS)
     named = {tree_key(root): root for root in queues.union(*(named_trees(archive, queue) for queue in queues))}
     used = named.keys() & stored_trees
@@ -44,7 +44,7 @@ def prune(archive: Archive, cluster: str, old: Collection[ManifestKey], links: L
         used.update(chunk_key(digest) for entry in files for digest in digests_of(entry.content))
     deleted = 0
     # In this order, an interruption leaves no manifest without its trees, and no tree without its chunks.
-    for keys in ([one.key for one in old], stored_trees, stored_chunks):
+    for keys in ([manifest.key for manifest in old], stored_trees, stored_chunks):
         unused = [key for key in keys if key not in used]
         for at in range(0, len(unused), DELETE_AT_ONCE):
             archive.claim(cluster)

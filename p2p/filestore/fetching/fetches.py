@@ -99,7 +99,9 @@ class Fetches:
         self._store, self._pace, self._sources = store, pace, sources
         self._make_room, self._on_arrival = make_room, on_arrival
         # Separate from the threads that serve other nodes, or two nodes fetching from each other could deadlock.
-        self._threads = {one: ThreadPoolExecutor(THREADS, thread_name_prefix="files-come") for one in Priority}
+        self._threads = {
+            priority: ThreadPoolExecutor(THREADS, thread_name_prefix="files-come") for priority in Priority
+        }
         self._turn_at = time.monotonic()  # of the last request for a large repair
         self._receiving: set[Fetch] = set()  # also cancelled ones, until their thread ends
         self._starting = threading.Lock()
@@ -233,7 +235,7 @@ class Fetches:
         fetch.arrival, fetch.objects = arrival, local_parts.large_missing(arrival)
         try:
             self._start(fetch, arrival)
-            touched_at, receiving = arrival.touched_at, {one.root for one in self._receiving.copy()}
+            touched_at, receiving = arrival.touched_at, {other.root for other in self._receiving.copy()}
             try:
                 local_parts.admit(self._store, arrival, self._make_room, self._under_way.copy().keys() - receiving)
             except OSError:
@@ -302,7 +304,7 @@ class Fetches:
         return [*self._receiving.copy(), *self._above(fetch)]
 
     def _above(self, fetch: Fetch) -> list[Fetch]:
-        return [one for one in self._under_way.copy().values() if one.priority > fetch.priority and one.left]
+        return [other for other in self._under_way.copy().values() if other.priority > fetch.priority and other.left]
 
     def _turn(self, fetch: Fetch, arrival: Incoming, is_idle: bool) -> bool:
         """Pauses a repair between its requests, which wastes no bytes, while a normal fetch receives data."""
@@ -312,7 +314,7 @@ class Fetches:
                 raise _Waited
             return False
         if fetch.priority is Priority.REPAIR and fetch.left > CHUNK_BYTES:
-            if now - self._turn_at < TURN_SECONDS and any(now - one.moved_at < ACTIVE_SECONDS for one in above):
+            if now - self._turn_at < TURN_SECONDS and any(now - other.moved_at < ACTIVE_SECONDS for other in above):
                 arrival.touched_at = arrival.written_at = time.time()  # it keeps its parts and its space
                 return False
             self._turn_at = now
@@ -335,4 +337,4 @@ def _listing(fetch: Fetch, sources: Sequence[Address], begun: Incoming | None) -
 def _overlaps(fetch: Fetch, others: Sequence[Fetch]) -> bool:
     """Whether one of the others lacks enough of the same files to be worth a wait."""
     sizes = fetch.arrival.sizes if fetch.arrival is not None else {}
-    return any(sum(sizes[id] for id in fetch.objects & one.objects) >= CHUNK_BYTES for one in others)
+    return any(sum(sizes[id] for id in fetch.objects & other.objects) >= CHUNK_BYTES for other in others)

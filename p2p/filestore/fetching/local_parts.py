@@ -81,14 +81,14 @@ def _search(store: Store, arrival: Incoming) -> Iterator[Source]:
     """The parts of likely earlier versions. Unlike an index, this search is limited by the size of the arrival."""
     budget = SEARCHED_ENTRIES + 2 * len(arrival.tree.entries) + arrival.tree.most_data_bytes // SMALL_BYTES
     arrivals, left = store.arrivals(), budget  # before the trees, in case that one of them finishes meanwhile
-    held = [one for one in store.held() if one.size > CHUNK_BYTES]
-    recent = heapq.nlargest(LIKELY_TREES, held, key=lambda one: one.used_at)
-    similar = heapq.nsmallest(LIKELY_TREES, held, key=lambda one: (abs(one.size - arrival.tree.size), -one.used_at))
-    for one in dict.fromkeys(chain.from_iterable(zip(similar, recent, strict=True))):
-        if (cost := one.files + one.data_bytes // CHUNK_BYTES + one.hole_bytes // HOLE_BYTES_PER_ENTRY) <= left:
+    held = [tree for tree in store.held() if tree.size > CHUNK_BYTES]
+    recent = heapq.nlargest(LIKELY_TREES, held, key=lambda tree: tree.used_at)
+    similar = heapq.nsmallest(LIKELY_TREES, held, key=lambda tree: (abs(tree.size - arrival.tree.size), -tree.used_at))
+    for tree in dict.fromkeys(chain.from_iterable(zip(similar, recent, strict=True))):
+        if (cost := tree.files + tree.data_bytes // CHUNK_BYTES + tree.hole_bytes // HOLE_BYTES_PER_ENTRY) <= left:
             left -= cost
             with suppress(Missing, OSError):
-                parts = Parts(store.tree(one.root))
+                parts = Parts(store.tree(tree.root))
                 yield from ((part, None) for _, part in _large(parts, parts.to_copy()))
     for other in reversed(arrivals):
         if len(other.parts) <= budget:

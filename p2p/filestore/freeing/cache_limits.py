@@ -117,7 +117,9 @@ class CacheLimits:
         verdicts = _Verdicts([entry.root for entry in reversed(unused)], self._needed)
         sizes = dict(self._sizes)  # a tree counts for its most recently used entry
         evict = partial(self._evict, verdicts=verdicts, idle_since=since)
-        return packages + [Deletable(one.used_at, sizes.pop(one.root, NOTHING), partial(evict, one)) for one in unused]
+        return packages + [
+            Deletable(tree.used_at, sizes.pop(tree.root, NOTHING), partial(evict, tree)) for tree in unused
+        ]
 
     def _measure_trees(self, roots: list[str]) -> None:
         if roots == list(self._sizes):
@@ -157,7 +159,7 @@ class _Verdicts:
             page, self._waiting = self._waiting[:ASK_AT_ONCE], self._waiting[ASK_AT_ONCE:]
             try:
                 needed = self._ask(page)
-                self._is_needed |= {one: one in needed for one in page}
+                self._is_needed |= {digest: digest in needed for digest in page}
             except NO_LEADER as error:
                 self._failure = error
         return self._is_needed[root]

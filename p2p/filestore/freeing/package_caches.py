@@ -67,14 +67,16 @@ class PackageCaches:
         use that of an uploaded script."""
         deleted = False
         for cache in self._of_jobs:
-            old = [one for one in cache.glob(SCRIPT_ENVIRONMENTS) if _age(one) >= idle_seconds]
-            if not old or any(one.parent.is_symlink() for one in old):
+            old = [environment for environment in cache.glob(SCRIPT_ENVIRONMENTS) if _age(environment) >= idle_seconds]
+            if not old or any(environment.parent.is_symlink() for environment in old):
                 continue
             with _locked(cache / UV_LOCK) as is_idle:
                 mentioned = _mentions(f"{cache.name}/environments-v")
-                for one in old:
-                    if one.name.encode() not in mentioned and (is_idle or _age(one) >= STARTING_SECONDS):
-                        shutil.rmtree(one, ignore_errors=True)
+                for environment in old:
+                    if environment.name.encode() not in mentioned and (
+                        is_idle or _age(environment) >= STARTING_SECONDS
+                    ):
+                        shutil.rmtree(environment, ignore_errors=True)
                         deleted = True
         return deleted
 
@@ -117,7 +119,7 @@ def _mentions(*texts: str) -> bytes:
     for process in Path("/proc").glob("[0-9]*"):
         for name in ("cmdline", "environ"):
             with suppress(OSError):
-                found += [one for one in (process / name).read_bytes().split(b"\0") if any(map(one.count, wanted))]
+                found += [word for word in (process / name).read_bytes().split(b"\0") if any(map(word.count, wanted))]
     return b"\0".join(found)
 
 

@@ -51,7 +51,9 @@ class Handover:
 
     def _environments(self) -> list[CacheEntry]:
         store = self._files.store
-        entries = (one for one in store.cached.by_id().values() if one.is_environment and store.has(one.root))
+        entries = (
+            cached for cached in store.cached.by_id().values() if cached.is_environment and store.has(cached.root)
+        )
         return sorted(entries, key=lambda entry: -entry.used_at)[:MOST_ENVIRONMENTS]
 
     async def _offer(self, entry: CacheEntry, fleet: Fleet) -> None:

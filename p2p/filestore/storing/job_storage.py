@@ -65,7 +65,9 @@ def prepare(
     if project is None and not private:
         return storage
     if storage is None or not _suits(storage, private, user):
-        around = min(filter(data_dir.is_relative_to, filter(None, [project, *private])), key=lambda one: len(one.parts))
+        around = min(
+            filter(data_dir.is_relative_to, filter(None, [project, *private])), key=lambda folder: len(folder.parts)
+        )
         places = [place for place in _places(around, key, env, user) if project_around(place.parent, env) is None]
         if project is None and user is None:  # the disk that was chosen for the jobs matters more
             places = [place for place in places if _device(place) == _device(data_dir)]

@@ -161,7 +161,7 @@ class ObjectFiles:
     def listing(self, after: str = "") -> Iterator[tuple[str, int]]:
         """Yields (id, size) for the objects after `after`, in order of id."""
         packed = sorted((id, place.length) for id, place in self._packed.copy().items() if id > after)
-        return (next(same) for _, same in groupby(merge(packed, self._list_loose(after)), lambda one: one[0]))
+        return (next(same) for _, same in groupby(merge(packed, self._list_loose(after)), lambda listed: listed[0]))
 
     def _list_loose(self, after: str) -> Iterator[tuple[str, int]]:
         for prefix in sorted(entry.name for entry in os.scandir(self._loose)):

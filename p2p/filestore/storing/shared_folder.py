@@ -178,7 +178,7 @@ class SharedFolders:
         self._check({entry.object for path, entry in wanted.items() if entry and entry.size and path not in same})
         for path in sorted(now.keys() - wanted.keys(), reverse=True):
             delete(_at(folder, path))
-        for path, entry in sorted(wanted.items(), key=lambda one: one[0]):
+        for path, entry in sorted(wanted.items(), key=lambda pair: pair[0]):
             if path not in same:
                 self._put(entry, _at(folder, path))
         for path in sorted((path for path, entry in wanted.items() if entry is None), reverse=True):

@@ -780,7 +780,7 @@ class Store:
     def _abandon(self, before: float) -> None:
         for entry in list(os.scandir(self._incoming)):
             with suppress(FileNotFoundError):  # it has just become complete
-                newest = max(one.stat().st_mtime for one in (entry, *os.scandir(entry.path)))
+                newest = max(child.stat().st_mtime for child in (entry, *os.scandir(entry.path)))
                 with self._lock:
                     arrival = self._arrivals.get(entry.name)
                     if arrival is not None and (arrival.is_busy or arrival.touched_at >= before):

@@ -94,7 +94,9 @@ class Deposits:
     def _of(self, node: str) -> _Sender:
         now = time.monotonic()
         if node not in self._senders:
-            self._senders = {name: one for name, one in self._senders.items() if now - one.used_at < IDLE_SECONDS}
+            self._senders = {
+                name: sender for name, sender in self._senders.items() if now - sender.used_at < IDLE_SECONDS
+            }
         sender = self._senders.setdefault(node, _Sender())
         sender.used_at = now
         return sender

@@ -127,7 +127,9 @@ class Comparison:
             seconds = report.timeouts[own] if own else kind.timeout_seconds
             if seconds == in_force or not (own or may_lead):
                 continue
-            variable = own or next((one for one in variables if one in self.leader.timeouts), variables[0])
+            variable = own or next(
+                (candidate for candidate in variables if candidate in self.leader.timeouts), variables[0]
+            )
             stated = f"{variable} is {value_of(seconds if own else None).shown}"
             actual = f"the timeout of {name} is {value_of(in_force).shown}"
             if self.applied_ms is not None:
@@ -155,20 +157,22 @@ class Comparison:
                 VOTERS_DIFFER.name, text, "Run `scripts/setup examples` on the voters that lack it, and restart them"
             )
 
-    def _changes(self, one: Outline, other: Outline, where: str) -> str:
-        key = (one.digest, other.digest, where)
+    def _changes(self, first: Outline, other: Outline, where: str) -> str:
+        key = (first.digest, other.digest, where)
         if key not in self._described:
-            self._described[key] = _describe(one, other, where)
+            self._described[key] = _describe(first, other, where)
         return self._described[key]
 
 
-def _describe(one: Outline, other: Outline, where: str) -> str:
+def _describe(first: Outline, other: Outline, where: str) -> str:
     """The first values in which two files differ, or "". `where` says where `other` is."""
-    if one.digest == other.digest:
+    if first.digest == other.digest:
         return ""
-    if one.values is None or other.values is None:
+    if first.values is None or other.values is None:
         return "it is too large to list the differences"
-    pairs = {name: (one.values.get(name, UNSET), other.values.get(name, UNSET)) for name in one.values | other.values}
+    pairs = {
+        name: (first.values.get(name, UNSET), other.values.get(name, UNSET)) for name in first.values | other.values
+    }
     names = sorted(name for name, pair in pairs.items() if differ(*pair))
     added_or_removed = tuple(f"{name}." for name in names if any(value.digest == DEFINED for value in pairs[name]))
     return few(
@@ -176,10 +180,12 @@ def _describe(one: Outline, other: Outline, where: str) -> str:
     )
 
 
-def _contrast(name: str, one: Value, other: Value, where: str) -> str:
-    if one.shown == other.shown or (None in (one.shown, other.shown) and UNSET.shown not in (one.shown, other.shown)):
+def _contrast(name: str, first: Value, other: Value, where: str) -> str:
+    if first.shown == other.shown or (
+        None in (first.shown, other.shown) and UNSET.shown not in (first.shown, other.shown)
+    ):
         return f"{name} differs from its value {where}"
-    return f"{name} is {one.shown or 'set'} ({other.shown or 'set'} {where})"
+    return f"{name} is {first.shown or 'set'} ({other.shown or 'set'} {where})"
 
 
 def listed(causes: Mapping[Cause, list[str]]) -> list[Difference]:

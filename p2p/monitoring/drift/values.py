@@ -43,9 +43,9 @@ class Outline(BaseModel):
     values: dict[str, Value] | None = Field(max_length=MAX_VALUES)  # None: there are too many
 
 
-def differ(one: Value, other: Value) -> bool:
+def differ(first: Value, other: Value) -> bool:
     """Two defaults never differ, even if a release has changed the default."""
-    return one.digest != other.digest and not (one.is_default and other.is_default)
+    return first.digest != other.digest and not (first.is_default and other.is_default)
 
 
 def value_of(value: Any, *, is_secret: bool = False, is_default: bool = False) -> Value:

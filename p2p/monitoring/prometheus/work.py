@@ -27,8 +27,8 @@ def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
     counts, totals = reader.counts_by_kind(), reader.totals()
     known = {kind for _, kind, _ in counts} | {kind for kind, _ in totals}
     for kind in sorted(known):  # export zeros, so that a missing series means an error
-        for each in JobState:
-            page.add("p2p_jobs", 0, str(each), kinds(kind))
+        for job_state in JobState:
+            page.add("p2p_jobs", 0, str(job_state), kinds(kind))
         for event in EVENTS:
             page.add("p2p_job_events_total", totals.get((kind, event), 0), kinds(kind), event)
     for state, kind, n in counts:

@@ -95,7 +95,7 @@ def gpu_rows(
             "why": gpu.why,
             "jobs": held,
             "strangers": strangers[:MAX_HOLDERS],
-            "occupants": [_occupant(one) for one in occupants.get(gpu.uuid, ())[:MAX_HOLDERS]],
+            "occupants": [_occupant(occupant) for occupant in occupants.get(gpu.uuid, ())[:MAX_HOLDERS]],
         }
 
     return [row(place, gpu) for place, gpu in enumerate(reading.gpus)]
@@ -151,5 +151,5 @@ def _state(gpu: Gpu, held: Sequence[HoldingJob], strangers: Sequence[Stranger], 
         return "allocated"
     if not gpu.healthy:
         return "unhealthy"
-    theirs = sum(one["memory_mb"] or 0 for one in strangers)
+    theirs = sum(occupant["memory_mb"] or 0 for occupant in strangers)
     return "stranger" if is_occupied or theirs > gpu.memory_mb * SLIGHT_SHARE else "free"

@@ -60,7 +60,7 @@ def cover(
         _create(path, is_folder=True)
     waiting = _build(inside, {path: to for path, to in links.items() if not closed.keys().isdisjoint(_parents(path))})
     for path in closed:  # the inner ones come first
-        below = {one for one in waiting if one.startswith(f"{path}/")}
+        below = {other for other in waiting if other.startswith(f"{path}/")}
         waiting -= below
         _show(below)
         _bind_if_reachable(SCRATCH + path, path)

@@ -33,7 +33,7 @@ _syscall.restype = ctypes.c_long
 
 def call(name: str, *arguments: int | bytes) -> int:
     """Bytes are passed by address. Raises OSError."""
-    words = [one if isinstance(one, bytes) else ctypes.c_long(one) for one in arguments]
+    words = [argument if isinstance(argument, bytes) else ctypes.c_long(argument) for argument in arguments]
     result: int = _syscall(NUMBERS[name], *words)
     if result < 0:
         code = ctypes.get_errno()

@@ -30,7 +30,7 @@ def apply(policy: Policy, streams: Sequence[int] = (1, 2)) -> None:
     if private := policy.get("private"):
         hides_groups = namespaces.has_one_group()
         # An earlier job may have left a link at a path that will be covered.
-        own = [os.path.realpath(one) for one in own if not one.startswith(tuple(f"{place}/" for place in private))]
+        own = [os.path.realpath(path) for path in own if not path.startswith(tuple(f"{place}/" for place in private))]
         own += [place for place in private if place != TERMINALS]
         private_mounts.make(private, policy.get("read_only", ()))
         private_mounts.adopt(policy.get("adopted", ()), policy.get("account", ""))
@@ -80,7 +80,7 @@ def _hide(policy: Policy, own: Sequence[str]) -> None:
     read = [*policy.get("read", ()), *map(os.path.realpath, policy.get("sockets", ()))]
     write, links = [*policy.get("write", ()), *own], policy.get("links", {})
     if policy.get("has_own_root"):
-        for device in (os.path.realpath(one) for one in policy.get("devices", ()) if one != _NEW_TERMINAL):
+        for device in (os.path.realpath(path) for path in policy.get("devices", ()) if path != _NEW_TERMINAL):
             (read if device.startswith("/dev/") else write).append(device)  # no mount makes a device read-only
         links = {**links, _NEW_TERMINAL: "pts/ptmx"}
         hiding.replace_root(read, write, links, shows_later_mounts=policy.get("shows_later_mounts", False))

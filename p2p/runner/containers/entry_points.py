@@ -77,7 +77,7 @@ def _read(file: str, cwd: str) -> str:
 def environment_behind(main: int, given: Mapping[str, str]) -> dict[str, str]:
     """The variables of the first process from `main` down that is no launcher or shell, and so has what the entry point
     has activated. They are the `given` ones if that process hides them."""
-    newest = {one.parent: one.pid for one, _ in sorted(process_tree.members({main: True}), key=lambda m: m[0].start)}
+    newest = {stat.parent: stat.pid for stat, _ in sorted(process_tree.members({main: True}), key=lambda m: m[0].start)}
     pid, found = main, dict(given)
     while True:
         with suppress(OSError):

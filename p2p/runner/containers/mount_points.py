@@ -25,9 +25,9 @@ def inner(mounts: Sequence[Sequence[str]], folder: str) -> Iterator[tuple[str, P
     """The source of each mount whose mount point is in the job's folder, and that point on the host."""
     own = [(source, target) for source, target in mounts if source.startswith(f"{folder}/")]
     for source, target in mounts:
-        outer = [one for one in own if target.startswith(f"{one[1]}/")]
+        outer = [mount for mount in own if target.startswith(f"{mount[1]}/")]
         if outer:
-            top, at = max(outer, key=lambda one: len(one[1]))
+            top, at = max(outer, key=lambda mount: len(mount[1]))
             yield source, Path(top + target[len(at) :])
 
 

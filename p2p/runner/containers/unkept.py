@@ -32,7 +32,7 @@ def report(tops: Collection[str], kept: Collection[str], since_ns: int, *, rescu
     that stands for ``/``, and gets the files that belong to the program."""
     found: dict[str, dict[str, int]] = {"lost": {}, "rescued": {}}
     with suppress(OSError):
-        for path, size in sorted(_written(tops, {*kept, *mount_points()}, since_ns), key=lambda one: -one[1]):
+        for path, size in sorted(_written(tops, {*kept, *mount_points()}, since_ns), key=lambda pair: -pair[1]):
             is_rescued = bool(rescue) and path.split("/")[1] not in SYSTEM and _copy(path, Path(rescue))
             if len(sizes := found["rescued" if is_rescued else "lost"]) < MOST_LISTED:
                 sizes[path] = size

@@ -62,12 +62,12 @@ class Group:
         """Moves a process and its descendants into the group. Blocks for 0.1 to 16 ms. Raises ``OSError``."""
         waiting = [pid]
         while waiting:
-            one = waiting.pop()
+            descendant = waiting.pop()
             try:
-                _write(self._path / "cgroup.procs", str(one))
+                _write(self._path / "cgroup.procs", str(descendant))
             except ProcessLookupError:
                 continue  # it has exited, and its children are strays
-            waiting += [child for child in _children(one) if not self._has(child)]
+            waiting += [child for child in _children(descendant) if not self._has(child)]
         self.holds = True
 
     def kills(self) -> Kills:

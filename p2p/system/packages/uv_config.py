@@ -47,8 +47,8 @@ class Config(NamedTuple):
 
     def _indexes(self) -> list[tuple[str, bool]]:
         listed = self.settings.get("index")
-        tables = [one for one in listed if isinstance(one, dict)] if isinstance(listed, list) else []
-        found = [(str(one.get("url", "")), bool(one.get("default"))) for one in tables]
+        tables = [table for table in listed if isinstance(table, dict)] if isinstance(listed, list) else []
+        found = [(str(table.get("url", "")), bool(table.get("default"))) for table in tables]
         for name in ("default-index", "index-url", "extra-index-url", "index"):
             urls = _words(self.settings.get(name))
             found += [(re.sub(r"^[\w.-]+=", "", url), name in ("default-index", "index-url")) for url in urls]
@@ -57,7 +57,7 @@ class Config(NamedTuple):
 
 def _words(value: object) -> list[str]:
     if isinstance(value, list):
-        return [one for one in value if isinstance(one, str)]
+        return [word for word in value if isinstance(word, str)]
     return value.split() if isinstance(value, str) else []
 
 
@@ -84,7 +84,7 @@ def of_project(
     is_read = not is_on(env.get("UV_NO_CONFIG")) and not env.get("UV_CONFIG_FILE")
     paths = [posixpath.join(up, name) for up in folders_up(folder) for name in ("uv.toml", "pyproject.toml") if is_read]
     found = [_parse(path, load(path)) for path in paths]
-    found = [one for one in found if one.settings.keys() - {"sources"}][:1]
+    found = [config for config in found if config.settings.keys() - {"sources"}][:1]
     for package in packages:
         path = posixpath.normpath(posixpath.join(folder, package, "pyproject.toml"))
         if sources := _parse(path, load(path)).settings.get("sources"):

@@ -129,10 +129,12 @@ class Changes:
 
     def _becomes_empty(self, path: bytes) -> bool:
         """Whether a folder disappears together with the paths in `delete`."""
-        below = [path + b"/" + os.fsencode(one.name) for one in local_path(self._folder, path).iterdir()]
+        below = [path + b"/" + os.fsencode(child.name) for child in local_path(self._folder, path).iterdir()]
         if not below:
             return path in self.delete
-        return all(self._becomes_empty(one) if self._is_real_folder(one) else one in self.delete for one in below)
+        return all(
+            self._becomes_empty(child) if self._is_real_folder(child) else child in self.delete for child in below
+        )
 
 
 def _essence(entry: Entry) -> tuple[int, int, bytes]:

@@ -288,14 +288,16 @@ class _Landing:
 
     def _is_in_the_way(self, path: bytes) -> bool:
         placed, folders = self._layout.placed, self._layout.folders
-        return path in folders or any(one in placed and one not in folders for one in (path, *parents(path)))
+        return path in folders or any(
+            ancestor in placed and ancestor not in folders for ancestor in (path, *parents(path))
+        )
 
     def _delete(self, paths: set[bytes]) -> None:
         """Also removes the folders that become empty."""
         for path in paths:
             if not stat.S_ISDIR(self._log.written.pop(path).entry.mode):
                 local_path(self._wanted.into, path).unlink(missing_ok=True)
-        emptied = {one for path in paths for one in (path, *parents(path))} - self._layout.folders
+        emptied = {ancestor for path in paths for ancestor in (path, *parents(path))} - self._layout.folders
         for path in sorted(emptied, reverse=True):
             with suppress(OSError):
                 local_path(self._wanted.into, path).rmdir()

@@ -58,7 +58,7 @@ class Names:
         self._taken: set[str] = set()
         self._earlier: dict[tuple[bytes, bytes], bytes] = {}  # by local folder and original name
         self._reserved: set[str] = set()
-        self._fetched = {_folded(one): one for path in fetched for one in (path, *parents(path))}
+        self._fetched = {_folded(ancestor): ancestor for path in fetched for ancestor in (path, *parents(path))}
 
     def keep(self, uploaded: Iterable[bytes], deleted: Collection[bytes], originals: Mapping[bytes, bytes]) -> None:
         """Gives the `uploaded` files and folders the local paths that they came from. No other path gets one of these

@@ -153,7 +153,7 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
     is_session = bool(record.get("interactive") and parts) and outcome.is_over(record)
     skips_end = bool(taken and parts) and not (snapshot["final"] or is_apart or is_running or is_session)
     if skips_end:
-        parts = {rank: part for rank, part in parts.items() if all(rank != one.rank for one in taken)}
+        parts = {rank: part for rank, part in parts.items() if all(rank != taken_part.rank for taken_part in taken)}
     taken = [part for part in taken if part.rank not in parts]
     # A component is stopped when its job ends, and its result is what it has left then.
     is_last = (attempt == record["attempt"] or not record.get("started_at")) and (snapshot["final"] or not taken)
@@ -178,7 +178,7 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
 
 def snapshot_of(record: AnyRecord, attempt: int | None) -> JobSnapshot | None:
     """The last snapshot of this earlier attempt if it is kept, or else the job's newest."""
-    earlier = (one for one in record.get("earlier_snapshots", ()) if one["attempt"] == attempt)
+    earlier = (snapshot for snapshot in record.get("earlier_snapshots", ()) if snapshot["attempt"] == attempt)
     return next(earlier, record.get("snapshot"))
 
 
@@ -230,7 +230,8 @@ class Nothing(NamedTuple):
         output_paths = tuple(record.get("output_paths") or ())
         is_stopped = bool(record.get("stopped_early"))
         dropped = next(
-            (one["reason"] for one in record.get("dropped_snapshots", ()) if one["attempt"] == attempt), None
+            (snapshot["reason"] for snapshot in record.get("dropped_snapshots", ()) if snapshot["attempt"] == attempt),
+            None,
         )
         deleted = record.get("files_deleted")
         return cls(record["id"], record["state"], has_left, output_paths, deleted, is_stopped, dropped)
@@ -287,8 +288,8 @@ def differing(landed: Landed) -> str:
 
 def conflicts(found: Sequence[Conflict]) -> str:
     """A warning about the paths at which the members of a gang have written different things."""
-    paths = named(list(dict.fromkeys(os.fsdecode(one.path) for one in found)))
-    kept = named([os.fsdecode(one.kept_at) for one in found])
+    paths = named(list(dict.fromkeys(os.fsdecode(conflict.path) for conflict in found)))
+    kept = named([os.fsdecode(conflict.kept_at) for conflict in found])
     return f"ranks wrote different versions of {paths}; the lowest rank's is at that path, the others at {kept}"
 
 

@@ -49,4 +49,6 @@ class Selection:
     def unmatched(self) -> list[tuple[str, str]]:
         """("include" or "exclude", pattern) for each pattern that has matched no path so far."""
         kinds = (("include", self._include), ("exclude", self._exclude))
-        return [(kind, one) for kind, patterns in kinds for one in patterns.given if one not in patterns.used]
+        return [
+            (kind, pattern) for kind, patterns in kinds for pattern in patterns.given if pattern not in patterns.used
+        ]

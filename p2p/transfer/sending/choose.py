@@ -161,7 +161,7 @@ class _Choice:
         folders, max_entries = 0, self._entries + MAX_UNLISTED_ENTRIES
         skipped: list[str] = []
         while self._unlisted:
-            unlisted, self._unlisted = sorted(self._unlisted, key=lambda one: one[0].path), []
+            unlisted, self._unlisted = sorted(self._unlisted, key=lambda pair: pair[0].path), []
             asked = [Ignored(folder.path, None, repository) for folder, repository in unlisted[:MAX_ASKED]]
             for (folder, _), rule in zip(unlisted, chain(self._rules_of(asked), repeat(None)), strict=False):
                 is_within_limits = folders < MAX_UNLISTED_FOLDERS and self._entries < max_entries
@@ -216,16 +216,16 @@ class _Choice:
 
     def _rules_of(self, paths: list[Ignored]) -> list[str | None]:
         """The rule that ignores each path; None if git does not ignore it."""
-        rules = {one.path: one.rule for one in paths}
-        for repository in {one.repository for one in paths if one.rule is None}:
-            asked = [one.path for one in paths if one.rule is None and one.repository == repository]
+        rules = {omitted.path: omitted.rule for omitted in paths}
+        for repository in {omitted.repository for omitted in paths if omitted.rule is None}:
+            asked = [omitted.path for omitted in paths if omitted.rule is None and omitted.repository == repository]
             try:
                 found = git.rules(self._top / repository, [path[len(repository) :] for path in asked], self._top)
             except git.GitFails as error:
                 self._note(f"empty folders may be missing, because git cannot check its ignore rules ({error})")
                 found = [UNKNOWN] * len(asked)
             rules.update(zip(asked, found, strict=True))
-        return [rules[one.path] for one in paths]
+        return [rules[omitted.path] for omitted in paths]
 
     def _rules_above(self, checkout: Path) -> _Rules:
         """The ignore files between the checkout and the folder."""
@@ -272,20 +272,20 @@ class _Choice:
                 elif not folder.is_ignored:
                     self._chosen.never_sent.append(path + name + "/" * is_folder)
                 continue
-            one = path + name
-            own = folder.level.says(one, name, is_folder=is_folder) if folder.level is not None else None
+            child_path = path + name
+            own = folder.level.says(child_path, name, is_folder=is_folder) if folder.level is not None else None
             if own is False and not is_folder:
-                self._chosen.included.add(os.fsencode(one))
+                self._chosen.included.add(os.fsencode(child_path))
             elif own is None and folder.own is False and not is_folder:
-                self._chosen.included_by_folder.add(os.fsencode(one))
+                self._chosen.included_by_folder.add(os.fsencode(child_path))
             own = folder.own if own is None else own
-            takes = own is False or (own is None and folder.judge.takes(one, name, is_folder=is_folder))
+            takes = own is False or (own is None and folder.judge.takes(child_path, name, is_folder=is_folder))
             if self._is_archived and own is None and not takes:
                 takes = is_folder or not credentials.is_dotenv(os.fsencode(name))
             if is_folder:
                 inner += self._inner(folder, name, own, takes=takes)
             elif takes:
-                self._take(one, entry)
+                self._take(child_path, entry)
             elif not folder.is_ignored:
                 self._add_ignored(folder, name, own, is_folder=False)
         return inner

@@ -102,10 +102,16 @@ class NotSent:
     def others(self, *, with_leftovers: bool = False) -> list[str]:
         """The ignored patterns that are neither `large` nor caches, with files before folders. `with_leftovers` adds
         logs and the files of editors."""
-        large = {one.pattern for one in self.large()}
-        found = [one.pattern for one in self._unintended if one.pattern not in large and not self._is_cache(one)]
+        large = {omission.pattern for omission in self.large()}
+        found = [
+            omission.pattern
+            for omission in self._unintended
+            if omission.pattern not in large and not self._is_cache(omission)
+        ]
         if with_leftovers:
-            rest = (one.pattern for one in self._unintended if _CACHES.isdisjoint(one.pattern.split("/")))
+            rest = (
+                omission.pattern for omission in self._unintended if _CACHES.isdisjoint(omission.pattern.split("/"))
+            )
             found += [pattern for pattern in rest if pattern not in large and _is_leftover(pattern)]
         return sorted(found, key=lambda pattern: pattern.endswith("/"))
 
@@ -124,8 +130,12 @@ class NotSent:
             if omitted.pattern not in self._measured:
                 self._measured[omitted.pattern] = self._measure(omitted, deadline)
         found = [self._measured[omitted.pattern] for omitted in self._unintended]
-        large = [one for one in found if one.size >= LARGE_BYTES or (not one.is_complete and one.files >= 1_000)]
-        return sorted(large, key=lambda one: (one.is_complete, -one.size))
+        large = [
+            omission
+            for omission in found
+            if omission.size >= LARGE_BYTES or (not omission.is_complete and omission.files >= 1_000)
+        ]
+        return sorted(large, key=lambda omission: (omission.is_complete, -omission.size))
 
     def _measure(self, omitted: Omitted, deadline: float) -> Large:
         waiting = [path.rstrip("/") for path in omitted.paths]
@@ -152,7 +162,7 @@ class NotSent:
         """The large ignored files and the pointers, with how to include them; empty if there are none."""
         parts = []
         if large := self.large():
-            named = first_of([self._describe(one) for one in large])
+            named = first_of([self._describe(omission) for omission in large])
             parts.append(f"ignored and not sent: {named} (to send, add {as_line(large[0].pattern)} to {OWN})")
         if self.pointers:
             parts.append(f"Git LFS pointers without their content: {first_of(self.pointers)} (run git lfs pull)")

@@ -82,8 +82,10 @@ class Collector:
         """The patterns, those nearest to the top first. `rules_of` looks up the rule of each path."""
         groups = sorted(self._groups.values(), key=lambda group: _order(group.base))[:MAX_PATTERNS]
         for group in groups:
-            group.samples.sort(key=lambda one: one.path)
-        asked = [one for group in groups for one in group.samples[: MAX_LISTED if group.extension else MAX_PATTERNS]]
+            group.samples.sort(key=lambda sample: sample.path)
+        asked = [
+            sample for group in groups for sample in group.samples[: MAX_LISTED if group.extension else MAX_PATTERNS]
+        ]
         rules = dict(zip(asked, rules_of(asked), strict=True))
         found = [omitted for group in groups for omitted in _patterns(group, rules)]
         return sorted(found, key=lambda omitted: _order(omitted.pattern))[:MAX_PATTERNS]
@@ -92,9 +94,11 @@ class Collector:
 def _patterns(group: _Group, rules: dict[Ignored, str]) -> Iterator[Omitted]:
     rule = rules[group.samples[0]]
     if (pattern := group.pattern(rule)) is not None:
-        yield Omitted(pattern, rule, [one.path for one in group.samples], group.total)
+        yield Omitted(pattern, rule, [sample.path for sample in group.samples], group.total)
     else:
-        yield from (Omitted(one.path, rules[one], [one.path], 1) for one in group.samples if one in rules)
+        yield from (
+            Omitted(sample.path, rules[sample], [sample.path], 1) for sample in group.samples if sample in rules
+        )
 
 
 def _order(path: str) -> tuple[int, str]:

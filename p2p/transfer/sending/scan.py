@@ -146,7 +146,7 @@ def scan(
         raise _all_of(problems)
     if large:
         with ThreadPoolExecutor(THREADS, thread_name_prefix="hash") as pool:
-            for found, status in pool.map(lambda one: _read(*one), large):
+            for found, status in pool.map(lambda file: _read(*file), large):
                 has_read(found, status)
     if problems and not lenient:
         raise _all_of(problems)

@@ -101,7 +101,7 @@ def upload(
         try:
             with measuring(link, parts, missing) if is_measured else nullcontext():
                 _spread(link, send, list(batches(parts, missing, size=BATCH_BYTES, spans=BATCH_SPANS)))
-            missing = lacks(answers[-1]) if all(one["missing"] for one in answers) else []
+            missing = lacks(answers[-1]) if all(reply["missing"] for reply in answers) else []
         except LinkBroken as error:
             problem = error
             copies_query = ""  # the next node may run an older release

@@ -195,7 +195,11 @@ def _step_outputs(top: Path, chosen: Chosen, steps: Sequence[Mapping[str, Any]])
             raw
             for path, raw in paths.items()
             if path == output
-            or (contains(output, path) and _is_result(top, path) and not any(contains(one, path) for one in inputs))
+            or (
+                contains(output, path)
+                and _is_result(top, path)
+                and not any(contains(input_path, path) for input_path in inputs)
+            )
         ]
         if own:
             found[output + "/" * (top / output).is_dir()] = own

@@ -29,7 +29,7 @@ def temporary_prefix() -> str:
 
 def caches(homes: Path, in_use: Callable[[], Collection[str | None]]) -> list[Deletable]:
     """They are evicted like the node's other caches, while their user has no job here."""
-    of_other_boots = (one for one in homes.glob(f"{TEMPORARY}*") if not one.name.startswith(temporary_prefix()))
+    of_other_boots = (home for home in homes.glob(f"{TEMPORARY}*") if not home.name.startswith(temporary_prefix()))
     for left in (*homes.glob(f"{DELETED}*"), *of_other_boots):
         delete(left)
     found = (cache for cache in homes.glob(f"[!.]*/{CACHE}") if not cache.is_symlink())
@@ -49,11 +49,11 @@ def too_large(homes: Path) -> list[str]:
     """A message for each home that takes much of the disk. It has no exact size, because a change is gossiped."""
     with suppress(OSError):
         limit = int(disk_space.usage(homes).total * LARGE_SHARE)
-        large = (one for one in sorted(homes.iterdir()) if measure_folder(one)[1].bytes > limit)
+        large = (home for home in sorted(homes.iterdir()) if measure_folder(home)[1].bytes > limit)
         return [
-            f"a member's /tmp, {one}, takes more than {size_text(limit)}, and is emptied only after a reboot"
-            if one.name.startswith(TEMPORARY)
-            else f"the home {one} takes more than {size_text(limit)}, and only its {CACHE} is limited"
-            for one in large
+            f"a member's /tmp, {home}, takes more than {size_text(limit)}, and is emptied only after a reboot"
+            if home.name.startswith(TEMPORARY)
+            else f"the home {home} takes more than {size_text(limit)}, and only its {CACHE} is limited"
+            for home in large
         ]
     return []

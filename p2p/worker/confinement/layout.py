@@ -54,7 +54,7 @@ def remote_mounts() -> list[str]:
 
 def disks() -> list[str]:
     with suppress(OSError):
-        return [one.mountpoint for one in psutil.disk_partitions() if os.path.isdir(one.mountpoint)]  # noqa: PTH112
+        return [partition.mountpoint for partition in psutil.disk_partitions() if os.path.isdir(partition.mountpoint)]  # noqa: PTH112
     return []
 
 
@@ -64,7 +64,7 @@ def automounts() -> list[str]:
 
 def _mounts() -> list[tuple[str, str]]:
     with suppress(OSError):
-        return [(one.mountpoint, one.fstype) for one in psutil.disk_partitions(all=True)]
+        return [(partition.mountpoint, partition.fstype) for partition in psutil.disk_partitions(all=True)]
     return []
 
 
@@ -79,7 +79,7 @@ def ssh_includes() -> list[str]:
     """ssh rejects these files if they seem to belong to ``nobody``, as root's do in a user namespace."""
     found = [SSH_CONFIG]
     for file in found:
-        found += [one for one in dict.fromkeys(_included_by(file)) if one not in found]
+        found += [included for included in dict.fromkeys(_included_by(file)) if included not in found]
     return [str(file) for file in found[1:]]
 
 
@@ -87,4 +87,4 @@ def _included_by(file: Path) -> Iterator[Path]:
     with suppress(OSError):
         for words in _INCLUDE.findall(file.read_text(errors="replace")):
             for pattern in (SSH_CONFIG.parent / word.strip('"') for word in words.split()):
-                yield from (Path(one).resolve() for one in glob.glob(str(pattern)) if Path(one).is_file())  # noqa: PTH207
+                yield from (Path(match).resolve() for match in glob.glob(str(pattern)) if Path(match).is_file())  # noqa: PTH207

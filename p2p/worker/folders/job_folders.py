@@ -174,7 +174,7 @@ def delete_attempts(root: Path, may_go: Callable[[str, int], bool]) -> int:
 
 
 def _own_bytes(folder: Path) -> int:
-    return sum(min(one.st_size, one.st_blocks * 512) for one in _statuses(folder) if one.st_nlink == 1)
+    return sum(min(status.st_size, status.st_blocks * 512) for status in _statuses(folder) if status.st_nlink == 1)
 
 
 def _delete(folder: Path) -> None:

@@ -126,8 +126,8 @@ def _add(found: list[_Use], use: _Use, cell: float) -> None:
         found.append(use)
 
 
-def _unite(one: _Use, other: _Use, *, jobs: int) -> None:
-    (bar, ms), (other_bar, other_ms) = one, other
+def _unite(first: _Use, other: _Use, *, jobs: int) -> None:
+    (bar, ms), (other_bar, other_ms) = first, other
     bar["ended"] = max(bar["ended"], other_bar["ended"])
     bar["jobs"] += jobs
     for name in ms:

@@ -73,7 +73,7 @@ def name_of(gpu: Gpu) -> str:
 
 def in_words(gpu: Gpu, occupants: Sequence[Occupant]) -> str:
     """``GPU 0 is used by python (user ann, pid 4711, 78000 MB)``"""
-    return f"{name_of(gpu)} is used by {first_of([str(one) for one in occupants])}"
+    return f"{name_of(gpu)} is used by {first_of([str(occupant) for occupant in occupants])}"
 
 
 def _plain(text: str) -> str:

@@ -129,7 +129,7 @@ class GpuSampler:
             asked = [self._sampler, self._prober] if probe and self._prober.thread.is_alive() else [self._sampler]
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._deadline):
-                    await asyncio.gather(*(asyncio.wrap_future(one.request()) for one in asked))
+                    await asyncio.gather(*(asyncio.wrap_future(asker.request()) for asker in asked))
         return self.reading
 
     def _is_late(self) -> bool:

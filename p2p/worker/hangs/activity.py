@@ -108,8 +108,8 @@ class Activity:
 
     def _gpu_state(self, gpu: int) -> GpuState:
         readings = [sample.gpus[gpu] for sample in self._silent]
-        percents = [one.percent for one in readings if one.percent is not None]
-        watts = [one.watts for one in readings if one.watts is not None]
+        percents = [reading.percent for reading in readings if reading.percent is not None]
+        watts = [reading.watts for reading in readings if reading.watts is not None]
         limit = readings[-1].limit_watts or self.earlier_watts(gpu)  # a GB10 has none; the lower figure is stricter
         if len(percents) < len(readings):
             return "unknown"

@@ -84,7 +84,7 @@ def has_moved(before: Probe, after: Probe) -> bool:
     for pid in before.processes.keys() & after.processes.keys():
         for old, new in zip(before.processes[pid].stacks[:1], after.processes[pid].stacks[:1], strict=False):
             frames = zip(reversed(old.frames), reversed(new.frames), strict=False)
-            if any(one.function == other.function and one.variables != other.variables for one, other in frames):
+            if any(frame.function == other.function and frame.variables != other.variables for frame, other in frames):
                 return True
     return False
 

@@ -57,7 +57,7 @@ class _Case:
         self._threads = {id: thread for id, thread in activity.last.threads.items() if id in probe.waits}
         self.busy = {activity.last.threads[thread].pid for thread in activity.busy}
         self._launchers: set[int] = set()
-        self.drivers = list(self._drivers([pid for pid, one in self._stats.items() if one.parent not in self._stats]))
+        self.drivers = list(self._drivers([pid for pid, stat in self._stats.items() if stat.parent not in self._stats]))
 
     def _drivers(self, pids: list[int]) -> Iterator[int]:
         for pid in filter(self._threads.__contains__, pids):

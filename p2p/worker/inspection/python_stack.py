@@ -81,7 +81,7 @@ async def of_threads(pid: int, *, with_locals: bool = False) -> tuple[Stack, ...
 
 
 def _frame(frame: dict[str, Any]) -> Frame:
-    variables = tuple((one["name"], one["repr"]) for one in frame["locals"] or ())
+    variables = tuple((variable["name"], variable["repr"]) for variable in frame["locals"] or ())
     return Frame(frame["filename"], frame["name"].rpartition(".")[2], frame["line"], hash(variables))
 
 

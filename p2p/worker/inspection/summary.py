@@ -52,7 +52,7 @@ def _work(living: Sequence[Process], gpus: int, gpu_percent: float | None) -> st
             f"its GPUs are idle, and {busiest} keeps {used} busy, which is typical of a process that only waits for "
             "its GPU or for the other ranks"
         )
-    moved = sum((one.read_bytes_per_second or 0) + (one.written_bytes_per_second or 0) for one in living)
+    moved = sum((process.read_bytes_per_second or 0) + (process.written_bytes_per_second or 0) for process in living)
     words = [used, *([f"{moved / 1e6:.0f} MB/s of disk I/O"] if moved >= 1e6 else [])]
     if gpus and gpu_percent is not None:
         words.append(f"{gpu_percent:.0f} % of its busiest GPU")

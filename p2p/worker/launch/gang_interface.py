@@ -56,12 +56,12 @@ def own_addresses() -> list[str]:
     IPv4 comes first, and the bridges of containers last, because only the first few addresses are tried.
     """
     found = [
-        (one.family == socket.AF_INET6, name.startswith(_LOCAL_BRIDGES), ip_address(one.address))
+        (address.family == socket.AF_INET6, name.startswith(_LOCAL_BRIDGES), ip_address(address.address))
         for name, own in psutil.net_if_addrs().items()
-        for one in own
-        if one.family in (socket.AF_INET, socket.AF_INET6)
+        for address in own
+        if address.family in (socket.AF_INET, socket.AF_INET6)
     ]
-    found.sort(key=lambda one: (one[1], one[0]))
+    found.sort(key=lambda candidate: (candidate[1], candidate[0]))
     return [str(address) for *_, address in found if not address.is_loopback and not address.is_link_local]
 
 
@@ -83,7 +83,7 @@ def _source_address(host: str) -> str | None:
 
 def _interface_with(address: str) -> str | None:
     interfaces = psutil.net_if_addrs().items()
-    return next((name for name, own in interfaces if any(one.address == address for one in own)), None)
+    return next((name for name, own in interfaces if any(assigned.address == address for assigned in own)), None)
 
 
 def _nccl_is_configured() -> bool:

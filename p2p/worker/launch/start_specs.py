@@ -287,9 +287,11 @@ def thread_limits(spec: ClaimedSpec) -> dict[str, str]:
 
 def _source_environment(sources: Mapping[str, Input]) -> dict[str, str]:
     """``P2P_FROM``, and for shell scripts ``P2P_BEST_…`` if exactly one member was chosen as the best."""
-    described = {path: {key: one.get(key) for key in _SOURCE_KEYS if key in one} for path, one in sources.items()}
+    described = {
+        path: {key: source.get(key) for key in _SOURCE_KEYS if key in source} for path, source in sources.items()
+    }
     env = {"P2P_FROM": json.dumps(described)}
-    chosen = {one["member"]: one["params"] for one in sources.values() if "member" in one}
+    chosen = {source["member"]: source["params"] for source in sources.values() if "member" in source}
     if len(chosen) == 1:
         env["P2P_BEST_JOB"], params = chosen.popitem()
         for name, value in params.items():

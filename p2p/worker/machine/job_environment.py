@@ -125,7 +125,7 @@ def _real(path: str | Path) -> str:
 def make_commands(folder: Path, node: Mapping[str, str], data_dir: Path | None = None) -> Path | None:
     """Writes `COMMANDS` into `folder` and returns it. Logs a warning and returns None if that fails. `data_dir` is the
     node's data folder, unless that is the parent of `folder`."""
-    protected = [_real(one) for one in (folder.parent, data_dir) if one is not None]
+    protected = [_real(parent) for parent in (folder.parent, data_dir) if parent is not None]
     path = environment(node)["PATH"]
     system_python = shutil.which("python3", path=path) or str(getattr(sys, "_base_executable", sys.executable))
     own, root = shlex.quote(sys.executable), shlex.quote(str(ROOT))

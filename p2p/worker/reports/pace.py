@@ -41,8 +41,8 @@ class Pace:
     def per_second(self) -> dict[str, float]:
         """For the first few metrics that were measured long enough."""
         rates = [
-            (name, float(f"{(one.step - one.first_step) / (one.until - one.since):.3g}"))
-            for name, one in self._stretches.items()
-            if one.changes > LEAST_CHANGES and one.until - one.since >= LEAST_SECONDS
+            (name, float(f"{(stretch.step - stretch.first_step) / (stretch.until - stretch.since):.3g}"))
+            for name, stretch in self._stretches.items()
+            if stretch.changes > LEAST_CHANGES and stretch.until - stretch.since >= LEAST_SECONDS
         ]
         return dict(sorted(rates)[:MOST_METRICS])

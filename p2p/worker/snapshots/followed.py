@@ -135,7 +135,10 @@ def followed_tree(job: LocalJob, folder: str, files: Files, writing: Collection[
 
 def _inside(job: LocalJob, folder: str, name: bytes, target: bytes) -> bytes:
     """The relative target of a link that stays in the folder, such as an absolute ``latest``. Otherwise empty."""
-    seen = (str(job.cwd).replace(job.directory, one) for one in (os.path.realpath(job.folder), *job.seen_paths()))
+    seen = (
+        str(job.cwd).replace(job.directory, seen_path)
+        for seen_path in (os.path.realpath(job.folder), *job.seen_paths())
+    )
     for start in (*seen, image_layout.program_folder(job.spec) or job.cwd):
         parent = posixpath.dirname((top := os.fsencode(posixpath.join("/", start, folder, ""))) + name)
         if (full := posixpath.normpath(posixpath.join(parent, target))).startswith(top):

@@ -133,7 +133,7 @@ class JobSnapshots:
 
     def is_in_use(self, root: str) -> bool:
         """Whether a job is about to record this tree."""
-        return any(root in one.results or root in one.copies.in_use() for one in self._attempts.values())
+        return any(root in attempt.results or root in attempt.copies.in_use() for attempt in self._attempts.values())
 
     async def _attempt(self, job: LocalJob) -> _Attempt:
         if job.key not in self._attempts:
@@ -262,7 +262,9 @@ class JobSnapshots:
 
     def _name_tenants(self, jobs: Collection[LocalJob]) -> None:
         if (room := self._files.room) is not None:
-            room.tenants = [one.own for one in self._attempts.values() if one.own is not None and not one.job.ended]
+            room.tenants = [
+                attempt.own for attempt in self._attempts.values() if attempt.own is not None and not attempt.job.ended
+            ]
             room.lenders = {job.directory for job in jobs}
             room.jobs_since = min(((job.gpu_use.given_ms or 0) / 1000 for job in jobs), default=time.time())
 

@@ -63,7 +63,9 @@ class SnapshotCopies:
         self.nodes: list[str] = []  # that have the newest copy
         self._made = {saved["root"] for saved in job.spec.checkpoints}
         for snapshot in job.spec.snapshots:
-            self._made.update(root for one in snapshot["members"] if one["rank"] == job.rank for root in one["trees"])
+            self._made.update(
+                root for member in snapshot["members"] if member["rank"] == job.rank for root in member["trees"]
+            )
         self.waits_since = math.inf  # when the oldest snapshot that is not recorded was taken
 
     @property
@@ -81,7 +83,7 @@ class SnapshotCopies:
 
     def in_use(self) -> set[str]:
         """The trees that the journal may be about to name."""
-        return _roots([self._newest, *(one.taken.snapshot for one in self._copied)])
+        return _roots([self._newest, *(copied.taken.snapshot for copied in self._copied)])
 
     async def add(self, taken: Taken, record: Callable[[], Awaitable[None]], *, is_final: bool = False) -> None:
         """Has another node copy a snapshot. Raises Unavailable if none does. For a final snapshot one copy is better
@@ -96,7 +98,11 @@ class SnapshotCopies:
         if _is_flawed(taken) and self.is_unrecorded and not _is_flawed(self._copied[-1].taken):
             await record()
         serial = self._copied[-1].serial + 1 if self._copied else 1
-        others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []
+        others = (
+            [copied for copied in self._copied if copied.taken.period is not taken.period]
+            if self._job.nodes > 1
+            else []
+        )
         self._copied = [*others[1 - OFFERED :], _Copied(serial, taken)]
         self.waits_since = min(self.waits_since, taken.at)
 
@@ -115,8 +121,8 @@ class SnapshotCopies:
     def note_restored(self, large: Mapping[str, int]) -> None:
         """The job starts with these large objects of its newest snapshot."""
         if self._own is not None and self._job.spec.snapshots:
-            members = (one for one in self._job.spec.snapshots[0]["members"] if one["rank"] == self._job.rank)
-            self._own.note({root for one in members for root in one["trees"]}, large)
+            members = (member for member in self._job.spec.snapshots[0]["members"] if member["rank"] == self._job.rank)
+            self._own.note({root for member in members for root in member["trees"]}, large)
 
     async def _send(self, snapshot: Snapshot, *, is_final: bool) -> None:
         """The other trees repeat files of the whole one. They follow it to its node, and cost only round trips. Small
@@ -191,10 +197,10 @@ class SnapshotCopies:
         if serial <= self._recorded or serial > self._copied[-1].serial:  # or it is from before this node's restart
             return False
         self._recorded = serial
-        self._copied = [one for one in self._copied if one.serial >= serial]
+        self._copied = [copied for copied in self._copied if copied.serial >= serial]
         self.recorded_at = self._copied[0].taken.at
         self._job.protection.note_recorded(self._copied[0].taken.saved_at)
-        self.waits_since = next((one.taken.at for one in self._copied if one.serial > serial), math.inf)
+        self.waits_since = next((copied.taken.at for copied in self._copied if copied.serial > serial), math.inf)
         return True
 
     async def discard_old(self, *, is_over: bool = False) -> None:

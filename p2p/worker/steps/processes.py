@@ -105,17 +105,23 @@ def reap(pid: int) -> None:
 
 def descendants() -> list[psutil.Process]:
     """The live descendants of this process, with parents before their children."""
-    return _matching(psutil.Process().children(recursive=True), lambda one: one.status() != psutil.STATUS_ZOMBIE)
+    return _matching(
+        psutil.Process().children(recursive=True), lambda process: process.status() != psutil.STATUS_ZOMBIE
+    )
 
 
 def family(leaders: Collection[int], mark: str = "") -> list[psutil.Process]:
     """The `descendants` that are in the sessions of `leaders` or whose `MARK` is `mark`, and their own descendants."""
     found: set[int] = set()
 
-    def belongs(one: psutil.Process) -> bool:
-        if os.getsid(one.pid) in leaders or one.ppid() in found or (mark and one.environ().get(MARK) == mark):
-            found.add(one.pid)
-        return one.pid in found
+    def belongs(process: psutil.Process) -> bool:
+        if (
+            os.getsid(process.pid) in leaders
+            or process.ppid() in found
+            or (mark and process.environ().get(MARK) == mark)
+        ):
+            found.add(process.pid)
+        return process.pid in found
 
     return _matching(descendants(), belongs)
 

@@ -40,8 +40,8 @@ def settle(spec: ClaimedSpec, start: str) -> None:
 
     spec.output_paths = [relative(path, here) or path for path in spec.output_paths]
     spec.inputs = {
-        (relative(path, start) or INPUTS + path) if path.startswith("/") else path: one
-        for path, one in spec.inputs.items()
+        (relative(path, start) or INPUTS + path) if path.startswith("/") else path: job_input
+        for path, job_input in spec.inputs.items()
     }
 
 

@@ -45,4 +45,4 @@ def _holds(tree: Tree, path: str, other: str) -> bool:
         return False
     inside = f"{other}/"[len(path) + 1 :].encode()
     below = (entry.path + b"/" for entry in tree.entries)
-    return tree.is_single_file or any(one.startswith(inside) or inside.startswith(one) for one in below)
+    return tree.is_single_file or any(prefix.startswith(inside) or inside.startswith(prefix) for prefix in below)

@@ -52,7 +52,11 @@ def _problem(url: str, proxy: str | None, env: Mapping[str, str]) -> str | None:
     import urllib.request
 
     proxies = {"http": proxy, "https": proxy} if proxy else urllib.request.getproxies()
-    if env.get("UV_OFFLINE") or "all" in proxies or any(one.startswith("socks") for one in proxies.values()):
+    if (
+        env.get("UV_OFFLINE")
+        or "all" in proxies
+        or any(proxy_url.startswith("socks") for proxy_url in proxies.values())
+    ):
         return None  # urllib would not take the installer's route
     opener = urllib.request.build_opener(urllib.request.ProxyHandler(proxies))
     for _ in range(ATTEMPTS):

@@ -93,7 +93,7 @@ def make(file: str, folder: str, config: str, own: Collection[str], env: Mapping
     if env.get("UV_INDEX") or env.get("UV_EXTRA_INDEX_URL"):
         settings["extra-index-url"] = ""
     mirror, node_sources = settings.get("index-url"), settings.get("extra-index-url", "").split()
-    node_sources += [_as_url(one, folder) for one in settings.get("find-links", "").split()]
+    node_sources += [_as_url(link, folder) for link in settings.get("find-links", "").split()]
     settings |= _of_file(config, env) | pip_config.of_variables(of_job)
     settings |= _index_of(own_uv[1:])
     lines = _constraints(settings.pop("constraint", ""), folder, env) + lines
@@ -102,13 +102,15 @@ def make(file: str, folder: str, config: str, own: Collection[str], env: Mapping
 
     settings = {name: value for name, value in settings.items() if value and not _IGNORED.fullmatch(name)}
     configs = [*own_uv, *node_uv]
-    beyond = [f"{name} in {one.place}" if one.place else name for one in configs for name in one.beyond_pip]
-    uv_index = next((one for one in configs if one.default_index == settings.get("index-url")), None)
+    beyond = [
+        f"{name} in {uv_file.place}" if uv_file.place else name for uv_file in configs for name in uv_file.beyond_pip
+    ]
+    uv_index = next((uv_file for uv_file in configs if uv_file.default_index == settings.get("index-url")), None)
     return Plan(file, folder, lines, settings, uv_index, node_sources, ", ".join(dict.fromkeys(beyond)))
 
 
 def _index_of(configs: Sequence[uv_config.Config]) -> Settings:
-    return next(({"index-url": one.default_index} for one in configs if one.default_index), {})
+    return next(({"index-url": config.default_index} for config in configs if config.default_index), {})
 
 
 def _of_file(config: str, env: Mapping[str, str]) -> Settings:
@@ -138,7 +140,7 @@ def _constraints(files: str, folder: str, env: Mapping[str, str]) -> list[Line]:
 
 def _add_options(settings: Settings, lines: Sequence[Line], folder: str, mirror: str | None) -> None:
     """The options in a file apply to all requirements."""
-    settings["find-links"] = " ".join(_as_url(one, folder) for one in settings.get("find-links", "").split())
+    settings["find-links"] = " ".join(_as_url(link, folder) for link in settings.get("find-links", "").split())
     for line in lines:
         option, value = line.option, line.value
         if option == "index-url":

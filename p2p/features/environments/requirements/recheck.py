@@ -33,9 +33,9 @@ def difference(plan: Plan, tools: Tools) -> str | None:
     """Describes a package that pip may not have chosen."""
     packages = dict(map(_package, tools.venv.glob("lib/*/site-packages/*.dist-info")))
     python = _release(tools.python_version)
-    for name, one in packages.items():
-        if _is_too_new(python, one.python):
-            return f"uv chose {name} {one.version}, which requires Python {one.python}"
+    for name, package in packages.items():
+        if _is_too_new(python, package.python):
+            return f"uv chose {name} {package.version}, which requires Python {package.python}"
     return None if "--no-deps" in tools.switches() else _held_back(packages, plan, tools)
 
 
@@ -51,11 +51,11 @@ def _is_too_new(python: tuple[int, ...], required: str) -> bool:
 
 def _held_back(packages: Mapping[str, _Package], plan: Plan, tools: Tools) -> str | None:
     """uv has made a choice if a package is older than its dependents allow, and a solution with a newer one exists."""
-    needs = [text for one in packages.values() for text in one.needs]
+    needs = [text for package in packages.values() for text in package.needs]
     of_extras = {text for text in needs if "extra" in text.partition(";")[2]}
     # Which extras are in use is not recorded, so the packages that they may limit cannot be judged.
     exempt = {_name(text) for text in of_extras if re.search(r"[<~!]|==", text.partition(";")[0])}
-    compared = {name for name, one in packages.items() if one.is_from_index} - exempt
+    compared = {name for name, package in packages.items() if package.is_from_index} - exempt
     lines = [line for line in plan.lines if line.option or line.name in compared]
     limits = [text for text in needs if text not in of_extras and _name(text) in compared]
     newest = _resolve(tools, lines, limits, "--no-deps", "--offline")
@@ -69,7 +69,7 @@ def _held_back(packages: Mapping[str, _Package], plan: Plan, tools: Tools) -> st
 def _resolve(tools: Tools, lines: Sequence[Line], more: Sequence[str], *options: str) -> dict[str, str]:
     """The versions by name. Empty if there is no solution."""
     *constraints, _, file = tools.files(lines, more)
-    switches = [one for one in tools.switches() if one != "--require-hashes"]
+    switches = [switch for switch in tools.switches() if switch != "--require-hashes"]
     code, output = tools.uv("compile", "--no-header", "--no-annotate", *options, *switches, *constraints, file)
     return {} if code else dict(_PIN.findall(output))
 

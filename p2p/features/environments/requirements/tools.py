@@ -76,8 +76,8 @@ class Tools:
         missing = [text for name, text in wanted.items() if not any(self.venv.glob(f"lib/*/site-packages/{name}-*"))]
         no_index = ["--no-index"] * ("--no-index" in self.switches())
         if missing and self.uv("install", *no_index, *missing, UV_HTTP_RETRIES="0").code and len(missing) > 1:
-            for one in missing:
-                self.uv("install", *no_index, one, UV_HTTP_RETRIES="0")
+            for package in missing:
+                self.uv("install", *no_index, package, UV_HTTP_RETRIES="0")
         if needs_pip and not (self.venv / "bin/pip").exists():
             bundled = _run([self._python, "-I", "-c", _BUNDLED_PIP], self._env, ".", is_shown=False)
             if not bundled.code:
@@ -96,7 +96,7 @@ class Tools:
         """Writes the lines, and returns the options that name their files. The last is ``-r``."""
         binary = [f"--{name} {value}" for name in BINARY for value in self._plan.listed(name)]
         kept = [line for line in lines if line.option in ("", UNKNOWN, *BINARY) or _is_remote_file(line)]
-        texts = [(f"--{one.option} {one.value}" if one.option in BINARY else one.text, one) for one in kept]
+        texts = [(f"--{line.option} {line.value}" if line.option in BINARY else line.text, line) for line in kept]
         files = {
             "-c": [text for text, line in texts if line.is_constraint],
             "-r": [*binary, *(text for text, line in texts if not line.is_constraint), *more],

@@ -70,12 +70,14 @@ def _without_content(before: Entry | None, after: Entry | None) -> str:
     """A description of the change, if the content is not to be compared."""
     both = [entry for entry in (before, after) if entry is not None]
     if any(entry.is_link for entry in both):
-        return " -> ".join(f"link to {os.fsdecode(one.content)}" if one.is_link else "file" for one in both)
+        return " -> ".join(f"link to {os.fsdecode(entry.content)}" if entry.is_link else "file" for entry in both)
     if before is None or after is None:
         return _sizes(before, after)
     if before.content == after.content:
         return _mode(before, after)
-    return f"too large to compare, {_sizes(before, after)}" if any(one.size > MAX_FILE_BYTES for one in both) else ""
+    return (
+        f"too large to compare, {_sizes(before, after)}" if any(entry.size > MAX_FILE_BYTES for entry in both) else ""
+    )
 
 
 def _mode(before: Entry | None, after: Entry | None) -> str:

@@ -49,14 +49,14 @@ def diff(
     code, warnings = _code(client, first, second)
     warnings += unresolved
     warnings += [
-        f"{', '.join(one.hidden)} of {one.id}: private, so not compared" for one in (first, second) if one.hidden
+        f"{', '.join(job.hidden)} of {job.id}: private, so not compared" for job in (first, second) if job.hidden
     ]
     for warning in warnings:
         say(warning)
     data = {
         "ids": [first.id, second.id],
         "fields": fields,
-        "code": [one._asdict() for one in code],
+        "code": [change._asdict() for change in code],
         "warnings": warnings,
     }
     if not call.as_json:
@@ -70,7 +70,7 @@ def _fields(first: Spec, second: Spec) -> Iterator[JsonObject]:
     old, new = _flat(first.body), _flat(second.body)
     shown_old, shown_new = _flat(first.masked), _flat(second.masked)
     for name in dict.fromkeys([*old, *new]):
-        if any(f"{name}.".startswith(f"{one}.") for one in (*first.hidden, *second.hidden)):
+        if any(f"{name}.".startswith(f"{hidden}.") for hidden in (*first.hidden, *second.hidden)):
             continue
         path = name.removeprefix("inputs.") if name.startswith("inputs.") else None
         if old.get(name) != new.get(name):
@@ -83,8 +83,8 @@ def _image(first: Spec, second: Spec) -> tuple[list[JsonObject], list[str]]:
     """The difference between the images that two tags were resolved to, or the reason why that is unknown."""
     if "image" not in first.body or "image" not in second.body:
         return [], []
-    old, new = (one.image_digest or one.image_id for one in (first, second))
-    if unknown := [one.id for one, name in ((first, old), (second, new)) if not name]:
+    old, new = (job.image_digest or job.image_id for job in (first, second))
+    if unknown := [job.id for job, name in ((first, old), (second, new)) if not name]:
         return [], [f"the images are not compared, because no digest is recorded for {' and '.join(unknown)}"]
     is_same = old == new or (first.image_id and first.image_id == second.image_id)
     return [] if is_same else [{"field": "image_digest", "old": old, "new": new}], []
@@ -109,15 +109,15 @@ def _leaves(mapping: JsonObject, prefix: str) -> Iterator[tuple[str, Any]]:
 
 def _code(client: Client, first: Spec, second: Spec) -> tuple[list[code_diff.FileChange], list[str]]:
     """The changed files, and the reasons why the code is not compared."""
-    old, new = (one.body.get("working_dir") for one in (first, second))
+    old, new = (job.body.get("working_dir") for job in (first, second))
     if old is None or new is None:
         local = [
-            one.id for one in (first, second) if "working_dir" not in one.body and (old or new or "cwd" in one.body)
+            job.id for job in (first, second) if "working_dir" not in job.body and (old or new or "cwd" in job.body)
         ]
         return [], [f"the code is not compared, because {' and '.join(local)} had no --working-dir"] if local else []
     if old == new:
         return [], []
-    if gone := [f"{one.id}: {one.deleted['working_dir']}" for one in (first, second) if "working_dir" in one.deleted]:
+    if gone := [f"{job.id}: {job.deleted['working_dir']}" for job in (first, second) if "working_dir" in job.deleted]:
         return [], [f"the code differs, but cannot be compared; {reason}" for reason in gone]
     try:
         with transfers.errors():
@@ -127,14 +127,18 @@ def _code(client: Client, first: Spec, second: Spec) -> tuple[list[code_diff.Fil
 
 
 def _lines(fields: list[JsonObject], code: list[code_diff.FileChange]) -> Iterator[str]:
-    texts = [one for one in fields if one["field"] in AS_TEXT and _is_short(one["old"]) and _is_short(one["new"])]
-    for one in fields:
-        if one not in texts:
-            old, new = (_shown(one["field"], one[side]) for side in ("old", "new"))
-            yield terminal.plain(f"{one['field']}: {old} -> {new}" + (" (differs)" if old == new else ""))
-    yield from (terminal.plain(f"{one.change}: {one.path} ({one.note})") for one in code if one.note)
-    for one in texts:
-        yield from code_diff.unified(one["old"] or "", one["new"] or "", f"a/({one['field']})", f"b/({one['field']})")
+    texts = [
+        field for field in fields if field["field"] in AS_TEXT and _is_short(field["old"]) and _is_short(field["new"])
+    ]
+    for field in fields:
+        if field not in texts:
+            old, new = (_shown(field["field"], field[side]) for side in ("old", "new"))
+            yield terminal.plain(f"{field['field']}: {old} -> {new}" + (" (differs)" if old == new else ""))
+    yield from (terminal.plain(f"{file.change}: {file.path} ({file.note})") for file in code if file.note)
+    for field in texts:
+        yield from code_diff.unified(
+            field["old"] or "", field["new"] or "", f"a/({field['field']})", f"b/({field['field']})"
+        )
     for change in code:
         yield from change.lines
 

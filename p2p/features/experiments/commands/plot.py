@@ -83,7 +83,9 @@ def _named(charts: Sequence[JsonObject], wanted: Sequence[str]) -> list[JsonObje
     names = list(dict.fromkeys(chart["name"] for chart in charts))
     for name in wanted:
         low = name.lower()
-        some = [one for one in names if one.lower() == low] or [one for one in names if one.lower().endswith(f".{low}")]
+        some = [metric for metric in names if metric.lower() == low] or [
+            metric for metric in names if metric.lower().endswith(f".{low}")
+        ]
         if not some:
             near = difflib.get_close_matches(name, names, 1)
             hint = f"did you mean {near[0]}?" if near else f"there are: {', '.join(names[:20]) or 'none'}"

@@ -41,16 +41,16 @@ class Bars:
         self._is_echo_due = False  # the last report was in a bar, and an ordinary line may repeat it
         self._has_lines = False  # the program prints the metric of each epoch in an ordinary line
 
-    def add(self, one: Printed) -> list[Printed]:
-        if not one.line.is_bar:
-            return self._ordinary(one)
-        epoch, position = one.line.epoch, one.line.position
+    def add(self, printed: Printed) -> list[Printed]:
+        if not printed.line.is_bar:
+            return self._ordinary(printed)
+        epoch, position = printed.line.epoch, printed.line.position
         if self._by_epoch and epoch is not None and position is not None:
-            return [] if self._has_lines else self._in_epoch(one, epoch, position)
-        is_frame = one.line.is_redrawn or self._is_echo_due or (position is not None and position[0] < position[1])
-        if is_frame and self._repeats_at_step(one):
+            return [] if self._has_lines else self._in_epoch(printed, epoch, position)
+        is_frame = printed.line.is_redrawn or self._is_echo_due or (position is not None and position[0] < position[1])
+        if is_frame and self._repeats_at_step(printed):
             return []
-        return self._close() + self._report(one, is_frame=is_frame)
+        return self._close() + self._report(printed, is_frame=is_frame)
 
     def flush(self, *, final: bool) -> list[Printed]:
         """Call when all output so far is read."""
@@ -58,34 +58,34 @@ class Bars:
             return self._report_frame(self._bar)
         return self._close() if final else []
 
-    def _ordinary(self, one: Printed) -> list[Printed]:
-        if self._bar is not None and self._bar.epoch == one.line.epoch:
+    def _ordinary(self, printed: Printed) -> list[Printed]:
+        if self._bar is not None and self._bar.epoch == printed.line.epoch:
             self._bar, self._has_lines = None, True
         reports = self._close()
-        if self._is_echo_due and self._repeats_at_step(one):
+        if self._is_echo_due and self._repeats_at_step(printed):
             self._is_echo_due = False
             return reports
-        return reports + self._report(one, is_frame=False)
+        return reports + self._report(printed, is_frame=False)
 
-    def _in_epoch(self, one: Printed, epoch: int, position: tuple[int, int]) -> list[Printed]:
+    def _in_epoch(self, printed: Printed, epoch: int, position: tuple[int, int]) -> list[Printed]:
         bar, reports = self._bar, list[Printed]()
         if bar is None or bar.epoch != epoch or (bar.is_full and position[0] < position[1]):
             reports = self._close()
             is_same_epoch = self._last is not None and self._last.line.epoch == epoch
-            is_carried = self._repeats(one) and (position[0] < position[1] or is_same_epoch)
+            is_carried = self._repeats(printed) and (position[0] < position[1] or is_same_epoch)
             self._bar = _EpochBar(
-                epoch, one, position, is_reported=is_carried, has_reports=is_carried and is_same_epoch
+                epoch, printed, position, is_reported=is_carried, has_reports=is_carried and is_same_epoch
             )
             return reports
-        bar.is_validated |= bar.is_full and one.line.is_redrawn and one.order > bar.frame.order + 1
-        if _is_equal(one, bar.frame):
+        bar.is_validated |= bar.is_full and printed.line.is_redrawn and printed.order > bar.frame.order + 1
+        if _is_equal(printed, bar.frame):
             bar.positions += position != bar.position
         else:
             if bar.is_full and bar.positions > 1 and not bar.changes:  # it stood through the whole epoch
                 reports = self._report_frame(bar)
             bar.changes += not bar.is_reported
             bar.positions, bar.is_reported = 1, False
-        bar.frame, bar.position = one, position
+        bar.frame, bar.position = printed, position
         if bar.positions >= STANDING_POSITIONS and bar.changes < RUNNING_CHANGES:
             reports += self._report_frame(bar)
         return reports
@@ -105,16 +105,16 @@ class Bars:
         bar.is_reported = bar.has_reports = True
         return self._report(bar.frame, is_frame=True)
 
-    def _report(self, one: Printed, *, is_frame: bool) -> list[Printed]:
-        self._last, self._is_echo_due = one, is_frame
-        return [one]
+    def _report(self, printed: Printed, *, is_frame: bool) -> list[Printed]:
+        self._last, self._is_echo_due = printed, is_frame
+        return [printed]
 
-    def _repeats(self, one: Printed) -> bool:
-        return self._last is not None and _is_equal(one, self._last)
+    def _repeats(self, printed: Printed) -> bool:
+        return self._last is not None and _is_equal(printed, self._last)
 
-    def _repeats_at_step(self, one: Printed) -> bool:
-        return self._last is not None and _is_equal(one, self._last) and self._last.step == one.step
+    def _repeats_at_step(self, printed: Printed) -> bool:
+        return self._last is not None and _is_equal(printed, self._last) and self._last.step == printed.step
 
 
-def _is_equal(one: Printed, other: Printed) -> bool:
-    return repr(one.value) == repr(other.value)  # also for NaN
+def _is_equal(printed: Printed, other: Printed) -> bool:
+    return repr(printed.value) == repr(other.value)  # also for NaN

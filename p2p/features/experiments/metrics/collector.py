@@ -153,7 +153,9 @@ class Collector:
     def _start(self) -> Start:
         job = self._job
         has_checkpoint = bool(job.spec.checkpoint or job.spec.checkpoints or job.spec.snapshots)
-        repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
+        repeats_files = any(
+            restored.skipped for restored in self._restored.values()
+        )  # then their values are only in the history
         replaced = job.resumption.replaced_unread and not repeats_files
         has_read = job.spec.checkpoint is not None or job.resumption.has_read_restored
         return Start(
@@ -190,7 +192,11 @@ class Collector:
         if (metric := self._metrics.get(name)) is None:
             return []
         start = self._start
-        if metric.axis is None and not start.has_read and not any(one.skipped for one in self._restored.values()):
+        if (
+            metric.axis is None
+            and not start.has_read
+            and not any(restored.skipped for restored in self._restored.values())
+        ):
             return list(metric.own.points)
         return metric.values(start).points
 

@@ -48,7 +48,7 @@ class CurveFile:
             os.replace(draft, self._path)  # noqa: PTH105
         elif any(drawn.points for drawn in appended.values()):
             self._append(self._path, appended)
-        self._written = {name: (one.inherited, one.points[-1]) for name, one in metrics.items() if one.points}
+        self._written = {name: (curve.inherited, curve.points[-1]) for name, curve in metrics.items() if curve.points}
 
     def _unwritten(self, name: str, drawn: Drawn) -> Drawn | None:
         """None if the file has points that the metric does not have any more."""

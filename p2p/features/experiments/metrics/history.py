@@ -195,7 +195,7 @@ def _before(points: Sequence[Point], step: float, not_lost: int) -> int:
     kept = len(points)
     while kept and step <= points[kept - 1].step <= (points[kept].step if kept < len(points) else math.inf):
         kept -= 1
-    if any(one.step == other.step and one.value != other.value for one, other in pairwise(points)):
+    if any(point.step == other.step and point.value != other.value for point, other in pairwise(points)):
         while kept < not_lost and points[kept].step == step:
             kept += 1
     return kept

@@ -29,11 +29,11 @@ _STAND_INS = ("0.000000", "0", "0.0", "0.00", "0.000", "0.0000", "0.0e-00")  # o
 def captured_unless_masked(pattern: re.Pattern[str], line: str) -> str | None:
     """Like `captured`, but MASK if the number depends on the digits that a mask may hide."""
     for digits in ("1111", "1", "1.11") if MASK in line else ():
-        one, other = (captured(pattern, line.replace(MASK, digits.replace("1", digit))) for digit in "12")
-        if one != other:
+        first, other = (captured(pattern, line.replace(MASK, digits.replace("1", digit))) for digit in "12")
+        if first != other:
             return MASK
-        if one is not None:
-            return one
+        if first is not None:
+            return first
     return captured(pattern, line)
 
 
@@ -45,17 +45,17 @@ def captured(pattern: re.Pattern[str], line: str) -> str | None:
     """
     omitted = list(_OMITTED.finditer(line))
     disguised = None
-    for stand_in in _STAND_INS if any(one[1] for one in omitted) else _STAND_INS[: bool(omitted)]:
+    for stand_in in _STAND_INS if any(omission[1] for omission in omitted) else _STAND_INS[: bool(omitted)]:
         text, places = _replaced(line, omitted, stand_in)
         if (disguised := pattern.search(text)) is None:
             continue
         start, end = _number_span(disguised)
-        for one, at in zip(omitted, places, strict=True):
-            if at <= start < at + len(stand_in) and one[1]:
-                return one[1]
+        for omission, at in zip(omitted, places, strict=True):
+            if at <= start < at + len(stand_in) and omission[1]:
+                return omission[1]
             if start <= at < end:
                 if not text[start:at].strip(" \t'\"([{"):
-                    return one[1] or one[0] + text[at:end]
+                    return omission[1] or omission[0] + text[at:end]
                 disguised = None  # its group has a stand-in, or lacks a sign
                 break
         break
@@ -66,11 +66,11 @@ def captured(pattern: re.Pattern[str], line: str) -> str | None:
 def _replaced(line: str, omitted: list[re.Match[str]], stand_in: str) -> tuple[str, list[int]]:
     """The line with stand-ins and without signs, and the position of each of `omitted` in it."""
     text, places, done = "", [], 0
-    for one in omitted:
-        text += line[done : one.start()]
+    for omission in omitted:
+        text += line[done : omission.start()]
         places.append(len(text))
-        text += stand_in if one[1] else ""
-        done = one.end()
+        text += stand_in if omission[1] else ""
+        done = omission.end()
     return text + line[done:], places
 
 

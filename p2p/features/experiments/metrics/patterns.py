@@ -212,36 +212,36 @@ class Patterns:
         stream, by_step = self._outputs[-1].name, False
         starts, steps = [-1], [self._steps.current(stream)]
         if (name := self._step_name) is not None:
-            for one in self._copies[name].removed(self._found.pop(name, ()), by_step=False, final=final):
-                self._steps.advance(stream, one.value)
-                starts.append(one.order)
-                steps.append(one.value)
+            for printed in self._copies[name].removed(self._found.pop(name, ()), by_step=False, final=final):
+                self._steps.advance(stream, printed.value)
+                starts.append(printed.order)
+                steps.append(printed.value)
             by_step = self._copies[name].ranks == 1  # otherwise one rank may print its step before another's value
         reports: list[tuple[str, Printed]] = []
         for name, found in self._found.items():
-            values = [one._replace(step=steps[bisect_right(starts, one.order) - 1]) for one in found]
-            for one in self._copies[name].removed(values, by_step=by_step, final=final):
-                reports += ((name, report) for report in self._bars[name].add(one))
+            values = [printed._replace(step=steps[bisect_right(starts, printed.order) - 1]) for printed in found]
+            for printed in self._copies[name].removed(values, by_step=by_step, final=final):
+                reports += ((name, report) for report in self._bars[name].add(printed))
         return reports
 
     def _held_back(self, final: bool) -> list[Sample]:
-        reports = [(name, one) for name, bars in self._bars.items() for one in bars.flush(final=final)]
+        reports = [(name, printed) for name, bars in self._bars.items() for printed in bars.flush(final=final)]
         return self._samples(self._with_steps(reports) + self._steps.flush(final=final))
 
     def _with_steps(self, reports: list[tuple[str, Printed]]) -> list[tuple[str, Printed]]:
         if self._step_name is None:
             return reports
-        return [(name, placed) for name, one in reports for placed in self._steps.add(name, one)]
+        return [(name, placed) for name, printed in reports for placed in self._steps.add(name, printed)]
 
     def _samples(self, reports: Iterable[tuple[str, Printed]]) -> list[Sample]:
         samples = []
-        for name, one in sorted(reports, key=lambda report: (report[1].stream, report[1].order)):
-            if self._step_name is None or one.step is None:
-                samples.append(Sample(one.at, {name: one.value}))
-            elif math.isnan(one.step):
+        for name, printed in sorted(reports, key=lambda report: (report[1].stream, report[1].order)):
+            if self._step_name is None or printed.step is None:
+                samples.append(Sample(printed.at, {name: printed.value}))
+            elif math.isnan(printed.step):
                 self._missing.setdefault(name, "a value was skipped, because its step is masked or not a number")
             else:
-                samples.append(Sample(one.at, {self._step_name: one.step, name: one.value}))
+                samples.append(Sample(printed.at, {self._step_name: printed.step, name: printed.value}))
         return samples
 
     @property

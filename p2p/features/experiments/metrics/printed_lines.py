@@ -57,9 +57,11 @@ def lines_of(text: str, heading: int | None = None) -> list[Line]:
     text = _ERASED.sub("\n", ESCAPE.sub("", _CLEARED.sub("\r \r", text)))
     parts, lines = ["\n", *_LINE_END.split(text), "\n"], []
     for before, line, after in zip(parts[::2], parts[1::2], parts[2::2], strict=False):
-        for one in _separated(line) if line.strip() else ():
-            heading = int(found[1]) if (found := _HEADING.fullmatch(one)) else heading
-            lines.append(Line(one, not (before.endswith("\n") and after.endswith("\n")), after.endswith("\n"), heading))
+        for part in _separated(line) if line.strip() else ():
+            heading = int(found[1]) if (found := _HEADING.fullmatch(part)) else heading
+            lines.append(
+                Line(part, not (before.endswith("\n") and after.endswith("\n")), after.endswith("\n"), heading)
+            )
     return lines
 
 

@@ -33,18 +33,18 @@ class Steps:
             self._steps[stream].append(step)
             self._counts[stream] += 1
 
-    def add(self, metric: str, one: Printed) -> list[Printed]:
+    def add(self, metric: str, printed: Printed) -> list[Printed]:
         """The values of the metric whose steps are now known."""
-        key = (metric, one.stream)
-        if one.step is not None:
-            self._unmoved[key] += self._counts[one.stream] == 1
-            return [*self._waiting.pop(key, ()), one]
-        self._waiting[key].append(one)
+        key = (metric, printed.stream)
+        if printed.step is not None:
+            self._unmoved[key] += self._counts[printed.stream] == 1
+            return [*self._waiting.pop(key, ()), printed]
+        self._waiting[key].append(printed)
         return self._pair(key, final=True) if len(self._waiting[key]) >= MOST_UNPAIRED else []
 
     def flush(self, *, final: bool) -> list[tuple[str, Printed]]:
         """Call when all output so far is read."""
-        return [(key[0], one) for key in list(self._waiting) for one in self._pair(key, final=final)]
+        return [(key[0], printed) for key in list(self._waiting) for printed in self._pair(key, final=final)]
 
     def _pair(self, key: tuple[str, str], *, final: bool) -> list[Printed]:
         values, other = self._waiting.pop(key), OTHER[key[1]]
@@ -56,11 +56,12 @@ class Steps:
             if spare < 0:
                 self._waiting[key].append(values.pop())
             self._paired[key] += len(values)
-            return [one._replace(step=step) for one, step in zip(values, steps, strict=False)]
+            return [printed._replace(step=step) for printed, step in zip(values, steps, strict=False)]
         self._guessed.add(key)
         self._paired[key], steps = self._counts[other], steps or [self._steps[other][-1]]
         return [
-            one._replace(step=steps[math.ceil(n * len(steps) / len(values)) - 1]) for n, one in enumerate(values, 1)
+            printed._replace(step=steps[math.ceil(n * len(steps) / len(values)) - 1])
+            for n, printed in enumerate(values, 1)
         ]
 
     def uncertain(self, *, complete: bool) -> list[tuple[str, str]]:

@@ -87,12 +87,14 @@ class Copies:
         values = self._of_first_rank(values)
         if self.ranks == 1 and self._count >= DECIDING_VALUES:
             return values
-        keys = [None if self._ahead is not None or one.line.is_bar else _key(one, by_step) for one in values]
+        keys = [
+            None if self._ahead is not None or printed.line.is_bar else _key(printed, by_step) for printed in values
+        ]
         if self._count < DECIDING_VALUES and any(keys):
             self._first += [key for key in keys if key][: DECIDING_VALUES - self._count]
             if self._metric not in self._ranks.decided:
                 self._decide(final)
-        return [one for one, key in zip(values, keys, strict=True) if key is None or not self._is_copy(key)]
+        return [printed for printed, key in zip(values, keys, strict=True) if key is None or not self._is_copy(key)]
 
     def _of_first_rank(self, values: Sequence[Printed]) -> list[Printed]:
         ranks = list(map(_rank_of, values))
@@ -102,11 +104,11 @@ class Copies:
             self._by_rank.update(rank for rank in ranks if rank is not None)
             return list(values)
         kept = []
-        for one, rank in zip(values, ranks, strict=True):
+        for printed, rank in zip(values, ranks, strict=True):
             if rank == 0 and self._ahead:
                 self._ahead -= 1
             elif not rank:
-                kept.append(one)
+                kept.append(printed)
         return kept
 
     def _decide(self, final: bool) -> None:
@@ -144,17 +146,17 @@ class Copies:
         return False
 
 
-def _rank_of(one: Printed) -> int | None:
+def _rank_of(printed: Printed) -> int | None:
     """None if the line names no rank, or if that is the metric itself."""
-    if (found := _RANK.search(one.line.text)) is None:
+    if (found := _RANK.search(printed.line.text)) is None:
         return None
-    is_metric = int(found[1]) == one.value and one.line.text.count(found[1]) == 1
+    is_metric = int(found[1]) == printed.value and printed.line.text.count(found[1]) == 1
     return None if is_metric else int(found[1])
 
 
-def _key(one: Printed, by_step: bool) -> tuple[str, str, str]:
+def _key(printed: Printed, by_step: bool) -> tuple[str, str, str]:
     """What the copies of a line have in common. They may differ in a time or a speed."""
-    return repr(one.value), repr(_COUNTER.findall(one.line.text)), repr(one.step) if by_step else ""
+    return repr(printed.value), repr(_COUNTER.findall(printed.line.text)), repr(printed.step) if by_step else ""
 
 
 def _repetitions(counts: list[int], *, least: int, final: bool) -> int | None:

@@ -220,19 +220,24 @@ class Placeholders:
         self._suspects: dict[str, Scalar] = {}  # until their tag has another value
         self._tags: set[str] = set()  # that have real values
 
-    def add(self, one: Scalar) -> list[Scalar]:
-        if (one.tag, one.value) == LIGHTNING:
+    def add(self, scalar: Scalar) -> list[Scalar]:
+        if (scalar.tag, scalar.value) == LIGHTNING:
             self._is_after_hparams = False
             return []
-        if one.step == 0 and self._is_after_hparams and one.tag not in self._suspects and self._is_suspect(one):
-            self._suspects[one.tag] = one
+        if (
+            scalar.step == 0
+            and self._is_after_hparams
+            and scalar.tag not in self._suspects
+            and self._is_suspect(scalar)
+        ):
+            self._suspects[scalar.tag] = scalar
             return []
-        self._is_after_hparams &= one.step == 0 and one.tag not in self._suspects
-        self._suspects.pop(one.tag, None)
-        if one.step != 0:
-            return self._real([*self._take_recent(), one])
-        earlier = self._take_recent() if one.tag in self._recent or len(self._recent) >= MOST_HELD else []
-        self._recent[one.tag] = one
+        self._is_after_hparams &= scalar.step == 0 and scalar.tag not in self._suspects
+        self._suspects.pop(scalar.tag, None)
+        if scalar.step != 0:
+            return self._real([*self._take_recent(), scalar])
+        earlier = self._take_recent() if scalar.tag in self._recent or len(self._recent) >= MOST_HELD else []
+        self._recent[scalar.tag] = scalar
         return self._real(earlier)
 
     def add_hparams(self, tag: str, declared: set[str] | None) -> list[Scalar]:
@@ -241,26 +246,26 @@ class Placeholders:
         # TensorFlow writes no placeholders, and ends its session only after the training.
         self._is_after_hparams = declared is None or tag.endswith("/session_end_info")
         recent = self._take_recent()
-        suspects = {one.tag: one for one in recent if self._is_suspect(one)}
+        suspects = {scalar.tag: scalar for scalar in recent if self._is_suspect(scalar)}
         self._suspects |= suspects
-        return self._real([one for one in recent if one.tag not in suspects])
+        return self._real([scalar for scalar in recent if scalar.tag not in suspects])
 
     def flush(self, *, final: bool) -> list[Scalar]:
         """Call after each block. A writer flushes a placeholder together with its hyperparameters, or nearly so."""
         if not final:
             return self._real(
-                [self._recent.pop(tag) for tag, one in list(self._recent.items()) if not one.looks_made_up]
+                [self._recent.pop(tag) for tag, scalar in list(self._recent.items()) if not scalar.looks_made_up]
             )
-        results = [tag for tag, one in self._suspects.items() if not one.looks_made_up and tag not in self._tags]
+        results = [tag for tag, scalar in self._suspects.items() if not scalar.looks_made_up and tag not in self._tags]
         return self._real([*self._take_recent(), *map(self._suspects.pop, results)])
 
     def without_values(self) -> list[str]:
         return [tag for tag in self._suspects if tag not in self._tags]
 
-    def _is_suspect(self, one: Scalar) -> bool:
+    def _is_suspect(self, scalar: Scalar) -> bool:
         if self._declared is not None:
-            return one.tag in self._declared
-        return one.looks_made_up or (abs(one.value) >= 100 and one.value == int(one.value))
+            return scalar.tag in self._declared
+        return scalar.looks_made_up or (abs(scalar.value) >= 100 and scalar.value == int(scalar.value))
 
     def _take_recent(self) -> list[Scalar]:
         recent, self._recent = self._recent, {}
@@ -268,5 +273,5 @@ class Placeholders:
 
     def _real(self, scalars: list[Scalar]) -> list[Scalar]:
         if len(self._tags) < MOST_HELD:
-            self._tags.update(one.tag for one in scalars)
+            self._tags.update(scalar.tag for scalar in scalars)
         return scalars

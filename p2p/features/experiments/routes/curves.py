@@ -119,11 +119,11 @@ async def curves(request: web.Request) -> Json[Curves]:
     missing: list[MissingAttempt] = []
     warnings = [f"{job['id']}, result.json: {TOO_MANY}" for job in jobs if has_too_many(job.get("result"))]
     by_job: dict[str, dict[int, Reported]] = {job["id"]: {} for job in jobs}
-    for (job, attempt, node), one in zip(wanted, found, strict=True):
-        if isinstance(one, Reported):
-            by_job[job["id"]][attempt] = one
+    for (job, attempt, node), result in zip(wanted, found, strict=True):
+        if isinstance(result, Reported):
+            by_job[job["id"]][attempt] = result
         else:
-            missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": one})
+            missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": result})
     warnings += await asyncio.to_thread(_gaps, by_job)
     charts = await asyncio.to_thread(_charts, jobs, by_job, name, over)
     objectives = objectives_of(job.get("stop_early") for job in jobs)

@@ -59,13 +59,13 @@ async def reports(request: web.Request) -> Json[Reports]:
     rows: list[Report] = []
     missing: list[MissingAttempt] = []
     warnings: list[str] = []
-    for (attempt, node), one in zip(attempts, found, strict=True):
-        if isinstance(one, Reported):
-            new = (sample for sample in one.samples if sample.at > wanted.after)
+    for (attempt, node), result in zip(attempts, found, strict=True):
+        if isinstance(result, Reported):
+            new = (sample for sample in result.samples if sample.at > wanted.after)
             rows += (Report(at=sample.at, attempt=attempt, numbers=sample.numbers) for sample in new)
-            warnings += [f"attempt {attempt}: {gap}" for gap in one.gaps if gap.startswith(COPY_FROM)]
+            warnings += [f"attempt {attempt}: {gap}" for gap in result.gaps if gap.startswith(COPY_FROM)]
         else:
-            missing.append({"job": id, "attempt": attempt, "node": node, "why": one})
+            missing.append({"job": id, "attempt": attempt, "node": node, "why": result})
     page, more = rows[:limit], len(rows) > limit
     body = Reports(job=id, state=JobState(job["state"]), reports=page, more=more, missing=missing, warnings=warnings)
     return answer(request, body)

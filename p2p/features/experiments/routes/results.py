@@ -87,7 +87,7 @@ async def results(request: web.Request) -> Json[Results]:
     body = await asyncio.to_thread(table.page, OFFSET.of(request), LIMIT.of(request))
     if best := body["best"]:
         missing = await missing_of_job(node_context.dispatcher, best["id"])
-        body["warnings"] += [f"{best['id']}: {one.warning()}" for one in missing if one.owner.kind == OUTPUTS][:1]
+        body["warnings"] += [f"{best['id']}: {loss.warning()}" for loss in missing if loss.owner.kind == OUTPUTS][:1]
     if deleted:
         body["warnings"].append(
             f"the results omit {count(deleted, 'deleted run')}; to retain runs: p2pctl jobs keep ID"

@@ -42,9 +42,9 @@ def shell_body(earlier: Body, record: AnyRecord) -> Body:
 def has_files(record: AnyRecord) -> bool:
     """Whether ``p2pctl fetch`` would find any."""
     if record["state"] == "completed":
-        return any(one["files"] and one["attempt"] == record["attempt"] for one in record["outputs"])
+        return any(output["files"] and output["attempt"] == record["attempt"] for output in record["outputs"])
     members = record["snapshot"]["members"] if record["snapshot"] else []
-    return any(tree and tree["files"] for tree in (*record["outputs"], *(one["outputs"] for one in members)))
+    return any(tree and tree["files"] for tree in (*record["outputs"], *(member["outputs"] for member in members)))
 
 
 def launcher(earlier: Body, record: AnyRecord) -> list[str]:
@@ -71,5 +71,5 @@ def _own_options(run: uv_run.UvRun) -> list[str]:
 
 def _filled(value: Any, values: Mapping[str, Any]) -> Any:
     if isinstance(value, dict):
-        return {key: _filled(one, values) for key, one in value.items()}
+        return {key: _filled(nested, values) for key, nested in value.items()}
     return re.sub(r"\{(\w+)\}", lambda m: m[0] if values.get(m[1]) is None else param_text(values[m[1]]), value)

@@ -27,8 +27,8 @@ from p2p.transfer.sending import git_state
 PROGRAM = "p2p-interactive"  # see `p2p.features.interactive.in_job.main`
 EXPLAIN_SECONDS = 1.0  # before the reason for a wait is shown
 FINISHED_MEANWHILE = 409
-_SUBMIT = {one.name: one for one in submitting.parameters()}
-OPTIONS = [one for one in _SUBMIT.values() if submitting.SHELL in get_args(one.annotation)]
+_SUBMIT = {parameter.name: parameter for parameter in submitting.parameters()}
+OPTIONS = [parameter for parameter in _SUBMIT.values() if submitting.SHELL in get_args(parameter.annotation)]
 
 
 def reject_options(options: Mapping[str, Any], id: str) -> None:
@@ -41,7 +41,7 @@ def reject_options(options: Mapping[str, Any], id: str) -> None:
 
 def flags_of(client: Client, options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """The flags that set fields, and all options of ``submit``. Raises CliError."""
-    every = {name: one.default for name, one in _SUBMIT.items()} | {**options, "interactive": True}
+    every = {name: parameter.default for name, parameter in _SUBMIT.items()} | {**options, "interactive": True}
     flags = submitting.flags_of(every)
     submitting.resolve(client, flags, every)
     return flags, every
@@ -51,7 +51,7 @@ def submit_new(client: Client, options: Mapping[str, Any], command: Sequence[str
     """Returns the id of a new job. Without a directory in the options, it gets an empty one whose files are kept."""
     flags, _ = flags_of(client, options)
     if options["best"] is None:  # the files of an earlier session are wanted however it ended
-        flags["depends-on"] = [f"{one['job']}:ended" for one in (flags["from"] or {}).values()]
+        flags["depends-on"] = [f"{source['job']}:ended" for source in (flags["from"] or {}).values()]
     if (folder := options["working_dir"]) is not None:
         body = submitting.with_folder(client, flags, [*command], folder, no_cwd=options["no_cwd"], yes=options["yes"])
     elif options["cwd"] is not None:
@@ -173,11 +173,11 @@ def report_end(client: Client, id: str) -> int:
 def _files(record: AnyRecord) -> str:
     fetch = f"p2pctl fetch {record['id']}"
     if saved := record["outputs"]:
-        count, size = (sum(one[name] for one in saved) for name in ("files", "size"))
+        count, size = (sum(output[name] for output in saved) for name in ("files", "size"))
         return f"saved {files_of(count)} ({size_of(size)}). To download: {fetch}"
     if record["state"] == "cancelled" and record["started_at"] and record.get("working_dir"):
         return f"its node saves the files that were changed in it. To download: {fetch}"
-    if (snapshot := record.get("snapshot")) and any(one["outputs"] for one in snapshot["members"]):
+    if (snapshot := record.get("snapshot")) and any(member["outputs"] for member in snapshot["members"]):
         return f"its last snapshot is {span(max(time.time() - snapshot['at'], 0))} old. To download: {fetch}"
     return ""
 

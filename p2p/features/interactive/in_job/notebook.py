@@ -114,8 +114,8 @@ async def _watch(token: str) -> None:
     while True:
         with suppress(OSError, ValueError, http.client.HTTPException):  # a server that hangs is idle
             kernels = await in_thread(_kernels, port, token)
-            signs = {one["id"]: one["last_activity"] for one in kernels}, await in_thread(_last_key)
-            if signs != before or any(one["execution_state"] == "busy" for one in kernels):
+            signs = {kernel["id"]: kernel["last_activity"] for kernel in kernels}, await in_thread(_last_key)
+            if signs != before or any(kernel["execution_state"] == "busy" for kernel in kernels):
                 entry.note_input()
             before = signs
         await asyncio.sleep(POLL_SECONDS)

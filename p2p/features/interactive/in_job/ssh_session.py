@@ -84,7 +84,7 @@ class Session(SSHServerStreamSession[bytes]):
             self._channel.exit(error.code)
             return
         entry.note_input()
-        relays = [asyncio.create_task(self._relay(process, *one)) for one in zip(process.streams, (stdout, stderr))]  # noqa: B905
+        relays = [asyncio.create_task(self._relay(process, *pair)) for pair in zip(process.streams, (stdout, stderr))]  # noqa: B905
         helpers = [asyncio.create_task(self._feed(process, stdin)), asyncio.create_task(self._cut_off(relays[0]))]
         await asyncio.wait(relays)
         code = await process.wait()

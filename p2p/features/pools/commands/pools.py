@@ -110,7 +110,9 @@ def _once_listed(call: Call, name: str) -> Answer:
     client, deadline = call.client(), time.monotonic() + CHECK_SECONDS
     while True:
         response = client.get("/pools")
-        is_awaited = any(one["name"] == name and not (one["listed_at"] or one["error"]) for one in response["pools"])
+        is_awaited = any(
+            pool["name"] == name and not (pool["listed_at"] or pool["error"]) for pool in response["pools"]
+        )
         if not is_awaited or time.monotonic() >= deadline:
             return _shown(response)
         time.sleep(POLL_SECONDS)
@@ -133,14 +135,14 @@ def _lines(pools: Sequence[JsonObject]) -> list[str | Table]:
 
 
 def _pool_row(pool: JsonObject) -> list[str]:
-    each = pool["resources"]
-    gpus = f", {each['gpus']} x {each['gpu_model'] or 'GPU'}" if each["gpus"] else ""
+    per_machine = pool["resources"]
+    gpus = f", {per_machine['gpus']} x {per_machine['gpu_model'] or 'GPU'}" if per_machine["gpus"] else ""
     return [
         pool["name"],
         pool["provider"],
         pool["status"],
         f"{len(pool['machines'])} of {pool['max_nodes']}",
-        plain(f"{each['cpus']:g} CPU{'' if each['cpus'] == 1 else 's'}{gpus}"),
+        plain(f"{per_machine['cpus']:g} CPU{'' if per_machine['cpus'] == 1 else 's'}{gpus}"),
         span(pool["idle_seconds"]),
         f"{pool['price_per_hour']:,.2f}",
         f"{pool['spent']:,.2f}" + ("" if pool["budget"] is None else f" of {pool['budget']:,.2f}"),

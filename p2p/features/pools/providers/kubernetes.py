@@ -88,7 +88,7 @@ def pod_status(pod: Object) -> Listed:
         return Listed(Presence.QUEUED, _condition(pod, "PodScheduled", "False") or "the Pod is not scheduled yet")
     if pod["metadata"].get("deletionTimestamp"):
         return Listed(Presence.RUNNING, _condition(pod, "DisruptionTarget", "True") or "the Pod is terminating")
-    waits = [one.get("state", {}).get("waiting", {}) for one in _containers(pod)]
+    waits = [container.get("state", {}).get("waiting", {}) for container in _containers(pod)]
     problems = [_described(wait) for wait in waits if wait and wait.get("reason") not in _ORDINARY_WAITS]
     if not problems and not has_started(pod):
         return Listed(Presence.RUNNING, "the Pod is pulling its image, mounting its volumes or initializing")
@@ -123,7 +123,7 @@ def _why_ended(pod: Object) -> str:
 
 def _failure(pod: Object) -> Object:
     """The name and the state of the first container that failed, if any."""
-    states = ({"name": one["name"], **one.get("state", {})} for one in _containers(pod))
+    states = ({"name": container["name"], **container.get("state", {})} for container in _containers(pod))
     return next((state for state in states if state.get("terminated", {}).get("exitCode")), {})
 
 
@@ -133,12 +133,19 @@ def _containers(pod: Object) -> list[Object]:
 
 
 def _state(pod: Object) -> Object:
-    return next((one.get("state", {}) for one in _containers(pod) if one["name"] == CONTAINER), {})
+    return next((container.get("state", {}) for container in _containers(pod) if container["name"] == CONTAINER), {})
 
 
 def _condition(pod: Object, kind: str, value: str) -> str:
     conditions = pod.get("status", {}).get("conditions", ())
-    return next((_described(one) for one in conditions if (one["type"], one["status"]) == (kind, value)), "")
+    return next(
+        (
+            _described(condition)
+            for condition in conditions
+            if (condition["type"], condition["status"]) == (kind, value)
+        ),
+        "",
+    )
 
 
 def _described(part: Object) -> str:

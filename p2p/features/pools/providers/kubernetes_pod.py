@@ -88,7 +88,9 @@ def _at(value: Any, path: str) -> Any:
 
 
 def _is_named_list(value: Any) -> bool:
-    return isinstance(value, list) and all(isinstance(one, dict) and isinstance(one.get("name"), str) for one in value)
+    return isinstance(value, list) and all(
+        isinstance(element, dict) and isinstance(element.get("name"), str) for element in value
+    )
 
 
 class KubernetesOptions(StrictModel):
@@ -190,12 +192,12 @@ def _merge(ours: Object, template: Object) -> Object:
         if isinstance(current, dict) and isinstance(value, dict):
             merged[key] = _merge(current, value)
         elif key == "containers":
-            by_name = {one["name"]: one for one in ours[key]}
-            by_name |= {one["name"]: _merge(by_name.get(one["name"], {}), one) for one in value}
+            by_name = {element["name"]: element for element in ours[key]}
+            by_name |= {element["name"]: _merge(by_name.get(element["name"], {}), element) for element in value}
             merged[key] = list(by_name.values())
         elif current and _is_named_list(current) and _is_named_list(value):
-            replaced = {one["name"] for one in value}
-            merged[key] = [*(one for one in current if one["name"] not in replaced), *value]
+            replaced = {element["name"] for element in value}
+            merged[key] = [*(element for element in current if element["name"] not in replaced), *value]
         else:
             merged[key] = value
     return merged

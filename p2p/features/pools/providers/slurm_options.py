@@ -91,11 +91,11 @@ class SlurmOptions(StrictModel):
 def sbatch_arguments(name: str, pool: Pool, options: SlurmOptions) -> list[str]:
     """A requeued job would start a second node of the same name, and an exported environment would be the leader's."""
     resources, extra = pool.resources, tuple(argument.partition("=")[0] for argument in options.sbatch)
-    sets_memory = any(one in ("--mem", "--mem-per-cpu", "--mem-per-gpu") for one in extra)
-    sets_gpus = any(one.startswith("--gpus") for one in extra) or any(
-        re.match(r"--gres=(.*,)?(gres[:/])?gpu\b", one) for one in options.sbatch
+    sets_memory = any(argument in ("--mem", "--mem-per-cpu", "--mem-per-gpu") for argument in extra)
+    sets_gpus = any(argument.startswith("--gpus") for argument in extra) or any(
+        re.match(r"--gres=(.*,)?(gres[:/])?gpu\b", argument) for argument in options.sbatch
     )
-    gres = [one.partition("=")[2] for one in options.sbatch if one.startswith("--gres=")]
+    gres = [argument.partition("=")[2] for argument in options.sbatch if argument.startswith("--gres=")]
     gres += [f"gpu:{resources.gpus}"] if resources.gpus and not sets_gpus else []
     values = {
         "job-name": name,
@@ -110,5 +110,5 @@ def sbatch_arguments(name: str, pool: Pool, options: SlurmOptions) -> list[str]:
         "partition": options.partition,
         "account": options.account,
     }
-    others = [one for one in options.sbatch if not one.startswith("--gres=")]
+    others = [argument for argument in options.sbatch if not argument.startswith("--gres=")]
     return [*others, "--parsable", "--no-requeue", *(f"--{key}={value}" for key, value in values.items() if value)]

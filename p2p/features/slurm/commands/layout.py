@@ -51,7 +51,7 @@ def layout_of(job: Options, machines: Machines, notes: list[str]) -> Layout:
     if most > least:
         known = machines()
         wider = (_on_nodes(job, nodes) for nodes in range(least, min(most, len(known)) + 1))
-        layout = next((one for one in wider if sum(map(one.fits, known)) >= one.nodes), layout)
+        layout = next((candidate for candidate in wider if sum(map(candidate.fits, known)) >= candidate.nodes), layout)
     is_small = (layout.cpus, layout.gpus, layout.memory_mb) == ([1], 0, 0)
     if not is_small and (fitting := sum(map(layout.fits, machines()))) < layout.nodes:
         size = f"cpus={layout.cpus[0]} gpus={layout.gpus} memory={layout.memory_mb}M"
@@ -60,8 +60,8 @@ def layout_of(job: Options, machines: Machines, notes: list[str]) -> Layout:
 
 
 def _node_range(job: Options, notes: list[str]) -> tuple[int, int]:
-    tasks, each = job.read("ntasks", values.whole), job.read("ntasks-per-node", values.whole)
-    needed = values.share(tasks, each) if tasks and each else 1
+    tasks, per_node = job.read("ntasks", values.whole), job.read("ntasks-per-node", values.whole)
+    needed = values.share(tasks, per_node) if tasks and per_node else 1
     asked = job.read("nodes", _range)
     if asked is None:
         gpus = job.read("gpus", values.gpus) if "gpus" in _gpu_options(job) else None
@@ -71,7 +71,7 @@ def _node_range(job: Options, notes: list[str]) -> tuple[int, int]:
         job.source_of("nodes").warn(f"--nodes: the maximum is ignored, because it is less than the minimum, {least}")
         most = least
     if needed > most:
-        job.ignore("ntasks-per-node", f"{tasks} tasks do not fit on {most} nodes with {each} on each")
+        job.ignore("ntasks-per-node", f"{tasks} tasks do not fit on {most} nodes with {per_node} on each")
         needed = most
     if tasks and tasks < least:
         notes.append(f"--nodes is reduced from {least} to {tasks}, because each node needs a task")
@@ -85,10 +85,10 @@ def _range(text: str) -> tuple[int, int]:
 
 
 def _on_nodes(job: Options, nodes: int) -> Layout:
-    each, per_task = job.read("ntasks-per-node", values.whole), job.read("cpus-per-task", values.whole) or 1
-    total = job.read("ntasks", values.whole) or (each * nodes if each else _tasks_for_gpus(job, nodes))
+    per_node, per_task = job.read("ntasks-per-node", values.whole), job.read("cpus-per-task", values.whole) or 1
+    total = job.read("ntasks", values.whole) or (per_node * nodes if per_node else _tasks_for_gpus(job, nodes))
     spread = [(total or nodes) // nodes + (at < (total or nodes) % nodes) for at in range(nodes)]
-    tasks = [each] * nodes if each else [max(many, 1) for many in spread]
+    tasks = [per_node] * nodes if per_node else [max(many, 1) for many in spread]
     gpus, model = _gpus(job, nodes, tasks[0])
     if not gpus and (per_gpu := job.read_or_ignore("ntasks-per-gpu", values.whole)):
         if total is None:
@@ -151,13 +151,13 @@ def _memory(job: Options, cpus: int, gpus: int) -> int:
 def _whole_nodes(job: Options, layout: Layout, machines: Sequence[Machine], notes: list[str]) -> Layout:
     """Placement needs amounts, so an exclusive job requests all CPUs and GPUs of the smallest node that fits."""
     fitting = list(filter(layout.fits, machines))
-    cpus = math.floor(min((one.cpus for one in fitting), default=layout.cpus[0]))
-    if not fitting or any(one.cpus >= cpus + 1 for one in fitting):
+    cpus = math.floor(min((node.cpus for node in fitting), default=layout.cpus[0]))
+    if not fitting or any(node.cpus >= cpus + 1 for node in fitting):
         notes.append(f"--exclusive reserves {cpus} CPUs; a larger node may also run jobs that are not exclusive")
     per_task = job.read("cpus-per-task", values.whole) or 1
     return replace(
         layout,
         tasks=layout.tasks if layout.total_tasks else [cpus // per_task] * layout.nodes,
         cpus=[cpus] * layout.nodes,
-        gpus=min((one.gpus for one in fitting), default=layout.gpus),
+        gpus=min((node.gpus for node in fitting), default=layout.gpus),
     )

@@ -188,7 +188,7 @@ class Options:
 
     def text(self, name: str) -> str | None:
         """The effective value: empty for a switch, None if the option was not given."""
-        return next((one.values[name] for one in reversed(self.given) if name in one.values), None)
+        return next((given.values[name] for given in reversed(self.given) if name in given.values), None)
 
     def has(self, name: str) -> bool:
         return self.text(name) is not None
@@ -213,25 +213,25 @@ class Options:
     def ignore(self, name: str, why: str) -> None:
         """Removes an option that was given, with a warning."""
         self.source_of(name).warn(f"--{name} is ignored: {why}")
-        for one in self.given:
-            one.values.pop(name, None)
+        for given in self.given:
+            given.values.pop(name, None)
 
     def source_of(self, name: str) -> Given:
         """Where the effective value of an option was given."""
-        return next(one for one in reversed(self.given) if name in one.values)
+        return next(given for given in reversed(self.given) if name in given.values)
 
     def warnings(self) -> list[str]:
         """The warnings about all options so far, without duplicates."""
-        return list(dict.fromkeys(note for one in self.given for note in one.notes))
+        return list(dict.fromkeys(note for given in self.given for note in given.notes))
 
     def among(self, *names: str) -> list[str]:
         """Those of these equivalent options that apply, from first to last. Only the highest `Origin` counts."""
-        found = [(one.origin, name) for one in self.given for name in one.values if name in names]
+        found = [(given.origin, name) for given in self.given for name in given.values if name in names]
         return [name for origin, name in found if origin == found[-1][0]]
 
     def outputs(self) -> list[tuple[Given, str]]:
         """Every path of ``--outputs``, from the script and the command line, with the line that has it."""
-        return [(one, path) for one in self.given for path in one.outputs]
+        return [(given, path) for given in self.given for path in given.outputs]
 
     def wrong(self, name: str, sentence: str, hint: str = "") -> Usage:
         """Build an error about an option that was given."""

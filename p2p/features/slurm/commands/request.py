@@ -58,10 +58,10 @@ def request_of(job: Options, name: str, now: datetime, machines: Machines) -> Re
     _add_array(request, job)
     _add_step_defaults(request, job)
     request.flags["name"] = request.variables["SLURM_JOB_NAME"] = job.text("job-name") or name
-    request.flags["output"] = [_output_path(one, path, request.flags["name"]) for one, path in job.outputs()]
+    request.flags["output"] = [_output_path(given, path, request.flags["name"]) for given, path in job.outputs()]
     request.flags["resume-with"] = [words] if (words := job.text("resume-with")) else None
     request.flags["notify"] = _notify(job, request.notes)
-    request.flags["secret"] = [word for one in job.given for word in one.secrets]
+    request.flags["secret"] = [word for given in job.given for word in given.secrets]
     for option, variable in _VARIABLES.items():
         if value := job.text(option) or ("1" if option in _SWITCHES and job.has(option) else ""):
             request.variables[f"SLURM_{variable}"] = value
@@ -114,7 +114,7 @@ def labels_of(job: Options) -> list[str]:
     features = job.text("constraint") or ""
     if set(features) & set("|[]*"):
         raise job.wrong("constraint", "only a list of required labels is supported: a&b")
-    return [one.strip() for one in features.replace(",", "&").split("&") if features]
+    return [feature.strip() for feature in features.replace(",", "&").split("&") if features]
 
 
 def _add_place(request: Request, job: Options) -> None:

@@ -71,7 +71,9 @@ def sbatch(
     line, rest = options.parse(words or [])
     _share(call, line)
     source = _source(line, rest)
-    in_script = [options.parse_line(one, f"{source.shown}:{one.number}") for one in source.script.lines]
+    in_script = [
+        options.parse_line(directive, f"{source.shown}:{directive.number}") for directive in source.script.lines
+    ]
     job = Options([*in_script, *options.of_environment(os.environ), line])
     client = call.client()
     return _answer(call, client, job, _submit(client, job, source, rest[1:]))

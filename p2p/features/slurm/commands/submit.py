@@ -190,11 +190,11 @@ def _warning(job: Options) -> dict[str, Any]:
 def _dependencies(client: Client, job: Options, name: str) -> list[str]:
     """The ids for which the job waits."""
     found: list[str] = []
-    for one in job.read("dependency", values.dependencies) or ():
-        if one == values.SINGLETON:
+    for dependency in job.read("dependency", values.dependencies) or ():
+        if dependency == values.SINGLETON:
             found += _unfinished(client, name)
             continue
-        id, colon, end = one.partition(":")
+        id, colon, end = dependency.partition(":")
         try:
             found.append(f"{full_id(client, id)}{colon}{end}")
         except CliError as error:

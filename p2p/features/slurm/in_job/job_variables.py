@@ -91,7 +91,11 @@ def _path(programs: Path, submitted: str, node: str) -> str:
     """The job's programs and the node's guards come first. Then come those of the submitter's folders that exist here,
     except system folders, which would hide the node's own Python."""
     guards, _, others = node.partition(os.pathsep)
-    own = [one for one in submitted.split(os.pathsep) if one and one not in _SYSTEM_FOLDERS and Path(one).is_dir()]
+    own = [
+        folder
+        for folder in submitted.split(os.pathsep)
+        if folder and folder not in _SYSTEM_FOLDERS and Path(folder).is_dir()
+    ]
     first = [str(programs / "bin"), guards] if Path(guards).name == "guards" else [str(programs / "bin")]
     return os.pathsep.join(dict.fromkeys([*first, *own, guards, *others.split(os.pathsep)]))
 

@@ -184,11 +184,13 @@ def _run(words: Sequence[str], env: Mapping[str, str]) -> int:
     link.send({"op": "job"})
     job, _ = link.receive()
     envs = [node["env"] for node in job["nodes"]]
-    here = job["nodes"][[one[control.VARIABLE] for one in envs].index(env[control.VARIABLE])]
+    here = job["nodes"][[task_env[control.VARIABLE] for task_env in envs].index(env[control.VARIABLE])]
     number = envs[0]["SLURM_JOB_ID"]
     if options.text("jobid") not in (None, number):
         raise InvalidOption(f"--jobid: a step can start only in the current job, {number}")
-    names: list[tuple[str, ...]] = [(name, one["P2P_NODE_ID"]) for name, one in zip(job["names"], envs, strict=True)]
+    names: list[tuple[str, ...]] = [
+        (name, task_env["P2P_NODE_ID"]) for name, task_env in zip(job["names"], envs, strict=True)
+    ]
     names[job["nodes"].index(here)] += (socket.gethostname(),) if socket.gethostname() not in job["names"] else ()
     cpus, gpus = lists.counts(envs[0]["SLURM_JOB_CPUS_PER_NODE"]), int(envs[0].get("SLURM_GPUS_ON_NODE", 0))
     request = options.request(names, cpus, gpus, lambda text: note(f"Warning: {text}"))

@@ -54,11 +54,14 @@ def task_ids(shares: Sequence[Share], *, cyclic: bool) -> dict[int, list[int]]:
 
 def of_node(options: StepOptions, job: Message, step: int, shares: Sequence[Share], share: Share) -> dict[str, str]:
     """The variables that the step's tasks on one node have in common."""
-    tasks, per_node = str(sum(one.tasks for one in shares)), lists.counts_text(one.tasks for one in shares)
+    tasks, per_node = (
+        str(sum(node_share.tasks for node_share in shares)),
+        lists.counts_text(node_share.tasks for node_share in shares),
+    )
     env = {
         "SLURM_STEP_ID": str(step),
         "SLURM_STEPID": str(step),
-        "SLURM_STEP_NODELIST": ",".join(job["names"][one.node] for one in shares),
+        "SLURM_STEP_NODELIST": ",".join(job["names"][node_share.node] for node_share in shares),
         "SLURM_STEP_NUM_NODES": str(len(shares)),
         "SLURM_STEP_NUM_TASKS": tasks,
         "SLURM_STEP_TASKS_PER_NODE": per_node,

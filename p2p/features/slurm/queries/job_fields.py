@@ -142,7 +142,7 @@ class Job:
     def nodes(self) -> Sequence[str]:
         if self._is_queued:
             return []
-        workers = [one.get("worker") for one in self.row.get("members", ())]
+        workers = [member.get("worker") for member in self.row.get("members", ())]
         return list(filter(None, workers if workers else [self.row.get("worker")]))
 
     @property

@@ -67,7 +67,7 @@ def words(values: Several) -> list[str]:
 
 def unknown(option: str, name: str, names: Iterable[str]) -> Usage:
     """The error for a field that is not among `names`."""
-    known = {one.lower(): one for one in names}
+    known = {candidate.lower(): candidate for candidate in names}
     near = difflib.get_close_matches(name[:40].lower(), known, 1)
     guess = f"; did you mean {known[near[0]]}?" if near else ""
     return Usage(f"{option}: the field {name[:40]!r} is not supported{guess}", f"use {' '.join(known.values())}")

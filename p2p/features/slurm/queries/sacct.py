@@ -101,7 +101,7 @@ def sacct(
     2031-01-31T08:00, 08:00 or now-2hours. Steps have no rows.
     """
     if helpformat:
-        return Answer({"fields": [one.heading for one in COLUMNS]}, [one.heading for one in COLUMNS])
+        return Answer({"fields": [column.heading for column in COLUMNS]}, [column.heading for column in COLUMNS])
     asked = ",".join([*[BRIEF] * brief, *[LONG] * long, *(format or ())]) or os.environ.get("SACCT_FORMAT") or USUAL
     layout = [_column(word) for word in re.split(r"[,\s]+", asked) if word]
     wanted = states.named(words(state) or ["all"], "--state")
@@ -167,7 +167,7 @@ def _aligned(layout: Sequence[Column], table: list[list[str]], *, headed: bool) 
         text = text if len(text) <= width else f"{text[: width - 1]}+"
         return f"{text.ljust(width) if column.width < 0 else text.rjust(width)} "
 
-    head = [[one.heading[: abs(one.width)] for one in layout], ["-" * abs(one.width) for one in layout]]
+    head = [[column.heading[: abs(column.width)] for column in layout], ["-" * abs(column.width) for column in layout]]
     return ["".join(map(cell, cells, layout)) for cells in (head + table if headed else table)]
 
 

@@ -79,7 +79,7 @@ def scancel(
         groups=_words(partition),
     )
     run = _Run(call.client(), is_strict=bool(signal or batch or full))
-    named = run.resolve([one for text in jobs or () for one in _members(text)])
+    named = run.resolve([member for text in jobs or () for member in _members(text)])
     labels = named
     if me or any((user, name, partition, states)):
         found = selection.ids(run.client, running=not cancels, by_member=any("." in id for id in named))
@@ -189,7 +189,7 @@ class _Run:
 
     def answer(self, verb: str, *, quiet: bool, must_own: bool) -> Answer:
         """Print the errors. With `must_own`, the job of another user makes the command fail."""
-        shown = [one for one in self._errors if not quiet or one[1] != INVALID_ID]
+        shown = [error for error in self._errors if not quiet or error[1] != INVALID_ID]
         messages = [f"Kill job error on job id {label[:80]}: {message}" for label, message in shown]
         if self._denied:
             messages.append(f"{count(len(self._denied), 'job')} not {verb}: {self._denied[0]}")

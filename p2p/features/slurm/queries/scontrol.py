@@ -122,7 +122,10 @@ def _config(names: list[str]) -> list[str]:
         "MinJobAge": f"{MIN_JOB_AGE} sec",
         "SLURM_VERSION": VERSION,
     }
-    return [f"Configuration data as of {date(time.time())}", *(f"{key:<23} = {one}" for key, one in settings.items())]
+    return [
+        f"Configuration data as of {date(time.time())}",
+        *(f"{key:<23} = {value}" for key, value in settings.items()),
+    ]
 
 
 def _jobs(call: Call, names: list[str]) -> Iterable[Record]:

@@ -68,7 +68,7 @@ _GROUPS = {"drain": ("drain", "drng"), "alloc": ("alloc", "mix"), "down": ("down
 def sinfo(
     call: Call,
     *,
-    each: Annotated[bool, flag("--Node -N", "Print one row per node.")] = False,
+    per_node: Annotated[bool, flag("--Node -N", "Print one row per node.")] = False,
     names: Annotated[Several, option("--nodes -n", "NODES", "Only these nodes.")] = None,
     state: Annotated[Several, option("--states -t", "STATES", "Only nodes in these states, such as idle,mix.")] = None,
     partition: Annotated[Several, option("--partition -p", "GROUPS", "Partitions to show. Each has all nodes.")] = None,
@@ -87,7 +87,7 @@ def sinfo(
 
     There is one partition, because every group may use all nodes. `p2pctl nodes` shows each node's resources.
     """
-    usual = {REASONS: reasons, SUMMARY: summarize, EACH_LONG: each and long, EACH: each, LONG: long}
+    usual = {REASONS: reasons, SUMMARY: summarize, EACH_LONG: per_node and long, EACH: per_node, LONG: long}
     default = next((text for text, is_chosen in usual.items() if is_chosen), os.environ.get("SINFO_FORMAT") or USUAL)
     layout = columns.chosen(format, fields, FIELDS, default)
     wanted, named = _states(words(state) or ["all"]), set(hosts(names, "--nodes"))
@@ -97,7 +97,7 @@ def sinfo(
     for group in words(partition) or [PARTITION]:
         for node in (node for node in nodes if not (reasons and node.is_available)):
             own = _of_node(node, group)
-            key = (node.name * each, *(own.get(column.field.key, "") for column in layout.columns))
+            key = (node.name * per_node, *(own.get(column.field.key, "") for column in layout.columns))
             groups.setdefault(key, (own, []))[1].append(node)
     rows = [own | _of_nodes(same) for own, same in groups.values()]
     lines = columns.lines(layout, rows, lambda row, key: row.get(key, ""), headed=not noheader)

@@ -240,7 +240,9 @@ class Rhythm:
         """A followed job's next saves are awaited for twice the longest pause that was seen within a snapshot."""
         saves = [series for series in self.changed.values() if not series.is_rapid]
         gaps = [later - earlier for earlier, later in pairwise(sorted(series.last for series in saves))]
-        self._least_quiet = max([self._least_quiet, *(2 * gap for gap in (*gaps, *(one.inner_pause for one in saves)))])
+        self._least_quiet = max(
+            [self._least_quiet, *(2 * gap for gap in (*gaps, *(save.inner_pause for save in saves)))]
+        )
         together = frozenset(pattern for pattern, series in self.changed.items() if not series.is_directory)
         shared: dict[frozenset[bytes], frozenset[bytes]] = {}  # thousands of series may have the same partners
         for series in self.changed.values():

@@ -96,7 +96,9 @@ def _is_safe(job: LocalJob, path: str, *, is_uploaded: bool = False) -> bool:
     jobs, storage = job.folder.parent, job.confinement.site.homes.parent
     changeable = Reach(write=(*job.reach.write, job.confinement.temporary, *KERNEL))
     parents = [Path(os.path.realpath(parent)) for parent in Path(path).parents]
-    is_job_made = any(one != jobs and (one.parent in (jobs, storage) or changeable.allows(str(one))) for one in parents)
+    is_job_made = any(
+        parent != jobs and (parent.parent in (jobs, storage) or changeable.allows(str(parent))) for parent in parents
+    )
     return (_is_for_attempts(job, path) if is_uploaded else Path(path).stem == job.id) and not is_job_made
 
 
@@ -116,8 +118,8 @@ def _obstacle(job: LocalJob, view: View, of_runs: Collection[str]) -> str:
         shared = (
             top
             for top in (job.directory, *job.launch.container.shared)
-            for one in view.paths
-            if Path(one).is_relative_to(top)
+            for path in view.paths
+            if Path(path).is_relative_to(top)
         )
         return next((f"its container shares {top} with the host" for top in shared), "")
     if (mode := mount_rules.mode_of(job)) == "copy":

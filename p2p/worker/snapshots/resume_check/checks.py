@@ -94,7 +94,7 @@ class ResumeChecks:
             check.files.observe(checkpoints, captured)
             versions = check.files.versions
             restored_from = job.spec.snapshots[0]["attempt"] if job.spec.snapshots else 0
-            paths = [one.path for one in versions]
+            paths = [version.path for version in versions]
             is_training = bool(job.spec.resume_with) or metrics.has_series(contents)
             has_checkpoint = roles.has_checkpoint(paths, is_training=is_training)
             option = advice.suggest(job.spec, paths, check.present) if has_checkpoint else ""

@@ -154,7 +154,7 @@ class Capture:
     def _forget_recalled(self) -> None:
         large = ((path, entry) for path, (_, entry) in self.known.items() if entry.size >= LARGE_BYTES)
         if gone := {path for path, entry in large if not self.store.has_object(entry.object, entry.size)}:
-            self.known = {path: one for path, one in self.known.items() if path not in gone}
+            self.known = {path: known for path, known in self.known.items() if path not in gone}
 
     def distrust(self, paths: Iterable[bytes]) -> None:
         """Has these files read again, even if their stamps are unchanged."""
@@ -184,7 +184,9 @@ class Capture:
     def lend_known(self, roots: Collection[str], *, by_path: bool) -> bool:
         """Lets these trees rely on the job's files, in place of the store's copies. Returns whether there were any."""
         store, rewritten = self.store, self.saves.rewritten
-        large = [one for path, one in self.known.copy().items() if one[1].size >= LARGE_BYTES and path not in rewritten]
+        large = [
+            known for path, known in self.known.copy().items() if known[1].size >= LARGE_BYTES and path not in rewritten
+        ]
         copied = [(stamp, entry) for stamp, entry in large if store.content.size(entry.object)]
         return bool(copied) and self._places.job.act(lending.lend, self._places, store, copied, roots, by_path)
 
@@ -196,7 +198,7 @@ class Capture:
         self.mirror.discard()
         files.opened.callback(self.mirror.discard)
         if loans := self.store.loans:
-            self.known = {path: one for path, one in self.known.items() if one[1].object not in loans}
+            self.known = {path: known for path, known in self.known.items() if known[1].object not in loans}
         job, unknown, sources = self._places.job, self.unknown(files.listing), self.sources(files)
         is_small = staging.fits_in_memory(files, unknown)
         files.before_linking = self._before_linking.stamps(files.listing, will_link=not is_small)

@@ -60,7 +60,7 @@ class OwnCopies:
         self._snapshots = [*self._held(), _Local(frozenset(roots), large)]
 
     def _held(self) -> list[_Local]:
-        return [one for one in self._snapshots if any(map(self._store.has, one.roots))]
+        return [snapshot for snapshot in self._snapshots if any(map(self._store.has, snapshot.roots))]
 
     def before_copy(self, size: int) -> None:
         """A copy follows a save immediately, before the room for the next save would otherwise be set aside."""
@@ -71,7 +71,7 @@ class OwnCopies:
         """The newest snapshot may become the job's outputs, so it stays unless `coming` bytes are to be copied for the
         next. A component's stays even then, because the next one refers to its pieces of followed files."""
         snapshots, has_dropped = self._held(), False
-        if not any(one.large for one in snapshots) or (not coming and time.monotonic() < self._retry_at):
+        if not any(snapshot.large for snapshot in snapshots) or (not coming and time.monotonic() < self._retry_at):
             return
         # A rename ends a loan by path, so an estimate alone does not replace a copy with one.
         if is_short and self.saves_repeatedly and self.lend(by_path=self._job.protection.follows_quota_fault):
@@ -85,7 +85,7 @@ class OwnCopies:
         ]
         surplus = surplus_own_snapshots(extra, limit - coming)
         for at, oldest in enumerate((snapshots if replaces_newest else snapshots[:-1])[:surplus]):
-            later = {root for one in snapshots[at + 1 :] for root in one.roots}
+            later = {root for snapshot in snapshots[at + 1 :] for root in snapshot.roots}
             if not all(self._room.give_up(root, gang) for root in oldest.roots - later):
                 self._retry_at = time.monotonic() + AGAIN_SECONDS
                 break
@@ -95,14 +95,16 @@ class OwnCopies:
 
     def lend(self, *, by_path: bool = True) -> bool:
         """Lets the job's files stand in for the store's copies of them. Returns whether any do."""
-        older = (root for one in self._job.spec.snapshots for member in one["members"] for root in member["trees"])
+        older = (
+            root for snapshot in self._job.spec.snapshots for member in snapshot["members"] for root in member["trees"]
+        )
         roots = {*older, *(root for snapshot in self._held() for root in snapshot.roots)}
         return self._capture.lend_known(roots, by_path=by_path)
 
     def give_up(self) -> bool:
         """Drops the oldest snapshot that has copies here, although no other node may have it. Returns whether any."""
-        for one in self._held():
-            if [root for root in one.roots if self._room.has_own_files(root) and self._store.drop(root)]:
+        for snapshot in self._held():
+            if [root for root in snapshot.roots if self._room.has_own_files(root) and self._store.drop(root)]:
                 self._job.protection.short_of_disk = "a snapshot was deleted from its host, whose disk is nearly full"
                 log.warning("job %s, attempt %d: %s", *self._job.key, self._job.protection.short_of_disk)
                 return True

@@ -72,7 +72,7 @@ class Saves:
 
     def note_progress(self, listing: Listing) -> None:
         """A file that is rewritten needs no more space, but it needs back what its truncation has freed."""
-        growths = (sum(size for path, size in one.items() if path not in self.rewritten) for one in self._recent)
+        growths = (sum(size for path, size in save.items() if path not in self.rewritten) for save in self._recent)
         self.expected_bytes = max(self._settled_bytes + max(growths, default=self.size) - _bytes_of(listing), 0)
 
 
