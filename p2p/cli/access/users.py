@@ -39,7 +39,9 @@ def users(call: Call) -> Answer:
         return Answer(response, ["there are no users; add one with: p2pctl cluster users add NAME"])
     rows = []
     for user in response["users"]:
-        tokens = [(one["id"], clock(one["created_at"]), expiry(one["expires_at"])) for one in user["tokens"]]
+        tokens = [
+            (issued["id"], clock(issued["created_at"]), expiry(issued["expires_at"])) for issued in user["tokens"]
+        ]
         rows += [(user["name"], user["role"], *token) for token in tokens or [("-", "-", "-")]]
     return Answer(response, [Table(("USER", "ROLE", "TOKEN ID", "ISSUED", "EXPIRES"), rows, spare=("ISSUED",))])
 
@@ -89,7 +91,10 @@ def remove(call: Call, name: Name) -> Answer:
     lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}", *_ended_invites(response)]
     if has_jobs:
         lines.append(f"unfinished jobs continue; to cancel them: p2pctl cluster users stop {name}")
-    lines += [f"a schedule still runs; to delete it: p2pctl jobs schedules drop {one}" for one in response["schedules"]]
+    lines += [
+        f"a schedule still runs; to delete it: p2pctl jobs schedules drop {schedule}"
+        for schedule in response["schedules"]
+    ]
     terminal.err(f"{name}'s named files, and any home on the nodes, remain; a new user of this name would get them")
     return _with_offer(call, name, Answer(response, lines))
 

@@ -139,7 +139,7 @@ def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
     if "timeline" not in record or not record["requires"].get("gpus"):
         return []
     nodes = {node for attempt in record["timeline"]["attempts"] for node in attempt["nodes"]}
-    return [one["says"] for one in client.read("/work_queue/slow_nodes")["nodes"] if one["node"] in nodes]
+    return [node["says"] for node in client.read("/work_queue/slow_nodes")["nodes"] if node["node"] in nodes]
 
 
 def _as_file(client: Client, id: str) -> Answer:
@@ -383,7 +383,7 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
                 error.hint = f"for those that failed: p2pctl retry --failed --array {id}; for one: ARRAY.INDEX"
             error.sentence = numbering(client.get)(error.sentence)
             if done:
-                error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"
+                error.sentence += f"; already done: {', '.join(record['id'] for record in done)}"
             raise
     if verb == "retry" and any(record.get("working_dir") for record in done):
         say("a retry uses the files that were uploaded at first; to include later edits, run or submit the job again")

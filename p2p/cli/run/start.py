@@ -149,15 +149,15 @@ def _with_project_file(options: Options) -> tuple[list[Options], list[str]]:
     if options["working_dir"] not in (None, defaults.OFF):
         top = working_folder.find(options["working_dir"]).resolve()
         folders = project.folders_up(top, here) or [top]
-    folder = next((one for one in folders if (one / project_file.NAME).exists()), folders[0])
+    folder = next((candidate for candidate in folders if (candidate / project_file.NAME).exists()), folders[0])
     from_file = project_file.flags_in(folder, lines.append)
     shared, found = options | dict.fromkeys((*OF_WHOLE_JOB, "command")), list[Options]()
-    for one, given in [(from_file, options), *((other, shared) for other in from_file.pop("others", ()))]:
-        if one.get("working_dir") == str(folder / defaults.OFF):
-            one["working_dir"] = defaults.OFF
-        if one.get("command") and not given["command"] and folder != here:
-            one.setdefault("cwd", str(folder))  # the paths in its command are relative to it
-        found.append(project_file.with_flags(one, given))
+    for job, given in [(from_file, options), *((other, shared) for other in from_file.pop("others", ()))]:
+        if job.get("working_dir") == str(folder / defaults.OFF):
+            job["working_dir"] = defaults.OFF
+        if job.get("command") and not given["command"] and folder != here:
+            job.setdefault("cwd", str(folder))  # the paths in its command are relative to it
+        found.append(project_file.with_flags(job, given))
     if from_file:
         lines.append(f"options from {os.path.relpath(folder / project_file.NAME)} (flags override them)")
     return found, lines

@@ -285,9 +285,9 @@ def _cells(column: Column, size: int, rows: Sequence[Any]) -> list[Text]:
 def _chosen(line: Text) -> Text:
     """Highlight the line. Errors stay red, because the first row is selected initially and often has them."""
     marked = Text(line.plain, CHOSEN)
-    for one in line.spans:
-        if one.style == BAD:
-            marked.stylize(BAD, one.start, one.end)
+    for styled in line.spans:
+        if styled.style == BAD:
+            marked.stylize(BAD, styled.start, styled.end)
     return marked
 
 
@@ -438,7 +438,7 @@ def troubles(found: Picture, state: State) -> list[tuple[str, str]]:
         wrong.append((f"unhealthy: {found.message}", BAD))
     if found.not_ready and found.leader is not None:
         wrong.append((f"{found.asked} is not ready: {found.not_ready}", DOUBTFUL))
-    return sorted(wrong, key=lambda one: one[1] != BAD)
+    return sorted(wrong, key=lambda trouble: trouble[1] != BAD)
 
 
 def _named(nodes: Sequence[str], words: str, style: str) -> list[tuple[str, str]]:
