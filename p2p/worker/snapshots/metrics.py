@@ -17,7 +17,11 @@ class Metrics(NamedTuple):
 
 
 class SnapshotMetrics:
-    """Finds no metrics, as on a node without that feature. The methods may block."""
+    """The interface through which snapshots get a job's metrics.
+
+    `p2p.features.experiments` provides the real implementation as a subclass, whose methods may block. This base class
+    stands for a node without that feature, and finds no metrics.
+    """
 
     def is_metric_file(self, name: str) -> bool:
         """Whether the node itself reads files of this name."""

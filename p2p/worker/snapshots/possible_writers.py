@@ -25,7 +25,10 @@ class _Owner(Enum):
 
 
 class PossibleWriters:
-    """`running` returns the attempts on this node, and `runner_pid` their subreaper."""
+    """Lists the processes that may belong to a job.
+
+    `running` returns the attempts on this node. `runner_pid` returns the runner, which inherits their orphans.
+    """
 
     def __init__(
         self, job: LocalJob, running: Callable[[], Collection[LocalJob]], runner_pid: Callable[[], int | None]

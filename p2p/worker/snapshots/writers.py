@@ -28,7 +28,8 @@ _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's 
 
 
 class Descriptor(NamedTuple):
-    """One that is open for writing. `link` is its path in /proc, and `shown` the path that its process has opened."""
+    """A file descriptor that is open for writing. `link` is its path in /proc, and `shown` is the path that its process
+    has opened."""
 
     link: str
     shown: bytes
@@ -36,8 +37,12 @@ class Descriptor(NamedTuple):
 
 
 class JobWriters:
-    """`members` lists the processes that may belong to the job, which runs as `user` if that is not the node's. Without
-    a `pauser`, nothing is paused. A process that `may_be_foreign` is paused only if it has one of the job's files."""
+    """Inspects and pauses the processes of one job.
+
+    `members` lists the processes that may belong to the job. `user` is the job's user, if it is not the node's. Without
+    a `pauser`, nothing is paused. A process that `may_be_foreign` could belong to another job, so it is paused only if
+    it has one of this job's files open or mapped.
+    """
 
     def __init__(
         self,

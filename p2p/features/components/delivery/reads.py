@@ -40,7 +40,8 @@ class AccessTimes:
 
 
 class AccessEvents(AccessTimes):
-    """A file that cannot be watched counts as unread."""
+    """Detects reads with inotify, on a file system without access times. A file that cannot be watched counts as
+    unread."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -18,7 +18,11 @@ ALIKE = 0.05  # the files of successive saves differ in size by at most this sha
 
 
 class Saves:
-    """Use it from one thread at a time. Other threads may read the attributes, which are replaced and never changed."""
+    """The observed saves of one attempt.
+
+    Call its methods from one thread at a time. Other threads may read the attributes, because those are replaced and
+    never changed in place.
+    """
 
     def __init__(self, on_save: Callable[[float, int], None]) -> None:
         """`on_save` gets the time of each save, and the bytes of its files."""
