@@ -25,7 +25,7 @@ from bench.pictures_diagrams import diagrams
 from config.settings import ROOT
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
-from p2p.cli.top.view import JOBS, View
+from p2p.cli.top.view import JOBS, TopView
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 
 WIDTH, HEIGHT = 124, 31
@@ -126,7 +126,7 @@ def top(out: Path) -> list[Path]:
                 node.submit(name=f"selfplay late {n}", command=["true"], requires={"cpus": 1}, priority=20)
             time.sleep(3)
         state = fetcher.once()
-        view = View(focus=JOBS, orders={"nodes": "name", "jobs": "time"})
+        view = TopView(focus=JOBS, orders={"nodes": "name", "jobs": "time"})
         shot = Console(
             width=WIDTH, height=HEIGHT, record=True, file=StringIO(), force_terminal=True, color_system="truecolor"
         )

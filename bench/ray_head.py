@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from p2p.features.engines.driver import Driver
-from p2p.features.engines.job import Member
+from p2p.features.engines.driver import DriverCommand
+from p2p.features.engines.job import EngineMember
 from p2p.features.engines.ray_cluster import RayCluster
 
 
@@ -19,8 +19,8 @@ from p2p.features.engines.ray_cluster import RayCluster
 def ray_head(python: Sequence[str]) -> Iterator[dict[str, str]]:
     """`python` is a command for a Python with Ray. Yields the variables with which `ray.init()` finds the cluster."""
     with tempfile.TemporaryDirectory() as folder:
-        alone = Member(job="bench", attempt="1", node="here", folder=Path(folder), cpus=os.cpu_count() or 1)
-        cluster = RayCluster(alone, Driver(list(python), []))
+        alone = EngineMember(job="bench", attempt="1", node="here", folder=Path(folder), cpus=os.cpu_count() or 1)
+        cluster = RayCluster(alone, DriverCommand(list(python), []))
         head = subprocess.Popen(cluster.head("127.0.0.1"), env={**os.environ, **cluster.environment({})})
         try:
             while (welcome := cluster.welcome()) is None:

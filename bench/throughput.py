@@ -22,7 +22,7 @@ import aiohttp
 from bench.harness import bearer, new_folder, node, report
 from config import fast_json
 from p2p.runner.protocol import StartSpec
-from p2p.runner.spawn import Start
+from p2p.runner.spawn import PreparedStart
 from p2p.runner.starts import THREADS
 
 CLAIMERS = 3
@@ -88,7 +88,7 @@ def kernel_alone(count: int) -> float:
     root, env = new_folder(), dict(os.environ)
     specs = [StartSpec("job", 1, ["/bin/true"], env, f"{root}/{n}", folders=("a", "b")) for n in range(count)]
     with Path(os.devnull).open() as null, ThreadPoolExecutor(THREADS) as threads:
-        starts = [Start(spec, null.fileno()) for spec in specs]
+        starts = [PreparedStart(spec, null.fileno()) for spec in specs]
         began = time.perf_counter()
         for pids in threads.map(lambda n: [start.begin() for start in starts[n::THREADS]], range(THREADS)):
             for pid in pids:

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True)
-class Context:
+class ClusterContext:
     """How to reach one cluster. `ca` is PEM text with one or more certificates."""
 
     name: str
@@ -47,16 +47,16 @@ def save(
     *,
     make_current: bool = True,
     env: Mapping[str, str] = os.environ,
-) -> Context:
+) -> ClusterContext:
     """Creates or replaces a context. `urls` include their scheme, and `ca` is PEM text. Raises SettingsError."""
-    context = Context(name, tuple(urls), token, ca)
+    context = ClusterContext(name, tuple(urls), token, ca)
     _write(path_of(name, env), json.dumps({"urls": context.urls, "token": token, "ca": ca}, indent=2))
     if make_current:
         _write(folder(env) / _CURRENT, name)
     return context
 
 
-def load(name: str, env: Mapping[str, str] = os.environ) -> Context:
+def load(name: str, env: Mapping[str, str] = os.environ) -> ClusterContext:
     """Raises SettingsError if the context does not exist or cannot be used."""
     path = path_of(name, env)
     text = _read(path, private=True)
@@ -67,7 +67,7 @@ def load(name: str, env: Mapping[str, str] = os.environ) -> Context:
             case {"urls": [_, *_] as urls} if all(isinstance(url, str) and url for url in urls):
                 token, ca = stored.get("token"), stored.get("ca")
                 if isinstance(token, str | None) and isinstance(ca, str | None):
-                    return Context(name, tuple(urls), token, ca)
+                    return ClusterContext(name, tuple(urls), token, ca)
     raise SettingsError(f"the context file {path} is corrupt; log in again, or run: p2pctl cluster logout {name}")
 
 

@@ -6,12 +6,12 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from config.contexts import Context
+from config.contexts import ClusterContext
 
 LOOPBACK = {"null": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - where a node listens
 
 
-def own_node() -> Context | None:
+def own_node() -> ClusterContext | None:
     """The URL and the CA of the node that this Python was installed for, if that node uses TLS. It has no token."""
     prefix = Path(sys.prefix)  # DIR/releases/NAME, or DIR/current
     folder = prefix.parent.parent if prefix.parent.name == "releases" else prefix.parent
@@ -25,6 +25,6 @@ def own_node() -> Context | None:
         host = LOOPBACK.get(listens, listens)
         address, ca = f"{f'[{host}]' if ':' in host else host}:{settings['port']}", folder / settings["tls_ca"]
         if "tls_cert" not in settings:  # an untrusted node
-            return Context("", (f"http://{address}",))
-        return Context("", (f"https://{address}",), ca=ca.read_text("utf-8"))
+            return ClusterContext("", (f"http://{address}",))
+        return ClusterContext("", (f"https://{address}",), ca=ca.read_text("utf-8"))
     return None

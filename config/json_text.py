@@ -27,10 +27,10 @@ class DuplicateKey(ValueError):
         return f"the key `{self.args[0][:80]}` is there twice"
 
 
-class Written(float):
+class LiteralFloat(float):
     """A number that Python would write in another way: ``1.10``, ``1e-4``."""
 
-    def __new__(cls, word: str) -> Written:
+    def __new__(cls, word: str) -> LiteralFloat:
         made = super().__new__(cls, word)
         made.written = word
         return made
@@ -73,9 +73,9 @@ def once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def number(word: str) -> float:
-    """A `parse_float` that returns `Written` if Python would write the number in another way."""
+    """A `parse_float` that returns `LiteralFloat` if Python would write the number in another way."""
     value = float(word)
-    return value if repr(value) == word else Written(word)
+    return value if repr(value) == word else LiteralFloat(word)
 
 
 def _text_or_number(word: str) -> float | str:

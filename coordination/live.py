@@ -1,7 +1,7 @@
 """The backends of the operators' API: direct calls inside a node, and HTTP from any other process.
 
-`Backend.call(name, **arguments)` runs an operation of `coordination.operations`. A node installs the live backend when
-it starts. Every other process calls the cluster that `coordination.http.target.resolve` finds.
+`OperationBackend.call(name, **arguments)` runs an operation of `coordination.operations`. A node installs the live
+backend when it starts. Every other process calls the cluster that `coordination.http.target.resolve` finds.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ READ_OPERATIONS = frozenset(name for name, (method, _) in ROUTES.items() if meth
 NODE_OPERATIONS = frozenset({"status", "daemons", "daemon_restart", "daemon_start", "daemon_stop"})
 
 
-class Backend(Protocol):
+class OperationBackend(Protocol):
     """Runs one operation, blocking until it is done, and returns its JSON result."""
 
     def call(self, operation: str, **arguments: Any) -> Answer: ...
@@ -73,7 +73,9 @@ class LiveBackend:
     otherwise. It may raise Refused (503).
     """
 
-    def __init__(self, operations: Any, *, elsewhere: Callable[[str], Backend | None] = lambda operation: None) -> None:
+    def __init__(
+        self, operations: Any, *, elsewhere: Callable[[str], OperationBackend | None] = lambda operation: None
+    ) -> None:
         self._operations, self._elsewhere = operations, elsewhere
 
     def call(self, operation: str, **arguments: Any) -> Answer:
@@ -130,10 +132,10 @@ def on_loop(loop: asyncio.AbstractEventLoop | None) -> bool:
         return False
 
 
-_live: Backend | None = None
+_live: OperationBackend | None = None
 
 
-def set_live(backend: Backend | None) -> None:
+def set_live(backend: OperationBackend | None) -> None:
     """Sets the backend of this process. The node calls this at its start and at its stop."""
     global _live  # noqa: PLW0603 - the one documented singleton behind get_work_queue() and its siblings
     _live = backend
@@ -144,7 +146,7 @@ def is_live() -> bool:
     return _live is not None
 
 
-def backend() -> Backend:
+def backend() -> OperationBackend:
     """The backend to use: the live objects inside a node, else the cluster of the variables or the context."""
     if _live is not None:
         return _live

@@ -24,8 +24,8 @@ from coordination.jobs.definition_digests import of_definition
 from coordination.jobs.kinds import SHIPPED_LOOP, Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, SWITCHED_OFF, PopulatorHealth
-from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, Wanted, targets, wanted_of
-from coordination.leader.auto_submit.standing import Standing
+from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, WantedJobs, targets, wanted_of
+from coordination.leader.auto_submit.standing import SubmissionState
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring import failing_work
@@ -197,7 +197,7 @@ class Populator:
             self._troubles[name] = want.problems
             return added
 
-    async def _submit(self, want: Wanted) -> int:
+    async def _submit(self, want: WantedJobs) -> int:
         if not want.jobs:
             return 0
         self._added_at.pop(want.kind, None)  # if the outcome stays unknown, only the queue knows the time
@@ -230,7 +230,9 @@ class Populator:
         now = dispatcher.now_ms()
         changes = (self._changed_ms, applied.at_ms if applied else 0)
         changed_ms = max((at_ms for at_ms in changes if at_ms <= now), default=0)  # the clock may have gone back
-        standing = Standing(dispatcher.kinds, now, changed_ms, dispatcher.keeper.held, dispatcher.level() >= c.SERIES)
+        standing = SubmissionState(
+            dispatcher.kinds, now, changed_ms, dispatcher.keeper.held, dispatcher.level() >= c.SERIES
+        )
         counts = await dispatcher.ask(standing.read)
         return {
             kind: replace(found, since_added=self._since_added(kind, found.since_added))
@@ -296,7 +298,7 @@ class Populator:
         term, pauses = self._pauses
         return pauses if term == self._dispatcher.terms_begun else None
 
-    async def failures(self) -> list[failing_work.Failure]:
+    async def failures(self) -> list[failing_work.WorkFailure]:
         """The kinds, loops and schedules that failed jobs have stopped."""
         kinds, is_populated = self._dispatcher.kinds, self.enabled
         return await self._dispatcher.ask(

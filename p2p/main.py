@@ -70,7 +70,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0
 
 
-async def _run_and_repair(start: start_folder.Start, output: NodeLog) -> None:
+async def _run_and_repair(start: start_folder.NodeStart, output: NodeLog) -> None:
     """Runs the node, and meanwhile repairs what it has inherited from its login. A node that logs nothing would
     otherwise hold on to a deleted log, and running jobs would lack their temporary folder."""
 

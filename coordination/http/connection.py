@@ -43,7 +43,7 @@ from coordination.http.endpoint import (
 )
 from coordination.http.link import Address, Login
 from coordination.http.observations import SILENT_SECONDS, stored_for
-from coordination.http.pool import Pool, node_of
+from coordination.http.pool import ConnectionPool, node_of
 from coordination.http.race import Race
 from coordination.http.target import ContextUnreachable, Target, Urls
 
@@ -106,7 +106,7 @@ class Connection:
         policy: Policy | None = None,
         *,
         on_failover: Callable[[str], None] = log.warning,
-        pool: Pool | None = None,
+        pool: ConnectionPool | None = None,
     ) -> None:
         self.target = Target.of(urls, token)
         token = self.target.token
@@ -121,7 +121,7 @@ class Connection:
         self._moves = 0  # a request that began before a move must not undo it
         self._bad_entries: set[Endpoint] = set()  # nodes that timed out, or won a race and then failed
         self._has_responded = self._interrupted = False
-        self.pool = pool or Pool()
+        self.pool = pool or ConnectionPool()
         self._has_entered = self.pool.count(entry) > 0
         self._socket: socket.socket | None = None  # of the request in progress
 

@@ -19,7 +19,7 @@ SILENCE_SECONDS = 40.0  # a node sends something at least every 15 s
 CHUNK_BYTES, MAX_LINE_BYTES = 1 << 16, 1 << 20
 
 
-class Message(NamedTuple):
+class StreamMessage(NamedTuple):
     """One message of the stream. A comment has its whole line as `name`."""
 
     name: str
@@ -34,7 +34,7 @@ class Parser:
         self._rest = b""
         self._fields: dict[str, str] = {}
 
-    def feed(self, chunk: bytes) -> Iterator[Message]:
+    def feed(self, chunk: bytes) -> Iterator[StreamMessage]:
         """The messages that this chunk completes. Raises ValueError for a line that is longer than any event."""
         *lines, self._rest = (self._rest + chunk).split(b"\n")
         for line in lines:
@@ -43,11 +43,11 @@ class Parser:
             if name:
                 self._fields[name] = value.removeprefix(" ")
             elif text:
-                yield Message(text)
+                yield StreamMessage(text)
             else:
                 fields, self._fields = self._fields, {}
                 if "data" in fields:
-                    yield Message(fields.get("event", ""), fields["data"], fields.get("id", ""))
+                    yield StreamMessage(fields.get("event", ""), fields["data"], fields.get("id", ""))
         if len(self._rest) > MAX_LINE_BYTES:
             raise ValueError(f"a line is longer than {MAX_LINE_BYTES >> 20} MiB")
 
@@ -130,7 +130,7 @@ def follow_events(connection: Connection, query: Mapping[str, str]) -> Iterator[
         time.sleep(PAUSE_SECONDS)
 
 
-def messages(response: http.client.HTTPResponse, *, each: float, total: float | None = None) -> Iterator[Message]:
+def messages(response: http.client.HTTPResponse, *, each: float, total: float | None = None) -> Iterator[StreamMessage]:
     """The messages of a response as they arrive. Raises NETWORK_ERRORS, and TimeoutError if one message takes longer
     than `each` seconds or all of them longer than `total`, even if single bytes keep arriving."""
     parser, end = Parser(), None if total is None else time.monotonic() + total
@@ -146,7 +146,7 @@ def messages(response: http.client.HTTPResponse, *, each: float, total: float | 
             raise TimeoutError
 
 
-def events_in(stream: Iterable[Message], *, until: str | None = None) -> Iterator[Event]:
+def events_in(stream: Iterable[StreamMessage], *, until: str | None = None) -> Iterator[Event]:
     """The events in these messages, skipping malformed ones. Stops at the comment `until`, and raises HTTPException if
     the messages run out first."""
     for name, data, number in stream:

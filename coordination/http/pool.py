@@ -1,8 +1,8 @@
 """The open connections that no request is using. A new connection to a far node costs two round trips.
 
-A connection belongs to one thread from `Pool.take` until `Pool.give_back`. It may have died while it was idle, in a way
-that shows only when it is used. The caller therefore repeats a request if `Pool.was_stale`, and sends one that it must
-not repeat on a `new` connection.
+A connection belongs to one thread from `ConnectionPool.take` until `ConnectionPool.give_back`. It may have died while
+it was idle, in a way that shows only when it is used. The caller therefore repeats a request if
+`ConnectionPool.was_stale`, and sends one that it must not repeat on a `new` connection.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class _Spare:
     def open(self, connect: Open) -> None:
         try:
             self.connection = connect()
-        except Exception as error:  # `Pool.take` raises it
+        except Exception as error:  # `ConnectionPool.take` raises it
             self.error = error
         self.since = time.time()
 
@@ -53,7 +53,7 @@ class _Spare:
             self.connection.close()
 
 
-class Pool:
+class ConnectionPool:
     """Thread-safe. Its connections are closed when it is collected."""
 
     def __init__(self) -> None:
@@ -161,6 +161,6 @@ def _forget_inherited() -> None:
         pool._empty()
 
 
-_pools = weakref.WeakSet[Pool]()
+_pools = weakref.WeakSet[ConnectionPool]()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forget_inherited)

@@ -23,7 +23,7 @@ from pathlib import Path
 
 from config import contexts, fleet_host, own_token
 from config.access import DEFAULT_PORT, SettingsError, read_token
-from config.contexts import Context
+from config.contexts import ClusterContext
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from coordination.http.endpoint import Endpoint, exchange, time_limit, tls_context, trusting
 
@@ -223,7 +223,7 @@ def is_this_machine(host: str) -> bool:
     return False
 
 
-def _current(env: Mapping[str, str]) -> Context | None:
+def _current(env: Mapping[str, str]) -> ClusterContext | None:
     name = contexts.current_name(env)
     try:
         return contexts.load(name, env) if name else None
@@ -231,7 +231,7 @@ def _current(env: Mapping[str, str]) -> Context | None:
         raise SettingsError(f"{error} (to work without a context, run: p2pctl cluster context use --none)") from None
 
 
-def _covers(context: Context, urls: Sequence[str]) -> bool:
+def _covers(context: ClusterContext, urls: Sequence[str]) -> bool:
     """Whether all `urls` are the context's. Plain HTTP on the port of a TLS node is a different server on this machine,
     such as a local node in place of a tunnel. On another machine it is a mistake, which `Target.nodes` reports."""
 

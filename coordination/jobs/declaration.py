@@ -14,7 +14,7 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 
-class Route(Enum):
+class FieldRoute(Enum):
     """Where the value of a field goes. All but `QUEUE` are stored in the job's spec and shown in its record."""
 
     QUEUE = auto()  # `Submission` converts it by hand, because the queue or placement decides by it
@@ -54,7 +54,7 @@ class Feature:
 class Declaration:
     """The keywords of `job_field`."""
 
-    route: Route = Route.WORKER
+    route: FieldRoute = FieldRoute.WORKER
     feature: Feature | None = None  # None means that every release runs a job with this field correctly
     kind_default: Any = None  # if set, kinds have the field too, with this default, and a job's None takes the kind's
     in_kind: InKind | None = None  # if set, kinds have the field too, and a job that omits it takes the kind's

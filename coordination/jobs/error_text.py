@@ -27,7 +27,7 @@ _ENDING = re.compile(r" \((exit code -?\d+ is one of no_retry_exit_codes|not tri
 _CUT_SHORT = re.compile(r"the last values are missing|some output exceeded the log's size limit")
 
 
-class Parts(NamedTuple):
+class ErrorParts(NamedTuple):
     failure: str | None
     not_retried: list[JobWarning]
     warnings: list[JobWarning]
@@ -46,7 +46,7 @@ def compose(failure: str | None, warnings: Sequence[JobWarning]) -> tuple[str | 
     return joined([failure, first, *job_warnings.messages(others)]), [*leading, *others]
 
 
-def split(error: str, warnings: Sequence[JobWarning]) -> Parts:
+def split(error: str, warnings: Sequence[JobWarning]) -> ErrorParts:
     """The parts of an error whose warnings are known. The queue may have cut the last ones off the text."""
     end = len(error)
     for message in reversed(job_warnings.messages(warnings)):
@@ -54,7 +54,7 @@ def split(error: str, warnings: Sequence[JobWarning]) -> Parts:
             end = start
     failure = error if end == len(error) else error[:end].removesuffix(SEPARATOR).removesuffix(" (")
     endings = [warning for warning in warnings if job_warnings.has(warning, Trait.ENDS_RETRIES)]
-    return Parts(failure or None, endings, [warning for warning in warnings if warning not in endings])
+    return ErrorParts(failure or None, endings, [warning for warning in warnings if warning not in endings])
 
 
 def parse(error: str | None, *, completed: bool = False) -> list[JobWarning]:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from types import NoneType, SimpleNamespace
 from typing import Any, get_args, get_type_hints
 
-from coordination.jobs.declaration import Route, declarations
+from coordination.jobs.declaration import FieldRoute, declarations
 from coordination.jobs.job import JobSpec
 
 DECLARED = declarations(JobSpec)
@@ -21,11 +21,11 @@ PER_REQUEST = [name for name, field in DECLARED.items() if field.per_request]
 CHECKED = {name: field.checked for name, field in DECLARED.items() if field.checked}
 
 # These use the names that the fields have in a spec.
-STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not Route.QUEUE}
+STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not FieldRoute.QUEUE}
 STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in STORED.items()}
 _MUTABLE_DEFAULTS = {key: value for key, value in STORED_DEFAULTS.items() if isinstance(value, dict | list)}
-SENT = [key for key, name in STORED.items() if DECLARED[name].route is not Route.RECORD]
-ALWAYS_SENT = {key: DEFAULTS[name] for key, name in STORED.items() if DECLARED[name].route is Route.WORKER_ALWAYS}
+SENT = [key for key, name in STORED.items() if DECLARED[name].route is not FieldRoute.RECORD]
+ALWAYS_SENT = {key: DEFAULTS[name] for key, name in STORED.items() if DECLARED[name].route is FieldRoute.WORKER_ALWAYS}
 IN_ARRAY = [key for key, name in STORED.items() if DECLARED[name].in_array]
 
 

@@ -15,7 +15,7 @@ from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
 from coordination.jobs.compound_fields import ComponentField, GitState, SlurmBatch, SourceField, SourcePath
-from coordination.jobs.declaration import Affects, Feature, InKind, Route, job_field
+from coordination.jobs.declaration import Affects, Feature, FieldRoute, InKind, job_field
 from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.field_types import (
     AS_WRITTEN,
@@ -95,7 +95,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     kind: KindName = job_field(
         "a kind from jobs.yaml, or one of its aliases; `command` runs any command line",
         "command",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         checked="the kind exists",
         in_shell=True,
         is_keyword=False,
@@ -112,14 +112,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         "values for `{name}` in the command",
         dict,
         max_length=100,
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         checked="the command of the kind uses them; whole numbers have at most 64 bits",
         in_array=True,
         is_keyword=False,
     )
     requires: Requires | None = job_field(
         "resources that the job needs on each node",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         kind_default=Requires(),
         checked="gpu_share is for one GPU only; gpu_model is a valid pattern; not_labels does not forbid what labels "
         "requires; sizes are valid",
@@ -127,25 +127,27 @@ class DeclaredFields(StrictModel, defer_build=True):
         is_keyword=False,
     )
     priority: Annotated[Whole, Field(ge=0, le=100)] | None = job_field(
-        "jobs with a higher priority start first", route=Route.QUEUE, kind_default=50, in_shell=True
+        "jobs with a higher priority start first", route=FieldRoute.QUEUE, kind_default=50, in_shell=True
     )
     group: ShortWord = job_field(
-        "fair-share group of the job", "default", route=Route.QUEUE, in_shell=True, in_kind=InKind.SETTING
+        "fair-share group of the job", "default", route=FieldRoute.QUEUE, in_shell=True, in_kind=InKind.SETTING
     )
     timeout_seconds: Annotated[Seconds, Field(gt=0, le=30 * 86_400)] | None = job_field(
-        "time limit of one attempt, in seconds or as `2h30m` or `1-12:00:00`", route=Route.QUEUE, checked=_VALID_TIME
+        "time limit of one attempt, in seconds or as `2h30m` or `1-12:00:00`",
+        route=FieldRoute.QUEUE,
+        checked=_VALID_TIME,
     )
     max_attempts: Annotated[Whole, Field(ge=1, le=100)] | None = job_field(
         "the job fails after this many failed attempts; unless it is set, an attempt that saves new work and then "
         "loses its machine or GPU starts the count again",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         kind_default=3,
     )
     restart_crashes: bool = job_field(
         "unless `max_attempts` is set, an attempt that crashes or hangs after saving new work does not count, and is "
         "retried despite the range `1-125` in `no_retry_exit_codes`; `p2pctl run` sets it",
         False,
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         affects=Affects.RUN,
         is_keyword=False,
         in_kind=InKind.SETTING,
@@ -165,7 +167,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     retry_backoff_seconds: Annotated[Seconds, Field(ge=0, le=600)] | None = job_field(
         "delay before the second attempt; it doubles with each retry, up to 600; unless it is set, there is none "
         "after new work was saved, or a machine or GPU was lost",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         kind_default=10.0,
         checked=_VALID_TIME,
     )
@@ -175,7 +177,7 @@ class DeclaredFields(StrictModel, defer_build=True):
             list,
             max_length=1000,
             json_schema_extra={"x-or": [{"type": "string"}]},
-            route=Route.QUEUE,
+            route=FieldRoute.QUEUE,
             per_request=True,
             checked="these jobs exist, and have not failed",
         )
@@ -183,13 +185,13 @@ class DeclaredFields(StrictModel, defer_build=True):
     unique_key: Annotated[Text, Field(min_length=1, max_length=200)] | None = job_field(
         "if an unfinished job has this key, its id is returned and no job is created; with a user's token, the key "
         "gets the prefix `@USER/`",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
     )
     cache: bool = job_field(
         "if a job with the same code, command, environment, inputs and dependencies has completed and still has its "
         "outputs, or is unfinished, its id is returned and no job is created",
         False,
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         feature=Feature("cache", "cached steps", level=12),
         checked="there is no `unique_key`, no `cwd` on the node, no URL input, no input that is chosen at the "
         "start, no `publish_if`, and no `samples` without a `seed`",
@@ -197,7 +199,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     not_before: Annotated[Number, BeforeValidator(unix_seconds), Field(ge=0, le=LATEST), TIME_SCHEMA] | None = (
         job_field(
             "earliest start: unix seconds, an ISO 8601 time with its UTC offset, or a delay such as `+2h`",
-            route=Route.QUEUE,
+            route=FieldRoute.QUEUE,
             per_request=True,
             checked="the time is valid, and has an offset from UTC",
         )
@@ -207,7 +209,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         1,
         ge=1,
         le=1000,
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         in_kind=InKind.SETTING,
     )
     env: dict[str, Argument] = job_field(
@@ -215,7 +217,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         dict,
         max_length=200,
         json_schema_extra={"propertyNames": {"pattern": ENV_NAME.pattern}},
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         checked="it has no variable that the node sets itself",
         in_array=True,
         in_shell=True,
@@ -245,7 +247,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "whether the job is confined for any owner, and cannot use `P2P_TOKEN`; a node that cannot confine "
         "jobs runs it with a warning",
         False,
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         feature=Feature("confine_any", "confining any job", level=23),
         in_shell=True,
         is_keyword=False,
@@ -254,7 +256,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     cwd: Annotated[Text, Field(min_length=1, max_length=4096)] | None = job_field(
         "where the job starts: an absolute path, ~/… in the home of the node's user, or with `working_dir` a path "
         "inside that directory; by default `working_dir`, or else the attempt's own folder",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         feature=Feature("home_cwd", "~ in cwd", level=6, when=lambda path: path.startswith("~"), all_voters=False),
         checked="it begins with / or ~/; with `working_dir` it is a path inside that folder",
         in_shell=True,
@@ -263,7 +265,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     grace_seconds: Annotated[Seconds, Field(ge=0, le=3600)] | None = job_field(
         "time between SIGTERM and SIGKILL to all processes of the job",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         kind_default=30.0,
         checked=_VALID_TIME,
         affects=Affects.RUN,
@@ -271,7 +273,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     lost_after_seconds: Annotated[Seconds, Field(gt=0, le=86_400)] | None = job_field(
         "how long the job's node may be silent before another attempt starts; at least one lease; by default a tenth "
         "of the time since the attempt started or last saved, at most ten minutes, and for a `service` one lease",
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         checked=_VALID_TIME,
         affects=Affects.RUN,
         about_job="null: derived from the unsaved work",
@@ -280,7 +282,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     fence: Literal["attempt", "strict"] = job_field(
         "behaviour of a disconnected node; strict: kill the job before its lease expires; attempt: keep it running",
         "attempt",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
     )
@@ -288,7 +290,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "response to a hang; warn: only report it; restart: also start another attempt; resume: restart only if the "
         "job has a snapshot",
         "warn",
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         feature=Feature("hang_restarts", "restarts of hung jobs", level=18),
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
@@ -298,14 +300,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         "which processes get SIGTERM; main: the main process first, and the others when it has exited or is idle "
         "after a quarter of the grace period; group: all processes together",
         "main",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
     )
     cuda_devices: Literal["uuid", "index"] = job_field(
         "how CUDA_VISIBLE_DEVICES names the job's GPUs; index is for programs that expect numbers",
         "uuid",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         feature=Feature("gpu_indexes", "cuda_devices: index", level=6),
         affects=Affects.RUN,
         in_shell=True,
@@ -431,7 +433,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     rerun_of: ShortWord | None = job_field(
         "id of the job that this one was derived from; `p2pctl rerun` sets it",
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         affects=Affects.NOTHING,
         in_array=True,
         is_keyword=False,
@@ -470,7 +472,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     publish: NameTemplate | None = job_field(
         "a file name, in which `{param}` is replaced; when the job completes, its outputs become the newest version "
         "of that name, unless they equal it",
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         feature=Feature("publish_outputs", "publishing outputs", level=12),
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
@@ -538,7 +540,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = job_field(
         "text for the job's standard input, which is otherwise empty",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         feature=Feature("stdin", "standard input", level=6),
         is_keyword=False,
         in_kind=InKind.PROGRAM,
@@ -560,12 +562,12 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_kind=InKind.PROGRAM,
     )
     preemptible: bool | None = job_field(
-        "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True, affects=Affects.RUN
+        "whether more urgent jobs may preempt the job", route=FieldRoute.RECORD, kind_default=True, affects=Affects.RUN
     )
     no_retry_exit_codes: ExitCodes | None = job_field(
         'exit codes, or ranges such as "64-78", that fail the job without a retry; a code or range that starts above '
         "128 also matches signals (128 + N), and 143 matches the time limit",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         kind_default=[],
         checked="each is a number from 1 to 255, or a range of them",
     )
@@ -580,35 +582,35 @@ class DeclaredFields(StrictModel, defer_build=True):
     ) = job_field(
         'creates one job for each index, such as "0-99" or "1,5,7-9%2" (at most 2 run concurrently); the number 10 '
         "means 1-10",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         checked="it is a list of indexes, with at most 100,000 runs and 512 MiB in all",
         is_keyword=False,
     )
     grid: GridField | None = job_field(
         "creates an array with one job for each combination of these values, such as `{lr: [1e-3, 1e-2]}`, or for "
         "each row of a list; with `samples`, a name may have a range such as `loguniform(1e-5,1e-2)`",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         feature=_GRIDS,
         checked="it has 1 to 100,000 runs and no duplicates; each name is used as `{name}` and is not in `params`; "
         "there is no `array`",
     )
     samples: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
         "number of runs to draw at random from `grid`",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         feature=_GRIDS,
         checked="there is a `grid` with at least this many combinations",
         needs=("grid", "are drawn from a grid, and there is none"),
     )
     seed: Annotated[Whole, Field(ge=0, le=10**15)] | None = job_field(
         "seed for `samples`; by default a random one, which the array's record shows",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         feature=_GRIDS,
         checked="there are `samples`",
         needs=("samples", "is the seed for `samples`, and there are none; it is not passed to the program"),
     )
     at_once: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
         "maximum number of concurrent runs of `grid`",
-        route=Route.QUEUE,
+        route=FieldRoute.QUEUE,
         feature=_GRIDS,
         checked="there is a `grid`",
         needs=("grid", "limits a grid, and there is none; an array takes its limit as in 1-100%5"),
@@ -619,7 +621,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         list,
         max_length=20,
         json_schema_extra={"x-or": [{"type": "string"}]},
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         feature=Feature("notify", "notifications", level=12, when=bool),
         per_request=True,
         checked="each is an event or an e-mail address; with an address there is an event; at most 5 are addresses",
@@ -629,7 +631,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(printable)] | None = job_field(
         "a name, which `p2pctl` accepts in place of the id; it need not be unique, except that of a `service`",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         checked="it has printable characters only",
         affects=Affects.NOTHING,
         in_array=True,
@@ -637,7 +639,7 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     user: _UserName | None = job_field(
         "the owner; with a user's token always that user, and otherwise by default the P2P-User header",
-        route=Route.WORKER_ALWAYS,
+        route=FieldRoute.WORKER_ALWAYS,
         in_array=True,
         about_job=_SUBMITTER,
         about_array=_SUBMITTER,
@@ -676,7 +678,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         list,
         max_length=100,
         json_schema_extra={"x-or": [{"type": "string"}]},
-        route=Route.RECORD,
+        route=FieldRoute.RECORD,
         feature=Feature("shared_services", "shared services", level=19, when=bool),
         checked="the job is a `service` with a `port`; each user exists",
         needs=("service", "only a service (--service) can be shared"),

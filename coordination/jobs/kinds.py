@@ -27,7 +27,7 @@ from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_SCHEDULES
 from coordination.jobs.schedules import Schedule
-from coordination.jobs.series import Series
+from coordination.jobs.series import JobSeries
 from coordination.jobs.training_loops import LoopName, TrainingLoop
 from coordination.jobs.values import name_params
 from coordination.jobs.values.image_paths import follows_docker
@@ -150,13 +150,13 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         distinct = ({param_text(value): value for value in varied[name]}.values() for name in names)
         return [dict(zip(names, values, strict=True)) for values in islice(product(*distinct), MAX_TRIGGERS)]
 
-    def series(self, name: str, params: Mapping[str, Any]) -> Series:
+    def series(self, name: str, params: Mapping[str, Any]) -> JobSeries:
         """The series of a job with these params. `name` is that of the kind."""
         texts = self.param_texts(params)
         varied = self.populate.vary if self.populate is not None else {}
-        return Series(name, tuple(sorted((param, texts[param]) for param in varied if param in texts)))
+        return JobSeries(name, tuple(sorted((param, texts[param]) for param in varied if param in texts)))
 
-    def trigger_of(self, series: Series) -> dict[str, int]:
+    def trigger_of(self, series: JobSeries) -> dict[str, int]:
         """Its `trigger`, with the params filled in. Raises InvalidInput."""
         texts = self.param_texts(dict(series.params))
         try:

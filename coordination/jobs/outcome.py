@@ -187,9 +187,9 @@ def choices(record: AnyRecord) -> list[str]:
     return lines
 
 
-def _parts(record: AnyRecord) -> error_text.Parts:
+def _parts(record: AnyRecord) -> error_text.ErrorParts:
     if "warning_details" in record:
-        return error_text.Parts(record.get("failure"), record.get("not_retried", []), record["warning_details"])
+        return error_text.ErrorParts(record.get("failure"), record.get("not_retried", []), record["warning_details"])
     # A leader of an earlier release sends only text, and the first one has its warnings only in "error".
     error = record.get("error") or ""
     parts = error_text.split(error, error_text.parse_stored(error, completed=record.get("state") == "completed"))

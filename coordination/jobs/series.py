@@ -22,7 +22,7 @@ PAUSE_AFTER_FAILURES = 10  # in a row, of a kind with `pending`; more jobs would
 Submitter = Literal["populator", "recurring", "user"]
 
 
-class Series(NamedTuple):
+class JobSeries(NamedTuple):
     kind: str
     params: tuple[tuple[str, str], ...] = ()  # the texts of the varied params, sorted by name
 
@@ -49,11 +49,11 @@ class Series(NamedTuple):
         return f"{KEY_PREFIX}{self.kind}/{blake2b(self.key.encode(), digest_size=8).hexdigest()}"
 
 
-class Mark(TypedDict):
+class SeriesMark(TypedDict):
     """A job's place in a series. A user's job has one only to read `@new`, and is not part of the series."""
 
     key: str
-    params: Mapping[str, str]  # see `Series`
+    params: Mapping[str, str]  # see `JobSeries`
     by: Submitter
     definition: NotRequired[str]  # of the populator's jobs: a digest of the kind (`definition_digests`)
     after: NotRequired[Mapping[str, int]]  # the trigger that has submitted it
@@ -61,9 +61,9 @@ class Mark(TypedDict):
     uses: NotRequired[Mapping[str, list[int]]]
 
 
-def place_of(spec: Mapping[str, Any]) -> Mark | None:
+def place_of(spec: Mapping[str, Any]) -> SeriesMark | None:
     """The mark in a stored spec, if its job is part of a series."""
-    mark: Mark | None = spec.get(MARK)
+    mark: SeriesMark | None = spec.get(MARK)
     return mark if mark is not None and mark["by"] != "user" else None
 
 
@@ -72,5 +72,5 @@ def counted_jobs(totals: Mapping[tuple[str, str], int], kind: str) -> int:
     return totals.get((kind, "submitted"), 0) - totals.get((kind, REPLACED), 0)
 
 
-def series_of(kind: str, mark: Mark) -> Series:
-    return Series(kind, tuple(sorted(mark["params"].items())))
+def series_of(kind: str, mark: SeriesMark) -> JobSeries:
+    return JobSeries(kind, tuple(sorted(mark["params"].items())))

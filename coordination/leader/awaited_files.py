@@ -21,7 +21,7 @@ from coordination.jobs.states import FINISHED
 from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES
 from coordination.leader.core import LeaderCore
-from coordination.leader.ended_services import Exits
+from coordination.leader.ended_services import ExitingServices
 from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
@@ -54,13 +54,13 @@ def ready(reader: QueueReader) -> list[int]:
 async def bind_ready(leader: LeaderCore, numbers: Sequence[int]) -> None:
     """Binds these jobs and arrays, or ends those that cannot get their files."""
     for some in entry_slices(tuple(numbers), AT_ONCE):
-        commands = await leader.ask(partial(_decide, some, leader.now_ms(), Exits.of(leader)))
+        commands = await leader.ask(partial(_decide, some, leader.now_ms(), ExitingServices.of(leader)))
         for result in await asyncio.gather(*map(leader.propose, commands), return_exceptions=True):
             if isinstance(result, BaseException):
                 raise result
 
 
-def _decide(numbers: Sequence[int], now_ms: int, exits: Exits, reader: QueueReader) -> list[c.Bind]:
+def _decide(numbers: Sequence[int], now_ms: int, exits: ExitingServices, reader: QueueReader) -> list[c.Bind]:
     sources, commands = _Sources(reader, exits), []
     for job in filter(None, map(reader.sources.unbound, numbers)):
         try:
@@ -118,7 +118,7 @@ def _each(by_path: Mapping[str, JsonObject], bind: Callable[[JsonObject], JsonOb
 class _Sources:
     """Reads sources from one snapshot of the queue. `version` and `outputs` return the keys to add to one."""
 
-    def __init__(self, reader: QueueReader, exits: Exits) -> None:
+    def __init__(self, reader: QueueReader, exits: ExitingServices) -> None:
         self._reader, self._exits = reader, exits
         self._of_arrays: dict[tuple[str, str | None], JsonObject] = {}
 

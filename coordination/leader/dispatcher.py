@@ -26,13 +26,13 @@ from coordination.leader.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.grants import Grants
 from coordination.leader.hangs import Hangs
-from coordination.leader.heartbeats import Heartbeats
-from coordination.leader.keeper import Keeper
+from coordination.leader.heartbeats import HeartbeatReceiver
+from coordination.leader.keeper import SeriesKeeper
 from coordination.leader.leases import Lease, LeaseTable
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_commands import OperatorCommands
-from coordination.leader.placement import Placement, Seen
-from coordination.leader.results import Results
+from coordination.leader.placement import Placement, SeenLanes
+from coordination.leader.results import ResultRecorder
 from coordination.leader.retention import Retention
 from coordination.leader.snapshots.recorder import SnapshotRecorder
 from coordination.leader.submitting.definition_in_force import Definitions, stored_definition
@@ -67,8 +67,8 @@ class Dispatcher(LeaderCore):
         self.attempts = Attempts(self)
         self.hangs = Hangs(self)
         self.readiness = ComponentReadiness(self)
-        self.results = Results(self, self.attempts, self.hangs)
-        self.heartbeats = Heartbeats(self, self.attempts, self.results, self.maintenance)
+        self.results = ResultRecorder(self, self.attempts, self.hangs)
+        self.heartbeats = HeartbeatReceiver(self, self.attempts, self.results, self.maintenance)
         self.reports = AttemptReports(self)
         self.file_queries = FileQueries(self, self.maintenance, lambda: self.following.roots())  # noqa: PLW0108
         self.operator = OperatorCommands(self, self.maintenance, self.waiting)
@@ -85,7 +85,7 @@ class Dispatcher(LeaderCore):
         self.files = FileHolders(self.hooks.missing_files_changed)
         self.waiting.components = Admission(self)
         self.following = Following(self)
-        self.keeper = Keeper(self)
+        self.keeper = SeriesKeeper(self)
         self.retention.warning_ages = WarningAges(self)
         self.watched_work = WatchedWork(self)
         self.grants = Grants(self, self.following.roots)
@@ -145,7 +145,7 @@ class Dispatcher(LeaderCore):
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._note, batch, self.placement.look_ahead())
 
-    def _note(self, batch: list[tuple[int, Event]], ahead: Seen | None = None) -> None:
+    def _note(self, batch: list[tuple[int, Event]], ahead: SeenLanes | None = None) -> None:
         self.placement.note_ahead(ahead)
         wake, now, steady = False, self.clock.mono_ms(), self.steady_ms()
         for _, event in batch:  # the most frequent come first

@@ -21,7 +21,7 @@ from coordination.reads.reader import QueueReader
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
 
-class Exits(NamedTuple):
+class ExitingServices(NamedTuple):
     """The jobs whose process may still be exiting. A job counts as cancelled before that, and before its worker has
     stored its last snapshot. Create this before reading the queue, so that no snapshot arrives in between."""
 
@@ -30,7 +30,7 @@ class Exits(NamedTuple):
     led_since: float
 
     @classmethod
-    def of(cls, leader: LeaderCore) -> Exits:
+    def of(cls, leader: LeaderCore) -> ExitingServices:
         now = leader.now_ms() / 1000
         return cls(frozenset(leader.rounds.endings), now, now - leader.led_for_seconds())
 
@@ -42,7 +42,7 @@ class Exits(NamedTuple):
         return record["worker"] is not None and self.now < until
 
 
-def warnings(jobs: Iterable[NewJob], exits: Exits, reader: QueueReader) -> list[str]:
+def warnings(jobs: Iterable[NewJob], exits: ExitingServices, reader: QueueReader) -> list[str]:
     """A warning for each new service that does not get the files of the one that it replaces."""
     found = []
     for job in jobs:
@@ -54,7 +54,7 @@ def warnings(jobs: Iterable[NewJob], exits: Exits, reader: QueueReader) -> list[
     return list(filter(None, found))
 
 
-def _left_behind(spec: StoredSpec, earlier: list[JobRecord], exits: Exits) -> JobRecord | None:
+def _left_behind(spec: StoredSpec, earlier: list[JobRecord], exits: ExitingServices) -> JobRecord | None:
     """The newest of the `earlier` services that has saved files, unless the new one gets them. One that started empty
     by mistake does not count if the new one names an older service."""
     ids = {record["id"] for record in earlier}

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.cached_trees import CacheOffer
 from coordination.leader.leases import AttemptId
-from coordination.reads.granted import Place
+from coordination.reads.granted import RankInAttempt
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -43,7 +43,7 @@ class _Readable(NamedTuple):
 class _Given:
     """Each table has the oldest entry first."""
 
-    places: dict[AttemptId, Place] = field(default_factory=dict)
+    places: dict[AttemptId, RankInAttempt] = field(default_factory=dict)
     offered: dict[str, frozenset[str]] = field(default_factory=dict)  # cached trees, with the tags that matched
     deposited: dict[str, None] = field(default_factory=dict)
     readable: _Readable | None = None  # as last listed
@@ -67,11 +67,15 @@ class Grants:
     def note_claim(self, node: str, jobs: Iterable[Mapping[str, Any]]) -> None:
         """The queue forgets the members of a gang when its next attempt starts, while their logs are still to come."""
         for job in jobs:
-            place = Place(job["gang"]["rank"], len(job["gang"]["members"])) if "gang" in job else Place(0, 1)
+            place = (
+                RankInAttempt(job["gang"]["rank"], len(job["gang"]["members"]))
+                if "gang" in job
+                else RankInAttempt(0, 1)
+            )
             _remember(self._of(node).places, {AttemptId(job["id"], job["attempt"]): place})
         _remember(self._leader.files.given.setdefault(node, {}), dict.fromkeys(self._preferred_files(node)))
 
-    async def places(self, node: str, attempts: Iterable[tuple[str, int]]) -> dict[tuple[str, int], Place]:
+    async def places(self, node: str, attempts: Iterable[tuple[str, int]]) -> dict[tuple[str, int], RankInAttempt]:
         """Those of these attempts that were given to the node. They may be over."""
         known, wanted = self._of(node).places, {AttemptId(*attempt) for attempt in attempts}
         found = {attempt: known[attempt] for attempt in wanted if attempt in known}

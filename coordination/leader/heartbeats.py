@@ -15,7 +15,7 @@ from coordination.leader.endings import Ending
 from coordination.leader.leases import ActivityReport, AttemptId, Lease, SaveReport
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.proposals import entry_slices
-from coordination.leader.results import Results, check_trees
+from coordination.leader.results import ResultRecorder, check_trees
 from coordination.queue import commands as c
 
 # A claimed job that its worker does not list counts as lost after this fraction of a lease, up to this limit.
@@ -41,8 +41,10 @@ class LiveWarning(NamedTuple):
     details: list[JobWarning] | None = None  # the same with its code; older workers send none
 
 
-class Heartbeats:
-    def __init__(self, leader: LeaderCore, attempts: Attempts, results: Results, maintenance: NodeMaintenance) -> None:
+class HeartbeatReceiver:
+    def __init__(
+        self, leader: LeaderCore, attempts: Attempts, results: ResultRecorder, maintenance: NodeMaintenance
+    ) -> None:
         self._leader, self._clock = leader, leader.clock
         self._attempts, self._results, self._maintenance = attempts, results, maintenance
 

@@ -14,7 +14,7 @@ from coordination.jobs import newer_keys
 from coordination.jobs.grids import fill
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.series import Series
+from coordination.jobs.series import JobSeries
 from coordination.jobs.values import choices, name_params
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
@@ -27,7 +27,7 @@ MOST_SERIES = 100
 MOST_ENTRIES = 4  # for one series
 
 
-class Held(NamedTuple):
+class HeldSeries(NamedTuple):
     """A series that waits."""
 
     kind: str
@@ -38,16 +38,16 @@ class Held(NamedTuple):
 
 class _Plan(NamedTuple):
     trims: list[c.Trim]
-    held: list[Held]
+    held: list[HeldSeries]
 
 
-class Keeper:
+class SeriesKeeper:
     """Used only on the event loop."""
 
     def __init__(self, leader: LeaderCore) -> None:
         self._leader = leader
         self._ran_at: int | None = None  # monotonic ms
-        self.held: list[Held] = []
+        self.held: list[HeldSeries] = []
 
     async def run(self, *, at_once: bool = False) -> None:
         """Does nothing soon after the previous run, unless `at_once` is set."""
@@ -120,12 +120,12 @@ def _plan(kinds: Kinds, now_ms: int, reader: QueueReader) -> _Plan:
             for files in surplus.unused:
                 behind = slowest[files][1]
                 why = f"{files} has more versions than `keep` ({keep:,}) that {behind} has not used yet"
-                plan.held.append(Held(name, key, files, why))
+                plan.held.append(HeldSeries(name, key, files, why))
     return plan
 
 
 @lru_cache(maxsize=1)
-def _readers_of_new(kinds: Kinds) -> list[tuple[Series, str]]:
+def _readers_of_new(kinds: Kinds) -> list[tuple[JobSeries, str]]:
     """Each series that reads a name through ``@new``, with that name."""
     readers = []
     for name, kind in kinds.by_name.items():

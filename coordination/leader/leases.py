@@ -19,7 +19,7 @@ from typing import NamedTuple
 from coordination.job_warnings import JobWarning
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.records import StoringMember
-from coordination.jobs.values.services import UNKNOWN, Probe, Readiness
+from coordination.jobs.values.services import UNKNOWN, Readiness, ServiceProbe
 from coordination.queue.specs import StoredSpec
 from coordination.reads.progress import BarProgress
 from coordination.wording import span
@@ -114,7 +114,7 @@ class Lease:
     notified_at: int | None = None  # when the request was last sent to its worker
     grace_ms: int = 0  # between SIGTERM and SIGKILL: part of the time an attempt may take to end
     seq: int = 0  # the job's number; 0: not known
-    saved: bytes | None = None  # its newest checkpoint that `Heartbeats` has journaled, and when
+    saved: bytes | None = None  # its newest checkpoint that `HeartbeatReceiver` has journaled, and when
     saved_at: int = 0
     checkpointed_at: int = 0  # when its last ``checkpoint.json`` arrived
     grace_until_ms: int = 0  # not given up before this time, because a new leader grants a full lease
@@ -141,7 +141,7 @@ class Lease:
     moves_files: bool = False  # its worker is fetching inputs or storing outputs, which may take long
     lost_after_ms: int = 0  # the job's `lost_after_seconds`, or 0; see `LeaseTable.patience_ms`
     interactive: bool = False
-    probe: Probe | None = None  # only for a service
+    probe: ServiceProbe | None = None  # only for a service
     readiness: Readiness = UNKNOWN  # the result of the service's newest probe
     component: ComponentField | None = None
     report: ComponentReport | None = None  # the newest, and when it arrived
@@ -159,7 +159,7 @@ class Lease:
         self.lost_after_ms = round((job.get("lost_after_seconds") or 0) * 1000)
         self.interactive, self.component = "interactive" in job, job.get("component")
         if "service" in job:
-            self.probe = Probe(job.get("port"), job.get("ready_path"))
+            self.probe = ServiceProbe(job.get("port"), job.get("ready_path"))
         self.own_limit = "own_limit" in job or "component" in job or self.interactive or self.probe is not None
 
     @property
@@ -244,7 +244,7 @@ class LeaseTable:
             self.gangs[lease.job].append(lease)
 
     def started(self, job: str, attempt: int, started_ms: int, now: int) -> None:
-        """Records that the attempt's process started. For gangs, see `Heartbeats.receive`."""
+        """Records that the attempt's process started. For gangs, see `HeartbeatReceiver.receive`."""
         lease = self.by_job.get(job)
         if lease is not None and lease.attempt == attempt and not lease.gang:
             lease.started_ms, lease.began_at = started_ms, now

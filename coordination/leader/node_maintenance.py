@@ -23,7 +23,14 @@ from coordination.queue.state_machine import CLOCK_STEP_MS
 from coordination.reads.error_groups import FailedJob, error_groups
 from coordination.reads.reader import NodeMark, QueueReader
 from coordination.reads.tries import TriedJob
-from coordination.scheduling.blame import MOST_DONE, MOST_LOOKED_AT, Comparison, Evidence, is_the_nodes_fault, lacking
+from coordination.scheduling.blame import (
+    MOST_DONE,
+    MOST_LOOKED_AT,
+    BlameEvidence,
+    FailureComparison,
+    is_the_nodes_fault,
+    lacking,
+)
 from coordination.scheduling.failing_nodes import WINDOW_MS, FailingNodes
 from coordination.scheduling.fit import Need
 
@@ -233,11 +240,13 @@ class NodeMaintenance:
         others_fail, now_ms = self._failing.others_fail(node), self._clock.now_ms()
         made_of_kinds = {name for name, kind in self._leader.kinds.by_name.items() if kind.command is not None}
 
-        def read(reader: QueueReader) -> tuple[list[TriedJob], list[Evidence]]:
+        def read(reader: QueueReader) -> tuple[list[TriedJob], list[BlameEvidence]]:
             tried, runs = reader.tried(jobs), reader.runs_since(now_ms - WINDOW_MS, MOST_DONE)
             # The queue's time never decreases, so it is ahead of this leader's clock if the previous leader's was.
             at_ms = max([now_ms, *(run.completed_ms or 0 for run in runs)])
-            comparison = Comparison(node, tried, made_of_kinds=made_of_kinds, others_fail=others_fail, now_ms=at_ms)
+            comparison = FailureComparison(
+                node, tried, made_of_kinds=made_of_kinds, others_fail=others_fail, now_ms=at_ms
+            )
             return tried, list(comparison.evidence(runs))
 
         tried, evidence = await self._leader.ask(read)

@@ -32,7 +32,7 @@ UNMOVED_SLACK_MS = 60_000  # how long a preempted attempt may outlast its grace 
 LONGEST_ENDING_MS = 3_600_000 + ENDS_SLACK_MS  # a job may ask for an hour of grace
 
 
-class Seen(NamedTuple):
+class SeenLanes(NamedTuple):
     """The lanes that changed after `since`, with up to `limit` jobs each, and the attempts that earlier leaders gave up
     and that may still be exiting."""
 
@@ -52,7 +52,7 @@ class Placement:
     ) -> None:
         self._leader, self._clock, self._state, self._maintenance = leader, leader.clock, leader.state, maintenance
         self._policy, self._group_weights = policy, dict(group_weights)
-        self._ahead: Seen | None = None  # what the apply thread saw after its newest entries
+        self._ahead: SeenLanes | None = None  # what the apply thread saw after its newest entries
         self.claims = {"jobs": 0, "nothing": 0}  # claim responses since the start, with and without jobs
         self.jobs_handed_out = 0
 
@@ -222,7 +222,7 @@ class Placement:
 
     # -- lanes -------------------------------------------------------------------------------------------------
 
-    def look_ahead(self) -> Seen | None:
+    def look_ahead(self) -> SeenLanes | None:
         """Runs on the apply thread. With few jobs and idle workers, it reads the lanes for `note_ahead`, so that the
         next round need not wait for this thread."""
         wanted = self._leader.rounds.wanted if self._state.pending_total <= FEW else None
@@ -231,7 +231,7 @@ class Placement:
         limit, since = wanted
         return self._look(limit, since) if self._state.lanes.has_changed(since) else None
 
-    def note_ahead(self, ahead: Seen | None) -> None:
+    def note_ahead(self, ahead: SeenLanes | None) -> None:
         self._ahead = ahead
 
     async def _changed_lanes(self, limit: int, since: int) -> ChangedLanes:
@@ -254,13 +254,13 @@ class Placement:
                 return changed
             limit += found  # read further jobs in place of the skipped ones
 
-    def _look(self, limit: int, since: int) -> Seen:
+    def _look(self, limit: int, since: int) -> SeenLanes:
         """Runs on the apply thread."""
         began = self._leader.took_over_ms
         changed = self._state.lanes.changed(limit, since)
         is_new = self._leader.steady_ms() - began < LONGEST_ENDING_MS
         given_up = self._state.lanes.given_up(changed.lanes, began - LONGEST_ENDING_MS, began) if is_new else []
-        return Seen(limit, since, changed, given_up)
+        return SeenLanes(limit, since, changed, given_up)
 
     def _still_ends(self, gone: GivenUp) -> bool:
         """Registers an attempt that an earlier leader gave up, if it may still be exiting. Returns whether it is

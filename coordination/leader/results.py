@@ -22,7 +22,7 @@ from coordination.queue.tables.files import Outputs, Saved
 from coordination.reads.masking import masked_text
 
 
-class Results:
+class ResultRecorder:
     def __init__(self, leader: LeaderCore, attempts: Attempts, hangs: Hangs) -> None:
         self._leader, self._clock, self._attempts, self._hangs = leader, leader.clock, attempts, hangs
 

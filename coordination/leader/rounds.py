@@ -35,7 +35,7 @@ from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
 from coordination.leader.leases import AttemptId, Exit, Lease, LeaseTable
 from coordination.leader.proposals import entry_slices
-from coordination.leader.route_checks import RouteChecks
+from coordination.leader.route_checks import RouteCheckScheduler
 from coordination.queue import commands as c
 from coordination.queue import traits
 from coordination.queue.claimed import Claimed
@@ -46,7 +46,7 @@ from coordination.reads.reader import HeldRow
 from coordination.scheduling.component_lanes import ComponentLanes
 from coordination.scheduling.fit import NO_END, Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
-from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, spared_until
+from coordination.scheduling.planner import Lane, PlacementPlan, PlannedAssignment, Planner, spared_until
 from coordination.scheduling.quotas import Records
 from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 from coordination.scheduling.trust import NO_RULES, Trust
@@ -90,7 +90,7 @@ class Parked:
     future: asyncio.Future[list[dict[str, Any]]]
 
 
-class Placed(NamedTuple):
+class EarlyPlacement(NamedTuple):
     """The placement of a job that is about to be submitted. Call `settle` with the pending result of `claim`."""
 
     claim: c.Command
@@ -101,8 +101,8 @@ class _Decided(NamedTuple):
     """Decisions to execute. `entries` groups them into journal entries: one per worker, then one per gang. `claims` are
     the claims that they respond to, by worker."""
 
-    assignments: list[Assignment]
-    entries: list[list[Assignment]]
+    assignments: list[PlannedAssignment]
+    entries: list[list[PlannedAssignment]]
     claims: dict[str, Parked]
 
 
@@ -141,7 +141,7 @@ class PlacementRounds:
         self._reads_all_lanes = False  # in the next round; a round that is reading overwrites `_lanes_upto`
         self.being_noted: set[tuple[str, int]] = set()  # confined attempts whose note is not committed yet
         self.endings, self.components = Endings(), ComponentLanes(component_waits)
-        self.route_checks = RouteChecks(planner, mono_ms, nudge=self.nudge, reconsider=self._reconsider)
+        self.route_checks = RouteCheckScheduler(planner, mono_ms, nudge=self.nudge, reconsider=self._reconsider)
         self.late_features = LateFeatures()
         # Lanes, by number, in which jobs were skipped because their last attempt is still exiting.
         self._thinned: dict[int, ReadyLane] = {}
@@ -394,7 +394,7 @@ class PlacementRounds:
             self.route_checks.dispatch()
         return not plan.unfinished
 
-    def place_new(self, seq: int, job: c.NewJob) -> Placed | None:
+    def place_new(self, seq: int, job: c.NewJob) -> EarlyPlacement | None:
         """Places a job that is about to be submitted as number `seq`, if no other job is pending and a worker can take
         it now. The claim must be the entry directly after the submission, so that it finds this job or none."""
         if self._closed or not self._parked or self.planner.lanes or traits.is_component(job.requires):
@@ -406,7 +406,7 @@ class PlacementRounds:
         if not decided.entries:
             return None
         (command,) = self._commands(decided)
-        return Placed(command, lambda answer: self._own(self._commit(decided, [answer])))
+        return EarlyPlacement(command, lambda answer: self._own(self._commit(decided, [answer])))
 
     def _answer_empty(self, claim: Parked) -> None:
         self._unpark(claim)
@@ -475,7 +475,7 @@ class PlacementRounds:
 
     # -- decisions become entries -----------------------------------------------------------------------------------
 
-    def _carry_out(self, plan: Plan) -> None:
+    def _carry_out(self, plan: PlacementPlan) -> None:
         decided = self._take_claims(plan.assignments)
         if decided.entries:
             self._own(self._commit(decided, list(map(self._propose, self._commands(decided)))))
@@ -486,7 +486,7 @@ class PlacementRounds:
                     self._leases.request_preemption(lease, "preempted", now)
                     self.nudge(victim.node)
 
-    def _take_claims(self, plan: list[Assignment]) -> _Decided:
+    def _take_claims(self, plan: list[PlannedAssignment]) -> _Decided:
         """Unparks the claims that a plan assigns jobs to."""
         workers = {worker for assignment in plan for worker, _ in assignment.members}
         claims = {worker: self._parked[worker][0] for worker in sorted(workers)}
@@ -499,7 +499,9 @@ class PlacementRounds:
             self.planner.close(worker)
         return _Decided(decided, _by_entry(decided), claims)
 
-    def _without_gone(self, plan: list[Assignment], claims: dict[str, Parked], now: int) -> list[Assignment]:
+    def _without_gone(
+        self, plan: list[PlannedAssignment], claims: dict[str, Parked], now: int
+    ) -> list[PlannedAssignment]:
         """Drops the decisions whose workers have disconnected. The next round plans those jobs again."""
         gone = {worker for worker, claim in claims.items() if claim.gone()}
         if not gone:
@@ -607,7 +609,9 @@ class PlacementRounds:
                     found[job["id"]] = job
         return list(found.values())
 
-    def _confine(self, jobs: Mapping[str, list[dict[str, Any]]], causes: Mapping[str, trust_rules.Cause]) -> None:
+    def _confine(
+        self, jobs: Mapping[str, list[dict[str, Any]]], causes: Mapping[str, trust_rules.ConfinementCause]
+    ) -> None:
         """Marks the jobs that are confined, and journals that without delaying their start."""
         if attempts := trust_rules.confine_all(jobs, causes, self.trust, self.features_of):
             self.being_noted.update(attempts)
@@ -634,7 +638,7 @@ class PlacementRounds:
                     self._reads_all_lanes = True
         return list(found.values())
 
-    def _meetings(self, decision: Assignment, claimed: Claimed) -> list[dict[str, Any]]:
+    def _meetings(self, decision: PlannedAssignment, claimed: Claimed) -> list[dict[str, Any]]:
         """What each member of a gang needs to connect to the others. They authenticate each other with the key, which
         is sent only to them and is not stored."""
         meeting: dict[str, Any] = {"master_port": self._meeting_port(decision, claimed)}
@@ -652,7 +656,7 @@ class PlacementRounds:
                 meeting["missing_route"] = missing
         return [meeting] * len(names)
 
-    def _meeting_port(self, decision: Assignment, claimed: Claimed) -> int:
+    def _meeting_port(self, decision: PlannedAssignment, claimed: Claimed) -> int:
         """The port on which rank 0 of a gang listens: one that its node reported as free, if there is any."""
         first = decision.members[0][0]
         capacity = self.capacities.get(first)
@@ -664,7 +668,7 @@ class PlacementRounds:
     def _job_to_send(
         self,
         claimed: Claimed,
-        decision: Assignment,
+        decision: PlannedAssignment,
         rank: int,
         began: list[StartedAttempt],
         now: int,
@@ -730,13 +734,13 @@ async def _all(answers: list[Awaitable[Any]]) -> list[Any]:
         return [error]
 
 
-def _is_gang(assignment: Assignment) -> bool:
+def _is_gang(assignment: PlannedAssignment) -> bool:
     return len(assignment.members) > 1
 
 
-def _by_entry(assignments: list[Assignment]) -> list[list[Assignment]]:
+def _by_entry(assignments: list[PlannedAssignment]) -> list[list[PlannedAssignment]]:
     """See `_Decided`."""
-    single: defaultdict[str, list[Assignment]] = defaultdict(list)
+    single: defaultdict[str, list[PlannedAssignment]] = defaultdict(list)
     gangs = []
     for assignment in assignments:
         if _is_gang(assignment):
@@ -746,7 +750,7 @@ def _by_entry(assignments: list[Assignment]) -> list[list[Assignment]]:
     return [*single.values(), *gangs]
 
 
-def _command(at: int, entry: list[Assignment]) -> c.Command:
+def _command(at: int, entry: list[PlannedAssignment]) -> c.Command:
     first = entry[0]
     if _is_gang(first):
         places = tuple(c.Place(worker, _json(gpus)) for worker, gpus in first.members)

@@ -52,7 +52,7 @@ class _Session:
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class RouteChecks:
+class RouteCheckScheduler:
     def __init__(
         self,
         planner: Planner,

@@ -12,7 +12,7 @@ from coordination.queue.tables.kept_jobs import FinishedJob
 from coordination.reads.files.growth import StoredVersion
 from coordination.reads.reader import QueueReader
 from coordination.space.amounts import StoreSpace, of_tree
-from coordination.space.fleet_plan import FleetPlan, Forecast, Named, Result, Tree
+from coordination.space.fleet_plan import FleetPlan, Forecast, JobResultTrees, NamedVersion, TreeOnNodes
 from coordination.wording import few, span
 
 PAGE = 1_000
@@ -27,23 +27,25 @@ def stores(leader: LeaderCore, alive: Collection[str]) -> dict[str, StoreSpace]:
     return {node: reported.get(node, StoreSpace()) for node in alive}
 
 
-async def results(leader: LeaderCore) -> list[Result]:
+async def results(leader: LeaderCore) -> list[JobResultTrees]:
     found = []
     after: int | None = 0
     while after is not None:
         rows, after = await leader.ask(partial(_results_after, after))
         for job, sizes, kind in rows:
-            found.append(Result(job, [_tree(leader, root, *size) for root, size in sizes.items()], _keep(leader, kind)))
+            found.append(
+                JobResultTrees(job, [_tree(leader, root, *size) for root, size in sizes.items()], _keep(leader, kind))
+            )
     return found
 
 
-async def named(leader: LeaderCore) -> list[Named]:
+async def named(leader: LeaderCore) -> list[NamedVersion]:
     found, after = [], ("", 0)
     while page := await leader.ask(partial(_versions_after, after)):
         for version in page:
             tree = _tree(leader, version.root, version.size, version.files)
             keep = KEPT_VERSIONS if version.name.startswith(name_of("")) else _keep(leader, version.kind)
-            found.append(Named(version.at_ms, tree, keep))
+            found.append(NamedVersion(version.at_ms, tree, keep))
         after = (page[-1].name, page[-1].version)
     return found
 
@@ -57,9 +59,9 @@ def _versions_after(after: tuple[str, int], reader: QueueReader) -> list[StoredV
     return reader.growth.versions(after, PAGE)
 
 
-def _tree(leader: LeaderCore, root: str, size: int, files: int) -> Tree:
+def _tree(leader: LeaderCore, root: str, size: int, files: int) -> TreeOnNodes:
     holders = leader.files
-    return Tree(
+    return TreeOnNodes(
         root, of_tree(holders.data_bytes(root, size), files), () if root in holders.archived else holders.holders(root)
     )
 

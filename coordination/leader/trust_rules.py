@@ -92,16 +92,16 @@ def with_authors(
     return tuple(marked), sorted(said)[:MOST_NAMED]
 
 
-class Cause(NamedTuple):
+class ConfinementCause(NamedTuple):
     """Why an attempt should be confined, regardless of its owner."""
 
     text: str
     remedy: str = ""  # empty if the submitter has asked for it
 
 
-def cause_of(job: Claimed) -> Cause | None:
+def cause_of(job: Claimed) -> ConfinementCause | None:
     if b'"confine":' in job.spec and specs.parsed(job.spec).get("confine"):
-        return Cause("it was submitted with `confine`")
+        return ConfinementCause("it was submitted with `confine`")
     return _untrusted_origin(job)
 
 
@@ -112,7 +112,7 @@ def needs_of_code(job: Claimed, trust: Trust) -> frozenset[str]:
     return frozenset()
 
 
-def _untrusted_origin(job: Claimed) -> Cause | None:
+def _untrusted_origin(job: Claimed) -> ConfinementCause | None:
     """An attempt that the queue has not examined, such as a future one, is assumed to restore its job's files."""
     if origins.ANY not in job.spec:
         return None
@@ -121,21 +121,25 @@ def _untrusted_origin(job: Claimed) -> Cause | None:
     option = spelling.option("--trusted-only")
     if author := spec.get(origins.AUTHOR):
         remedy = f"if you trust its code, pass the output of `p2pctl job {job.id} --spec` to `p2pctl submit --file`"
-        return Cause(f"it reruns a job of the member {author}", remedy)
+        return ConfinementCause(f"it reruns a job of the member {author}", remedy)
     if path := spec.get(origins.INPUT):
         remedy = f"to avoid that, submit the jobs that produce it with {option}"
-        return Cause(f"its input {path!r} derives from an untrusted node", remedy)
+        return ConfinementCause(f"its input {path!r} derives from an untrusted node", remedy)
     if (mark := spec.get(origins.ATTEMPTS)) and (cause := mark["cause"] if mark["seen"] == job.attempt else "files"):
         if cause == "components":
             origin = f"the untrusted node {mark['node']}" if mark["node"] else "an input from an untrusted node"
-            return Cause(f"a component of its job has used {origin}", "to avoid that, set trusted_only for all of them")
+            return ConfinementCause(
+                f"a component of its job has used {origin}", "to avoid that, set trusted_only for all of them"
+            )
         what = "its gang includes" if cause == "gang" else "it starts from files that derive from"
         remedy = f"to avoid that, {spelling.give('submit it again with', option)}"
-        return Cause(f"{what} the untrusted node {mark['node']}", remedy)
+        return ConfinementCause(f"{what} the untrusted node {mark['node']}", remedy)
     return None
 
 
-def confine(job: dict[str, Any], cause: Cause | None, trust: Trust, features: Collection[str]) -> Confinement:
+def confine(
+    job: dict[str, Any], cause: ConfinementCause | None, trust: Trust, features: Collection[str]
+) -> Confinement:
     """Sets `confined` and `confined_because` in a job that is about to be sent to a worker with these features. Returns
     the note, in which the list of nodes is still empty."""
     is_members, note = job["user"] in trust.confined_users, Confinement(unconfined_on=[])
@@ -151,7 +155,7 @@ def confine(job: dict[str, Any], cause: Cause | None, trust: Trust, features: Co
 
 def confine_all(
     jobs: Mapping[str, list[dict[str, Any]]],
-    causes: Mapping[str, Cause],
+    causes: Mapping[str, ConfinementCause],
     trust: Trust,
     features_of: Callable[[str], Collection[str]],
 ) -> Attempts:

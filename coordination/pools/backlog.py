@@ -16,7 +16,7 @@ MOST_LANES = 500  # the others are considered once these have started
 POPULATOR = "populator"  # its jobs only fill idle capacity, and there is no end to them
 
 
-class Backlog:
+class PoolBacklog:
     """Belongs to one term. Times are monotonic."""
 
     def __init__(self) -> None:

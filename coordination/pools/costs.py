@@ -18,7 +18,7 @@ from coordination.pools.records import HOUR_MS, Machine
 from coordination.scheduling.fit import WHOLE
 
 
-class Allocation(NamedTuple):
+class BilledAttempt(NamedTuple):
     """An attempt on one node, from its claim to its end, in unix milliseconds. `requires` is the JSON of its lane."""
 
     node: str
@@ -32,7 +32,7 @@ class Allocation(NamedTuple):
 
 
 # What costs can be summed by. The members of an array count as one job.
-KEYS: dict[str, Callable[[Machine, Allocation], str | None]] = {
+KEYS: dict[str, Callable[[Machine, BilledAttempt], str | None]] = {
     "pool": lambda machine, _: machine.pool,
     "user": lambda _, held: held.user,
     "job": lambda _, held: held.job.partition(".")[0],
@@ -68,7 +68,7 @@ class _Use(NamedTuple):
     to_ms: int
     gpus: int
     cpus: int
-    held: Allocation
+    held: BilledAttempt
 
 
 def paid_period(machine: Machine, since_ms: int, until_ms: int) -> tuple[int, int] | None:
@@ -81,7 +81,7 @@ def paid_period(machine: Machine, since_ms: int, until_ms: int) -> tuple[int, in
 
 
 def divide(
-    machines: Iterable[Machine], held: Mapping[str, Sequence[Allocation]], *, by: str, since_ms: int, until_ms: int
+    machines: Iterable[Machine], held: Mapping[str, Sequence[BilledAttempt]], *, by: str, since_ms: int, until_ms: int
 ) -> Costs:
     """`held` has the allocations of each machine, by its name. `by` is one of `KEYS`."""
     costs, key_of = Costs(defaultdict(Amount), defaultdict(Amount), {}), KEYS[by]
@@ -110,7 +110,7 @@ def total(amounts: Iterable[Amount]) -> Amount:
     return result
 
 
-def _uses(allocations: Iterable[Allocation], start_ms: int, end_ms: int) -> Iterator[_Use]:
+def _uses(allocations: Iterable[BilledAttempt], start_ms: int, end_ms: int) -> Iterator[_Use]:
     for held in allocations:
         from_ms, to_ms = max(held.from_ms, start_ms), min(held.to_ms, end_ms)
         if from_ms < to_ms:

@@ -25,12 +25,12 @@ class Supply:
 
 
 @dataclass(slots=True)
-class Demand:
+class MachineDemand:
     new: Counter[str] = field(default_factory=Counter)  # machines to request, by pool
     wanted: set[str] = field(default_factory=set)  # the existing machines and nodes that pending jobs count on
 
 
-def plan(backlog: Sequence[Waiting], rooms: dict[str, Room], supplies: Iterable[Supply]) -> Demand:
+def plan(backlog: Sequence[Waiting], rooms: dict[str, Room], supplies: Iterable[Supply]) -> MachineDemand:
     """`rooms` are the present and coming nodes, in the order in which they are to be used. Changes its arguments."""
     packing = _Packing(rooms, sorted(supplies, key=lambda supply: (bool(supply.delayed), supply.price, supply.pool)))
     for waiting in backlog:
@@ -49,7 +49,7 @@ def plan(backlog: Sequence[Waiting], rooms: dict[str, Room], supplies: Iterable[
 class _Packing:
     def __init__(self, rooms: dict[str, Room], supplies: list[Supply]) -> None:
         self._rooms, self._supplies = rooms, supplies
-        self.demand = Demand()
+        self.demand = MachineDemand()
 
     def copy(self) -> _Packing:
         def copies(rooms: dict[str, Room]) -> dict[str, Room]:
@@ -58,7 +58,7 @@ class _Packing:
         made = _Packing(
             copies(self._rooms), [replace(supply, delayed=copies(supply.delayed)) for supply in self._supplies]
         )
-        made.demand = Demand(self.demand.new.copy(), self.demand.wanted.copy())
+        made.demand = MachineDemand(self.demand.new.copy(), self.demand.wanted.copy())
         return made
 
     def add_jobs(self, waiting: Waiting) -> None:

@@ -63,7 +63,7 @@ class NodeFacts(NamedTuple):
     is_closed: bool | None = None  # whether it advertises `CLOSED_HOST`; None: not known
 
 
-class Listing(NamedTuple):
+class ProviderListing(NamedTuple):
     """A provider's complete list. `began_ms` is when it was requested, so it shows at least what was done before."""
 
     began_ms: int
@@ -91,7 +91,7 @@ class Facts:
     backlog: Sequence[Waiting] = ()  # the most urgent first
     rooms: Mapping[str, Room] = field(default_factory=dict)  # of the nodes that take work
     nodes: Mapping[str, NodeFacts] = field(default_factory=dict)  # by machine
-    listings: Mapping[str, Listing] = field(default_factory=dict)  # by pool
+    listings: Mapping[str, ProviderListing] = field(default_factory=dict)  # by pool
     calling: Set[str] = frozenset()  # machines with a call in progress
     ups: Mapping[str, UpResult] = field(default_factory=dict)
     downs: Mapping[str, int] = field(default_factory=dict)  # when the last attempt to delete a machine ended

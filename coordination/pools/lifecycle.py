@@ -14,7 +14,7 @@ SILENT_SECONDS = 300.0  # how long a node may be out of contact, for example whi
 UNHEARD_SECONDS = 300.0  # a machine that vanishes after this long without a report has probably given up by itself
 
 
-class Step(NamedTuple):
+class MachineTransition(NamedTuple):
     """A machine's next record. With `failed`, its `reason` causes a backoff. With `lost`, it was paid for in vain."""
 
     machine: Machine
@@ -30,20 +30,20 @@ def silent_seconds(pool: Pool) -> float:
     return min(SILENT_SECONDS, pool.join_seconds)
 
 
-def advance(machine: Machine, pool: Pool, facts: Facts, silent_ms: int) -> Step:
+def advance(machine: Machine, pool: Pool, facts: Facts, silent_ms: int) -> MachineTransition:
     """`silent_ms` is how long this leader has had no contact with the machine's node."""
     if machine.state.is_coming:
         return _while_coming(_with_news(machine, pool, facts), pool, facts)
     if machine.state is State.RELEASING:
-        return Step(_while_releasing(_with_news(machine, pool, facts), facts))
+        return MachineTransition(_while_releasing(_with_news(machine, pool, facts), facts))
     node = facts.node(machine)
     if node.is_safe_to_stop:
-        return Step(release(machine, machine.reason or "an admin removed its node"))
+        return MachineTransition(release(machine, machine.reason or "an admin removed its node"))
     if gone := _why_gone(machine, pool, facts, silent_ms):
-        return Step(release(machine, gone))
+        return MachineTransition(release(machine, gone))
     if node.is_drained and machine.state is State.READY:
-        return Step(leave(machine, "an admin removed its node"))
-    return Step(machine)
+        return MachineTransition(leave(machine, "an admin removed its node"))
+    return MachineTransition(machine)
 
 
 def leave(machine: Machine, reason: str) -> Machine:
@@ -71,34 +71,42 @@ def _with_news(machine: Machine, pool: Pool, facts: Facts) -> Machine:
     return machine if machine.started_ms is not None else replace(machine, started_ms=facts.now_ms)
 
 
-def _while_coming(machine: Machine, pool: Pool, facts: Facts) -> Step:
+def _while_coming(machine: Machine, pool: Pool, facts: Facts) -> MachineTransition:
     now, listed, result = facts.now_ms, facts.listed(machine), facts.ups.get(machine.name)
     if facts.node(machine).is_present:
         started_ms = now if machine.started_ms is None else machine.started_ms
-        return Step(replace(machine, state=State.READY, started_ms=started_ms, joined_ms=now, token_digest=""))
+        return MachineTransition(
+            replace(machine, state=State.READY, started_ms=started_ms, joined_ms=now, token_digest="")
+        )
     if not facts.knows_workers:
-        return Step(machine)  # it may have joined just before the leader changed
+        return MachineTransition(machine)  # it may have joined just before the leader changed
     if machine.failure:
-        return Step(release(machine, f"it cannot join: {machine.failure}"), failed=True, lost=True)
+        return MachineTransition(release(machine, f"it cannot join: {machine.failure}"), failed=True, lost=True)
     if result is not None and result.error:
         if listed is not None and facts.listings[pool.name].began_ms < result.at_ms:
-            return Step(machine)  # the next list shows whether the failed request has left a machine
+            return MachineTransition(machine)  # the next list shows whether the failed request has left a machine
         after = machine if listed is not None or machine.step else replace(machine, started_ms=None)
-        return Step(release(after, result.error), failed=True, lost=after.started_ms is not None)
+        return MachineTransition(release(after, result.error), failed=True, lost=after.started_ms is not None)
     if listed is not None and listed.presence is Presence.ENDED:
         reason = _with_message("it ended before its node joined", listed.message)
-        return Step(release(machine, reason), failed=True, lost=not listed.is_providers_doing)
+        return MachineTransition(release(machine, reason), failed=True, lost=not listed.is_providers_doing)
     ran_ms = 0 if machine.started_ms is None else now - machine.started_ms
     if machine.name not in facts.calling and facts.is_unlisted(machine, machine.settled_ms):
         if machine.state is State.REQUESTED and result is None:
-            return Step(release(replace(machine, started_ms=None), "the leader changed before it was requested"))
+            return MachineTransition(
+                release(replace(machine, started_ms=None), "the leader changed before it was requested")
+            )
         reason = f"its node has not joined, and the provider does not list it{_progress(machine)}"
-        return Step(release(machine, reason), failed=True, lost=not machine.step and ran_ms > UNHEARD_SECONDS * 1000)
+        return MachineTransition(
+            release(machine, reason), failed=True, lost=not machine.step and ran_ms > UNHEARD_SECONDS * 1000
+        )
     is_known = machine.state is State.STARTING or listed is not None or result is not None
     if is_known and ran_ms > pool.join_seconds * 1000:
         reason = f"its node did not join within {span(pool.join_seconds)}{_progress(machine)}"
-        return Step(release(machine, _with_message(reason, listed.message if listed else "")), failed=True, lost=True)
-    return Step(replace(machine, state=State.STARTING) if is_known else machine)
+        return MachineTransition(
+            release(machine, _with_message(reason, listed.message if listed else "")), failed=True, lost=True
+        )
+    return MachineTransition(replace(machine, state=State.STARTING) if is_known else machine)
 
 
 def _progress(machine: Machine) -> str:

@@ -11,7 +11,7 @@ CALL_SECONDS = 120.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Resources:
+class OfferedResources:
     """What each machine of a pool is expected to offer. A `disk_mb` or `memory_mb` of 0 means that it is not known."""
 
     cpus: float
@@ -41,7 +41,7 @@ class Losses:
 class Pool:
     name: str
     provider: str
-    resources: Resources
+    resources: OfferedResources
     max_nodes: int
     options: dict[str, Any] = field(default_factory=dict)  # the provider's own
     secrets: dict[str, str] = field(default_factory=dict)  # variable for the provider -> name of the secret

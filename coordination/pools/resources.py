@@ -7,7 +7,7 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field, model_validator
 
 from coordination.jobs import field_types
-from coordination.pools.records import Resources
+from coordination.pools.records import OfferedResources
 from coordination.scheduling.fit import POOL_LABEL
 
 MOST_GPUS = 256
@@ -57,5 +57,5 @@ class PoolResources(field_types.StrictModel):
             raise ValueError(f"the label `{POOL_LABEL}` is set automatically, to the name of the pool")
         return self
 
-    def as_record(self) -> Resources:
-        return Resources(**self.model_dump())
+    def as_record(self) -> OfferedResources:
+        return OfferedResources(**self.model_dump())

@@ -11,7 +11,7 @@ from typing_extensions import TypedDict
 
 from coordination.job_warnings import JobWarning
 from coordination.jobs.records import ArrayPlace, GridFields, Input, ReceivedSource
-from coordination.jobs.series import Mark
+from coordination.jobs.series import SeriesMark
 from coordination.jobs.stored import SpecFields
 from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.queue.commands import NewJob
@@ -87,7 +87,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     awaits: list[str]  # see `gates`
     publisher: Publisher
     published: int
-    series: Mark
+    series: SeriesMark
     was_stale: bool
     recurring: bool  # see `coordination.jobs.spelling`
     resumed: Resumed  # see `tables.resume_checks`

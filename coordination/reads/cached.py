@@ -28,7 +28,7 @@ _FAILED_AGAIN = (  # the plus keeps SQLite from scanning all failed jobs
 _MEMBERS = "SELECT seq, id, state FROM jobs WHERE seq BETWEEN ? AND ? AND finished_ms IS NOT NULL ORDER BY seq"
 
 
-class Earlier(NamedTuple):
+class CachedJob(NamedTuple):
     """A job or an array with the same key. The other fields describe an array that lacks some results."""
 
     id: str
@@ -67,7 +67,7 @@ class CachedReads:
 
     def newest(
         self, key: str, dependencies: Collection[str], *, retried: Collection[str], lost: Collection[str]
-    ) -> Earlier | None:
+    ) -> CachedJob | None:
         """The newest job or array with this key that is unfinished or has results, if it can be reused. An older one
         is not a substitute, because its results were replaced. `retried` are the arrays that are about to run again,
         and `lost` the trees that no node has."""
@@ -79,7 +79,7 @@ class CachedReads:
 
     def _choose(
         self, rows: Sequence[_Row], key: str, ends: Sequence[int | None], lost: Collection[str]
-    ) -> Earlier | None:
+    ) -> CachedJob | None:
         row, *older = rows
         found = self._results(row, lost) if self._is_current(row, ends) else None
         is_failed_rerun = row.key != key and row.state in ("failed", "cancelled")
@@ -92,22 +92,22 @@ class CachedReads:
         released = self._run(_RELEASED, row.span).fetchall() if ends else []
         return all(end is not None and end <= at_ms for (at_ms,) in released for end in ends)
 
-    def _results(self, row: _Row, lost: Collection[str]) -> Earlier | None:
+    def _results(self, row: _Row, lost: Collection[str]) -> CachedJob | None:
         """None if the job or array has finished, and nothing is left of its results."""
         if not row.state and (not row.size or row.pruned or row.closed == 2):
-            return Earlier(row.id, is_finished=False)
+            return CachedJob(row.id, is_finished=False)
         trees = [(seq, root) for seq, root in self._run(_ROOTS, row.span) if root in lost] if lost else []
         gone = {seq for (seq,) in self._run(_DELETED, row.span)} | {seq for seq, _ in trees}
         if row.seq in gone:
             return None
         if row.state == "completed" and not gone and not row.pruned:
-            return Earlier(row.id, is_finished=True, kept=row.size)
+            return CachedJob(row.id, is_finished=True, kept=row.size)
         members = self._run(_MEMBERS, row.span).fetchall()
         again = tuple(id for seq, id, state in members if state != "completed" or seq in gone)
         if row.state and len(again) == len(members):
             return None
         unmade, roots = row.size - row.made if row.closed else 0, tuple(sorted({root for _, root in trees}))
-        return Earlier(row.id, bool(row.state), len(members) - len(again), again, unmade, roots, bool(row.pruned))
+        return CachedJob(row.id, bool(row.state), len(members) - len(again), again, unmade, roots, bool(row.pruned))
 
     def failed_again(self, ids: Sequence[str]) -> bool:
         """Whether all these jobs were retried after they had finished, and have failed."""

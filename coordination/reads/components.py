@@ -38,7 +38,7 @@ class FollowedTree(NamedTuple):
     is_result: bool
 
 
-class Followed(NamedTuple):
+class FollowedComponent(NamedTuple):
     component: str  # its id
     trees: list[FollowedTree]
 
@@ -127,13 +127,15 @@ def component_job(run: Callable[..., Any], id: str) -> ComponentJob | None:
     return ComponentJob(id, {component.name: component for component in found if component}, _confined_at(spec))
 
 
-def followed(run: Callable[..., Any], id: str, path: str) -> Followed | None:
+def followed(run: Callable[..., Any], id: str, path: str) -> FollowedComponent | None:
     """The source of this copy's folder. There is none while the copy must restart to be confined."""
     field = _follower(run, id)
     if field is None or path not in field["follow"]:
         return None
     source = field["ids"][field["follow"][path]]
-    return Followed(source, [FollowedTree(*row) for row in run(_FOLLOWED, (source, FOLLOWED + path)).fetchall()])
+    return FollowedComponent(
+        source, [FollowedTree(*row) for row in run(_FOLLOWED, (source, FOLLOWED + path)).fetchall()]
+    )
 
 
 def _follower(run: Callable[..., Any], id: str) -> ComponentField | None:

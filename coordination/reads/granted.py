@@ -26,7 +26,7 @@ _TREES = (
 )
 
 
-class Place(NamedTuple):
+class RankInAttempt(NamedTuple):
     """A node's rank in an attempt, and the number of that attempt's nodes, which may be wrong for a replaced one."""
 
     rank: int
@@ -39,9 +39,9 @@ class GrantedReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
 
-    def place(self, node: str, job: str, attempt: int) -> Place | None:
+    def place(self, node: str, job: str, attempt: int) -> RankInAttempt | None:
         """None unless the attempt was given to this node."""
-        return next((Place(*row[1:]) for row in self._run(_PLACE, (job, attempt, node)).fetchall()), None)
+        return next((RankInAttempt(*row[1:]) for row in self._run(_PLACE, (job, attempt, node)).fetchall()), None)
 
     def trees(self, jobs: Collection[str]) -> set[str]:
         """The working directories, inputs, sources and snapshots of these jobs. A member has those of its array."""

@@ -66,7 +66,7 @@ class _Array(NamedTuple):
     to_come: int
 
 
-class JobList:
+class JobListQuery:
     """Queries through `execute`, on the thread of its `QueueReader`."""
 
     def __init__(

@@ -72,7 +72,7 @@ from coordination.reads.files.names import FileReads
 from coordination.reads.granted import GrantedReads
 from coordination.reads.graph import Graphs
 from coordination.reads.history.stored import HistoryReads
-from coordination.reads.job_list import JobList
+from coordination.reads.job_list import JobListQuery
 from coordination.reads.job_names import NameSearch, ended_services, services_named
 from coordination.reads.masking import masked_text
 from coordination.reads.next_attempts import next_attempts, pending_specs
@@ -84,7 +84,7 @@ from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
 from coordination.reads.streaks import StreakReads
 from coordination.reads.timeline.stored import TimelineReads
-from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
+from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
 
 MAX_PAGE = 1_000
 PAGE_BYTES = 2 << 20  # of specs and results per page, because serializing a page blocks other responses
@@ -201,7 +201,7 @@ class QueueReader:
         self.series = SeriesReads(self._execute)
         self.streaks = StreakReads(self._execute)
         self.history = HistoryReads(self._execute)
-        self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
+        self.list = JobListQuery(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
         self.timelines = TimelineReads(self._execute, self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))
@@ -739,13 +739,15 @@ class QueueReader:
             if row is not None:
                 seq, id, kind, created_ms, spec, error, requires = row
                 steps = tuple(HistoryStep(*step[1:]) for step in self._all("job_history", (seq,)))
-                found.append(TriedJob(id, Work.of(id, kind, spec), created_ms, error, requires, steps))
+                found.append(TriedJob(id, WorkIdentity.of(id, kind, spec), created_ms, error, requires, steps))
         return found
 
-    def runs_since(self, since_ms: int, limit: int) -> list[Run]:
+    def runs_since(self, since_ms: int, limit: int) -> list[AttemptRun]:
         """The attempts that were claimed since then and have completed or are running, at most `limit` of each."""
         rows = [*self._all("done_since", (since_ms, limit)), *self._all("running_since", (since_ms, limit))]
-        return [Run(id, worker, Work.of(id, kind, spec), *times) for id, worker, kind, spec, *times in rows]
+        return [
+            AttemptRun(id, worker, WorkIdentity.of(id, kind, spec), *times) for id, worker, kind, spec, *times in rows
+        ]
 
     def next_in_line(self, shapes: int) -> list[tuple[int, JobRecord]]:
         """The shapes with the most pending jobs: for each (how many, the record of the one that is next)."""

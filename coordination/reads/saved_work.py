@@ -63,7 +63,7 @@ class SavedWork(NamedTuple):
     is_only_model: bool = False
 
 
-class Retry(NamedTuple):
+class RetriedAttempt(NamedTuple):
     """An earlier attempt that failed and was retried."""
 
     attempt: int
@@ -82,8 +82,8 @@ class Standing(NamedTuple):
     worker: str | None  # of a gang, that of rank 0
     requires: str  # JSON, as its author wrote it
     checkpoint: bytes | None
-    retries: tuple[Retry, ...]
-    uncounted: tuple[Retry, ...]  # those that renewed the attempts since the last manual retry
+    retries: tuple[RetriedAttempt, ...]
+    uncounted: tuple[RetriedAttempt, ...]  # those that renewed the attempts since the last manual retry
     started_over: bool  # despite its restored files
     saved: SavedWork | None
     is_work_unknown: bool = False  # it has a snapshot from a worker that is too old to report saved work
@@ -189,14 +189,14 @@ def _saved(own_snapshots: list[snapshots.Recorded], attempt: int, spec: StoredSp
     return max(found, default=None)
 
 
-def _retries(run: Run, seq: int, renewing: list[int]) -> tuple[tuple[Retry, ...], tuple[Retry, ...]]:
+def _retries(run: Run, seq: int, renewing: list[int]) -> tuple[tuple[RetriedAttempt, ...], tuple[RetriedAttempt, ...]]:
     """Returns `Standing.retries` and `Standing.uncounted`."""
-    retries, uncounted = [], list[Retry]()
+    retries, uncounted = [], list[RetriedAttempt]()
     for attempt, at_ms, worker, reason in run(_HISTORY, (seq,)).fetchall():
         if reason == BY_HAND:
             uncounted.clear()
         elif reason.startswith(RETRY):
-            retries.append(Retry(attempt, at_ms, worker, reason.removeprefix(RETRY)))
+            retries.append(RetriedAttempt(attempt, at_ms, worker, reason.removeprefix(RETRY)))
             if attempt in renewing:
                 uncounted.append(retries[-1])
     return tuple(retries), tuple(uncounted)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
-from coordination.jobs.series import KEY_PREFIX, Series
+from coordination.jobs.series import KEY_PREFIX, JobSeries
 from coordination.queue.versions import keeping, withdrawing
 from coordination.queue.versions.failures import marked_job
 from coordination.queue.versions.series import count_unused, last_used
@@ -93,7 +93,7 @@ class SeriesReads:
         jobs: int = self._run(_RECURRING, ()).fetchall()[0][0]
         return jobs
 
-    def unused(self, series: Series, trigger: Mapping[str, int]) -> dict[str, int]:
+    def unused(self, series: JobSeries, trigger: Mapping[str, int]) -> dict[str, int]:
         """The number of unused versions of each name, counted no further than the trigger needs."""
         return {
             name: count_unused(self._run, name, self.last_used(series, name), most) for name, most in trigger.items()

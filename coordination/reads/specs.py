@@ -40,7 +40,7 @@ _INDEX = re.compile(r"0|[1-9][0-9]{0,7}")
 _OWNER = re.compile(r"^@[^/]+/")  # the prefix of a user's unique key
 
 
-class Stored(NamedTuple):
+class SpecInQueue(NamedTuple):
     """A job or array as the queue has it. For an array member, `job` is the array's template."""
 
     job: NewJob
@@ -54,7 +54,7 @@ class StoredJobs:
     def __init__(self, run: Callable[..., Any], files: FileReads) -> None:
         self._run, self._files = run, files
 
-    def find(self, id: str) -> Stored | None:
+    def find(self, id: str) -> SpecInQueue | None:
         """The job, array or member with this id, without its dependencies. The member need not have a
         record."""
         array, dot, index = id.partition(".")
@@ -66,12 +66,12 @@ class StoredJobs:
             if dot and late_inputs(parsed(job.spec)):  # each member has chosen its own versions
                 for (spec,) in self._run("SELECT spec FROM jobs WHERE id = ?", (id,)).fetchall():
                     job = job._replace(spec=changed(job.spec, {"inputs": parsed(spec)["inputs"]}))
-            return Stored(job, int(index) if dot else None, self._deleted(row[0], job))
+            return SpecInQueue(job, int(index) if dot else None, self._deleted(row[0], job))
         if (row := self._run(_JOB, (id,)).fetchone()) is None:
             return None
         seq, *columns, no_retry = row
         job = NewJob(*columns)._replace(depends_on=(), no_retry=no_retry or "")
-        return Stored(job, None, self._deleted(seq, job))
+        return SpecInQueue(job, None, self._deleted(seq, job))
 
     def _deleted(self, seq: int, job: NewJob) -> dict[str, str]:
         carried, found = parsed(job.spec), {}
@@ -97,7 +97,7 @@ class StoredJobs:
         return found
 
 
-def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
+def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
     """The body that submits the same job again, with the same versions of its inputs. It has no owner, no earliest
     start and no field that has its default. An array member becomes an array with one member."""
     job, carried = stored.job, parsed(stored.job.spec)
@@ -156,7 +156,7 @@ def _input(stored: Input) -> str:
     if "url" in stored:
         return stored["url"]
     if "choice" in stored:
-        return str(choices.Choice(stored["name"], stored["choice"], stored.get("versions")))
+        return str(choices.VersionChoice(stored["name"], stored["choice"], stored.get("versions")))
     return f"{stored['name']}@{stored['version']}" if stored["version"] else stored["name"]
 
 
@@ -179,7 +179,7 @@ def _has_command_of_kind(values: Mapping[str, Any], kinds: Kinds) -> bool:
     return False
 
 
-def input_roots(stored: Stored) -> dict[str, str]:
+def input_roots(stored: SpecInQueue) -> dict[str, str]:
     """The root of each named input, by path."""
     return {
         path: job_input["root"]

@@ -28,7 +28,7 @@ _ATTEMPT = frozenset({"claimed", "running"})
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
+class TraceContext:
     """A position in a trace. `span` is empty at the root."""
 
     trace: str
@@ -40,7 +40,7 @@ class Context:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Span:
+class TraceSpan:
     """`begin` and `end` are unix seconds from the journal. `failed` is the reason of a failure, or None."""
 
     name: str
@@ -52,26 +52,26 @@ class Span:
     attributes: Mapping[str, str | int | float] = field(default_factory=dict)
 
 
-def parse_traceparent(traceparent: str) -> Context | None:
+def parse_traceparent(traceparent: str) -> TraceContext | None:
     """The context in a ``traceparent``. None if it is malformed: the standard demands that it is then ignored."""
     match = _TRACEPARENT.fullmatch(traceparent.strip())
     if match is None or (match[1] == "00" and match[5]) or set(match[2]) == {"0"} or set(match[3]) == {"0"}:
         return None
-    return Context(match[2], match[3], bool(int(match[4], 16) & 1))
+    return TraceContext(match[2], match[3], bool(int(match[4], 16) & 1))
 
 
-def context_of(job: str, env: Mapping[str, str]) -> Context:
+def context_of(job: str, env: Mapping[str, str]) -> TraceContext:
     """The parent of a job's trace: the one that was given with the job, or a trace of its own."""
-    return parse_traceparent(env.get(VARIABLE, "")) or Context(_hash(16, "trace", job), "")
+    return parse_traceparent(env.get(VARIABLE, "")) or TraceContext(_hash(16, "trace", job), "")
 
 
 def for_process(job: str, attempt: int, env: Mapping[str, str]) -> str:
     """The ``TRACEPARENT`` of an attempt's processes, which makes their spans children of its run span."""
     start = context_of(job, env)
-    return Context(start.trace, _run_id(job, attempt), start.sampled).traceparent()
+    return TraceContext(start.trace, _run_id(job, attempt), start.sampled).traceparent()
 
 
-def spans_of(record: JobRecord) -> list[Span]:
+def spans_of(record: JobRecord) -> list[TraceSpan]:
     """The spans of a finished job since its submission or last manual retry. They never contain its command,
     environment or output."""
     story = record["history"]
@@ -97,7 +97,7 @@ def spans_of(record: JobRecord) -> list[Span]:
     }
     end = rows[-1]
     spans = [
-        Span(
+        TraceSpan(
             name=f"job {record['kind']}",
             id=root,
             parent=context_of(job, record["env"]).span,
@@ -108,13 +108,13 @@ def spans_of(record: JobRecord) -> list[Span]:
         )
     ]
     if submitted is not None:
-        spans.append(Span(name="submit", id=_hash(8, "submit", job), parent=root, begin=begin, end=rows[0]["at"]))
+        spans.append(TraceSpan(name="submit", id=_hash(8, "submit", job), parent=root, begin=begin, end=rows[0]["at"]))
     return spans + _steps(job, root, rows)
 
 
-def _steps(job: str, root: str, rows: Sequence[Transition]) -> list[Span]:
+def _steps(job: str, root: str, rows: Sequence[Transition]) -> list[TraceSpan]:
     """Waiting, queueing and attempts, one after the other."""
-    spans: list[Span] = []
+    spans: list[TraceSpan] = []
     n = 0
     while n < len(rows) - 1:
         row, following = rows[n], rows[n + 1]
@@ -130,12 +130,12 @@ def _steps(job: str, root: str, rows: Sequence[Transition]) -> list[Span]:
         why = {"p2p.reason": row["reason"]} if row["reason"] else {}
         at = row["at"]
         spans.append(
-            Span(name=name, id=_hash(8, name, job, at), parent=root, begin=at, end=following["at"], attributes=why)
+            TraceSpan(name=name, id=_hash(8, name, job, at), parent=root, begin=at, end=following["at"], attributes=why)
         )
     return spans
 
 
-def _attempt(job: str, root: str, rows: Sequence[Transition]) -> list[Span]:
+def _attempt(job: str, root: str, rows: Sequence[Transition]) -> list[TraceSpan]:
     """The spans of one attempt. `rows`: claimed, running (or either alone), and the state that followed."""
     first, after = rows[0], rows[-1]
     attempt = first["attempt"]
@@ -150,7 +150,7 @@ def _attempt(job: str, root: str, rows: Sequence[Transition]) -> list[Span]:
     }
     own = _hash(8, "attempt", job, attempt)
     spans = [
-        Span(
+        TraceSpan(
             name=f"attempt {attempt}",
             id=own,
             parent=root,
@@ -163,10 +163,12 @@ def _attempt(job: str, root: str, rows: Sequence[Transition]) -> list[Span]:
     started = next((row["at"] for row in rows[:-1] if row["state"] == "running"), None)
     if first["state"] == "claimed":
         end = started if started is not None else after["at"]
-        spans.append(Span(name="start", id=_hash(8, "start", job, attempt), parent=own, begin=first["at"], end=end))
+        spans.append(
+            TraceSpan(name="start", id=_hash(8, "start", job, attempt), parent=own, begin=first["at"], end=end)
+        )
     if started is not None:
         run = _run_id(job, attempt)
-        spans.append(Span(name="run", id=run, parent=own, begin=started, end=after["at"], failed=failed))
+        spans.append(TraceSpan(name="run", id=run, parent=own, begin=started, end=after["at"], failed=failed))
     return spans
 
 

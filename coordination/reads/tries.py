@@ -11,7 +11,7 @@ from coordination.jobs.cache_keys import TRACE_VARIABLE
 SOURCES = ("working_dir", "cwd", "environment", "setup", "image", "inputs", "links", "secrets", "depends_on")
 
 
-class Work(NamedTuple):
+class WorkIdentity(NamedTuple):
     """What a job runs."""
 
     kind: str
@@ -19,7 +19,7 @@ class Work(NamedTuple):
     command: str  # JSON: its arguments, variables and standard input
 
     @classmethod
-    def of(cls, id: str, kind: str, stored: bytes | None) -> Work:
+    def of(cls, id: str, kind: str, stored: bytes | None) -> WorkIdentity:
         """`stored` is the job's spec, or None if it is too large to compare."""
         if stored is None:
             return cls(kind, id.rpartition(".")[0] or id, id)
@@ -43,7 +43,7 @@ class TriedJob(NamedTuple):
     """A failed job with its history."""
 
     id: str
-    work: Work
+    work: WorkIdentity
     created_ms: int
     error: str
     requires: str  # JSON, as its author wrote it
@@ -55,12 +55,12 @@ class TriedJob(NamedTuple):
         return self.id.rpartition(".")[0]
 
 
-class Run(NamedTuple):
+class AttemptRun(NamedTuple):
     """An attempt that has completed or is running."""
 
     id: str
     worker: str
-    work: Work
+    work: WorkIdentity
     claimed_ms: int
     started_ms: int | None
     completed_ms: int | None

@@ -28,7 +28,7 @@ from typing import NamedTuple
 
 from coordination.causes import RETRY
 from coordination.reads.error_groups import error_key, without_numbers
-from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
+from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
 from coordination.scheduling.failing_nodes import JOBS
 from coordination.scheduling.fit import Need, need_of
 
@@ -41,10 +41,10 @@ WELL_MS = 60_000
 FAULTS = ("exit", "spawn_failed")  # causes that may be the node's fault
 _WORD = re.compile(r"[\w.+-]+")
 
-Piece = tuple[str | int | Work, ...]
+Piece = tuple[str | int | WorkIdentity, ...]
 
 
-class Evidence(NamedTuple):
+class BlameEvidence(NamedTuple):
     """A job that failed on a node, and would have succeeded on another."""
 
     job: TriedJob
@@ -52,7 +52,7 @@ class Evidence(NamedTuple):
     counts_individually: bool
 
 
-def is_the_nodes_fault(evidence: Iterable[Evidence], fits_another: Callable[[Need], bool]) -> bool:
+def is_the_nodes_fault(evidence: Iterable[BlameEvidence], fits_another: Callable[[Need], bool]) -> bool:
     """Whether there is enough evidence from jobs that could run on another node."""
     pieces: set[Piece] = set()
     individual_jobs = 0
@@ -65,7 +65,7 @@ def is_the_nodes_fault(evidence: Iterable[Evidence], fits_another: Callable[[Nee
     return len(pieces) >= JOBS or individual_jobs >= JOBS_OF_ONE
 
 
-class Comparison:
+class FailureComparison:
     """Compares the jobs that failed consecutively on a node with the attempts on other nodes."""
 
     def __init__(
@@ -80,9 +80,9 @@ class Comparison:
         self._others_fail = others_fail or any(_failed_elsewhere(node, job) for job in tried)
         self._words = cache(_words)
 
-    def evidence(self, runs: Iterable[Run]) -> Iterator[Evidence]:
+    def evidence(self, runs: Iterable[AttemptRun]) -> Iterator[BlameEvidence]:
         failed: defaultdict[Piece, list[TriedJob]] = defaultdict(list)
-        elsewhere: defaultdict[Piece, list[Run]] = defaultdict(list)
+        elsewhere: defaultdict[Piece, list[AttemptRun]] = defaultdict(list)
         completed: set[Piece] = set()
         for job in self._tried:
             failed[self._family(job.id, job.work)].append(job)
@@ -97,7 +97,7 @@ class Comparison:
 
     def _evidence_of(
         self, family: Piece, jobs: Sequence[TriedJob], successes: Set[str], completed: Set[Piece]
-    ) -> Iterator[Evidence]:
+    ) -> Iterator[BlameEvidence]:
         deadline_ms = self._deadline_ms()
         recovered = {job.id for job in jobs if _goes_well_elsewhere(self._node, job, deadline_ms)}
         uses = Counter(word for job in jobs for word in self._words(job.work.command))
@@ -106,18 +106,18 @@ class Comparison:
                 continue
             lacks = bool(_not_found(self._node, job))
             if job.id in recovered and not lacks:
-                yield Evidence(job, ("job", job.id), True)
+                yield BlameEvidence(job, ("job", job.id), True)
             elif job.id in recovered or job.work.command in successes:
                 together = ("together", job.created_ms, job.work, error_key(job.error))
-                yield Evidence(job, family if job.array else together, not lacks)
+                yield BlameEvidence(job, family if job.array else together, not lacks)
             elif (recovered or job.steps[-1].state == "failed") and self._resembles(job, uses, successes):
                 piece = self._piece(job.id, job.work)
                 if piece in completed:
-                    yield Evidence(job, piece, not lacks)
+                    yield BlameEvidence(job, piece, not lacks)
                 elif job.work.kind in self._made_of_kinds and ("kind", job.work.kind) in completed:
-                    yield Evidence(job, piece, False)
+                    yield BlameEvidence(job, piece, False)
 
-    def _piece(self, id: str, work: Work) -> Piece:
+    def _piece(self, id: str, work: WorkIdentity) -> Piece:
         """The piece of a job that only resembles a success. A bad argument counts once, in however many folders."""
         if array := id.rpartition(".")[0]:
             return ("array", array)
@@ -125,7 +125,7 @@ class Comparison:
             return ("command", _arguments(work))
         return ("sweep", without_numbers(_arguments(work)))
 
-    def _family(self, id: str, work: Work) -> Piece:
+    def _family(self, id: str, work: WorkIdentity) -> Piece:
         """Equal for jobs that run one program, with the same code and data."""
         if array := id.rpartition(".")[0]:
             return ("array", array)
@@ -133,7 +133,7 @@ class Comparison:
             return ("kind", work.kind, work.sources)
         return ("sweep", without_numbers(work.command), work.sources)
 
-    def _successes(self, jobs: Sequence[TriedJob], runs: Iterable[Run]) -> set[str]:
+    def _successes(self, jobs: Sequence[TriedJob], runs: Iterable[AttemptRun]) -> set[str]:
         """The commands of the runs that began after the first of these jobs failed, and succeeded in time."""
         first_ms = min(step.at_ms for job in jobs for step in _faults_on(self._node, job))
         deadline_ms = self._deadline_ms()
@@ -158,7 +158,7 @@ class Comparison:
         return any(shared <= self._words(command) for command in commands)
 
 
-def _arguments(work: Work) -> str:
+def _arguments(work: WorkIdentity) -> str:
     """The command without its variables and standard input."""
     if not work.command.startswith("["):
         return work.command  # the id of a job that is too large to compare

@@ -18,7 +18,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Scoring, without_hints
-from coordination.scheduling.routes import Routes
+from coordination.scheduling.routes import MeasuredRoutes
 from coordination.scheduling.space import shortage
 
 MAX_RANKS = 2_048  # cached rankings; the least recently used is evicted
@@ -27,7 +27,7 @@ FILES_COST = 1e-4  # among pool nodes, missing files only break ties
 REMOTE_COST = 1e-6  # per step of remoteness; breaks ties before `scoring.TIGHT` does
 
 
-class Candidate(NamedTuple):
+class CandidateNode(NamedTuple):
     """A node that fits a need now, with the indexes of the GPUs to use. Candidates sort best first."""
 
     detour: int  # above 0 if the node should be left to other jobs, or is not of the type that the job prefers
@@ -45,7 +45,7 @@ class _Rank:
     """The nodes that fit one need, by their cost."""
 
     need: Need  # the need, without any hints that no node can satisfy
-    heap: list[Candidate] = field(default_factory=list)
+    heap: list[CandidateNode] = field(default_factory=list)
     upto: int = 0  # the last change of the nodes that the heap reflects
 
 
@@ -62,7 +62,7 @@ class Candidates:
         self.with_end: set[str] = set()  # nodes that leave at a known time
         self.architectures: list[str] = []  # of the nodes and the pools
         self.pool_architectures: dict[str, str] = {}  # of each pool's latest node, which may be gone
-        self.routes = Routes()
+        self.routes = MeasuredRoutes()
         self._ranks: OrderedDict[Need, _Rank] = OrderedDict()
         self._could: dict[Need, Need | None] = {}
         self._by_disk: set[Need] = set()  # needs with hints, whose variant depends on the total disk of the nodes
@@ -238,7 +238,7 @@ class Candidates:
         if found is not None:
             heapq.heappush(rank.heap, found)
 
-    def _candidate(self, need: Need, node: Node) -> Candidate | None:
+    def _candidate(self, need: Need, node: Node) -> CandidateNode | None:
         free = node.fitting(need)
         if free is None:
             return None
@@ -251,11 +251,11 @@ class Candidates:
         cost += self._remote_costs.get(node.name, 0.0)
         # Each busy core may be a job that is about to write outputs.
         short = shortage(self.free_bytes(node.name), 1 + max(node.total_cpu_milli - node.cpu_milli, 0) // 1000)
-        return Candidate(
+        return CandidateNode(
             _detour(need, node), short, lacks_files, cost, node.name, node.version, gpus, self._scoring.epoch
         )
 
-    def _top(self, rank: _Rank) -> Candidate | None:
+    def _top(self, rank: _Rank) -> CandidateNode | None:
         """The best valid entry. A top entry from an older epoch is rescored, until the top entry is current."""
         heap, epoch = rank.heap, self._scoring.epoch
         while heap:
@@ -273,10 +273,10 @@ class Candidates:
         """The cost of serving the need on a node, and the GPUs chosen from `free`."""
         return self._scoring.cost(need, node, free)
 
-    def candidates(self, need: Need) -> Generator[Candidate, None, None]:
+    def candidates(self, need: Need) -> Generator[CandidateNode, None, None]:
         """The open nodes that fit now, best first. Nothing may be taken from them until the iterator is closed."""
         rank = self._rank(need)
-        seen: list[Candidate] = []
+        seen: list[CandidateNode] = []
         try:
             while (best := self._top(rank)) is not None:
                 seen.append(heapq.heappop(rank.heap))
@@ -285,7 +285,7 @@ class Candidates:
             for candidate in seen:
                 heapq.heappush(rank.heap, candidate)
 
-    def preferring(self, need: Need, names: Sequence[str]) -> Generator[Candidate, None, None]:
+    def preferring(self, need: Need, names: Sequence[str]) -> Generator[CandidateNode, None, None]:
         """Like `candidates`, but these nodes come, in their order, before all that are better only by their cost."""
         wanted, preferred = self._rank(need).need, set(names)
         first = filter(None, (self._candidate(wanted, self.nodes[name]) for name in names if name in self.open))
@@ -293,18 +293,18 @@ class Candidates:
             others = (candidate for candidate in best if candidate.name not in preferred)
             yield from heapq.merge(sorted(first, key=_before_cost), others, key=_before_cost)
 
-    def best(self, need: Need) -> Candidate | None:
+    def best(self, need: Need) -> CandidateNode | None:
         """The best open node that fits now."""
         return self._top(self._rank(need))
 
-    def scan(self, need: Need, names: Iterable[str]) -> tuple[Need, list[Candidate]]:
+    def scan(self, need: Need, names: Iterable[str]) -> tuple[Need, list[CandidateNode]]:
         """Like `could` and `candidates`, but checks each of these nodes and uses neither the ranks nor their caches."""
         if need.has_hints:
             need = self._first_variant(need) or need
         return need, sorted(filter(None, (self._candidate(need, self.nodes[name]) for name in names)))
 
 
-def _before_cost(candidate: Candidate) -> tuple[int, int, int]:
+def _before_cost(candidate: CandidateNode) -> tuple[int, int, int]:
     return candidate.detour, candidate.shortage, candidate.lacks_files
 
 

@@ -46,7 +46,7 @@ class CopyNode(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Fleet:
+class StorageNodes:
     nodes: Mapping[str, CopyNode]
     voters: Set[str] = frozenset()
 
@@ -65,7 +65,7 @@ class Fleet:
         return {gap: len(_places(self.nodes.values(), gap)) for gap in (Gap.SITE, Gap.MACHINE)}
 
 
-class Need(NamedTuple):
+class CopyNeed(NamedTuple):
     """What a tree needs. Gaps after `up_to` are left to a later step.
 
     `preferred` nodes have most of its content, or are about to use it. `avoided` ones get it only if no other node is
@@ -79,7 +79,7 @@ class Need(NamedTuple):
     barred: frozenset[str] = frozenset()
 
 
-class Verdict(NamedTuple):
+class SafetyVerdict(NamedTuple):
     """A tree is safe if it has no `gaps`. The `targets` are equally good, and a copy on one of them closes `aim`. If it
     turns out slow, it may move to one of the `alternatives`, of which the fastest comes first."""
 
@@ -97,28 +97,28 @@ class Completion(Enum):
     WARNS = "completes with a warning"
 
 
-def need_of(copies: int, usual_copies: int, *, is_part_of_queue: bool) -> Need:
+def need_of(copies: int, usual_copies: int, *, is_part_of_queue: bool) -> CopyNeed:
     """The need of a recorded tree. `copies` is what its names ask for, or 0. The folders of the definition and of
     schedules are part of the queue, so they must survive whatever the queue survives."""
     is_usual = not copies or (is_part_of_queue and 0 < copies < usual_copies)
-    return Need(usual_copies if is_usual else copies, on_voters=is_part_of_queue)
+    return CopyNeed(usual_copies if is_usual else copies, on_voters=is_part_of_queue)
 
 
-def need_of_departure(node: str, holders: Collection[str], copies: int, fleet: Fleet) -> Need | None:
+def need_of_departure(node: str, holders: Collection[str], copies: int, fleet: StorageNodes) -> CopyNeed | None:
     """What a tree needs before the leaving `node` may go, or None. `holders` are the nodes that stay.
 
     If that node has the only copy at another site, a neighbour takes it over. That costs no traffic between the sites,
     and the tree is never at a single one. The leader closes the other gaps afterwards."""
-    gaps = gaps_of(holders, Need(copies, Gap.SITE), fleet)
+    gaps = gaps_of(holders, CopyNeed(copies, Gap.SITE), fleet)
     if not holders or Gap.COPIES in gaps:
-        return Need(copies, Gap.COPIES)
+        return CopyNeed(copies, Gap.COPIES)
     if Gap.SITE not in gaps or node not in fleet.nodes:
         return None
     elsewhere = frozenset(name for name, other in fleet.nodes.items() if other.site != fleet.nodes[node].site)
-    return Need(copies, Gap.SITE, barred=elsewhere) if elsewhere.issuperset(holders) else None
+    return CopyNeed(copies, Gap.SITE, barred=elsewhere) if elsewhere.issuperset(holders) else None
 
 
-def gaps_of(holders: Collection[str], need: Need, fleet: Fleet) -> tuple[Gap, ...]:
+def gaps_of(holders: Collection[str], need: CopyNeed, fleet: StorageNodes) -> tuple[Gap, ...]:
     """What a tree lacks. The leader asks this for every tree, so its cost must not depend on the fleet's size.
 
     A site or machine keeps its gap open while its nodes accept no copies, since the tree is no safer for that."""
@@ -137,17 +137,19 @@ def gaps_of(holders: Collection[str], need: Need, fleet: Fleet) -> tuple[Gap, ..
     return tuple(gap for gap in gaps if gap <= need.up_to)
 
 
-def assess(holders: Collection[str], need: Need, fleet: Fleet, rejecting: Collection[str] = ()) -> Verdict:
+def assess(
+    holders: Collection[str], need: CopyNeed, fleet: StorageNodes, rejecting: Collection[str] = ()
+) -> SafetyVerdict:
     """`rejecting` nodes have not accepted this tree. They keep a gap open, but are no targets."""
     gaps = gaps_of(holders, need, fleet)
     for gap in gaps:
         unfit = {*holders, *rejecting, *need.barred}
         if candidates := [name for name in _closes(gap, _counted(holders, fleet), fleet) if name not in unfit]:
-            return Verdict(gaps, gap, *_ranked(candidates, holders, need, fleet))
-    return Verdict(gaps)
+            return SafetyVerdict(gaps, gap, *_ranked(candidates, holders, need, fleet))
+    return SafetyVerdict(gaps)
 
 
-def is_at_two_sites(holders: Collection[str], fleet: Fleet) -> bool:
+def is_at_two_sites(holders: Collection[str], fleet: StorageNodes) -> bool:
     return len(_places(_counted(holders, fleet), Gap.SITE)) > 1
 
 
@@ -204,7 +206,7 @@ def transience(risk: int) -> int:
     return max(risk - NEW, 0)
 
 
-def _counted(holders: Collection[str], fleet: Fleet) -> list[CopyNode]:
+def _counted(holders: Collection[str], fleet: StorageNodes) -> list[CopyNode]:
     return [node for name in holders if (node := fleet.nodes.get(name)) is not None and node.risk != LEAVING]
 
 
@@ -214,7 +216,7 @@ def _places(nodes: Iterable[CopyNode], gap: Gap) -> set[str]:
     return {node.site if gap is Gap.SITE else node.machine for node in nodes if node.risk < POOL}
 
 
-def _closes(gap: Gap, counted: Collection[CopyNode], fleet: Fleet) -> Iterable[str]:
+def _closes(gap: Gap, counted: Collection[CopyNode], fleet: StorageNodes) -> Iterable[str]:
     """The nodes on which a further copy would close an open gap, if they accept it and lack the tree."""
     if gap is Gap.COPIES:
         return fleet.accepting
@@ -233,7 +235,7 @@ def _least_transience(nodes: Iterable[CopyNode]) -> int:
 
 
 def _ranked(
-    candidates: Collection[str], holders: Collection[str], need: Need, fleet: Fleet
+    candidates: Collection[str], holders: Collection[str], need: CopyNeed, fleet: StorageNodes
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The best candidates, and all that make the tree as safe."""
     counted = _counted(holders, fleet)

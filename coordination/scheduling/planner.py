@@ -42,7 +42,7 @@ from typing import NamedTuple
 
 from coordination.jobs.features import EXTERNAL, ROUTE_CHECKS
 from coordination.jobs.lane import Head
-from coordination.scheduling.candidates import Candidate, Candidates
+from coordination.scheduling.candidates import CandidateNode, Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Offer
 from coordination.scheduling.gangs import Gangs
@@ -92,7 +92,7 @@ class Lane:
         return self.count - self.at
 
 
-class Assignment(NamedTuple):
+class PlannedAssignment(NamedTuple):
     """The placement of a job on nodes and GPUs (uuids). A gang has several members, in rank order.
 
     `owed` means that the job overtook more urgent work because its kind was below its floor, so that work must not
@@ -114,10 +114,10 @@ class Preemption(NamedTuple):
     victims: tuple[Running, ...]
 
 
-class Plan(NamedTuple):
+class PlacementPlan(NamedTuple):
     """The result of a round. With `unfinished`, another round must follow immediately."""
 
-    assignments: list[Assignment]
+    assignments: list[PlannedAssignment]
     preemptions: list[Preemption]
     unfinished: bool = False
 
@@ -159,7 +159,7 @@ class TurnKind(IntEnum):
     SLOW = 4  # the indexes have overlooked it, so the nodes are searched without them
 
 
-class Turn(NamedTuple):
+class LaneTurn(NamedTuple):
     """An entry in a round's priority queue. `shelf` is where the next lane is found."""
 
     key: Key
@@ -174,7 +174,7 @@ class _Round:
 
     now: int
     below: set[str]  # kinds below their floor
-    plan: Plan
+    plan: PlacementPlan
     thorough: bool
     all_lanes: bool
     news: set[str]  # nodes whose capacity may have grown
@@ -184,7 +184,7 @@ class _Round:
     groups: list[str | None] = field(default_factory=list)  # whose lanes have got turns
     looked: set[int] = field(default_factory=set)  # lanes for which a reservation was searched
     blocked: dict[int, int] = field(default_factory=dict)  # lane -> its first job, which fits nowhere now
-    turns: dict[int, Turn] = field(default_factory=dict)  # the one turn of each shelf
+    turns: dict[int, LaneTurn] = field(default_factory=dict)  # the one turn of each shelf
     limits: dict[Need, list[Ask]] = field(default_factory=dict)  # by family: see `Planner._limits`
     misses: int = 0  # lanes that were within these limits and still fitted nowhere
     shares: dict[str, float] = field(default_factory=dict)  # cached usage of each group
@@ -376,7 +376,7 @@ class Planner:
                 self.quotas.add(attempt, -1)
                 self._quota_freed |= self.quotas.limits(attempt.user) != NO_LIMITS
 
-    def settled(self, decision: Assignment, began: Collection[StartedAttempt], now: int) -> None:
+    def settled(self, decision: PlannedAssignment, began: Collection[StartedAttempt], now: int) -> None:
         """Resolves a decision that was committed or failed. `began` are the resulting attempts. If there are none, the
         job is planned again after the next `set_lane`."""
         self.in_flight.discard(decision.seq)
@@ -484,19 +484,19 @@ class Planner:
 
     # -- a round --------------------------------------------------------------------------------------------------
 
-    def plan(self, now: int, lanes: Iterable[int] | None = None, *, thorough: bool = True) -> Plan:
+    def plan(self, now: int, lanes: Iterable[int] | None = None, *, thorough: bool = True) -> PlacementPlan:
         """Plans one round for these lanes (default: all lanes that a change may affect; see `TurnKind`).
 
         Assigned jobs and their resources are held until `settled`. A `thorough` round also considers preemption, and
         considers lanes even if no node is open. One such round per second is enough.
         """
-        this = _Round(now, self._below(now), Plan([], []), thorough, lanes is None, set())
+        this = _Round(now, self._below(now), PlacementPlan([], []), thorough, lanes is None, set())
         this.may_preempt = thorough and not any(r.preempts for r in self.reservations.values())
         for number in self._fresh:
             self._note_waiting(self.lanes[number], now)
         if thorough and self.quotas:
             self._restart_waits(now)
-        turns: list[Turn] = []
+        turns: list[LaneTurn] = []
         if lanes is None:
             this.news, self.candidates.news = self.candidates.news, set()
             if thorough or len(self.shelves.of) > 1:  # time and the groups' shares decide who may use what is reserved
@@ -523,7 +523,7 @@ class Planner:
                 self._fresh.pop(number, None)
         return this.plan
 
-    def _take_turns(self, turns: list[Turn], this: _Round) -> bool:
+    def _take_turns(self, turns: list[LaneTurn], this: _Round) -> bool:
         """Takes these turns, and those that follow from them. Returns False if the round's budget ran out first."""
         heapq.heapify(turns)
         most = self.candidates.scored + MAX_SCORED
@@ -537,7 +537,7 @@ class Planner:
                 self._add_again(turns, turn.key, this)
         return True
 
-    def _slow_turns(self, this: _Round) -> list[Turn]:
+    def _slow_turns(self, this: _Round) -> list[LaneTurn]:
         """Has the safety net check some lanes, and returns turns for the first of those that are overdue."""
         # A node is closed for a moment between two claims. That must not restart the time for which a job has fitted.
         with_places = [name for name, places in self.places.items() if places > 0]
@@ -548,7 +548,7 @@ class Planner:
             return head.seq if head is not None and self._find_among(names, lane, head, this) else None
 
         self.safety_net.check(self.lanes, len(with_places), fitting, this.now)
-        turns: list[Turn] = []
+        turns: list[LaneTurn] = []
         self._add_turns(turns, self.safety_net.overdue(this.now), TurnKind.SLOW, this)
         for turn in turns:
             this.blocked.pop(turn.lane, None)
@@ -563,14 +563,14 @@ class Planner:
         elif waits.seq != head.seq:
             waits.seq, waits.since_ms, waits.pool_ms = head.seq, now, None
 
-    def _add_turns(self, turns: list[Turn], lanes: Iterable[int], kind: TurnKind, this: _Round) -> None:
+    def _add_turns(self, turns: list[LaneTurn], lanes: Iterable[int], kind: TurnKind, this: _Round) -> None:
         for number in lanes:
             lane = self.lanes.get(number)
             head = self._head(lane) if lane is not None else None
             if lane is not None and head is not None:
-                turns.append(Turn(self._key(lane, head, this), number, kind))
+                turns.append(LaneTurn(self._key(lane, head, this), number, kind))
 
-    def _add_all_turns(self, turns: list[Turn], this: _Round) -> None:
+    def _add_all_turns(self, turns: list[LaneTurn], this: _Round) -> None:
         if this.thorough or len(self._moved) > len(self._order):
             had = [group for group in self.shelves.of if group is not None]
             self._order, self._moved = sorted(had, key=lambda group: self._share(group, this)), {}
@@ -584,20 +584,20 @@ class Planner:
             self._add_turns(turns, self._fresh, TurnKind.ANY_NODE, this)
         self._add_urgent(turns, this)
 
-    def _add_group(self, turns: list[Turn], group: str | None, this: _Round) -> None:
+    def _add_group(self, turns: list[LaneTurn], group: str | None, this: _Round) -> None:
         this.groups.append(group)
         for shelf in self.shelves.of.get(group, {}).values():
             self._add_next_lane(turns, shelf, START, this)
 
-    def _add_next_group(self, turns: list[Turn], at: int, this: _Round) -> None:
+    def _add_next_group(self, turns: list[LaneTurn], at: int, this: _Round) -> None:
         """Adds the next of the groups whose use has not changed, from this place in their order on."""
         for n in range(at, len(self._order)):
             group = self._order[n]
             if group not in self._moved and group in self.shelves.of:
-                heapq.heappush(turns, Turn((self._share(group, this), False, -ALL, 0.0, 0), n, TurnKind.GROUP))
+                heapq.heappush(turns, LaneTurn((self._share(group, this), False, -ALL, 0.0, 0), n, TurnKind.GROUP))
                 return
 
-    def _add_urgent(self, turns: list[Turn], this: _Round) -> None:
+    def _add_urgent(self, turns: list[LaneTurn], this: _Round) -> None:
         """Adds the lanes that have waited long enough and whose priority could preempt some running attempt."""
         if this.may_preempt:
             urgent = [number for number in self._urgent_lanes() if self._has_waited(number, this)]
@@ -607,7 +607,7 @@ class Planner:
         least = max(self.policy.preempt_gap, self.usage.least_priority() + self.policy.preempt_gap)
         return [entry[2] for shelf in self.shelves for entry in shelf.upto(-least)] if least <= MOST_URGENT else []
 
-    def _add_again(self, turns: list[Turn], key: Key, this: _Round) -> None:
+    def _add_again(self, turns: list[LaneTurn], key: Key, this: _Round) -> None:
         """Requeues the lanes behind `key`, because they may fit capacity that was released during the round."""
         this.news |= self.candidates.news  # which stays for the next round, for the lanes that came before
         this.limits.clear()
@@ -619,11 +619,11 @@ class Planner:
                 seq = key[4] if its[3] == key[3] else -1 if its[3] > key[3] else ALL
                 self._add_next_lane(turns, shelf, (key[2], seq), this)
 
-    def _add_next_lane(self, turns: list[Turn], shelf: Shelf, after: Place, this: _Round) -> None:
+    def _add_next_lane(self, turns: list[LaneTurn], shelf: Shelf, after: Place, this: _Round) -> None:
         """Adds the shelf's next lane that may fit a changed node. This replaces the shelf's previous turn."""
         entry = self._following(shelf, after, self._limits(shelf.family, this))
         if entry is not None:
-            turn = this.turns[id(shelf)] = Turn(self._key_on(shelf, entry, this), entry[2], TurnKind.SHELF, shelf)
+            turn = this.turns[id(shelf)] = LaneTurn(self._key_on(shelf, entry, this), entry[2], TurnKind.SHELF, shelf)
             heapq.heappush(turns, turn)
         else:
             this.turns.pop(id(shelf), None)
@@ -652,7 +652,7 @@ class Planner:
         heads = [self._head(self.lanes[reservation.lane]) for reservation in self.reserved.by_node.get(name, ())]
         return min((head.priority if head is not None else -1 for head in heads), default=-1)
 
-    def _take_turn(self, turn: Turn, turns: list[Turn], this: _Round) -> None:
+    def _take_turn(self, turn: LaneTurn, turns: list[LaneTurn], this: _Round) -> None:
         key, number, kind, shelf = turn
         if shelf is not None and this.turns.get(id(shelf)) is not turn:
             return
@@ -677,7 +677,7 @@ class Planner:
         if shelf is not None:
             self._add_next_lane(turns, shelf, (key[2], key[4]), this)
 
-    def _decide(self, lane: Lane, head: Head, key: Key, kind: TurnKind, turns: list[Turn], this: _Round) -> None:
+    def _decide(self, lane: Lane, head: Head, key: Key, kind: TurnKind, turns: list[LaneTurn], this: _Round) -> None:
         if self.quotas.records and self.is_over_quota(lane):
             return
         members = self._find(lane, head, kind, this)
@@ -710,9 +710,9 @@ class Planner:
         if following is not None:
             self._note_waiting(lane, this.now)
             kind = kind if kind is TurnKind.SLOW else TurnKind.ANY_NODE
-            heapq.heappush(turns, Turn(self._key(lane, following, this), lane.number, kind))
+            heapq.heappush(turns, LaneTurn(self._key(lane, following, this), lane.number, kind))
 
-    def _waits_for_own_node(self, lane: Lane, members: list[Candidate], this: _Round) -> bool:
+    def _waits_for_own_node(self, lane: Lane, members: list[CandidateNode], this: _Round) -> bool:
         """Whether the lane's remaining jobs are left to own nodes that are between two claims."""
         if self.candidates.pooled.isdisjoint(member.name for member in members):
             return False
@@ -763,7 +763,7 @@ class Planner:
             node.take(need, ())
             self.usage.add(attempt)
             self.in_flight.add(head.seq)
-            placed.append(Assignment(head.seq, lane.number, members))
+            placed.append(PlannedAssignment(head.seq, lane.number, members))
             many += 1
         if many:
             self.candidates.note_change(name)
@@ -777,7 +777,7 @@ class Planner:
         moved = [self._shelve(self.lanes[number]) for number in self.shelves.lanes_without_use(group)]
         return list({id(shelf): shelf for shelf in moved if shelf is not None}.values())
 
-    def _find(self, lane: Lane, head: Head, kind: TurnKind, this: _Round) -> list[Candidate] | None:
+    def _find(self, lane: Lane, head: Head, kind: TurnKind, this: _Round) -> list[CandidateNode] | None:
         """The best open node that this lane may use now, or as many as a gang needs."""
         if kind is TurnKind.URGENT:
             return None
@@ -796,15 +796,15 @@ class Planner:
         with closing(self.candidates.preferring(need, preferred)) as candidates:
             return self._first_usable(wanted, candidates, lane, head, this)
 
-    def _find_among(self, names: Iterable[str], lane: Lane, head: Head, this: _Round) -> list[Candidate] | None:
+    def _find_among(self, names: Iterable[str], lane: Lane, head: Head, this: _Round) -> list[CandidateNode] | None:
         """Like `_find`, but checks each of these nodes instead of using the index."""
         need = (self._could(lane, this.now) or lane.need) if self.candidates.with_end else lane.need
         need, candidates = self.candidates.scan(need, names)
         return self._first_usable(need, candidates, lane, head, this) if candidates else None
 
     def _first_usable(
-        self, need: Need, candidates: Iterable[Candidate], lane: Lane, head: Head, this: _Round
-    ) -> list[Candidate] | None:
+        self, need: Need, candidates: Iterable[CandidateNode], lane: Lane, head: Head, this: _Round
+    ) -> list[CandidateNode] | None:
         """The first `need.nodes` candidates on which the head has enough time and delays no reserved job; None if there
         are fewer. Those of a gang must also agree in architecture, and have been shown to connect."""
         key, nodes = self._key(lane, head, this), self.candidates.nodes
@@ -813,7 +813,7 @@ class Planner:
             return (lane.completes and not reservation.preempts) or self._may_ignore(head, key, reservation, this)
 
         architectures = self.gangs.architectures(lane.need, need, lane.bound_ms, this.now)
-        found: list[Candidate] = []
+        found: list[CandidateNode] = []
         for candidate in candidates:
             if not may_run(lane.bound_ms, nodes[candidate.name], this.now):
                 continue
@@ -839,7 +839,9 @@ class Planner:
             return False
         return key < self._key(other, theirs, this)
 
-    def _assign(self, lane: Lane, head: Head, members: list[Candidate], this: _Round, *, slow: bool) -> Assignment:
+    def _assign(
+        self, lane: Lane, head: Head, members: list[CandidateNode], this: _Round, *, slow: bool
+    ) -> PlannedAssignment:
         placed, attempts = [], []
         for member in by_rank(members, self.preferred.get(head.seq, ())) if len(members) > 1 else members:
             gpus = self.candidates.nodes[member.name].uuids(member.gpus)
@@ -858,7 +860,7 @@ class Planner:
         self.gangs.started(lane.need)
         self._waiting.pop(lane.number, None)
         self.safety_net.forget(lane.number)
-        return Assignment(head.seq, lane.number, tuple(placed), owed, slow)
+        return PlannedAssignment(head.seq, lane.number, tuple(placed), owed, slow)
 
     def _fill_places(self, name: str, many: int) -> None:
         self.places[name] -= many
@@ -917,7 +919,7 @@ class Planner:
         """Whether a reserved node no longer has enough time left for the job."""
         return not all(may_run(lane.bound_ms, self.candidates.nodes[name], now) for name in reservation.members)
 
-    def _reserve_for_earlier(self, lane: Lane, key: Key, members: list[Candidate], this: _Round) -> bool:
+    def _reserve_for_earlier(self, lane: Lane, key: Key, members: list[CandidateNode], this: _Round) -> bool:
         """Before a lane takes these nodes, reserves capacity for earlier lanes that one of the nodes could serve.
         Returns whether any reservation was added."""
         most, had = self.policy.reservations, len(self.reservations)
@@ -942,7 +944,7 @@ class Planner:
 
     def _earlier_lanes(self, key: Key, nodes: list[Node], this: _Round) -> Iterator[int]:
         """The lanes ahead of `key` that may fit these nodes when they are idle."""
-        turns: list[Turn] = []
+        turns: list[LaneTurn] = []
 
         def add_next(shelf: Shelf, after: Place) -> None:
             limits = [most for node in nodes if (most := _most_when_idle(node, shelf.family)) is not None]
@@ -950,7 +952,7 @@ class Planner:
             if entry is not None:
                 its = self._key_on(shelf, entry, this)
                 if its < key:
-                    heapq.heappush(turns, Turn(its, entry[2], TurnKind.SHELF, shelf))
+                    heapq.heappush(turns, LaneTurn(its, entry[2], TurnKind.SHELF, shelf))
 
         for shelf in self._shelves_upto(key[0], this):
             if self._key_on(shelf, shelf.first(), this) < key:

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.scheduling.architectures import Architectures
-from coordination.scheduling.candidates import Candidate, Candidates
+from coordination.scheduling.candidates import CandidateNode, Candidates
 from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage
 from coordination.scheduling.shelves import Ask
@@ -41,7 +41,7 @@ class Reservation:
         return tuple(self.members)
 
 
-class Option(NamedTuple):
+class ReservationOption(NamedTuple):
     """A node where a job will fit once some attempts have finished. Options sort best first."""
 
     until_ms: int
@@ -177,9 +177,9 @@ class Reservations:
 
     def _best(
         self, nodes: Iterable[Node], need: Need, most: int, now: int, own: Reservation | None, *, behind: bool
-    ) -> list[Option]:
+    ) -> list[ReservationOption]:
         """The earliest options on these nodes."""
-        best: list[Option] = []
+        best: list[ReservationOption] = []
         for node in nodes:
             on_node = self.by_node.get(node.name)
             if on_node is not None and not behind and on_node[0] is not own:
@@ -208,7 +208,9 @@ class Reservations:
         assert free is not None
         return self._candidates.score(need, node, free)[1]
 
-    def _soonest(self, node: Node, need: Need, now: int, latest: int, own: Reservation | None) -> Option | None:
+    def _soonest(
+        self, node: Node, need: Need, now: int, latest: int, own: Reservation | None
+    ) -> ReservationOption | None:
         """The earliest option on this node, or None if there is none by `latest`. Other reservations count as allocated
         from now until their jobs finish, so that they are not displaced."""
         name = node.name
@@ -218,7 +220,9 @@ class Reservations:
             others = others[: others.index(own)]
         places = self._places.get(name, 0) - len(others)
         if not others and places > 0 and node.fitting(need) is not None:
-            return Option(now, 0, not is_own, name, node, [], [])  # it fits, but the node is not open at this moment
+            return ReservationOption(
+                now, 0, not is_own, name, node, [], []
+            )  # it fits, but the node is not open at this moment
         ending = self._usage.ending(name)
         if not others and not self._enough_at(node, need, ending, latest):
             return None
@@ -242,19 +246,19 @@ class Reservations:
             places += 1
             until = max(until, step.ends_ms)
             unknown += not now <= step.ends_ms < NEVER  # an overdue attempt may take any time
-        return Option(until, unknown, not is_own, name, later, awaited, after)
+        return ReservationOption(until, unknown, not is_own, name, later, awaited, after)
 
     # -- backfilling ---------------------------------------------------------------------------------------------------
 
     def usable(
         self,
-        candidate: Candidate,
+        candidate: CandidateNode,
         need: Need,
         lane: int,
         now: int,
         bound_ms: int,
         may_ignore: Callable[[Reservation], bool],
-    ) -> Candidate | None:
+    ) -> CandidateNode | None:
         """Returns the candidate, possibly with other GPUs, or None if using it would delay a reserved job. `may_ignore`
         selects the reservations that do not bind this need."""
         on_node = self.by_node.get(candidate.name)

@@ -20,17 +20,17 @@ EVER = float("-inf")
 _NONE: Set[str] = frozenset()
 
 
-class Route(NamedTuple):
+class MeasuredRoute(NamedTuple):
     addresses: tuple[str, ...]  # those of the target that worked, the preferred first
     at_ms: int
 
 
-class Routes:
+class MeasuredRoutes:
     def __init__(self) -> None:
         self.measurable: set[str] = set()  # the others run an older release, or are external workers
         self.silent: set[str] = set()  # nodes that do not respond to a request for a measurement
         self.wanted: dict[str, set[str]] = {}  # source -> targets
-        self.working: dict[str, dict[str, Route]] = {}
+        self.working: dict[str, dict[str, MeasuredRoute]] = {}
         self.apart: dict[str, set[str]] = {}  # symmetric, and without empty sets
         self.version = 0  # changes with `apart` and `silent`
         self.has_requests = False  # whether `wanted` has grown; the reader resets it
@@ -129,7 +129,7 @@ class Routes:
             return
         _discard(self.wanted, source, target)
         if addresses:
-            self.working.setdefault(source, {})[target] = Route(addresses, now)
+            self.working.setdefault(source, {})[target] = MeasuredRoute(addresses, now)
             if target in self._failed.get(source, ()):  # the network has changed, so other failures are in doubt too
                 self._failed.clear()
                 self.apart.clear()

@@ -17,8 +17,8 @@ jobs could start on the remainder, which misses three kinds of loss. Each has a 
 
     cost = waste(after) - waste(before)  +  stranded(after) - stranded(before)  +  SCARCITY * price of the room lost
 
-`Demand` is learned from arrivals, and `survey` turns it and the nodes into `Tables`. The tables change slowly, so a
-caller may cache costs and recompute only those of changed nodes and of the best candidate.
+`RecentDemand` is learned from arrivals, and `survey` turns it and the nodes into `Tables`. The tables change slowly, so
+a caller may cache costs and recompute only those of changed nodes and of the best candidate.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class GpuKind(NamedTuple):
     total_mb: int
 
 
-class Demand:
+class RecentDemand:
     """The number of arrivals of each need, reduced to what `survey` reads. Old arrivals decay by halving."""
 
     def __init__(self) -> None:
@@ -241,7 +241,7 @@ def _without(inventory: Inventory, node: Node, taken: Sequence[int], share: int)
     return tuple(left)
 
 
-def survey(demand: Demand, nodes: Iterable[Node]) -> Tables:
+def survey(demand: RecentDemand, nodes: Iterable[Node]) -> Tables:
     """Computes the tables. This takes about 10 ms for a thousand nodes, so it is done every hundred arrivals."""
     wants = [(need, count) for need, count in demand.counts.items() if need.gpus]
     if not wants:
@@ -329,7 +329,7 @@ class RoomScoring:
     """The scoring for `Candidates`: learns the demand, and renews its tables on request."""
 
     def __init__(self) -> None:
-        self.demand, self.tables, self.epoch = Demand(), Tables(), 0
+        self.demand, self.tables, self.epoch = RecentDemand(), Tables(), 0
         self._new_arrivals = 0  # arrivals since the tables were made
 
     def arrived(self, need: Need, times: int = 1) -> None:
@@ -343,7 +343,7 @@ class RoomScoring:
 
     def renew(self, nodes: Iterable[Node], waiting: Iterable[tuple[Need, int]] = ()) -> None:
         """Recomputes the tables from the demand, the `waiting` jobs and the nodes, and starts a new `epoch`."""
-        demand = Demand()
+        demand = RecentDemand()
         demand.counts = dict(self.demand.counts)
         for need, jobs in waiting:
             demand.counts[need] = demand.counts.get(need, 0) + min(jobs, MOST_WAITING)

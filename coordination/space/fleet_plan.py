@@ -23,25 +23,25 @@ Resource = Literal["bytes", "inodes", "versions"]
 _OF_DISKS: tuple[Resource, ...] = ("bytes", "inodes")
 
 
-class Tree(NamedTuple):
+class TreeOnNodes(NamedTuple):
     root: str
     size: Space  # of one copy
     nodes: Collection[str]  # that have a copy; none if the archive has it, because nodes then evict it by themselves
 
 
-class Result(NamedTuple):
+class JobResultTrees(NamedTuple):
     """An unpinned job with results. `trees` are those that no name or other job's input shares."""
 
     job: FinishedJob
-    trees: Sequence[Tree]
+    trees: Sequence[TreeOnNodes]
     keep: int | None = None  # of its kind
 
 
-class Named(NamedTuple):
+class NamedVersion(NamedTuple):
     """A version of a named file. The plan never deletes one."""
 
     at_ms: int
-    tree: Tree
+    tree: TreeOnNodes
     keep: int | None = None  # of the kind that publishes it
 
 
@@ -76,7 +76,12 @@ def are_many(versions: int) -> bool:
 
 
 def plan(
-    stores: Mapping[str, StoreSpace], results: Sequence[Result], named: Sequence[Named], *, copies: int, now_ms: int
+    stores: Mapping[str, StoreSpace],
+    results: Sequence[JobResultTrees],
+    named: Sequence[NamedVersion],
+    *,
+    copies: int,
+    now_ms: int,
 ) -> FleetPlan:
     """`stores` has every live node, and `copies` is ``files.copies``."""
     copies = min(copies, len(stores))
@@ -107,7 +112,7 @@ def _too_many(nodes: list[str], alive: int, copies: int) -> list[str]:
     return sorted(nodes) if alive - len(nodes) < copies else []
 
 
-def _cover(lacking: dict[str, Space], results: Sequence[Result], counted: set[str]) -> list[Deletion]:
+def _cover(lacking: dict[str, Space], results: Sequence[JobResultTrees], counted: set[str]) -> list[Deletion]:
     """The first results that free what the nodes lack. Subtracts them from `lacking`, and notes their roots."""
     chosen = []
     for result in results:
@@ -123,7 +128,7 @@ def _cover(lacking: dict[str, Space], results: Sequence[Result], counted: set[st
     return chosen
 
 
-def _on_all_nodes(trees: Sequence[Tree]) -> Space:
+def _on_all_nodes(trees: Sequence[TreeOnNodes]) -> Space:
     return total(tree.size * len(tree.nodes) for tree in trees)
 
 
@@ -133,8 +138,8 @@ class _Growth:
     def __init__(
         self,
         stores: Mapping[str, StoreSpace],
-        results: Sequence[Result],
-        named: Sequence[Named],
+        results: Sequence[JobResultTrees],
+        named: Sequence[NamedVersion],
         copies: int,
         now_ms: int,
     ) -> None:
@@ -161,7 +166,7 @@ class _Growth:
     def _usable(self, rooms: Sequence[Space]) -> Space:
         return Space(*(usable([getattr(room, resource) for room in rooms], self._copies) for resource in _OF_DISKS))
 
-    def _per_day(self, additions: Sequence[tuple[int, Tree, int | None]]) -> Space:
+    def _per_day(self, additions: Sequence[tuple[int, TreeOnNodes, int | None]]) -> Space:
         """Files under a `keep` do not count if that many of them fit."""
         limit, sizes = self._capacity * (1 - LOW_SHARE), []
         for at_ms, tree, keep in additions:

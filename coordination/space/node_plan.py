@@ -25,7 +25,7 @@ CACHE_SHORT_SHARE, CACHE_SHORT_BYTES = 0.1, 5 << 30  # caches give way while les
 MOST_CACHE_ENTRIES = 10_000
 
 
-class Step(Enum):
+class DeletionStep(Enum):
     SUPERSEDED_SNAPSHOTS = auto()
     INTERRUPTED_TRANSFERS = auto()
     FINISHED_FOLDERS = auto()
@@ -34,7 +34,7 @@ class Step(Enum):
 
 
 # Folders are deleted only if that is enough (`lack_for_folders`), which it may be after the other steps.
-STEPS = (*Step, Step.FINISHED_FOLDERS)
+STEPS = (*DeletionStep, DeletionStep.FINISHED_FOLDERS)
 
 
 class Used(Protocol):

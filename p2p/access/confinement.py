@@ -17,7 +17,7 @@ from coordination.queue.commands import CONFINEMENT, ChangeAccess
 from coordination.scheduling import trust
 from coordination.wording import plain
 from p2p.access import users
-from p2p.access.records import AccessRecords, Change
+from p2p.access.records import AccessRecords, RecordChange
 
 KIND, NAME = trust.KIND, trust.NAME
 NEW_CLUSTER = {"enabled": True, "untrusted_code": True}
@@ -49,7 +49,7 @@ async def turn_on_if_unset(access: AccessRecords, dispatcher: Dispatcher) -> Non
     """For a new cluster's first leader, before its dispatcher is open. A cluster without a token gets the record too,
     because it may get a token later. Raises Refused and OutcomeUnknown."""
     if not await dispatcher.ask(lambda reader: reader.access.body(KIND, NAME)):
-        command = ChangeAccess(dispatcher.now_ms(), (Change(KIND, NAME, NEW_CLUSTER).for_journal(),))
+        command = ChangeAccess(dispatcher.now_ms(), (RecordChange(KIND, NAME, NEW_CLUSTER).for_journal(),))
         (sent,) = dispatcher.proposals.send_together([command], CONFINEMENT)
         await dispatcher.proposals.answer(sent)
     await access.read_queue()

@@ -25,7 +25,7 @@ from coordination.queue import commands as c
 from coordination.responses import At, says
 from p2p.access import untrusted, users
 from p2p.access.cluster_token import ClusterToken, digest
-from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.records import AccessRecords, Record, RecordChange
 from p2p.access.secret_keys import decrypt, encrypt, key_from
 from p2p.cluster import lock_out
 
@@ -102,7 +102,7 @@ class Invites:
             "box": encrypt(key_from(token, KIND), json.dumps(content).encode(), self._label()),
         }
         await self._tidy(replaced=node)
-        await self._access.change(Change(KIND, digest(token), record, None))
+        await self._access.change(RecordChange(KIND, digest(token), record, None))
         name, now_ms = _file_name(digest(token)), self._dispatcher.now_ms()
         await self._dispatcher.propose(c.PutFiles(now_ms, name, release["root"], release["size"], 1, KIND, (), 0, 1))
         return self._shown(record), token
@@ -114,7 +114,7 @@ class Invites:
         raise Refused(404, f"there is no unused invite for {node[:80]!r}", field="node")
 
     @asynccontextmanager
-    async def ending(self, user: str) -> AsyncIterator[dict[str, Change]]:
+    async def ending(self, user: str) -> AsyncIterator[dict[str, RecordChange]]:
         """Gives the changes that end a user's unused invites, by node. Journal them with the change of that user."""
         own = {
             name: invite
@@ -123,7 +123,8 @@ class Invites:
             and invite["expires_at"] > self._now()
         }
         yield {
-            invite["node"]: Change(KIND, name, self._closed(invite, "lapsed"), invite) for name, invite in own.items()
+            invite["node"]: RecordChange(KIND, name, self._closed(invite, "lapsed"), invite)
+            for name, invite in own.items()
         }
         for name in own:
             await self._drop_release(name)
@@ -147,14 +148,16 @@ class Invites:
         if not invite.is_trusted:
             await self._close(invite.name, invite.record, "used", address, untrusted.issuing(node, credential))
             return credential
-        await self._close(invite.name, invite.record, "used", address, Change(untrusted.KIND, node, None))
+        await self._close(invite.name, invite.record, "used", address, RecordChange(untrusted.KIND, node, None))
         assert self._token.current is not None, "an invite is bound to the cluster token"
         return self._token.current
 
-    async def _close(self, name: str, record: Record, state: str, address: str | None = None, *also: Change) -> Record:
+    async def _close(
+        self, name: str, record: Record, state: str, address: str | None = None, *also: RecordChange
+    ) -> Record:
         closed = self._closed(record, state, address)
         try:
-            await self._access.change(Change(KIND, name, closed, record), *also)
+            await self._access.change(RecordChange(KIND, name, closed, record), *also)
         except Refused as error:
             if error.field != "name":
                 raise
@@ -176,7 +179,7 @@ class Invites:
             if record["state"] == OPEN and (state != OPEN or record["node"] == replaced):
                 await self._close(name, record, "revoked" if state == OPEN else state)
             elif record["state"] != OPEN and record["closed_at"] + KEPT_SECONDS < self._now():
-                await self._access.change(Change(KIND, name, None))
+                await self._access.change(RecordChange(KIND, name, None))
 
     def _state(self, record: Record) -> State:
         stored: State = record["state"]

@@ -46,7 +46,7 @@ class BadToken(Rejected):
     """The token is wrong, or it was used."""
 
 
-class Cluster:
+class JoinClient:
     """Requests with the join token, to the first of `addresses` that has a certificate of the cluster's CA."""
 
     advice = "; paste the line again"
@@ -103,7 +103,7 @@ class Cluster:
         return "".join(map(ssl.DER_cert_to_PEM_cert, trusted))
 
 
-class PoolCluster(Cluster):
+class PoolCluster(JoinClient):
     """Retries with each node in turn, because no user is there to do it. Also works without TLS."""
 
     advice = ""
@@ -160,7 +160,7 @@ class Reporter:
         is_rejected = False
         for node in self._nodes:
             try:
-                Cluster.request(node, "POST", "/join/pool/report", body)  # without retries
+                JoinClient.request(node, "POST", "/join/pool/report", body)  # without retries
                 return True
             except JoinError as error:
                 is_rejected = is_rejected or isinstance(error, Rejected)
@@ -206,7 +206,7 @@ def _connection(address: str, ca: str) -> http.client.HTTPSConnection:
 
 def join(addresses: str, fingerprints: str, token: str) -> Any:
     """Returns the argument for ``sys.exit``."""
-    cluster = Cluster(addresses, fingerprints, token)
+    cluster = JoinClient(addresses, fingerprints, token)
     if sys.version_info < OLDEST_PYTHON:
         advice = "install 3.11 or newer with venv, and put its name in the line"
         try:
@@ -275,7 +275,7 @@ def _install(reporter: Reporter, addresses: str, fingerprints: str, token: str, 
     _start_again(cluster, "obtain", arguments, **dict(plan["env"], **cache))
 
 
-def _start_again(cluster: Cluster, mode: str, arguments: Any, **variables: str) -> NoReturn:
+def _start_again(cluster: JoinClient, mode: str, arguments: Any, **variables: str) -> NoReturn:
     """Replaces this process with this script under a suitable Python, or raises JoinError. The token stays out of the
     process list."""
     finder, script = cluster.request("GET", "/join.sh"), cluster.request("GET", "/join.py")

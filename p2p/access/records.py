@@ -38,10 +38,10 @@ MOST_DELETED = 1_024
 UNREACHED = (PeerUnreachable, PeerRefused, Deposed)
 
 Record = Mapping[str, Any]
-ANYTHING: Final[Record] = {}  # as `Change.expected`: replace whatever is stored
+ANYTHING: Final[Record] = {}  # as `RecordChange.expected`: replace whatever is stored
 
 
-class Change(NamedTuple):
+class RecordChange(NamedTuple):
     """Sets a record, or deletes it if `body` is None. It fails unless the stored record equals `expected`, where None
     means that there is no such record."""
 
@@ -59,7 +59,7 @@ def _text(record: Record | None) -> str:
     return "" if record is None else json.dumps(record, sort_keys=True, separators=(",", ":"))
 
 
-class Copy(NamedTuple):
+class AccessRecordsCopy(NamedTuple):
     """The records by kind and name, after `version` changes in that cluster."""
 
     cluster: str
@@ -85,7 +85,7 @@ class AccessRecords:
     ) -> None:
         self._file, self._cluster = folder / FILE, cluster
         self._dispatcher, self._leadership, self._peers = dispatcher, leadership, peers
-        self.copy = Copy("", 0, {})
+        self.copy = AccessRecordsCopy("", 0, {})
         self._subscribers: list[Callable[[], None]] = []
         self._changed = asyncio.Event()
         self._saving, self._refreshing = asyncio.Lock(), asyncio.Lock()
@@ -96,7 +96,7 @@ class AccessRecords:
     def load(self) -> None:
         """Reads the copy of the previous run, if there is one. Blocks."""
         try:
-            self.copy = Copy(**json.loads(self._file.read_bytes()))
+            self.copy = AccessRecordsCopy(**json.loads(self._file.read_bytes()))
         except FileNotFoundError:
             pass
         except (OSError, ValueError, TypeError) as error:
@@ -145,7 +145,7 @@ class AccessRecords:
             "GET", address, path, seconds=wait_seconds + REQUEST_SECONDS, patient=wait_seconds > 0
         )
         if answer := await self._leadership.unless_deposed(request):
-            await self.take(Copy(**answer))
+            await self.take(AccessRecordsCopy(**answer))
         return True
 
     async def read_queue(self) -> None:
@@ -155,7 +155,7 @@ class AccessRecords:
             await self._dispatcher.placement.read_trust()
             await self.take(found)
 
-    async def change(self, *changes: Change) -> None:
+    async def change(self, *changes: RecordChange) -> None:
         """On the leader: journals the changes as one entry. Raises Refused and OutcomeUnknown."""
         dispatcher = self._dispatcher
         if dispatcher.level() < c.TEAMS:
@@ -180,7 +180,7 @@ class AccessRecords:
         found = await self._dispatcher.ask(lambda reader: {kind: reader.access.of_kind(kind) for kind in kinds})
         return {kind: {name: json.loads(body) for name, body in bodies.items()} for kind, bodies in found.items()}
 
-    def _read_if_changed(self, reader: QueueReader) -> Copy | None:
+    def _read_if_changed(self, reader: QueueReader) -> AccessRecordsCopy | None:
         version = reader.access.version()
         if (self._cluster(), version) == (self.copy.cluster, self.copy.version):
             return None
@@ -188,9 +188,9 @@ class AccessRecords:
             kind: {name: json.loads(body) for name, body in reader.access.of_kind(kind).items()}
             for kind in reader.access.kinds(but=LEADER_ONLY)
         }
-        return Copy(self._cluster(), version, records)
+        return AccessRecordsCopy(self._cluster(), version, records)
 
-    async def take(self, found: Copy) -> None:
+    async def take(self, found: AccessRecordsCopy) -> None:
         """Replaces the copy with another node's, if that is newer."""
         before = self.copy
         if found.cluster == before.cluster and found.version <= before.version:

@@ -13,7 +13,7 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.removal import DONE
 from coordination.responses import says
 from p2p.access import untrusted
-from p2p.access.records import REQUEST_SECONDS, AccessRecords, Change, Copy, Record
+from p2p.access.records import REQUEST_SECONDS, AccessRecords, AccessRecordsCopy, Record, RecordChange
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.lock_out import KIND
 from p2p.cluster.membership.untrusted import is_marked
@@ -65,7 +65,7 @@ class Removals:
             has_certificates = record["certificate"] or record["certificates"]
             kept = {**record, "locked": False} if new_certificate and has_certificates else None
             # The name is free for either kind of node. A worker's credential that has ended does not come back.
-            await self._access.change(Change(KIND, node, kept, record), Change(untrusted.KIND, node, None))
+            await self._access.change(RecordChange(KIND, node, kept, record), RecordChange(untrusted.KIND, node, None))
         log.warning("%s is readmitted", node)
         return True
 
@@ -78,7 +78,9 @@ class Removals:
         others = [m for m in cluster.members() if m.state.here and m.node not in cluster.lock_out.nodes]
         if addresses := [m.address for m in others if m.address not in (None, cluster.address)]:
             address = str(secrets.choice(addresses))
-            found = Copy(**await cluster.peers.call("GET", address, "/peer/access?own=1", seconds=REQUEST_SECONDS))
+            found = AccessRecordsCopy(
+                **await cluster.peers.call("GET", address, "/peer/access?own=1", seconds=REQUEST_SECONDS)
+            )
             if found.cluster == cluster.cluster:
                 await self._access.take(found)
 
@@ -99,7 +101,7 @@ class Removals:
         before = (await self._access.stored(KIND, node)).get(node)
         if before is not None and before["locked"]:
             if before["by"] is None and (by := CALLER.get().name):  # `lock_out_departed` was faster than the request
-                await self._access.change(Change(KIND, node, {**before, "by": by}, before))
+                await self._access.change(RecordChange(KIND, node, {**before, "by": by}, before))
             return before
         if any(node_of(voter) == node for voter in self._cluster.view().config.everyone):
             await self._cluster.release_voter(node)
@@ -118,7 +120,7 @@ class Removals:
         }
         for key, its in (("certificates", "locked"), ("shared", "shared")):
             record[key] = [*(before[key] if before else ()), *([certificate] if outcome == its else ())]
-        await self._access.change(Change(KIND, node, record, before), *untrusted.ending(node, credential))
+        await self._access.change(RecordChange(KIND, node, record, before), *untrusted.ending(node, credential))
         log.warning("%s is removed and locked out", node)
         return record
 

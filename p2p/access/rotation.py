@@ -22,7 +22,7 @@ from coordination.queue.commands import TEAMS
 from coordination.responses import At, says
 from p2p.access import token_delivery
 from p2p.access.cluster_token import KIND, NAME, ClusterToken, Digests, digest
-from p2p.access.records import AccessRecords, Change
+from p2p.access.records import AccessRecords, RecordChange
 from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.releases import level_of
@@ -96,10 +96,10 @@ class Rotation:
         await self.repair()
         return (await self._access.stored(KIND)).get(NAME)
 
-    async def _write(self, digests: Digests, stored: Digests | None, *more: Change) -> Digests:
+    async def _write(self, digests: Digests, stored: Digests | None, *more: RecordChange) -> Digests:
         written = {**digests, "serial": max(digests["serial"] + 1, round(self._token.now() * 1000))}
         try:
-            await self._access.change(Change(KIND, NAME, written, stored), *more)
+            await self._access.change(RecordChange(KIND, NAME, written, stored), *more)
         except Refused as error:
             if error.status == 409 and (await self._access.stored(KIND)).get(NAME) != stored:
                 raise Refused(503, "another rotation is in progress") from None

@@ -21,7 +21,7 @@ from config import contexts
 from config.access import SettingsError
 from coordination.errors import Refused
 from p2p.access.cluster_token import ClusterToken
-from p2p.access.records import Change, Record
+from p2p.access.records import Record, RecordChange
 
 KIND = "secret_key"
 NONCE_BYTES, SALT_BYTES, KEY_BYTES = 12, 16, 32
@@ -81,25 +81,25 @@ class DataKeys:
                 self._opened[id] = key
         return self._opened.get(id)
 
-    async def for_writing(self, records: Mapping[str, Record]) -> tuple[str, bytes, list[Change]]:
+    async def for_writing(self, records: Mapping[str, Record]) -> tuple[str, bytes, list[RecordChange]]:
         """The id and the data key for a new value, and the change that stores the key if it is new."""
         for id, record in records.items():
             if not record.get("retired") and (key := await self.open(id, record)) is not None:
                 return id, key, []
         id = secrets.token_hex(8)
         key = self._opened[id] = os.urandom(KEY_BYTES)
-        return id, key, [Change(KIND, id, await self._wrap(id, key, self._tokens()), expected=None)]
+        return id, key, [RecordChange(KIND, id, await self._wrap(id, key, self._tokens()), expected=None)]
 
-    async def rewrap(self, records: Mapping[str, Record], tokens: Sequence[str]) -> list[Change]:
+    async def rewrap(self, records: Mapping[str, Record], tokens: Sequence[str]) -> list[RecordChange]:
         """The changes that wrap every readable key for exactly these tokens. The keys are also *retired*: new values
         get a new key, which an earlier token and an earlier copy of the records do not reveal."""
         return [
-            Change(KIND, id, {**await self._wrap(id, key, tokens), "retired": True}, expected=record)
+            RecordChange(KIND, id, {**await self._wrap(id, key, tokens), "retired": True}, expected=record)
             for id, record in records.items()
             if (key := await self.open(id, record)) is not None
         ]
 
-    async def catch_up(self, records: Mapping[str, Record]) -> list[Change]:
+    async def catch_up(self, records: Mapping[str, Record]) -> list[RecordChange]:
         """The changes that wrap for the current token those keys that were made before the cluster had a token, or
         during a rotation."""
         tokens = self._tokens()

@@ -22,7 +22,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.leader.job_secrets import SecretValues, Wanted
 from coordination.responses import At, says
 from p2p.access import secret_keys, untrusted
-from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.records import AccessRecords, Record, RecordChange
 from p2p.access.secret_keys import DataKeys, decrypt, encrypt
 
 log = logging.getLogger(__name__)
@@ -66,7 +66,7 @@ class Secrets:
             record = {"key": id, "value": encrypt(key, value.encode(), path), "at": round(time.time(), 3)}
             if stored.get(path, {}).get("trusted_only") if trusted_only is None else trusted_only:
                 record["trusted_only"] = True
-            await self._access.change(*new_key, Change(KIND, path, record))
+            await self._access.change(*new_key, RecordChange(KIND, path, record))
         return _described(path, record, readable=True)
 
     async def delete(self, owner: str | None, name: str) -> None:
@@ -75,11 +75,11 @@ class Secrets:
         if not await self._access.stored(KIND, path):
             whose = f"{owner} has no" if owner else "there is no shared"
             raise Refused(404, f"{whose} secret {name[:80]!r}", field="name")
-        await self._access.change(Change(KIND, path, None))
+        await self._access.change(RecordChange(KIND, path, None))
 
-    async def deletions_for(self, owner: str) -> list[Change]:
+    async def deletions_for(self, owner: str) -> list[RecordChange]:
         """The changes that delete all secrets of a user."""
-        return [Change(KIND, path, None) for path in await self._access.stored(KIND) if _split(path)[0] == owner]
+        return [RecordChange(KIND, path, None) for path in await self._access.stored(KIND) if _split(path)[0] == owner]
 
     async def describe(self) -> list[SecretRecord]:
         """All secrets, without their values."""
@@ -101,7 +101,7 @@ class Secrets:
         """The value that `seal` was given with this label, or None if it cannot be decrypted."""
         return await self._decrypt(label, sealed, await self._access.stored(secret_keys.KIND, sealed["key"]))
 
-    async def rewrap(self, *tokens: str) -> list[Change]:
+    async def rewrap(self, *tokens: str) -> list[RecordChange]:
         """The changes after which each of these cluster tokens, and no other, can decrypt the secrets. A rotation
         journals them together with the new token."""
         return await self._keys.rewrap(await self._access.stored(secret_keys.KIND), tokens)

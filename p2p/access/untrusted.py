@@ -26,7 +26,7 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.queue.commands import UNTRUSTED
 from coordination.queue.tables.access import UNTRUSTED_NODE
 from p2p.access import cluster_token
-from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.records import AccessRecords, Record, RecordChange
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.releases import level_of
@@ -60,17 +60,19 @@ class Holders:
         return node, node is not None and "ended_at" not in records[node]
 
 
-def issuing(node: str, credential: str, *, pool: str | None = None, labels: Mapping[str, str] | None = None) -> Change:
+def issuing(
+    node: str, credential: str, *, pool: str | None = None, labels: Mapping[str, str] | None = None
+) -> RecordChange:
     """The change that makes `credential` the node's only one. Call `check_name` first."""
     record = {"digest": cluster_token.digest(credential), "pool": pool}
-    return Change(KIND, node, record if labels is None else {**record, "labels": dict(labels)})
+    return RecordChange(KIND, node, record if labels is None else {**record, "labels": dict(labels)})
 
 
-def ending(node: str, record: Record | None) -> list[Change]:
+def ending(node: str, record: Record | None) -> list[RecordChange]:
     """The change that ends the node's credential, if it has a valid one. `record` is the stored one."""
     if record is None or "ended_at" in record:
         return []
-    return [Change(KIND, node, {**record, "ended_at": round(time.time(), 3)}, record)]
+    return [RecordChange(KIND, node, {**record, "ended_at": round(time.time(), 3)}, record)]
 
 
 def is_trusted_member(access: AccessRecords, cluster: Cluster, node: str) -> bool:

@@ -22,7 +22,7 @@ from coordination.jobs.ids import id_time_ms
 from coordination.queue.tables import access as access_table
 from coordination.responses import At, says
 from p2p.access import cluster_token
-from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.records import AccessRecords, Record, RecordChange
 
 USER, TOKEN = access_table.USER, "token"
 REMOVED = "removed_user"  # tells a removed user's jobs from those that the cluster token submitted under any name
@@ -64,7 +64,7 @@ class Issued(TypedDict):
     was_removed: NotRequired[Annotated[bool, says("present if a new user has the name of a removed one")]]
 
 
-class Identity(NamedTuple):
+class TokenIdentity(NamedTuple):
     """The holder of a token. `expires_at` is in unix seconds."""
 
     name: str
@@ -76,12 +76,12 @@ class Identity(NamedTuple):
         return _is_past(self.expires_at)
 
 
-def identify(access: AccessRecords, token: str) -> Identity | None:
+def identify(access: AccessRecords, token: str) -> TokenIdentity | None:
     """The holder of a token, even an expired one, according to this node's copy."""
     record = access.get(TOKEN, cluster_token.digest(token))
     if record is None or (role := role_of(access, record["user"])) is None:
         return None
-    return Identity(record["user"], role, record["expires_at"])
+    return TokenIdentity(record["user"], role, record["expires_at"])
 
 
 def role_of(access: AccessRecords, name: str) -> Role | None:
@@ -134,21 +134,26 @@ class Users:
                 raise Refused(409, f"user {same} exists already{case}; {advice}", field="name")
             if await self._access.stored(REMOVED, name):
                 user, issued["was_removed"] = {**user, JOBS_AFTER: time.time()}, True
-            await self._access.change(Change(USER, name, user, expected=None), token, Change(REMOVED, name, None))
+            await self._access.change(
+                RecordChange(USER, name, user, expected=None), token, RecordChange(REMOVED, name, None)
+            )
         return issued
 
-    async def set_role(self, name: str, role: RoleName, *also: Change) -> UserRecord:
+    async def set_role(self, name: str, role: RoleName, *also: RecordChange) -> UserRecord:
         async with self._changing:
             user, tokens = await self._find(name)
             changed = {**user, "role": role}
-            await self._access.change(Change(USER, name, changed, expected=user), *also)
+            await self._access.change(RecordChange(USER, name, changed, expected=user), *also)
         return _shown(name, changed, tokens)
 
-    async def remove(self, name: str, *also: Change) -> list[str]:
+    async def remove(self, name: str, *also: RecordChange) -> list[str]:
         """Deletes a user in one entry with `also`, and returns the ids of the tokens that this revoked."""
         async with self._changing:
             user, tokens = await self._find(name)
-            removal = Change(USER, name, None, expected=user), Change(REMOVED, name, {"at": round(time.time(), 3)})
+            removal = (
+                RecordChange(USER, name, None, expected=user),
+                RecordChange(REMOVED, name, {"at": round(time.time(), 3)}),
+            )
             await self._access.change(*removal, *_deletions(list(tokens)), *also)
         return [digest[:ID_CHARS] for digest in tokens]
 
@@ -157,7 +162,7 @@ class Users:
         async with self._changing:
             if not await self._access.stored(REMOVED, name):
                 user, _ = await self._find(name)
-                await self._access.change(Change(USER, name, {**user, JOBS_AFTER: time.time()}, expected=user))
+                await self._access.change(RecordChange(USER, name, {**user, JOBS_AFTER: time.time()}, expected=user))
 
     async def issue(self, name: str, expires_seconds: float | None) -> Issued:
         """Adds a token to a user, and deletes the user's expired ones."""
@@ -170,7 +175,7 @@ class Users:
             await self._access.change(token, *_deletions(expired))
         return issued
 
-    async def revoke(self, name: str, id: str | None, *also: Change) -> list[str]:
+    async def revoke(self, name: str, id: str | None, *also: RecordChange) -> list[str]:
         """Deletes one of a user's tokens, or all if `id` is None, in one entry with `also`. Returns their ids."""
         async with self._changing:
             _, tokens = await self._find(name)
@@ -190,16 +195,16 @@ class Users:
         return user, {digest: token for digest, token in tokens.items() if token["user"] == name}
 
 
-def _new_token(name: str, role: RoleName, expires_seconds: float | None) -> tuple[Issued, Change]:
+def _new_token(name: str, role: RoleName, expires_seconds: float | None) -> tuple[Issued, RecordChange]:
     """Returns the description of a new token for its holder, and the change that stores its hash."""
     token, now = PREFIX + secrets.token_hex(32), round(time.time(), 3)
     digest, expires_at = cluster_token.digest(token), None if expires_seconds is None else now + expires_seconds
     issued: Issued = {"user": name, "role": role, "token": token, "id": digest[:ID_CHARS], "expires_at": expires_at}
-    return issued, Change(TOKEN, digest, {"user": name, "created_at": now, "expires_at": expires_at})
+    return issued, RecordChange(TOKEN, digest, {"user": name, "created_at": now, "expires_at": expires_at})
 
 
-def _deletions(digests: list[str]) -> list[Change]:
-    return [Change(TOKEN, digest, None) for digest in digests]
+def _deletions(digests: list[str]) -> list[RecordChange]:
+    return [RecordChange(TOKEN, digest, None) for digest in digests]
 
 
 def _shown(name: str, user: Record, tokens: dict[str, Record]) -> UserRecord:

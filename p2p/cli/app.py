@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from p2p.cli.call import AsJson, Call, ContextName, Timeout, TokenFile, Url, flag
-from p2p.cli.lazy import Place, group_of
+from p2p.cli.lazy import CommandLocation, group_of
 
 EXIT_CODES = (
     "Common exit codes: 0 success; 1 rejected or failed, nothing changed; 2 invalid usage; 3 no node reachable; "
@@ -22,18 +22,18 @@ The token is read from --token-file, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE, RINGRIFT_
 context that `p2pctl login` stored, in this order."""
 
 
-def _in(module: str, help: str, **more: Any) -> Place:
+def _in(module: str, help: str, **more: Any) -> CommandLocation:
     """A command in a module of `p2p.cli`."""
-    return Place(module=f"p2p.cli.{module}", help=help, **more)
+    return CommandLocation(module=f"p2p.cli.{module}", help=help, **more)
 
 
-def _feature(module: str, help: str, **more: Any) -> Place:
-    return Place(module=f"p2p.features.{module}", help=help, **more)
+def _feature(module: str, help: str, **more: Any) -> CommandLocation:
+    return CommandLocation(module=f"p2p.features.{module}", help=help, **more)
 
 
 # The noun under which commands are listed ("" for p2pctl itself), the heading in that noun's help, and the commands.
 # p2pctl itself lists at most 20. The table is keyed by the bare names, so those must be unique.
-_LISTED: dict[tuple[str, str], dict[str, Place]] = {
+_LISTED: dict[tuple[str, str], dict[str, CommandLocation]] = {
     ("", "Run jobs"): {
         "run": _in("run.command", "Run a command on the best machine, and bring back its files."),
         "submit": _in("submit.command", "Submit a job, a job array or a file of jobs."),
@@ -67,7 +67,7 @@ _LISTED: dict[tuple[str, str], dict[str, Place]] = {
             whole=True,
             needs="Linux or macOS",
         ),
-        "cluster": Place(
+        "cluster": CommandLocation(
             help="Monitor and administer the cluster: dashboard, top, doctor, users, quota, backup and more."
         ),
         "slurm": _feature("slurm.commands.install", "Use sbatch, squeue and the other Slurm commands.", whole=True),
@@ -159,7 +159,7 @@ _LISTED: dict[tuple[str, str], dict[str, Place]] = {
     },
 }
 _NOW_FLAGS = {"retry-failed": "retry --failed", "release-stuck": "jobs release --stuck", "clear": "cancel --queued"}
-COMMANDS: dict[str, Place] = {
+COMMANDS: dict[str, CommandLocation] = {
     name: replace(place, under=noun, panel=panel)
     for (noun, panel), places in _LISTED.items()
     for name, place in places.items()

@@ -1,8 +1,8 @@
 """The options that all commands share, and the printing of results.
 
-A command is a function that takes a `Call` and its own options and returns an `Answer`. The `command` decorator adds
-the shared options, which may come before or after the command's name, and prints the result. A command that streams its
-output (``logs``, ``events -f``, ``top``) returns None. Commands raise `p2p.system.errors.CliError`, which
+A command is a function that takes a `Call` and its own options and returns a `CommandResult`. The `command` decorator
+adds the shared options, which may come before or after the command's name, and prints the result. A command that
+streams its output (``logs``, ``events -f``, ``top``) returns None. Commands raise `p2p.system.errors.CliError`, which
 `p2p.cli.main` prints.
 """
 
@@ -34,7 +34,7 @@ Action = TypeVar("Action", bound=Callable[..., "Answer | None"])
 PANEL = "Global options"
 
 
-class Answer(NamedTuple):
+class CommandResult(NamedTuple):
     """The result of a command: `data` for ``--json``, `shown` for human-readable output, and the exit code."""
 
     data: Any
@@ -208,7 +208,7 @@ def with_options(options: Iterable[inspect.Parameter]) -> Callable[[Action], Act
     return add
 
 
-def _with_shared_flags(function: Callable[..., Answer | None], names: Sequence[str]) -> Callable[..., int]:
+def _with_shared_flags(function: Callable[..., CommandResult | None], names: Sequence[str]) -> Callable[..., int]:
     """Wrap `function` for typer, with the command's own options followed by the shared ones."""
 
     def run(ctx: typer.Context, **values: Any) -> int:
@@ -238,7 +238,7 @@ def _rewrapped(doc: str) -> str:
     return "\n\n".join(" ".join(part.split()) for part in inspect.cleandoc(doc).split("\n\n"))
 
 
-def print_answer(call: Call, answer: Answer | None) -> int:
+def print_answer(call: Call, answer: CommandResult | None) -> int:
     """Print the result and return its exit code."""
     if answer is None:
         return 0

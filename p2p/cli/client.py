@@ -18,12 +18,12 @@ from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable
 from coordination.http.connection import Connection, NotANode, Policy, concerns_another_node, new_key
 from coordination.http.endpoint import UNTRUSTED
 from coordination.http.link import Address
-from coordination.http.pool import Pool
+from coordination.http.pool import ConnectionPool
 from coordination.http.target import ContextUnreachable, Target
 from coordination.wording import plain
 from p2p.cli import state_folder
 from p2p.startup.start_line import FLEET_HINT, is_fleet_node
-from p2p.system.errors import CliError, Failed, Unknown, Unreachable, Usage
+from p2p.system.errors import CliError, Failed, TargetUnreachable, Unknown, Usage
 
 CONNECT_SECONDS = 5.0
 READ_SECONDS, WRITE_SECONDS = 10.0, 90.0  # the slowest write is adding a voter, which waits until it has caught up
@@ -88,7 +88,7 @@ class Client:
         quiet: bool = False,
         connect_seconds: float = CONNECT_SECONDS,
         slack_seconds: float = SLACK_SECONDS,
-        pool: Pool | None = None,
+        pool: ConnectionPool | None = None,
     ) -> None:
         self._warn_once = cache(say)  # a file of jobs takes several requests
         policy = Policy(
@@ -175,7 +175,9 @@ class Client:
         except Unknown:
             for _ in range(self._resends):
                 time.sleep(PAUSE_SECONDS)
-                with suppress(Unknown, Unreachable, Failed):  # none of them shows that the first try had no effect
+                with suppress(
+                    Unknown, TargetUnreachable, Failed
+                ):  # none of them shows that the first try had no effect
                     return self.post(path, body)
             raise
 
@@ -229,7 +231,7 @@ def ask_until(
             if is_done(response := ask()):
                 return response
             until = time.monotonic() + patience
-        except (Unreachable, Unknown, Failed) as error:
+        except (TargetUnreachable, Unknown, Failed) as error:
             if time.monotonic() > until or (isinstance(error, Failed) and error.status != 503):
                 raise
             time.sleep(PAUSE_SECONDS)
@@ -258,9 +260,9 @@ def cli_error(error: CoordinationError, path: str = "") -> CliError:
     """Add an exit code and a hint to the error of a request for `path`."""
     match error:
         case ContextUnreachable():
-            return Unreachable(str(error), _OTHER_CA if UNTRUSTED in str(error) else OTHER_CONTEXT)
+            return TargetUnreachable(str(error), _OTHER_CA if UNTRUSTED in str(error) else OTHER_CONTEXT)
         case NodeUnreachable():
-            return Unreachable(str(error), FLEET_HINT if is_fleet_node() else _NO_NODE)
+            return TargetUnreachable(str(error), FLEET_HINT if is_fleet_node() else _NO_NODE)
         case OutcomeUnknown():
             return Unknown(str(error), f"check before you repeat it: {_where_to_look(path)}")
         case NotANode():

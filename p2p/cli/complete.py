@@ -55,7 +55,7 @@ def _jobs(client: Any, prefix: str) -> Iterable[tuple[str, str]]:
     """The caller's recent names, and ids of any age. For ``ARRAY.``, the array's members."""
     from p2p.cli import job_names
 
-    with suppress(job_names.Unavailable):
+    with suppress(job_names.NamesUnavailable):
         named = [job for job in job_names.recent(client.get) if _ONE_WORD.fullmatch(job["name"])]
         yield job_names.LAST, "your last job"
         yield from ((job["name"], f"{job['state']} {job['number']}") for job in named)

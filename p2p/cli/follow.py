@@ -38,7 +38,7 @@ from p2p.system.errors import CliError, Failed
 if TYPE_CHECKING:
     from coordination.jobs.records import ComponentRow
 
-BRIEF_SECONDS = 10.0  # how long `Output.copy` retries: enough for an election or a restart
+BRIEF_SECONDS = 10.0  # how long `JobOutput.copy` retries: enough for an election or a restart
 PATIENCE_SECONDS = 120.0
 LAST_FILES_SECONDS = 15.0
 LOOK_SECONDS, QUICK_LOOK_SECONDS = 2.0, 0.15
@@ -53,7 +53,7 @@ OVERTIME_SECONDS = 5.0  # of silence, after which a command that is past its tim
 SHORT_JOB_SECONDS, MUCH_AT_RISK_SECONDS = 30.0, 900.0
 HOLD_SECONDS = 1  # a far client's request waits this long for the job's end, and shows other changes that much later
 NOT_FOUND = 404
-MOST_LOGS_AT_ONCE = 16  # that `Output.copy` requests
+MOST_LOGS_AT_ONCE = 16  # that `JobOutput.copy` requests
 
 _CLAUSE = re.compile(r"(?:\S+: |rank \d+ of attempt \d+: )*.+?(?=[:;.] )")  # after the name of a run or rank
 _ADDRESSES = re.compile(r"(?<=no node responds) at \S+?(?:, \S+?)*(?=: )")  # the final error lists them
@@ -359,7 +359,7 @@ def _least_seconds_left(record: AnyRecord) -> float:
     return (record["counts"].get("pending", 0) + record.get("to_come", 0)) / MOST_STARTS_PER_SECOND
 
 
-class Source(NamedTuple):
+class JobLogStream(NamedTuple):
     """One log of a job: stdout or stderr; for a gang, that of the member with this rank."""
 
     stream: str
@@ -370,7 +370,7 @@ class Source(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class LogSelection:
     """The part of a log to read. `attempt` restricts it to one attempt."""
 
     attempt: int | None = None
@@ -381,7 +381,7 @@ class Part:
     node: str | None = None
 
 
-class Output:
+class JobOutput:
     """The output of one job. `copy` writes the current output, and `follow` continues until the job finishes. A sink
     receives each chunk, and ``b""`` at the end of an attempt's log. The sinks of the sources in `exact` get only the
     job's own bytes, without a notice at a gap. `logs` shows what was read of each source, by attempt."""
@@ -390,23 +390,23 @@ class Output:
         self,
         client: Client,
         job_id: str,
-        sinks: Mapping[Source, Sink],
+        sinks: Mapping[JobLogStream, Sink],
         say: Say,
-        part: Part,
+        part: LogSelection,
         *,
-        exact: Collection[Source] = (),
+        exact: Collection[JobLogStream] = (),
         contact: Contact | None = None,
     ) -> None:
         self._client, self._id, self._sinks, self._say, self._part = client, job_id, sinks, say, part
         self._contact = contact or Contact(say)
         self._exact = exact
-        self.logs: dict[Source, dict[int, LogStream]] = {source: {} for source in sinks}
+        self.logs: dict[JobLogStream, dict[int, LogStream]] = {source: {} for source in sinks}
         self._changed = threading.Condition()
         self._record: AnyRecord = {}
-        self._ended: dict[Source, int] = {}  # the last attempt whose log has been copied to its end
+        self._ended: dict[JobLogStream, int] = {}  # the last attempt whose log has been copied to its end
         self._error: Exception | None = None
         self._last_output = 0.0  # when output last came, in monotonic seconds
-        self._writing: set[Source] = set()  # sources whose output is being written, which a slow reader may delay
+        self._writing: set[JobLogStream] = set()  # sources whose output is being written, which a slow reader may delay
         self._notices: set[str] = set()  # about missing output, each shown once
         self.warnings = WarningNotice(say)
         self._silent_attempt: int | None = None  # whose node does not respond
@@ -519,7 +519,7 @@ class Output:
         with self._changed:
             self._changed.notify_all()
 
-    def _stream(self, source: Source) -> None:
+    def _stream(self, source: JobLogStream) -> None:
         """Copy one stream of each attempt in turn. Runs in its own thread."""
         ended = (self._part.attempt or self._first) - 1
         try:
@@ -546,7 +546,7 @@ class Output:
         """Whether the next attempt exists, or it is certain that there will be none."""
         return outcome.is_over(self._record) or int(self._record["attempt"]) > ended or self._error is not None
 
-    def _new_log(self, source: Source, attempt: int | None, *, follow: bool) -> LogStream:
+    def _new_log(self, source: JobLogStream, attempt: int | None, *, follow: bool) -> LogStream:
         part = self._part
         # An offset into one attempt's log is meaningless in the next one's.
         offset = None if follow and (attempt or 0) > self._first and part.attempt is None else part.offset
@@ -559,7 +559,7 @@ class Output:
         )  # fmt: skip
         return log
 
-    def _copy_log(self, source: Source, log: LogStream, *, follow: bool) -> int:
+    def _copy_log(self, source: JobLogStream, log: LogStream, *, follow: bool) -> int:
         """Copies the log of one attempt, however often the connection breaks. Returns the attempt's number."""
         attempt = log.attempt
         silence_notice = ""
@@ -603,7 +603,7 @@ class Output:
         if is_new:
             self._say(notice)
 
-    def _write(self, source: Source, chunk: bytes) -> None:
+    def _write(self, source: JobLogStream, chunk: bytes) -> None:
         self._writing.add(source)
         try:
             self._sinks[source](chunk)

@@ -111,7 +111,7 @@ def _whole_job(client: Client, text: str, ask: Ask, *, changes: bool, names: boo
             if not is_number and (id := job_names.find(ask, text, changes=changes)):
                 return _Found(id)
             advice = job_names.suggestion(ask, text, is_number=is_number) if suggest and is_unknown else ""
-        except job_names.Unavailable as reason:
+        except job_names.NamesUnavailable as reason:
             advice = str(reason) if is_unknown and not is_number else ""
         error.hint = f"{advice}{' Or' if advice.endswith('?') else '; or'} {error.hint}" if advice else error.hint
         raise

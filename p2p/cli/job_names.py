@@ -29,7 +29,7 @@ class Ambiguous(CliError):
     """The text could mean several jobs."""
 
 
-class Unavailable(Exception):
+class NamesUnavailable(Exception):
     """Names cannot be looked up. The argument says why."""
 
 
@@ -79,7 +79,7 @@ def _search(ask: Ask, name: str, *, mine: bool = True) -> JsonObject:
     if not _is_name(name):
         return {"jobs": [], "complete": True}
     if name == LAST and os.environ.get("P2P_JOB_ID"):  # it could be the calling job itself
-        raise Unavailable("`last` does not work inside a job; use a name, or the id that submit prints")
+        raise NamesUnavailable("`last` does not work inside a job; use a name, or the id that submit prints")
     return _ask(ask, _query(name, mine=mine))
 
 
@@ -88,11 +88,11 @@ def _ask(ask: Ask, query: dict[str, str]) -> JsonObject:
         return ask(_path(query))
     except Failed as error:
         if error.status in (404, 405):
-            raise Unavailable("names and `last` work once the cluster is upgraded") from None
+            raise NamesUnavailable("names and `last` work once the cluster is upgraded") from None
         if error.field != "mine":
             raise
     if (user := login_name()) is None:
-        raise Unavailable("names and `last` need a user name, which P2P_USER can supply")
+        raise NamesUnavailable("names and `last` need a user name, which P2P_USER can supply")
     # A node knows no name for a caller that reads without a token.
     return _ask(ask, {key: value for key, value in query.items() if key != "mine"} | {"user": user})
 

@@ -26,7 +26,7 @@ from p2p.system.errors import CliError, Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class CommandLocation:
     """Where a command is defined and where it is listed.
 
     The command is in the ``app`` of `module`, under its own name. With `whole`, that app is a command group
@@ -73,7 +73,7 @@ def _markup_mode() -> Literal["rich"] | None:
     return "rich" if sys.stdout.isatty() else None
 
 
-def older_spellings(places: Mapping[str, Place]) -> dict[str, str]:
+def older_spellings(places: Mapping[str, CommandLocation]) -> dict[str, str]:
     """The listed spelling of each command that also runs under an unlisted name."""
     return {name: place.spelling(name) for name, place in sorted(places.items()) if place.spelling(name) != name}
 
@@ -92,7 +92,7 @@ def walk(group: Any, context: Any) -> Iterator[tuple[Any, Any]]:
 class _Lazy(typer.core.TyperGroup):
     """A group with the commands of `places` that are listed under `noun`, beside those that it was given."""
 
-    places: Mapping[str, Place] = {}
+    places: Mapping[str, CommandLocation] = {}
     noun = ""
     _listing = False
 
@@ -112,7 +112,7 @@ class _Lazy(typer.core.TyperGroup):
         is_noun = any(one.under == cmd_name for one in self.places.values())
         return make_light(_Noun(command, self.places)) if is_noun else command
 
-    def _place(self, name: str) -> Place | None:
+    def _place(self, name: str) -> CommandLocation | None:
         place = self.places.get(name)
         return place if place is not None and self.noun in ("", place.under) else None
 
@@ -161,7 +161,7 @@ class _Lazy(typer.core.TyperGroup):
 class _Noun(_Lazy):
     """A command or group, such as ``jobs``, extended by the commands that are listed under it."""
 
-    def __init__(self, base: Any, places: Mapping[str, Place]) -> None:
+    def __init__(self, base: Any, places: Mapping[str, CommandLocation]) -> None:
         has_action = getattr(base, "invoke_without_command", True)
         super().__init__(
             name=base.name,
@@ -219,7 +219,7 @@ class Root(_Lazy):
         """Offers an unlisted name only if no listed one begins with `incomplete`."""
         if found := super().shell_complete(ctx, incomplete):
             return found
-        unlisted = {name: Place(help=place.help) for name, place in self.places.items()}
+        unlisted = {name: CommandLocation(help=place.help) for name, place in self.places.items()}
         every = type("Unlisted", (_Lazy,), {"places": unlisted})(name=self.name)
         return every.shell_complete(every.context_class(every), incomplete)
 
@@ -228,5 +228,5 @@ def _summary(command: Any) -> str:
     return short_help.first_sentence(command.help or "")
 
 
-def group_of(places: Mapping[str, Place]) -> type[Root]:
+def group_of(places: Mapping[str, CommandLocation]) -> type[Root]:
     return type("Commands", (Root,), {"places": places})

@@ -30,7 +30,7 @@ class Brought(NamedTuple):
     is_apart: bool = False  # it is in a run's own folder, and not where the program wrote it
 
 
-class Ledger:
+class ProjectLedger:
     """Paths are relative to the project's `top`, with slashes. `files` are those that jobs have created, and `changed`
     the user's own files that they have changed. `moved` are the versions that later runs have displaced, by their
     paths in the folder `earlier`.

@@ -16,7 +16,7 @@ from p2p.cli.output.terminal import say
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import is_fleet_node
 from p2p.system import portable
-from p2p.system.errors import CliError, Unreachable
+from p2p.system.errors import CliError, TargetUnreachable
 
 
 def folder() -> Path:
@@ -55,7 +55,7 @@ def _is_configured(call: Call, client: Client) -> bool:
 def _listens(client: Client) -> bool:
     try:
         client.check_listens()
-    except Unreachable:
+    except TargetUnreachable:
         return False
     return True
 

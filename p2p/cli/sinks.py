@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import TextIO
 
-from p2p.cli.follow import Closed, Sink, Source
+from p2p.cli.follow import Closed, JobLogStream, Sink
 from p2p.cli.output import terminal
 from p2p.system.portable import is_broken_pipe
 
@@ -44,7 +44,7 @@ class TerminalFilter:
         return _STEERING.sub(lambda m: m[1] or "", text).encode()
 
 
-class Lines:
+class LineSink:
     """Writes whole lines, so that members' output does not mix. `shape` transforms each line, or drops it by returning
     None. An unterminated line is written at the end of the log, or at LONGEST_LINE."""
 
@@ -65,7 +65,7 @@ class Lines:
 
 
 class WholeLines:
-    """Like `Lines`, but it changes and adds no byte."""
+    """Like `LineSink`, but it changes and adds no byte."""
 
     def __init__(self, write: Sink) -> None:
         self._write, self._pending = write, bytearray()
@@ -84,7 +84,7 @@ class WholeLines:
 def members(stream: TextIO, ranks: Sequence[int], *, raw: bool, ignore_closed: bool = False) -> dict[int, Sink]:
     """A sink for each member of a gang; all write to this stream."""
     write, width = _writer(stream, ignore_closed=ignore_closed), len(str(max(ranks)))
-    return {rank: _filtered(stream, Lines(write, _marked(stream, rank, width)), raw=raw) for rank in ranks}
+    return {rank: _filtered(stream, LineSink(write, _marked(stream, rank, width)), raw=raw) for rank in ranks}
 
 
 def _marked(stream: TextIO, number: int, width: int) -> Callable[[bytes], bytes]:
@@ -94,31 +94,33 @@ def _marked(stream: TextIO, number: int, width: int) -> Callable[[bytes], bytes]
     return lambda line: mark + line
 
 
-def of_array_member(index: int, width: int, *, raw: bool = False) -> dict[Source, Sink]:
+def of_array_member(index: int, width: int, *, raw: bool = False) -> dict[JobLogStream, Sink]:
     """Sinks for one member of an array, with its index before each line."""
     return {
-        Source(name): _filtered(
-            stream, Lines(_writer(stream, ignore_closed=False), _marked(stream, index, width)), raw=raw
+        JobLogStream(name): _filtered(
+            stream, LineSink(_writer(stream, ignore_closed=False), _marked(stream, index, width)), raw=raw
         )
         for name, stream in _streams()
     }
 
 
-def matching(sinks: Mapping[Source, Sink], pattern: re.Pattern[bytes]) -> dict[Source, Sink]:
+def matching(sinks: Mapping[JobLogStream, Sink], pattern: re.Pattern[bytes]) -> dict[JobLogStream, Sink]:
     """Wrap the sinks to pass only lines that match the pattern."""
-    return {source: Lines(into, lambda line: line if pattern.search(line) else None) for source, into in sinks.items()}
+    return {
+        source: LineSink(into, lambda line: line if pattern.search(line) else None) for source, into in sinks.items()
+    }
 
 
-def documents(ranks: Sequence[int], **more: object) -> dict[Source, Sink]:
+def documents(ranks: Sequence[int], **more: object) -> dict[JobLogStream, Sink]:
     """Sinks that write each line to stdout as a JSON document, with the extra fields in `more`."""
     write = _writer(sys.stdout, ignore_closed=False)
 
-    def as_json(source: Source) -> Callable[[bytes], bytes]:
+    def as_json(source: JobLogStream) -> Callable[[bytes], bytes]:
         whose = {**more, "stream": source.stream} | ({} if source.rank is None else {"member": source.rank})
         return lambda line: json.dumps({**whose, "text": line.decode("utf-8", "replace")}).encode()
 
-    sources = [Source(stream, rank) for stream in ("stdout", "stderr") for rank in ranks or (None,)]
-    return {source: Lines(write, as_json(source)) for source in sources}
+    sources = [JobLogStream(stream, rank) for stream in ("stdout", "stderr") for rank in ranks or (None,)]
+    return {source: LineSink(write, as_json(source)) for source in sources}
 
 
 def _filtered(stream: TextIO, write: Sink, *, raw: bool) -> Sink:
@@ -155,18 +157,18 @@ def _writer(stream: TextIO, *, ignore_closed: bool) -> Sink:
     return write
 
 
-def both(*, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink]:
+def both(*, raw: bool = False, ignore_closed: bool = False) -> dict[JobLogStream, Sink]:
     """Sinks that write the job's stdout to ours, and its stderr to ours."""
     return {
-        Source(name): _filtered(stream, _writer(stream, ignore_closed=ignore_closed), raw=raw)
+        JobLogStream(name): _filtered(stream, _writer(stream, ignore_closed=ignore_closed), raw=raw)
         for name, stream in _streams()
     }
 
 
-def of_members(ranks: Sequence[int], *, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink]:
+def of_members(ranks: Sequence[int], *, raw: bool = False, ignore_closed: bool = False) -> dict[JobLogStream, Sink]:
     """Like `both`, for each of these gang members."""
     return {
-        Source(name, rank): into
+        JobLogStream(name, rank): into
         for name, stream in _streams()
         for rank, into in members(stream, ranks, raw=raw, ignore_closed=ignore_closed).items()
     }

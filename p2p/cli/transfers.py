@@ -23,23 +23,23 @@ from p2p.cli.follow import BRIEF_SECONDS, Contact
 from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output.byte_bar import Bytes, counting
 from p2p.cli.output.terminal import say
-from p2p.system.errors import CliError, Failed, Unreachable, Usage
+from p2p.system.errors import CliError, Failed, TargetUnreachable, Usage
 from p2p.transfer.download import Denied, Unavailable
-from p2p.transfer.fetching.landing import Landed, Wanted, land
+from p2p.transfer.fetching.landing import Landed, WantedTrees, land
 from p2p.transfer.fetching.staging import Begin
 from p2p.transfer.sending.sender import Sender
 from p2p.transfer.tree import BadTree
 
 AT_ONCE = 6  # concurrent downloads; most results are many small files, whose download waits for the disks
 FINISH_SECONDS = 2.0  # after Ctrl-C, for the files that are being moved into place
-Land = Callable[[Address, Wanted, Begin], Landed]
+Land = Callable[[Address, WantedTrees, Begin], Landed]
 
 
 class Superseded(CliError):
     """The wanted files cannot be downloaded, and the job has newer ones."""
 
 
-class Stopped(Exception):
+class TransferInterrupted(Exception):
     """The user has pressed Ctrl-C."""
 
 
@@ -56,8 +56,8 @@ def errors() -> Iterator[None]:
     except (LinkBroken, Unavailable) as error:
         if reports_loss(str(error)):
             hint = "p2pctl files missing lists what is lost; p2pctl retry JOB runs a job again"
-            raise Unreachable(str(error), hint) from None
-        raise Unreachable(str(error), "run the command again to resume") from None
+            raise TargetUnreachable(str(error), hint) from None
+        raise TargetUnreachable(str(error), "run the command again to resume") from None
 
 
 @contextmanager
@@ -76,7 +76,7 @@ def sending(
         yield Sender(address=address, info=say, summarize=summarize, warn=warn, meter=meter)
 
 
-def fetch(client: Client, wanted: Wanted, download: Land = land) -> Landed:
+def fetch(client: Client, wanted: WantedTrees, download: Land = land) -> Landed:
     """Downloads one tree. Raises CliError."""
     found: list[Landed | CliError] = []
     fetch_all(client, [wanted], lambda _, landed: found.append(landed), download=download)
@@ -87,8 +87,8 @@ def fetch(client: Client, wanted: Wanted, download: Land = land) -> Landed:
 
 def fetch_all(
     client: Client,
-    wanted: Sequence[Wanted],
-    came: Callable[[Wanted, Landed | CliError], None],
+    wanted: Sequence[WantedTrees],
+    came: Callable[[WantedTrees, Landed | CliError], None],
     *,
     patience: float = BRIEF_SECONDS,
     is_superseded: Callable[[int], bool] = lambda number: False,
@@ -97,20 +97,20 @@ def fetch_all(
     """Downloads trees concurrently, and calls `came` for each on this thread, in the order of `wanted`. A node may be
     unreachable for `patience` seconds. Ctrl-C stops the downloads, and the next call resumes them. When a download
     fails, its thread calls `is_superseded` with its position in `wanted`."""
-    source = Source(client.address())
+    source = DownloadSource(client.address())
     todo: queue.SimpleQueue[int] = queue.SimpleQueue()
     ended: queue.SimpleQueue[tuple[int, Landed | CliError | BaseException]] = queue.SimpleQueue()
     for number in range(len(wanted)):
         todo.put(number)
 
     def work(bar: Bytes) -> None:
-        with suppress(queue.Empty, Stopped):
+        with suppress(queue.Empty, TransferInterrupted):
             while True:
                 number = todo.get_nowait()
                 try:
                     result = _fetch(source, wanted[number], download, bar, patience, partial(is_superseded, number))
                     ended.put((number, result))
-                except Stopped:
+                except TransferInterrupted:
                     raise
                 except BaseException as error:
                     ended.put((number, error))
@@ -144,7 +144,12 @@ def fetch_all(
 
 
 def _fetch(
-    source: Source, wanted: Wanted, download: Land, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
+    source: DownloadSource,
+    wanted: WantedTrees,
+    download: Land,
+    bar: Bytes,
+    patience: float,
+    is_superseded: Callable[[], bool],
 ) -> Landed | CliError:
     """Retries for `patience` seconds while the node does not respond."""
 
@@ -161,7 +166,7 @@ def _fetch(
         try:
             with errors():
                 return download(source.address, wanted, begin)
-        except Unreachable as error:
+        except TargetUnreachable as error:
             source.check()
             if is_superseded():
                 return Superseded(f"{wanted.into}: the job replaced its snapshot during the download")
@@ -177,7 +182,7 @@ def _fetch(
             return CliError(f"{error.filename or wanted.into}: {error.strerror or error}")
 
 
-class Source:
+class DownloadSource:
     """The address of a node, whose connections can all be closed together."""
 
     def __init__(self, address: Address) -> None:
@@ -201,7 +206,7 @@ class Source:
 
     def check(self) -> None:
         if self._stopped:
-            raise Stopped
+            raise TransferInterrupted
 
     def stop(self) -> None:
         """Aborts the open connections. An attempt to open another raises Stopped."""

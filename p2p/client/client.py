@@ -46,10 +46,10 @@ from p2p.client.futures import Job, Map, Record, Runs, with_progress
 from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
 from p2p.client.pool_call import Options, call_of
 from p2p.client.run_calls import FOLDER, RAISED
-from p2p.client.watcher import Watcher
+from p2p.client.watcher import JobWatcher
 from p2p.transfer.fetching.job_changes import members_of
-from p2p.transfer.fetching.results import Choice
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.results import AttemptChoice
+from p2p.transfer.fetching.selection import PathSelection
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
@@ -105,7 +105,7 @@ class Client:
         self._progress, self._fields = progress, fields
         self._pins, self._folders = pin_working_dir, dict[Path, PinnedFolder]()
         self._started: tuple[float, dict[str, bool]] = (0.0, {})
-        self.watcher = Watcher(self.connection)
+        self.watcher = JobWatcher(self.connection)
         self._places: dict[str, tuple[float, int]] = {}
         body_of(fields)  # rejects unknown fields early
         _tell_joblib()
@@ -484,13 +484,13 @@ class Client:
         options of the same names. Each job of a map gets a folder ``into/INDEX``. Files that you changed or created
         stay as they are. Such files, and files that are not a final result, are reported as warnings of the logger
         ``p2p.client``."""
-        selection = Selection(*([given] if isinstance(given, str) else given for given in (include, exclude)))
+        selection = PathSelection(*([given] if isinstance(given, str) else given for given in (include, exclude)))
         fetch(
             self.connection,
             _id(job),
             Path(into),
             selection,
-            Choice(attempt, checkpoints=checkpoints),
+            AttemptChoice(attempt, checkpoints=checkpoints),
             overwrite=overwrite,
         )
         return Path(into)

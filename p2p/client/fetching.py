@@ -15,24 +15,24 @@ from p2p.transfer.fetching.job_changes import JobChanges
 from p2p.transfer.fetching.landing import land
 from p2p.transfer.fetching.results import (
     TRIES,
-    Choice,
-    Nothing,
+    AttemptChoice,
+    NothingToFetch,
     conflicts,
     differing,
     folder_of,
     left_by,
     why_nothing,
 )
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.selection import PathSelection
 
 log = logging.getLogger(__name__)
 
 
 def fetch(
-    connection: Connection, id: str, into: Path, selection: Selection, choice: Choice, *, overwrite: bool
+    connection: Connection, id: str, into: Path, selection: PathSelection, choice: AttemptChoice, *, overwrite: bool
 ) -> None:
     """Raises Unavailable and OSError."""
-    nothing, had_files = list[Nothing](), False
+    nothing, had_files = list[NothingToFetch](), False
     complete: list[FinalResult] = []
     for record in JobChanges(connection.get, id).all():
         folder = into if record["id"] == id else folder_of(record, into)
@@ -41,7 +41,7 @@ def fetch(
         if _fetch_job(connection, record, folder, choice, selection, complete, overwrite=overwrite):
             had_files = True
         else:
-            nothing.append(Nothing.of(record, choice.attempt))
+            nothing.append(NothingToFetch.of(record, choice.attempt))
     for body in request_bodies(complete, connection.address):
         connection.notify("/retention/fetched", body)
     for message, _ in why_nothing(nothing, choice):
@@ -54,8 +54,8 @@ def _fetch_job(
     connection: Connection,
     record: AnyRecord,
     folder: Path,
-    choice: Choice,
-    selection: Selection,
+    choice: AttemptChoice,
+    selection: PathSelection,
     complete: list[FinalResult],
     *,
     overwrite: bool,

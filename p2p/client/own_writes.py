@@ -38,7 +38,7 @@ _CHANGES: dict[str, tuple[tuple[int, int | None], ...]] = {
 _OF_FOLDERS = ("os.rename", "shutil.rmtree")
 _STARTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn", "os.fork", "os.forkpty"})
 
-_recorders: set[weakref.ref[Recorder]] = set()
+_recorders: set[weakref.ref[WriteRecorder]] = set()
 _thread = threading.local()
 
 
@@ -55,7 +55,7 @@ class Writes:
         return path in self.paths or bool(self.folders and self.folders & folders_above([os.fsdecode(path)]))
 
 
-class Recorder:
+class WriteRecorder:
     """Adds to `writes` for as long as it exists. `top` is a resolved path."""
 
     def __init__(self, top: Path) -> None:

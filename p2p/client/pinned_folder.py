@@ -38,7 +38,7 @@ from coordination.job_warnings import first_of
 from p2p.client.folder import send_folder
 from p2p.client.folder_revision import Entries, Revision
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
-from p2p.client.own_writes import Recorder, Writes, unrecorded
+from p2p.client.own_writes import WriteRecorder, Writes, unrecorded
 from p2p.transfer.sending import earlier_outputs
 from p2p.transfer.sending.choose import NEVER_SENT, Chosen
 
@@ -60,7 +60,7 @@ class PinnedFolder:
         self._connection, self.path = connection, path
         self.pins, self._pins_all = pins is None or bool(pins), bool(pins)
         self._lock = threading.Lock()
-        self._recorder = Recorder(path) if self.pins else None
+        self._recorder = WriteRecorder(path) if self.pins else None
         self._watch: FolderWatch | None = None
         self._fields: Record = {}
         self._chosen = Chosen()

@@ -26,7 +26,7 @@ class Options(NamedTuple):
     idle_seconds: float | None = None
 
 
-class Holder(Protocol):
+class CallHolder(Protocol):
     """What has an unfinished call: the warm pool, or `CallJobs`."""
 
     def withdraw(self, call: PoolCall[Any]) -> bool: ...
@@ -38,7 +38,7 @@ class PoolCall(Call[T]):
 
     as_pool = True
 
-    def __init__(self, client: JobClient, holder: Holder) -> None:
+    def __init__(self, client: JobClient, holder: CallHolder) -> None:
         super().__init__(client)
         self.holder = holder
         self.packed: PackedCall | None = None

@@ -11,7 +11,7 @@ from coordination.jobs.received import AnyRecord
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
 from p2p.client.pinned_folder import ExecutorFolder
-from p2p.client.watcher import Watcher
+from p2p.client.watcher import JobWatcher
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
@@ -20,7 +20,7 @@ Record = dict[str, Any]
 
 class JobClient(Protocol):
     connection: Connection
-    watcher: Watcher
+    watcher: JobWatcher
 
     def send_folder(self, fields: Fields, of_executor: ExecutorFolder | None = None) -> Record: ...
     def send(

@@ -32,7 +32,7 @@ Ended = Callable[[AnyRecord], bool]  # receives a finished job, member or array;
 GONE: AnyRecord = {"state": "gone", "error": "the cluster has deleted its record"}
 
 
-class Watcher:
+class JobWatcher:
     """Its threads exit when there is nothing left to wait for."""
 
     def __init__(self, connection: Connection) -> None:

@@ -17,7 +17,7 @@ The first rule that applies wins:
 Two voters survive no failure, just like one. So a voter that makes the number even is added only when the next change
 makes it odd again. A cluster of two machines has one voter and one learner, which holds a copy.
 
-The waits are in `p2p.cluster.autopilot_facts.Policy`, and their reasons in docs/internals/consensus.md.
+The waits are in `p2p.cluster.autopilot_facts.AutopilotPolicy`, and their reasons in docs/internals/consensus.md.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from p2p.cluster.autopilot_facts import Follower, Member, Policy
+from p2p.cluster.autopilot_facts import AutopilotPolicy, Follower, GossipedMember
 from p2p.raft.effects import Config
 from p2p.raft.election.distance import far_among
 from p2p.raft.quorum import majority
@@ -37,7 +37,7 @@ EXTRA_LEARNERS = 2  # learners beyond the wanted number, added because others do
 LEAVING_PRIORITY = -20_000  # the election priority of a leaving voter: below that of every other node
 
 
-class Change(NamedTuple):
+class VoterChange(NamedTuple):
     """The next configuration and the reason. With `hand_over`, the configuration stays and that voter is to lead."""
 
     config: Config
@@ -49,11 +49,11 @@ class Change(NamedTuple):
 def decide(
     me: VoterId,
     config: Config,
-    members: Sequence[Member],
+    members: Sequence[GossipedMember],
     followers: Sequence[Follower],
-    policy: Policy,
-    previous: Change | None = None,
-) -> Change | None:
+    policy: AutopilotPolicy,
+    previous: VoterChange | None = None,
+) -> VoterChange | None:
     """Returns the next change of voters, or None. `followers` excludes the leader. `previous` is the last change
     with which this leader has added or removed a voter."""
     is_moving = previous is not None and previous.begins_move and previous.config.voters == config.voters
@@ -71,14 +71,14 @@ def decide(
     )
 
 
-def wanted_voters(config: Config, known: dict[VoterId, Member], policy: Policy) -> int:
+def wanted_voters(config: Config, known: dict[VoterId, GossipedMember], policy: AutopilotPolicy) -> int:
     """The wanted number of voters: the target, or as many as ask to vote, but an odd number and at most seven."""
     present = [m for v, m in known.items() if (m.alive_for > 0 or v in config.voters) and not m.leaving]
     asking = min(sum(m.wish is True for m in present), 7)
     return max(policy.target, asking if asking % 2 else asking - 1)
 
 
-def eligible(config: Config, known: dict[VoterId, Member]) -> list[Member]:
+def eligible(config: Config, known: dict[VoterId, GossipedMember]) -> list[GossipedMember]:
     """Live members without a copy that may become voters. At most one voter may be undiallable."""
     hidden = any(not known[v].dialable for v in config.everyone if v in known)
     return [
@@ -96,7 +96,12 @@ class _Rules:
     """One decision. The public methods implement the rules listed in the module docstring."""
 
     def __init__(
-        self, me: VoterId, config: Config, members: Sequence[Member], followers: Sequence[Follower], policy: Policy
+        self,
+        me: VoterId,
+        config: Config,
+        members: Sequence[GossipedMember],
+        followers: Sequence[Follower],
+        policy: AutopilotPolicy,
     ) -> None:
         self.me, self.config, self.policy = me, config, policy
         self.known = known = {member.voter: member for member in members}
@@ -115,12 +120,12 @@ class _Rules:
 
     # -- the rules -----------------------------------------------------------------------------------------------
 
-    def hand_over_if_leaving(self) -> Change | None:
+    def hand_over_if_leaving(self) -> VoterChange | None:
         if self.me not in self.leaving or (self.known[self.me].is_saving and self._is_dispensable()):
             return None
         return self._hand_over("is leaving")
 
-    def drop_broken_learner(self) -> Change | None:
+    def drop_broken_learner(self) -> VoterChange | None:
         for learner in self.config.learners:
             member, follower = self.known.get(learner), self.seen.get(learner)
             silent = follower is None or follower.contact_age > self.policy.contact_seconds
@@ -133,7 +138,7 @@ class _Rules:
                 return self._remove(learner, "was a learner and is gone")
         return None
 
-    def promote(self) -> Change | None:
+    def promote(self) -> VoterChange | None:
         if not self.ready:
             return None
         best = self.ready[0]
@@ -144,7 +149,7 @@ class _Rules:
             due = len(self.staying) < self.wanted and (makes_odd or len(self.ready) > 1 or best.wish is True)
         return self._promote(best.voter, "has caught up") if due else None
 
-    def remove_broken_voter(self) -> Change | None:
+    def remove_broken_voter(self) -> VoterChange | None:
         replaceable = any(member.alive_for >= self.policy.steady for member in self.ready)
         for voter in sorted(self.config.voters, key=lambda v: v == self.me):  # the leader's removal ends its leadership
             member, follower = self.known.get(voter), self.seen.get(voter)
@@ -164,7 +169,7 @@ class _Rules:
                 return self._remove(voter, why)
         return None
 
-    def release_leaving(self) -> Change | None:
+    def release_leaving(self) -> VoterChange | None:
         """Demotes a leaving voter first, so that the next decision can tell a departure from a deliberate even
         count."""
         if self.leaving and self.me in self.staying and not self._awaits_successor():
@@ -182,7 +187,7 @@ class _Rules:
         surplus = None if self.leaving else self._demote_surplus(optional, "would leave an even number of voters")
         return surplus or self._remove(departing[0], "is leaving")
 
-    def move_spot_vote(self) -> Change | None:
+    def move_spot_vote(self) -> VoterChange | None:
         if self.leaving or not self.spot_voters:
             return None
         if len(self.staying) % 2 == 0:
@@ -192,7 +197,7 @@ class _Rules:
             return None
         return self._promote(successor.voter, "takes over the vote of a spot node")
 
-    def spread_votes(self, *, is_moving: bool) -> Change | None:
+    def spread_votes(self, *, is_moving: bool) -> VoterChange | None:
         """An even number of voters is the middle of a move, unless an operator has added one. A new leader cannot tell
         which it is if some voter asks to vote, and then leaves it."""
         if self.leaving or not self.crowded_voters or not all(map(self._responds, self.staying)):
@@ -207,7 +212,7 @@ class _Rules:
             return self._hand_over("is at a site with too many votes")
         return self._promote(successor.voter, "takes a vote to its site")._replace(begins_move=True)
 
-    def add_learner(self) -> Change | None:
+    def add_learner(self) -> VoterChange | None:
         room, policy = self._room(), self.policy
         if len(self.config.learners) >= room + EXTRA_LEARNERS:
             return None
@@ -225,9 +230,9 @@ class _Rules:
             return None
         best = self._ranked(found)[0].voter
         config = Config(self.config.voters, tuple(sorted((*self.config.learners, best))))
-        return Change(config, f"{node_of(best)} is to become {'a voter' if free_seats else 'a standby'}")
+        return VoterChange(config, f"{node_of(best)} is to become {'a voter' if free_seats else 'a standby'}")
 
-    def drop_surplus_learner(self) -> Change | None:
+    def drop_surplus_learner(self) -> VoterChange | None:
         room = self._room()
         surplus = [member for member in self.learners[room:] if not self._spreads_votes(member)]
         if surplus and all(member in self.ready for member in self.learners[:room]):
@@ -303,7 +308,7 @@ class _Rules:
             return False
         return any(node_of(v) == node_of(voter) and member.alive_for > 0 for v, member in self.known.items())
 
-    def _may_take_spot_vote(self, member: Member) -> bool:
+    def _may_take_spot_vote(self, member: GossipedMember) -> bool:
         return not member.spot and member.dialable and self.policy.settled(member)
 
     def _is_crowded(self, voter: VoterId) -> bool:
@@ -313,7 +318,7 @@ class _Rules:
             return False
         return len(self.staying) - self.votes_at[member.site] < majority(len(self.staying))
 
-    def _spreads_votes(self, member: Member) -> bool:
+    def _spreads_votes(self, member: GossipedMember) -> bool:
         """Whether a crowded site's vote should move to this member. A spot node takes only that of another one."""
         givers = (self.known[voter] for voter in self.crowded_voters)
         is_wanted = any(
@@ -322,13 +327,13 @@ class _Rules:
         )
         return is_wanted and len(self.staying) % 2 == 1 and member.dialable and member.has_lasted(self.policy.steady)
 
-    def _ranked(self, members: Iterable[Member]) -> list[Member]:
+    def _ranked(self, members: Iterable[GossipedMember]) -> list[GossipedMember]:
         """The best future voter first. Within a site, the network only orders nodes for a free place."""
         members = list(members)
         others = (set(self.config.everyone) & self.known.keys()) - {member.voter for member in members}
         copies_at = Counter(self.known[v].site for v in others if not self._leaves(v) and self._alive(v))
 
-        def fitness(m: Member) -> tuple[int, ...]:
+        def fitness(m: GossipedMember) -> tuple[int, ...]:
             return (m.wish is True, not m.spot, -copies_at[m.site], m.priority, -m.outages, not m.is_slow)
 
         equals: dict[tuple[int, ...], dict[VoterId, float | None]] = {}
@@ -336,7 +341,7 @@ class _Rules:
             equals.setdefault(fitness(member), {})[member.voter] = member.round_trip_seconds
         far = {voter for round_trips in equals.values() for voter in far_among(round_trips)}
 
-        def merit(m: Member) -> tuple[float, ...]:
+        def merit(m: GossipedMember) -> tuple[float, ...]:
             return (*fitness(m), m.voter not in far, -m.started_ms, m.alive_for)
 
         return sorted(members, key=merit, reverse=True)
@@ -353,7 +358,7 @@ class _Rules:
         others = sum(self._dead_for(voter) <= self._round_allowed(voter) for voter in self.staying)
         return self.leaving == [self.me] and others >= majority(len(self.config.voters))
 
-    def _hand_over(self, why: str, *, to_spot: bool = True) -> Change | None:
+    def _hand_over(self, why: str, *, to_spot: bool = True) -> VoterChange | None:
         heirs = [
             self.known[v]
             for v in self.staying
@@ -365,9 +370,9 @@ class _Rules:
         best = max(
             heirs, key=lambda m: (m.dialable, m.priority, not m.spot, not self.seen[m.voter].is_far, -m.started_ms)
         )
-        return Change(self.config, f"{node_of(self.me)} {why}, so {node_of(best.voter)} is to lead", best.voter)
+        return VoterChange(self.config, f"{node_of(self.me)} {why}, so {node_of(best.voter)} is to lead", best.voter)
 
-    def _demote_surplus(self, optional: list[VoterId], why: str) -> Change | None:
+    def _demote_surplus(self, optional: list[VoterId], why: str) -> VoterChange | None:
         """Makes an even number of voters odd by demoting one of `optional`, unless another voter can be added."""
         if len(self.staying) % 2 or len(self.staying) <= self.reachable or not optional:
             return None
@@ -387,16 +392,16 @@ class _Rules:
             return None
         return self._hand_over(why, to_spot=False) if worst == self.me else self._demote(worst, why)
 
-    def _promote(self, learner: VoterId, why: str) -> Change:
+    def _promote(self, learner: VoterId, why: str) -> VoterChange:
         voters, learners = self._without(learner)
-        return Change(Config(tuple(sorted((*voters, learner))), learners), f"{node_of(learner)} {why}")
+        return VoterChange(Config(tuple(sorted((*voters, learner))), learners), f"{node_of(learner)} {why}")
 
-    def _demote(self, voter: VoterId, why: str) -> Change:
+    def _demote(self, voter: VoterId, why: str) -> VoterChange:
         voters, learners = self._without(voter)
-        return Change(Config(voters, tuple(sorted((*learners, voter)))), f"{node_of(voter)} {why}")
+        return VoterChange(Config(voters, tuple(sorted((*learners, voter)))), f"{node_of(voter)} {why}")
 
-    def _remove(self, voter: VoterId, why: str) -> Change:
-        return Change(self._without(voter), f"{node_of(voter)} {why}")
+    def _remove(self, voter: VoterId, why: str) -> VoterChange:
+        return VoterChange(self._without(voter), f"{node_of(voter)} {why}")
 
     def _without(self, voter: VoterId) -> Config:
         voters, learners = self.config

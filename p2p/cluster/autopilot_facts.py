@@ -13,7 +13,7 @@ MOST_DOUBLINGS = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Policy:
+class AutopilotPolicy:
     """Times are in seconds. See `config.settings.ClusterSettings`."""
 
     target: int = 3
@@ -29,22 +29,22 @@ class Policy:
     # a round lasts one heartbeat, so this must be the timeout of the profile in use.
     round_seconds: float = Timers().election
 
-    def round_allowed(self, member: Member | None) -> float:
+    def round_allowed(self, member: GossipedMember | None) -> float:
         """`round_seconds` plus two round trips: a round may begin while the previous batch is still in flight."""
         round_trip = member.round_trip_seconds if member is not None else None
         return self.round_seconds + 2 * min(round_trip or 0.0, LONGEST_ROUND_TRIP_SECONDS)
 
-    def settled(self, member: Member) -> bool:
+    def settled(self, member: GossipedMember) -> bool:
         """Whether a healthy spot node's vote may move to this member."""
         return member.has_lasted(max(self.move_after, self.steady))
 
-    def absence_allowed(self, member: Member | None) -> float:
+    def absence_allowed(self, member: GossipedMember | None) -> float:
         """How long a voter may be absent before it is replaced."""
         restarting = member is not None and member.stopped and not member.spot
         return self.replace_stopped_after if restarting else self.replace_dead_after
 
 
-class Member(NamedTuple):
+class GossipedMember(NamedTuple):
     """A member as gossip knows it. `alive_for` is 0 while it is not alive, `dead_for` while it is."""
 
     voter: VoterId

@@ -39,13 +39,13 @@ from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.events import Conflict, Joined
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import Member, MembershipError, State
-from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable, Route, routes
+from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerRoute, PeerUnreachable, routes
 from p2p.cluster.refused_nodes import RefusedNodes
 from p2p.cluster.snapshot_download import SnapshotDownloader
 from p2p.cluster.state_durations import StateDurations
 from p2p.cluster.transport.gossip import Gossip
 from p2p.cluster.transport.gossip_join import JoinRefused
-from p2p.cluster.transport.links import RAFT, Links
+from p2p.cluster.transport.links import RAFT, PeerLinks
 from p2p.cluster.transport.streams import TunnelError
 from p2p.cluster.transport.tunnel import Tunnel
 from p2p.cluster.voter_admin import Led, Standing, VoteNeeded, VoterAdmin, Voters
@@ -135,7 +135,7 @@ class Cluster:
         self._wish = settings.voter if settings.voter is not None else _read_wish(settings.data_dir)
         token = settings.auth_token.get_secret_value() if settings.auth_token else None
         boot = secrets.token_hex(8)
-        self.links = Links(
+        self.links = PeerLinks(
             cluster=self.cluster,
             voter=self.me,
             boot=boot,
@@ -459,7 +459,7 @@ class Cluster:
         member = self._member(node)
         return member.address is None and node not in self.lock_out.nodes and (bool(member.via) or member.state.here)
 
-    def routes_to(self, node: str, *, open_tunnel: bool = False) -> list[Route]:
+    def routes_to(self, node: str, *, open_tunnel: bool = False) -> list[PeerRoute]:
         """The routes to a node, in the order to try them. They include its tunnel to this node if it announces one, or
         with `open_tunnel` if one is open or about to open. Raises Refused (404)."""
         member, me = self._member(node), node_of(self.me)

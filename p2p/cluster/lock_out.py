@@ -27,7 +27,7 @@ KIND = "removed_node"
 REMOVED = "(removed node)"  # the `field` of the 403 that a removed node gets
 
 
-class LockOut:
+class RemovedNodeGuard:
     """Change it only on the event loop."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ import aiohttp
 import msgpack
 
 from coordination.http.endpoint import bearer
-from p2p.cluster.lock_out import LockOut
+from p2p.cluster.lock_out import RemovedNodeGuard
 from p2p.cluster.refused_nodes import ASKER, CLOCK, ROTATED
 from p2p.cluster.slow_peers import Connector, Delays, Patience
 from p2p.system.tls import describe_error
@@ -28,7 +28,7 @@ FAILURES = ("unreachable", "timeout", "broken", "refused")
 NO_ROUTE = "no route to it is known"
 
 
-class Route(NamedTuple):
+class PeerRoute(NamedTuple):
     """Where to send a request for a node. `address` is that of the node or of an anchor, or None for the tunnel that
     the node holds to this one. An anchor forwards a request whose path starts with `prefix`, which is empty
     for the node's own address."""
@@ -37,12 +37,12 @@ class Route(NamedTuple):
     prefix: str = ""
 
 
-def routes(node: str, address: str | None, anchors: Iterable[str], *, has_tunnel: bool) -> list[Route]:
+def routes(node: str, address: str | None, anchors: Iterable[str], *, has_tunnel: bool) -> list[PeerRoute]:
     """In the order to try them: the node's own address, or else its tunnel to this node and then its other anchors."""
     if address is not None:
-        return [Route(address)]
+        return [PeerRoute(address)]
     prefix = f"/peer/tunnel/{quote(node, safe='')}"
-    return [Route(anchor, prefix) for anchor in ([None, *anchors] if has_tunnel else anchors)]
+    return [PeerRoute(anchor, prefix) for anchor in ([None, *anchors] if has_tunnel else anchors)]
 
 
 class PeerUnreachable(Exception):
@@ -78,7 +78,7 @@ class PeerClient:
         self._headers = {"Accept-Encoding": "identity", ASKER: node, **bearer(token)}
         self._session: aiohttp.ClientSession | None = None
         self._relay_session: aiohttp.ClientSession | None = None
-        self.lock_out = LockOut()
+        self.lock_out = RemovedNodeGuard()
         self._patience = Patience()
         self.delays = Delays()
         self.on_rotated = on_rotated  # the peer at this address rejected the token as rotated

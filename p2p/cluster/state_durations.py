@@ -42,7 +42,7 @@ class StateDurations:
         seconds = self._clock() - since
         return (seconds, 0.0) if member.state is State.ALIVE else (0.0, seconds)
 
-    def facts(self, member: Member, site: str = "") -> autopilot_facts.Member:
+    def facts(self, member: Member, site: str = "") -> autopilot_facts.GossipedMember:
         """The member as the autopilot sees it. A departure counts from the first call that finds it announced."""
         history, meta, now = self._history(member), member.meta, self._clock()
         if not is_leaving(member):
@@ -50,7 +50,7 @@ class StateDurations:
         elif history.leaving_since is None:
             history.leaving_since = now
         wish, priority = meta.get("voter"), meta.get("priority")
-        return autopilot_facts.Member(
+        return autopilot_facts.GossipedMember(
             voter_id(member.node, member.disk),
             *self.seconds(member),
             dialable=member.address is not None,

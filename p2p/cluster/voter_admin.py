@@ -18,7 +18,7 @@ from coordination.job_warnings import first_of
 from coordination.queue.commands import KEEPING
 from coordination.responses import At, says
 from p2p.cluster import autopilot, autopilot_facts, fault_tolerance
-from p2p.cluster.autopilot_facts import Follower, Policy
+from p2p.cluster.autopilot_facts import AutopilotPolicy, Follower
 from p2p.cluster.fault_tolerance import FaultTolerance
 from p2p.cluster.formation import Formation
 from p2p.cluster.leader_tracker import LeaderTracker
@@ -123,7 +123,7 @@ class VoterAdmin:
         self.saving_until = float("-inf")  # monotonic; see `Cluster.keep_leading`
         self.autopilot_status = "not leading"
         self.formation = Formation()
-        self._last_change: autopilot.Change | None = None
+        self._last_change: autopilot.VoterChange | None = None
         self._site_map, self._sites_due_at = SiteMap(), float("-inf")
         self._zones: dict[str, str] = {}  # by node, as of the last update of the sites
         self._policy = policy_of(settings)
@@ -287,7 +287,7 @@ class VoterAdmin:
                 return
             log.info("voters are %s: %s", ", ".join(map(node_of, change.config.voters)), change.why)
 
-    def next_change(self) -> autopilot.Change | None:
+    def next_change(self) -> autopilot.VoterChange | None:
         view = self._view
         followers = [
             Follower(f.voter, view.last_index - f.match, f.contact_age, f.round_seconds, f.regressed, f.ready, f.is_far)
@@ -302,7 +302,7 @@ class VoterAdmin:
     def is_saving(self) -> bool:
         return time.monotonic() < self.saving_until
 
-    def _members(self) -> list[autopilot_facts.Member]:
+    def _members(self) -> list[autopilot_facts.GossipedMember]:
         known = list(self._gossip.members().values())
         started_together = self.formation.started_together(known)
         self._durations.keep_only(known)
@@ -438,10 +438,10 @@ class VoterAdmin:
         return row
 
 
-def policy_of(settings: ClusterSettings) -> Policy:
+def policy_of(settings: ClusterSettings) -> AutopilotPolicy:
     """An explicit `replace_dead_after_seconds` applies to every absent voter, however it went away."""
-    default, explicit = Policy(), settings.replace_dead_after_seconds
-    return Policy(
+    default, explicit = AutopilotPolicy(), settings.replace_dead_after_seconds
+    return AutopilotPolicy(
         target=settings.voter_target,
         standbys=settings.standbys,
         steady=settings.steady_seconds,
@@ -478,7 +478,7 @@ def announced_number(member: Member | None, key: str) -> int:
     return number if type(number) is int and number else 1
 
 
-def _why_no_successor(members: Iterable[autopilot_facts.Member]) -> str:
+def _why_no_successor(members: Iterable[autopilot_facts.GossipedMember]) -> str:
     """Why the live nodes that stay are not eligible, in parentheses. Empty if there are no such nodes."""
     nodes: dict[str, list[str]] = {}
     for member in members:

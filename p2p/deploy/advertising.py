@@ -17,7 +17,7 @@ from typing import Any
 
 from config.settings import is_loopback
 from p2p.deploy.addresses import host_name
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool, raise_all
 from p2p.deploy.inventory import bracketed, split_port
 from p2p.deploy.onhost.protocol import JsonObject
@@ -29,14 +29,14 @@ MOST_WITNESSES = 8  # hosts that try them
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Choice:
+class AddressChoice:
     """The `keys` for the host's entry in the inventory, and a `note` that explains them."""
 
     keys: dict[str, Any]
     note: str
 
 
-async def choose(pool: HostPool, names: list[str]) -> dict[str, Choice]:
+async def choose(pool: HostPool, names: list[str]) -> dict[str, AddressChoice]:
     """A choice for each of these hosts. Raises Failed if no host of the fleet could be reached by the others."""
     networks = await pool.all(lambda host: host.order("network"))
     _check_distinct(pool, networks, names)
@@ -68,14 +68,14 @@ async def choose(pool: HostPool, names: list[str]) -> dict[str, Choice]:
     return {name: chosen[name] for name in names}
 
 
-def _at(host: Host, address: str, why: str, *, is_ipv6: bool = False) -> Choice:
+def _at(host: FleetHost, address: str, why: str, *, is_ipv6: bool = False) -> AddressChoice:
     advertise = f"{bracketed(address)}:{host.plan.p2p_port}"
     listens = {"settings": {"host": ANY_IPV6}} if is_ipv6 else {}
-    return Choice(keys={"advertise": advertise, **listens}, note=f"other nodes reach it at {advertise} ({why})")
+    return AddressChoice(keys={"advertise": advertise, **listens}, note=f"other nodes reach it at {advertise} ({why})")
 
 
-def _outbound_only(host: Host, tried: dict[str, str]) -> Choice:
-    return Choice(
+def _outbound_only(host: FleetHost, tried: dict[str, str]) -> AddressChoice:
+    return AddressChoice(
         keys={"advertise": "none"},
         note=f"not every host reaches its port {host.plan.p2p_port} (tried: {', '.join(tried) or 'no address'}), so it "
         "only connects to the others and keeps no copy of the queue; to change that, open the port and set `advertise`",
@@ -90,7 +90,7 @@ def _check_distinct(pool: HostPool, networks: dict[str, JsonObject], new: list[s
             raise Failed(f"no host was added: {name} is the same machine as {other}", "name each machine once")
 
 
-async def _candidates(pool: HostPool, host: Host, networks: dict[str, JsonObject]) -> dict[str, str]:
+async def _candidates(pool: HostPool, host: FleetHost, networks: dict[str, JsonObject]) -> dict[str, str]:
     """The host's possible addresses, best first, each with its origin."""
     name, own = await host_name(host.plan, pool.inventory), networks[host.name]
     origins = [(name, "its ssh address")]
@@ -150,7 +150,7 @@ async def _dial(pool: HostPool, targets: dict[str, tuple[str, int]]) -> dict[str
     listening = await pool.all(lambda host: host.order("listen"), targets)
     witnesses = list(pool.hosts)[:MOST_WITNESSES]
 
-    async def dial(host: Host) -> JsonObject:
+    async def dial(host: FleetHost) -> JsonObject:
         theirs = {
             name: {"address": address, "port": port, **listening[name]}
             for name, (address, port) in targets.items()

@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from p2p.deploy.certificates import authority_of
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.inventory import Inventory, make_once, token_of
-from p2p.deploy.layout import Secrets
+from p2p.deploy.layout import FleetSecrets
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.onhost.token import digest
@@ -39,13 +39,13 @@ class Survey:
     reports: Reports
     unreachable: list[str]
     removed: frozenset[str]
-    serving: Host | None
+    serving: FleetHost | None
 
 
 async def survey_of(pool: HostPool) -> Survey:
     """Asks the chosen hosts. The others are asked only if no chosen node is serving, as in ``up --limit NEW``."""
 
-    async def report(host: Host) -> tuple[Host, JsonObject]:
+    async def report(host: FleetHost) -> tuple[FleetHost, JsonObject]:
         return host, await host.order("credentials")
 
     asked, unreachable = await pool.all(report), list[str]()
@@ -63,12 +63,12 @@ async def survey_of(pool: HostPool) -> Survey:
     )
 
 
-async def secrets_of(inventory: Inventory, survey: Survey) -> tuple[Secrets, list[str]]:
+async def secrets_of(inventory: Inventory, survey: Survey) -> tuple[FleetSecrets, list[str]]:
     """Returns the cluster's secrets, and a note for each file that was copied to this machine. Raises CliError."""
     return await asyncio.to_thread(_choose, inventory, survey.reports, survey.unreachable)
 
 
-async def copy_missing(host: Host, inventory: Inventory) -> list[str]:
+async def copy_missing(host: FleetHost, inventory: Inventory) -> list[str]:
     """Copies the token and the CA's certificate from `host` if this machine lacks them. Returns a note for each."""
     report = await host.order("credentials")
     reports, notes = {host.name: report}, list[str]()
@@ -77,12 +77,12 @@ async def copy_missing(host: Host, inventory: Inventory) -> list[str]:
     return [*notes, *(await asyncio.to_thread(choose_token, inventory, reports)).notes]
 
 
-def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> tuple[Secrets, list[str]]:
+def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> tuple[FleetSecrets, list[str]]:
     tls = _uses_tls(inventory, reports, unreachable) if inventory.tls is None else inventory.tls
     notes = _copy_ca(inventory, reports) if tls else []
     authority = authority_of(inventory) if tls else None
     choice = choose_token(inventory, reports)
-    return Secrets(token=choice.token, other_tokens=choice.other, authority=authority), [*notes, *choice.notes]
+    return FleetSecrets(token=choice.token, other_tokens=choice.other, authority=authority), [*notes, *choice.notes]
 
 
 def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) -> bool:

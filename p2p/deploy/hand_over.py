@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection
 
 from coordination import removal
-from p2p.deploy.host import Host, Say
+from p2p.deploy.host import FleetHost, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
 from p2p.system.errors import Failed
@@ -19,7 +19,7 @@ FORCE = "to remove it anyway, and risk that data: --force"
 
 
 async def hand_over(
-    via: Host, nodes: Collection[str], say: Say, *, move_jobs: bool, seconds: float, force: bool
+    via: FleetHost, nodes: Collection[str], say: Say, *, move_jobs: bool, seconds: float, force: bool
 ) -> list[str]:
     """Drains `nodes` for removal through `via`, a remaining host, and waits up to `seconds`.
 
@@ -47,7 +47,7 @@ async def hand_over(
     return unsafe
 
 
-async def _wait(via: Host, nodes: Collection[str], say: Say, seconds: float) -> list[str]:
+async def _wait(via: FleetHost, nodes: Collection[str], say: Say, seconds: float) -> list[str]:
     """Returns a line for each node that is not safe to stop."""
     began, reported = time.monotonic(), list[str]()
     cancelled = {"safe_to_stop": False, "remaining": ["its removal was cancelled"], "blocked": True}
@@ -69,7 +69,7 @@ async def _wait(via: Host, nodes: Collection[str], say: Say, seconds: float) -> 
         await asyncio.sleep(min(max(POLL_SECONDS, passed / 20), LONGEST_POLL_SECONDS))
 
 
-async def lost_with(via: Host, nodes: Collection[str]) -> list[JsonObject] | None:
+async def lost_with(via: FleetHost, nodes: Collection[str]) -> list[JsonObject] | None:
     """The rows of ``/missing-files`` that may be due to these nodes, which are not running. None if that is unknown."""
     until = time.monotonic() + removal.LOSS_SECONDS
     while nodes:
@@ -96,7 +96,7 @@ def check_stopped(lost: list[JsonObject], nodes: Collection[str]) -> None:
         )
 
 
-async def mark_removed(via: Host, nodes: Collection[str]) -> list[str]:
+async def mark_removed(via: FleetHost, nodes: Collection[str]) -> list[str]:
     """Records that these nodes, which are not running, are gone on purpose. Returns those that are now locked out."""
     locked = []
     for node in sorted(nodes):
@@ -110,7 +110,7 @@ async def mark_removed(via: Host, nodes: Collection[str]) -> list[str]:
     return locked
 
 
-async def _ask(via: Host, method: str, path: str, body: JsonObject | None = None) -> JsonObject:
+async def _ask(via: FleetHost, method: str, path: str, body: JsonObject | None = None) -> JsonObject:
     until = time.monotonic() + ELECTION_SECONDS
     while True:
         try:

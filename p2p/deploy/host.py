@@ -1,4 +1,4 @@
-"""A connected host: how its state differs from its `Layout`, and requests to its `onhost` program."""
+"""A connected host: how its state differs from its `HostLayout`, and requests to its `onhost` program."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from typing import Any
 from config import submitter
 from p2p.deploy.certificates import names_of
 from p2p.deploy.inventory import HostPlan, Inventory
-from p2p.deploy.layout import Layout, Secrets
+from p2p.deploy.layout import FleetSecrets, HostLayout
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.onhost.token import digest
-from p2p.deploy.service import Machine
+from p2p.deploy.service import ProbedMachine
 from p2p.deploy.ssh.probe import machine_of
 from p2p.deploy.ssh.remote import Conversation, Done, Remote
 from p2p.system import locks
@@ -40,17 +40,17 @@ _START = (
 )
 
 
-class Host(Layout):
+class FleetHost(HostLayout):
     """Created by `met`. Methods raise CliError with a message that names the host."""
 
-    def __init__(self, plan: HostPlan, inventory: Inventory, remote: Remote, machine: Machine, say: Say) -> None:
+    def __init__(self, plan: HostPlan, inventory: Inventory, remote: Remote, machine: ProbedMachine, say: Say) -> None:
         super().__init__(plan, inventory, machine)
         self.remote, self._say = remote, say
         self._conversation: Conversation | None = None
         self._conversation_lock = asyncio.Lock()
 
     @classmethod
-    async def met(cls, plan: HostPlan, inventory: Inventory, remote: Remote, say: Say) -> Host:
+    async def met(cls, plan: HostPlan, inventory: Inventory, remote: Remote, say: Say) -> FleetHost:
         """Probes the machine and returns its Host."""
         machine = await machine_of(plan, remote)
         if plan.service == "systemd" and machine.systemd is None:
@@ -142,7 +142,7 @@ class Host(Layout):
 
     # -- Desired state -------------------------------------------------------------------------------------------------
 
-    async def look(self, secrets: Secrets | None = None, *, was_removed: bool = False) -> JsonObject:
+    async def look(self, secrets: FleetSecrets | None = None, *, was_removed: bool = False) -> JsonObject:
         """Inspects the host (`p2p.deploy.onhost.inspection.look`).
 
         With `secrets`, adds `differing` (outdated files), `renew` (the reason to renew the certificate), `has_token`
@@ -167,7 +167,7 @@ class Host(Layout):
                 look["differing"].append(self.certificate)
         return look
 
-    async def put_files(self, secrets: Secrets, differing: list[str]) -> None:
+    async def put_files(self, secrets: FleetSecrets, differing: list[str]) -> None:
         """Writes the files that differ. The systemd unit comes last, because it refers to the others."""
         if not differing:
             return

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Self, TypeVar
 
 from p2p.deploy import uv_python
-from p2p.deploy.host import Host, Say
+from p2p.deploy.host import FleetHost, Say
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.ssh.probe import NoPython, may_get_python
 from p2p.deploy.ssh.remote import Remote
@@ -37,7 +37,7 @@ class HostPool:
         self.inventory, self.say = inventory, say
         self._plans, self._parallel, self._accept_new = tuple(plans), parallel, accept_new
         self._stack = AsyncExitStack()
-        self.hosts: dict[str, Host] = {}
+        self.hosts: dict[str, FleetHost] = {}
         self.absent: dict[str, CliError] = {}
         self._remotes: dict[str, Remote] = {}
         self._first_hold: asyncio.Task[Any] | None = None
@@ -50,10 +50,10 @@ class HostPool:
     async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
 
-    async def _connect(self, plan: HostPlan) -> Host:
+    async def _connect(self, plan: HostPlan) -> FleetHost:
         remote = await self._stack.enter_async_context(Remote(plan, self.inventory, accept_new=self._accept_new))
         self._remotes[plan.name] = remote
-        host = await Host.met(plan, self.inventory, remote, self.say)
+        host = await FleetHost.met(plan, self.inventory, remote, self.say)
         host.say("")  # connected and idle
         return host
 
@@ -70,10 +70,10 @@ class HostPool:
             if host.machine.lacks_venv and may_get_python(host.plan):
                 lacks[name] = NoPython(name, "its Python cannot create virtual environments", host.machine.lacks_venv)
 
-        async def provide(plan: HostPlan) -> Host:
+        async def provide(plan: HostPlan) -> FleetHost:
             remote = self._remotes[plan.name]
             notes.append(await uv_python.install(plan, remote, lacks[plan.name], partial(self.say, plan.name)))
-            return await Host.met(plan, self.inventory, remote, self.say)
+            return await FleetHost.met(plan, self.inventory, remote, self.say)
 
         plans = {plan.name: plan for plan in self._plans if plan.name in lacks}
         hosts, errors = await spread(plans, provide, self._parallel)
@@ -96,7 +96,7 @@ class HostPool:
         by = f"{order}, by {getpass.getuser()} on {socket.gethostname()}"
         mark = secrets.token_hex(8)
 
-        async def one(host: Host) -> None:
+        async def one(host: FleetHost) -> None:
             held = asyncio.Event()
             task = asyncio.create_task(
                 host.order("hold", seconds=None, held=held, order=by, name=host.name, mark=mark, fresh=not rolls)
@@ -119,7 +119,7 @@ class HostPool:
         """Whether the first lock is still held. It is lost if the connection breaks or is silent for a minute."""
         return self._first_hold is not None and not self._first_hold.done()
 
-    async def _first_host(self) -> Host:
+    async def _first_host(self) -> FleetHost:
         """The first reachable host of the inventory, whether or not it is selected."""
         for plan in self.inventory.hosts:
             if plan.name in self.hosts:
@@ -131,7 +131,7 @@ class HostPool:
                 continue
         raise AssertionError("at least one host was chosen")
 
-    async def others(self, act: Callable[[Host], Awaitable[T]]) -> tuple[dict[str, T], list[str]]:
+    async def others(self, act: Callable[[FleetHost], Awaitable[T]]) -> tuple[dict[str, T], list[str]]:
         """The results of a read-only `act` on the hosts that were not chosen, and the names of those that failed."""
 
         async def one(plan: HostPlan) -> T:
@@ -146,13 +146,13 @@ class HostPool:
         return results, sorted(errors)
 
     async def each(
-        self, act: Callable[[Host], Awaitable[T]], names: Iterable[str] | None = None
+        self, act: Callable[[FleetHost], Awaitable[T]], names: Iterable[str] | None = None
     ) -> tuple[dict[str, T], dict[str, CliError]]:
         """The results and the errors of `act`, by host."""
         chosen = self.hosts if names is None else {name: self.hosts[name] for name in names}
         return await spread(chosen, act, self._parallel)
 
-    async def all(self, act: Callable[[Host], Awaitable[T]], names: Iterable[str] | None = None) -> dict[str, T]:
+    async def all(self, act: Callable[[FleetHost], Awaitable[T]], names: Iterable[str] | None = None) -> dict[str, T]:
         """The results of `act`, by host. Raises Failed with every reason if it failed on any of them."""
         results, errors = await self.each(act, names)
         raise_all(errors)

@@ -15,9 +15,9 @@ from coordination.http import authority
 from p2p.deploy.certificates import Authority, names_of, trusted_authority
 from p2p.deploy.inventory import NAMED_OF_MANY, HostPlan, Inventory
 from p2p.deploy.join import HOME
-from p2p.deploy.layout import Layout, Secrets
+from p2p.deploy.layout import FleetSecrets, HostLayout
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.deploy.service import Machine
+from p2p.deploy.service import ProbedMachine
 from p2p.system.errors import Failed, Usage
 
 WITHHELD = ("alerts", "smtp", "tracing", "archive")  # settings with the addresses and passwords of the team's services
@@ -63,9 +63,9 @@ def contents(
 ) -> JsonObject:
     """The fields `install` and `files` of an invite, for `p2p.deploy.join`. That module fills in what is not known yet:
     the home directory, the service manager and the token."""
-    unknown = Machine(home=HOME, user="", uid=-1, python="", systemd=None)
-    layout = Layout(plan.model_copy(update={"service": "nohup"}), inventory, unknown)
-    files = layout.files(Secrets(token="", authority=ca))
+    unknown = ProbedMachine(home=HOME, user="", uid=-1, python="", systemd=None)
+    layout = HostLayout(plan.model_copy(update={"service": "nohup"}), inventory, unknown)
+    files = layout.files(FleetSecrets(token="", authority=ca))
     del files[layout.token]
     files[layout.peers] = (f"--peers {','.join(peers)}\n".encode(), 0o600)
     host = {**layout.spec, "service": plan.service}

@@ -40,7 +40,7 @@ def join(invite: JsonObject, wheel: bytes, ca: str, use: Callable[[], JsonObject
     node, install, umask = invite["node"], invite["install"], os.umask(0o077)
     advice = "the invite is still valid: paste the line again afterwards"
     try:
-        with contextlib.redirect_stdout(Progress()):
+        with contextlib.redirect_stdout(ProgressPrinter()):
             machine = _machine()
             spec = _at_home(install["host"], machine)
             spec["service"] = service.kind(spec["service"], machine)
@@ -102,24 +102,26 @@ def leave(folder: Path, *, force: bool) -> JsonObject:
         raise OrderError(error.sentence, ROTATE) from None
 
 
-def _machine() -> service.Machine:
+def _machine() -> service.ProbedMachine:
     home, version = os.environ.setdefault("HOME", str(Path.home())), None  # cloud-init sets no HOME
     if Path("/run/systemd/system").is_dir():
         with contextlib.suppress(OSError):
             said = subprocess.run(["systemctl", "--version"], capture_output=True, text=True, check=False).stdout
             version = int(found[1]) if (found := re.match(r"systemd (\d+)", said)) else None
     user = "root" if os.geteuid() == 0 else getpass.getuser()
-    return service.Machine(home=home.rstrip("/"), user=user, uid=os.geteuid(), python=sys.executable, systemd=version)
+    return service.ProbedMachine(
+        home=home.rstrip("/"), user=user, uid=os.geteuid(), python=sys.executable, systemd=version
+    )
 
 
-def _at_home(value: JsonObject, machine: service.Machine) -> dict[str, Any]:
+def _at_home(value: JsonObject, machine: service.ProbedMachine) -> dict[str, Any]:
     text = json.dumps(value)
     if HOME in text and not _PLAIN.fullmatch(f"{machine.home}/"):
         raise OrderError(f"the home directory {machine.home!r} has special characters", "invite with --set dir=/PATH")
     return dict(json.loads(text.replace(HOME, machine.home)))
 
 
-def _check(host: LocalHost, machine: service.Machine, ca: str, *, is_member: bool) -> None:
+def _check(host: LocalHost, machine: service.ProbedMachine, ca: str, *, is_member: bool) -> None:
     """Raises OrderError unless the folder is empty or has this very node."""
     settings = host.dir / "config/cluster.yaml"
     if settings.exists():
@@ -164,7 +166,7 @@ def _keep_gpu_variables(host: LocalHost, files: JsonObject) -> None:
         report_progress(f"keeping {' '.join(chosen.split())} in {path}")
 
 
-def _start(host: LocalHost, machine: service.Machine, files: JsonObject, release: str) -> None:
+def _start(host: LocalHost, machine: service.ProbedMachine, files: JsonObject, release: str) -> None:
     """Restarts a node that is running. Its jobs continue."""
     if host.service == "systemd":
         files[service.unit_path(host.unit, machine)] = (service.unit(str(host.dir), machine), 0o644)
@@ -196,7 +198,7 @@ def _keeper_command(host: LocalHost) -> str:
     return f"setsid {sys.executable} -I {host.dir}/fleet/keeper.py {host.dir} > /dev/null 2>&1 &"
 
 
-class Progress(io.StringIO):
+class ProgressPrinter(io.StringIO):
     """Turns the JSON lines of `report_progress` into text on stderr."""
 
     def write(self, text: str) -> int:

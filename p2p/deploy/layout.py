@@ -13,14 +13,14 @@ from p2p.deploy import service
 from p2p.deploy.certificates import Authority
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.deploy.service import Machine
+from p2p.deploy.service import ProbedMachine
 from p2p.startup import respawn
 
 _KEEPER = Path(respawn.__file__).read_bytes()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Secrets:
+class FleetSecrets:
     """`authority` is None if nodes use no TLS, or use certificates that fleet does not manage.
 
     `other_tokens` are the digests of the same cluster's rotated tokens.
@@ -31,10 +31,10 @@ class Secrets:
     authority: Authority | None = None
 
 
-class Layout:
+class HostLayout:
     """The paths of one host, and the content of its files."""
 
-    def __init__(self, plan: HostPlan, inventory: Inventory, machine: Machine) -> None:
+    def __init__(self, plan: HostPlan, inventory: Inventory, machine: ProbedMachine) -> None:
         self.plan, self.machine, self._inventory = plan, machine, inventory
         self.dir = _absolute(plan.dir, machine.home)
         self.data = _absolute(plan.data_dir, machine.home) if plan.data_dir else f"{self.dir}/data/{plan.node_id}"
@@ -72,7 +72,7 @@ class Layout:
         """The path of the node's certificate and key. `files` omits it because it is generated only when due."""
         return f"{self.dir}/config/node.pem"
 
-    def files(self, secrets: Secrets) -> dict[str, tuple[bytes, int]]:
+    def files(self, secrets: FleetSecrets) -> dict[str, tuple[bytes, int]]:
         """The content and mode of each file that the host should have, by path, without the release."""
         settings = self._inventory.settings_of(self.plan) | {
             "data_dir": self.data,

@@ -14,9 +14,9 @@ from collections.abc import Collection
 
 from config import contexts, submitter
 from config.access import SettingsError
-from config.contexts import Context
+from config.contexts import ClusterContext
 from p2p.deploy import addresses
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.inventory import Inventory
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.system.errors import CliError, Failed
@@ -24,7 +24,7 @@ from p2p.system.errors import CliError, Failed
 NOT_UPGRADED = "not all nodes support users; after `p2pctl fleet upgrade`, run `p2pctl fleet up` again"
 
 
-async def log_in(via: Host, inventory: Inventory, nodes: JsonObject) -> JsonObject:
+async def log_in(via: FleetHost, inventory: Inventory, nodes: JsonObject) -> JsonObject:
     """``{"context", "urls", "user", "role", "created", "reason"}``. `nodes` has the rows of ``/nodes``.
 
     Without a `user`, `reason` says why the context has the cluster token. Without a `context`, it says what failed: the
@@ -37,7 +37,7 @@ async def log_in(via: Host, inventory: Inventory, nodes: JsonObject) -> JsonObje
         return result | {"reason": str(error)}
 
 
-async def _log_in(via: Host, inventory: Inventory, nodes: JsonObject) -> JsonObject:
+async def _log_in(via: FleetHost, inventory: Inventory, nodes: JsonObject) -> JsonObject:
     name, cluster, user = await _context_name(via), await via.order("credentials"), _login_name()
     ca = cluster["ca"] if cluster["scheme"] == "https" else None
     urls = await addresses.urls_of(inventory, ca)
@@ -50,7 +50,7 @@ async def _log_in(via: Host, inventory: Inventory, nodes: JsonObject) -> JsonObj
     return {"context": name, "urls": urls, **identity}
 
 
-async def _context_name(via: Host) -> str:
+async def _context_name(via: FleetHost) -> str:
     status = await via.ask("GET", "/status?consistency=stale")
     return contexts.name_from(f"fleet-{status['cluster_id'][:8]}")
 
@@ -61,7 +61,7 @@ def _login_name() -> str:
     return re.sub(r"[^A-Za-z0-9._@-]+", "-", name).strip("._@-")
 
 
-async def _stored_login(via: Host, name: str, ca: str | None, user: str) -> tuple[str | None, JsonObject]:
+async def _stored_login(via: FleetHost, name: str, ca: str | None, user: str) -> tuple[str | None, JsonObject]:
     """A valid personal token from the context `name`, or one of `user` from another context of the same cluster."""
     for context in await asyncio.to_thread(_contexts_of_cluster, name, ca):
         try:
@@ -75,7 +75,7 @@ async def _stored_login(via: Host, name: str, ca: str | None, user: str) -> tupl
     return None, {}
 
 
-def _contexts_of_cluster(name: str, ca: str | None) -> list[Context]:
+def _contexts_of_cluster(name: str, ca: str | None) -> list[ClusterContext]:
     found = []
     for other in sorted(contexts.names(), key=lambda other: other != name):
         try:
@@ -89,7 +89,7 @@ def _contexts_of_cluster(name: str, ca: str | None) -> list[Context]:
     return found
 
 
-async def _create_user(via: Host, user: str, nodes: JsonObject) -> tuple[str | None, JsonObject]:
+async def _create_user(via: FleetHost, user: str, nodes: JsonObject) -> tuple[str | None, JsonObject]:
     """The new user's token, or None and the reason."""
     builds = {(row["version"], row.get("code")) for row in nodes.values() if row["state"] == "alive" and row["version"]}
     if len(builds) > 1:  # the cluster checks only its voters, but any older node would reject the token
@@ -106,7 +106,7 @@ async def _create_user(via: Host, user: str, nodes: JsonObject) -> tuple[str | N
     return issued["token"], {"user": user, "role": "admin", "created": True}
 
 
-async def forget_hosts(via: Host, inventory: Inventory, removed: Collection[str]) -> None:
+async def forget_hosts(via: FleetHost, inventory: Inventory, removed: Collection[str]) -> None:
     """Takes the addresses of removed hosts out of the cluster's context, if there is one."""
     with contextlib.suppress(CliError, SettingsError):
         context = await asyncio.to_thread(contexts.load, await _context_name(via))

@@ -20,14 +20,14 @@ from p2p.deploy.inventory import HostPlan, Inventory, is_host, split_port
 from p2p.deploy.inventory_text import Entries
 from p2p.deploy.orders import Fleet
 from p2p.deploy.ssh.openssh import SshTarget, asyncssh
-from p2p.system.errors import Unreachable, Usage
+from p2p.system.errors import TargetUnreachable, Usage
 
 UNDECIDED = ".invalid:1"  # ends the `advertise` of a new host in the draft
 NAME_CHARS = 56  # leaves room for a port in a node id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Destination:
+class SshDestination:
     """`address` may be an alias. The ssh configuration supplies a `user` and a `port` that are None."""
 
     address: str
@@ -41,7 +41,7 @@ class Destination:
         return name if self.port in (None, 22) else f"{name}-{self.port}"
 
 
-def parse_destination(text: str) -> Destination:
+def parse_destination(text: str) -> SshDestination:
     """Accepts ``box-1``, ``ann@box-1:2222`` and ``ssh://[::1]:2222``. Raises Usage."""
     is_url = text.startswith("ssh://")
     user, at, rest = (text.removeprefix("ssh://").removesuffix("/") if is_url else text).rpartition("@")
@@ -51,18 +51,18 @@ def parse_destination(text: str) -> Destination:
         raise Usage(f"{text!r} is not an ssh destination", hint)
     if ":" in user:
         raise Usage(f"the destination for {address} has a password", "fleet logs in only with keys; see ssh-copy-id")
-    return Destination(address=address, user=(unquote(user) if is_url else user) or None, port=port)
+    return SshDestination(address=address, user=(unquote(user) if is_url else user) or None, port=port)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Addition:
+class InventoryAddition:
     """The `entries` that the file lacks, and a `draft` of the inventory that has them."""
 
     entries: Entries
     draft: Inventory
 
 
-def plan(path: Path, words: Iterable[str]) -> Addition:
+def plan(path: Path, words: Iterable[str]) -> InventoryAddition:
     """Finds out which destinations are new, without connecting. Blocks. Raises Usage."""
     wanted, text = [parse_destination(word) for word in words], inventory_text.read(path)
     draft = inventories.parse(path, text) if inventory_text.has_hosts(text) else None
@@ -75,10 +75,10 @@ def plan(path: Path, words: Iterable[str]) -> Addition:
         undecided = {name: {**own, "advertise": f"{name}{UNDECIDED}"} for name, own in entries.items()}
         draft = inventories.parse(path, inventory_text.with_hosts(path, text, undecided))
     assert draft is not None, "there is at least one destination"
-    return Addition(entries=entries, draft=draft)
+    return InventoryAddition(entries=entries, draft=draft)
 
 
-def _is_listed(destination: Destination, inventory: Inventory) -> bool:
+def _is_listed(destination: SshDestination, inventory: Inventory) -> bool:
     """Whether a host has this name, or is the same ssh server. Raises Usage if its login differs."""
     target = _target(destination, inventory)
     for host in inventory.hosts:
@@ -94,7 +94,7 @@ def _is_listed(destination: Destination, inventory: Inventory) -> bool:
     return False
 
 
-def _target(host: Destination | HostPlan, inventory: Inventory) -> SshTarget:
+def _target(host: SshDestination | HostPlan, inventory: Inventory) -> SshTarget:
     try:
         return SshTarget(host.address, inventory.ssh_config, port=host.port, user=host.user)
     except (OSError, ValueError, asyncssh.Error) as error:
@@ -110,7 +110,7 @@ async def add(fleet: Fleet, entries: Entries) -> list[str]:
         await pool.provide_python(notes)
         failed = {name: error for name, error in pool.absent.items() if name in entries}
         for error in failed.values():
-            if isinstance(error, Unreachable):
+            if isinstance(error, TargetUnreachable):
                 error.hint = "check the spelling, and that `ssh` can log in there"
         raise_all(failed, "no host was added")
         pool.all_present("up")

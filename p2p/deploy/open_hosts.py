@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
@@ -34,7 +34,7 @@ async def install_profiles(pool: HostPool, changes: dict[str, list[str]]) -> lis
     return sorted(map(str, errors.values()))
 
 
-async def _remedy_if_open(host: Host) -> JsonObject | None:
+async def _remedy_if_open(host: FleetHost) -> JsonObject | None:
     if not host.settings.worker:
         return None
     report = await _confinement_report(host)
@@ -46,7 +46,7 @@ async def _remedy_if_open(host: Host) -> JsonObject | None:
     return {"node": host.plan.node_id, **await host.order("examine_profile")}
 
 
-async def _confinement_report(host: Host) -> JsonObject:
+async def _confinement_report(host: FleetHost) -> JsonObject:
     """A node can be ready before its worker has started. The report is empty for a release without confinement."""
     until = time.monotonic() + REPORT_SECONDS
     while time.monotonic() < until:

@@ -19,15 +19,15 @@ from coordination.leader.files.departures import FOR_REMOVAL
 from p2p.deploy import hand_over, lock_out, login, open_hosts
 from p2p.deploy import package as packages
 from p2p.deploy.credentials import secrets_of, survey_of
-from p2p.deploy.host import Host, Say
+from p2p.deploy.host import FleetHost, Say
 from p2p.deploy.host_pool import HostPool, raise_all, spread
 from p2p.deploy.inventory import HostPlan, Inventory
-from p2p.deploy.layout import Secrets
+from p2p.deploy.layout import FleetSecrets
 from p2p.deploy.onhost.installation import KEPT_RELEASES, disk_full_error
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.package import Package
-from p2p.deploy.rolling import POLL_SECONDS, Facts, Roll, settled_facts
+from p2p.deploy.rolling import POLL_SECONDS, Roll, RollingFacts, settled_facts
 from p2p.deploy.ssh.remote import Remote
 from p2p.raft.quorum import majority
 from p2p.system.errors import CliError, Failed
@@ -126,7 +126,7 @@ async def _install_where_missing(
             notes.append(f"{name} has {look['release']}, this is {package.release}: p2pctl fleet upgrade")
     await _install(pool, looks, lacking, package, wheelhouse)
 
-    async def switch(host: Host) -> None:
+    async def switch(host: FleetHost) -> None:
         await host.order("switch", release=package.release)
         changes[host.name].append(f"installed {package.release}")
 
@@ -164,7 +164,7 @@ async def _install(
         wheel = await asyncio.to_thread(package.wheel)
     wheels = packages.wheelhouse(wheelhouse) if wheelhouse is not None else []
 
-    async def install(host: Host) -> None:
+    async def install(host: FleetHost) -> None:
         folder = f"{host.dir}/wheels"
         for file in wheels if not host.plan.reuse_packages else ():
             await host.remote.put(f"{folder}/{file.name}", file)
@@ -184,7 +184,7 @@ async def _install(
     await pool.all(install, names)
 
 
-def _cannot_install(host: Host, look: JsonObject) -> Failed | None:
+def _cannot_install(host: FleetHost, look: JsonObject) -> Failed | None:
     """Detects a certain installation failure before any host is changed."""
     reuses = host.plan.reuse_packages
     if host.machine.lacks_venv and not reuses:
@@ -194,7 +194,9 @@ def _cannot_install(host: Host, look: JsonObject) -> Failed | None:
     return Failed(f"{host.name}: {error.sentence}", error.hint) if error else None
 
 
-async def _write_files(host: Host, look: JsonObject, secrets: Secrets, changes: list[str], notes: list[str]) -> None:
+async def _write_files(
+    host: FleetHost, look: JsonObject, secrets: FleetSecrets, changes: list[str], notes: list[str]
+) -> None:
     changes += await _write_live_files(host, look, secrets)
     if not look["differing"]:
         return
@@ -205,7 +207,7 @@ async def _write_files(host: Host, look: JsonObject, secrets: Secrets, changes: 
         notes.append(f"{host.name} still runs with the old files ({names}): p2pctl fleet restart --limit {host.name}")
 
 
-async def _write_live_files(host: Host, look: JsonObject, secrets: Secrets) -> list[str]:
+async def _write_live_files(host: FleetHost, look: JsonObject, secrets: FleetSecrets) -> list[str]:
     """Writes the files that need no restart, and removes them from `look`. Returns the changes."""
     paths = {host.ca, host.certificate, host.peers} | ({host.token} if look["has_token"] else set())
     live = [path for path in look["differing"] if path in paths]
@@ -218,7 +220,7 @@ async def _write_live_files(host: Host, look: JsonObject, secrets: Secrets) -> l
     return changes
 
 
-async def _start(host: Host, look: JsonObject, changes: list[str], notes: list[str]) -> None:
+async def _start(host: FleetHost, look: JsonObject, changes: list[str], notes: list[str]) -> None:
     service = look["service"]
     if service["kind"] == "systemd" and (not service["installed"] or look["differing"]):
         await host.order("install_service")
@@ -325,7 +327,7 @@ async def _status_table(pool: HostPool) -> JsonObject:
     }
 
 
-async def _fault_tolerance(hosts: Iterable[Host]) -> JsonObject | None:
+async def _fault_tolerance(hosts: Iterable[FleetHost]) -> JsonObject | None:
     """The leader's assessment, requested through the first of `hosts`. None if it is not available."""
     host = next(iter(hosts), None)
     try:
@@ -334,7 +336,7 @@ async def _fault_tolerance(hosts: Iterable[Host]) -> JsonObject | None:
         return None
 
 
-def _row(pool: HostPool, host: Host, look: JsonObject) -> JsonObject:
+def _row(pool: HostPool, host: FleetHost, look: JsonObject) -> JsonObject:
     node, ready = look["node"] or {}, look["ready"] or {}
     member = _member(host, look)
     return {
@@ -418,7 +420,7 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
         return {"done": roll.done, "release": package.release, "notes": notes, **table}
 
 
-async def _about_confinement(via: Host) -> list[str]:
+async def _about_confinement(via: FleetHost) -> list[str]:
     """What stays open on a host differs between releases."""
     try:
         state = await via.ask("GET", "/confinement")
@@ -432,7 +434,7 @@ def _differs(look: JsonObject, package: Package) -> bool:
     return look["release"] != package.release or look["runs"] not in (None, package.release)
 
 
-async def _look_at_installed(fleet: Fleet, pool: HostPool) -> tuple[Secrets, dict[str, JsonObject], list[str]]:
+async def _look_at_installed(fleet: Fleet, pool: HostPool) -> tuple[FleetSecrets, dict[str, JsonObject], list[str]]:
     """The secrets, the state of each host, and notes. Raises CliError unless all hosts are nodes of this cluster."""
     survey = await survey_of(pool)
     lock_out.returning(pool, survey, {})
@@ -449,7 +451,7 @@ async def _look_at_installed(fleet: Fleet, pool: HostPool) -> tuple[Secrets, dic
     return secrets, looks, notes
 
 
-def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], secrets: Secrets) -> None:
+def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], secrets: FleetSecrets) -> None:
     """Raises CliError if running nodes use a different token, CA or scheme than this inventory.
 
     The nodes may belong to another cluster, or this machine may have generated its own secrets. These settings cannot
@@ -494,11 +496,11 @@ def _check_ports(pool: HostPool, looks: dict[str, JsonObject]) -> None:
     )
 
 
-def _other_scheme(inventory: Inventory, host: Host, look: JsonObject) -> bool:
+def _other_scheme(inventory: Inventory, host: FleetHost, look: JsonObject) -> bool:
     return inventory.tls is not None and look["speaks"] not in (None, host.settings.scheme)
 
 
-async def _prepare_restart(host: Host, look: JsonObject, secrets: Secrets) -> None:
+async def _prepare_restart(host: FleetHost, look: JsonObject, secrets: FleetSecrets) -> None:
     """Writes outdated files and reloads the systemd unit if needed."""
     await _write_live_files(host, look, secrets)
     await host.put_files(secrets, look["differing"])
@@ -536,7 +538,7 @@ async def down(
     }
 
 
-def _check_majority(facts: Facts, leaving: Set[str]) -> None:
+def _check_majority(facts: RollingFacts, leaving: Set[str]) -> None:
     """Raises Failed if the remaining voters would lose quorum. Stopping all of them is allowed."""
     voters, serving = facts.voters, facts.voters & facts.serving
     left, needed = serving - leaving, majority(len(voters)) if voters else 0
@@ -627,7 +629,7 @@ async def remove(
     return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe, "lost": lost, **access}
 
 
-async def _remove_votes(host: Host, nodes: set[str], say: Say) -> None:
+async def _remove_votes(host: FleetHost, nodes: set[str], say: Say) -> None:
     """Removes `nodes` from the voters through `host`, which stays in the cluster."""
     table = await host.ask("GET", "/admin/voters")
     for row in [*table["voters"], *table["learners"]]:
@@ -640,7 +642,7 @@ async def _remove_votes(host: Host, nodes: set[str], say: Say) -> None:
                     raise
 
 
-async def _wait_for_new_voters(host: Host, wanted: int, say: Say) -> list[str]:
+async def _wait_for_new_voters(host: FleetHost, wanted: int, say: Say) -> list[str]:
     """The voters after the autopilot has replaced those that left, or after REPLACED_SECONDS."""
     until, is_announced = time.monotonic() + REPLACED_SECONDS, False
     while True:
@@ -683,18 +685,18 @@ async def _drain(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], sec
         await asyncio.sleep(min(max(POLL_SECONDS, passed / 20), DRAIN_POLL_SECONDS))
 
 
-async def _running_now(host: Host) -> int:
+async def _running_now(host: FleetHost) -> int:
     """Also counts jobs whose exit is unreported, since stopping the node would delay the report until it restarts."""
     look = await host.order("look", files=[])
     return max(_running(look), int(_member(host, look).get("running_jobs") or 0))
 
 
-def _member(host: Host, look: JsonObject) -> JsonObject:
+def _member(host: FleetHost, look: JsonObject) -> JsonObject:
     """The node's own member entry; empty if the node does not respond."""
     return dict(((look["node"] or {}).get("peers") or {}).get(host.plan.node_id, {}))
 
 
-async def _stop(host: Host, kill_jobs: bool) -> bool:
+async def _stop(host: FleetHost, kill_jobs: bool) -> bool:
     """Returns whether a node was running."""
     result = await host.order("stop", seconds=240.0)
     await host.order("disable")

@@ -22,11 +22,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.raft.quorum import majority
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 
 MAX_LAG = 256  # entries; while there are writes, a voter is always a few behind
 MAX_SILENCE_SECONDS = 5.0
@@ -41,7 +41,7 @@ SMALL = 2  # up to this many voters, each one is needed for a majority
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class RollingFacts:
     """The state of the cluster.
 
     `serving` nodes are ready and, if they vote, caught up. `stopped` nodes have no process. `behind` lists running
@@ -56,7 +56,7 @@ class Facts:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class RestartStep:
     """Restart `node`. With `hand_over`, another node must become leader first; then decide again."""
 
     node: str
@@ -71,7 +71,7 @@ class Refusal:
     hint: str
 
 
-def next_step(facts: Facts, todo: frozenset[str], *, accept_pause: bool = False) -> Step | Refusal | None:
+def next_step(facts: RollingFacts, todo: frozenset[str], *, accept_pause: bool = False) -> RestartStep | Refusal | None:
     """Returns None once `todo` is empty."""
     if not todo:
         return None
@@ -80,15 +80,15 @@ def next_step(facts: Facts, todo: frozenset[str], *, accept_pause: bool = False)
     slow = ((todo - facts.serving) & facts.voters) - facts.stopped - {facts.leader}
     not_needed = (todo - facts.serving - slow - {facts.leader}) or todo - facts.voters
     if not_needed:
-        return Step(min(not_needed))
+        return RestartStep(min(not_needed))
     node = min(slow or todo - {facts.leader}, default=facts.leader)
     left = (facts.serving & facts.voters) - {node}
     if len(left) < majority(len(facts.voters)) and not (accept_pause and len(facts.voters) <= SMALL):
         return _refused(facts, node)
-    return Step(node, hand_over=node == facts.leader and bool(left))
+    return RestartStep(node, hand_over=node == facts.leader and bool(left))
 
 
-def _refused(facts: Facts, node: str) -> Refusal:
+def _refused(facts: RollingFacts, node: str) -> Refusal:
     count, needed = len(facts.voters), majority(len(facts.voters))
     left = len((facts.serving & facts.voters) - {node})
     if count <= SMALL:
@@ -107,7 +107,7 @@ def _refused(facts: Facts, node: str) -> Refusal:
 # -- the facts -------------------------------------------------------------------------------------------------------
 
 
-async def facts_of(pool: HostPool) -> Facts:
+async def facts_of(pool: HostPool) -> RollingFacts:
     """Gets readiness from each node and replication progress from the leader, including unlisted voters."""
     looks, _ = await pool.each(lambda host: host.order("pulse"))
     ready = {
@@ -117,14 +117,14 @@ async def facts_of(pool: HostPool) -> Facts:
     }
     table = await _voters_table(pool, sorted(looks, key=lambda name: pool.hosts[name].plan.node_id not in ready))
     if table is None:
-        return Facts(voters=frozenset(), serving=frozenset(ready), leader=None)
+        return RollingFacts(voters=frozenset(), serving=frozenset(ready), leader=None)
     ours = {host.plan.node_id for host in pool.hosts.values()}
     voters = {row["node"]: row for row in table["voters"]}
     caught_up = {name for name, row in voters.items() if _has_caught_up(row, table["last_index"])}
     serving = {node for node in ready if node not in voters or node in caught_up} | (caught_up - ours)
     leader = table["leader"] if table["leader"] in voters else None
     stopped = {pool.hosts[name].plan.node_id for name, look in looks.items() if look["node_pid"] is None}
-    return Facts(
+    return RollingFacts(
         voters=frozenset(voters),
         serving=frozenset(serving),
         leader=leader,
@@ -151,7 +151,7 @@ async def _voters_table(pool: HostPool, names: list[str]) -> JsonObject | None:
     return None
 
 
-async def settled_facts(pool: HostPool, settled: Callable[[Facts], bool]) -> Facts:
+async def settled_facts(pool: HostPool, settled: Callable[[RollingFacts], bool]) -> RollingFacts:
     """The facts as soon as they are `settled`, or after SETTLE_SECONDS. A change of leader takes about a second."""
     until = time.monotonic() + SETTLE_SECONDS
     while True:
@@ -202,13 +202,13 @@ class Roll:
             todo -= {step.node}
             self.done.append(host.name)
 
-    async def _next_step(self, todo: frozenset[str]) -> Step | Refusal | None:
+    async def _next_step(self, todo: frozenset[str]) -> RestartStep | Refusal | None:
         """Retries for a while if a lagging voter blocks the restart."""
 
-        def decided(facts: Facts) -> Step | Refusal | None:
+        def decided(facts: RollingFacts) -> RestartStep | Refusal | None:
             return next_step(facts, todo, accept_pause=self.accept_pause)
 
-        def settled(facts: Facts) -> bool:
+        def settled(facts: RollingFacts) -> bool:
             return facts.leader is not None and not (facts.behind and isinstance(decided(facts), Refusal))
 
         return decided(await settled_facts(self.pool, settled))
@@ -216,7 +216,7 @@ class Roll:
     def _so_far(self, rest: Any) -> str:
         return f"done: {', '.join(self.done) or 'none'}; not touched: {', '.join(sorted(rest)) or 'none'}"
 
-    async def _hand_over(self, host: Host) -> None:
+    async def _hand_over(self, host: FleetHost) -> None:
         host.say("transferring leadership")
         try:
             await host.ask("POST", "/admin/leadership/transfer", {}, seconds=HAND_OVER_SECONDS)
@@ -225,7 +225,7 @@ class Roll:
                 f"{host.name} cannot transfer its leadership: {error}", "see p2pctl cluster voters list"
             ) from None
 
-    async def _restart(self, host: Host, rest: list[str]) -> None:
+    async def _restart(self, host: FleetHost, rest: list[str]) -> None:
         try:
             look = await host.order("look", files=[])
         except CliError as error:
@@ -245,11 +245,11 @@ class Roll:
         host.say("is back")
 
     @staticmethod
-    async def _restart_with(host: Host, release: str | None) -> None:
+    async def _restart_with(host: FleetHost, release: str | None) -> None:
         """Stops and starts the node in one request, which the host completes even if the connection breaks."""
         await host.order("restart", release=release, seconds=RESTART_SECONDS, finishes=True)
 
-    async def _interrupted(self, host: Host, rest: list[str], restart: asyncio.Task[None]) -> None:
+    async def _interrupted(self, host: FleetHost, rest: list[str], restart: asyncio.Task[None]) -> None:
         """After Ctrl-C, waits until the node has been started. A second Ctrl-C stops waiting."""
         try:
             await restart
@@ -259,7 +259,7 @@ class Roll:
             host.say("interrupted; the node was started, but may not be ready yet: p2pctl fleet status")
         self.pool.say("", f"{self._so_far(rest)}; repeat the command to continue")
 
-    async def _wait_until_back(self, host: Host, look: JsonObject) -> None:
+    async def _wait_until_back(self, host: FleetHost, look: JsonObject) -> None:
         """Waits until the node is ready, has caught up, has the right version, and has adopted its jobs."""
         deadline = time.monotonic() + self.wait_seconds
         await host.order("wait_ready", not_pid=look["node_pid"], within=self.wait_seconds)
@@ -275,7 +275,7 @@ class Roll:
                 raise Failed(f"{host.name}: {missing} within {self.wait_seconds:g} s")
             await asyncio.sleep(POLL_SECONDS)
 
-    def _missing(self, host: Host, before: JsonObject, now: JsonObject) -> str | None:
+    def _missing(self, host: FleetHost, before: JsonObject, now: JsonObject) -> str | None:
         """Describes what the restarted node still lacks, or returns None. Raises Failed if waiting cannot help."""
         node = now["node"]
         if node is None:
@@ -289,20 +289,20 @@ class Roll:
         adopted = node["peers"].get(host.plan.node_id, {}).get("running_jobs") or 0
         return f"it has adopted {adopted} of its {len(runs)} jobs" if adopted < len(runs) else None
 
-    async def _abort(self, host: Host, rest: list[str], error: CliError) -> Failed:
+    async def _abort(self, host: FleetHost, rest: list[str], error: CliError) -> Failed:
         """Restores the old release on a failed node, if it is reachable, and returns the command's error."""
         parts = [f"{host.name} did not come back: {str(error).removeprefix(f'{host.name}: ')}"]
-        if host.name in self.before and not isinstance(error, Unreachable):
+        if host.name in self.before and not isinstance(error, TargetUnreachable):
             host.say("did not come back; restoring the previous release")
             parts.append(await self._restore(host, self.before[host.name]))
         parts.append(self._so_far(rest))
-        if isinstance(error, Unreachable):
+        if isinstance(error, TargetUnreachable):
             hint = f"try again when the host is back; if it is gone permanently: p2pctl fleet remove {host.name}"
             return Failed("; ".join(parts), hint)
         hint = f"see p2pctl fleet logs --limit {host.name}; fix the cause, then repeat the command"
         return Failed("; ".join(parts), "; ".join(filter(None, [error.hint, hint])))
 
-    async def _restore(self, host: Host, release: str) -> str:
+    async def _restore(self, host: FleetHost, release: str) -> str:
         """Restarts the node with its previous release, and describes the outcome."""
         try:
             look = await host.order("look", files=[])

@@ -19,7 +19,7 @@ _NEW_KEYS = ("Delegate", "DelegateSubgroup", "RestartSteps", "RestartMaxDelaySec
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Machine:
+class ProbedMachine:
     """The result of `probe`. `systemd` is its version if it runs. `lacks_venv` is a hint if venv is missing."""
 
     home: str
@@ -34,18 +34,18 @@ class Machine:
         return self.uid == 0
 
 
-def kind(wanted: str, machine: Machine) -> str:
+def kind(wanted: str, machine: ProbedMachine) -> str:
     """``systemd`` or ``nohup``."""
     return ("systemd" if machine.systemd is not None else "nohup") if wanted == "auto" else wanted
 
 
-def unit_path(name: str, machine: Machine) -> str:
+def unit_path(name: str, machine: ProbedMachine) -> str:
     return (
         f"/etc/systemd/system/{name}.service" if machine.root else f"{machine.home}/.config/systemd/user/{name}.service"
     )
 
 
-def unit(folder: str, machine: Machine) -> str:
+def unit(folder: str, machine: ProbedMachine) -> str:
     directives = {
         "User": machine.user if machine.root else None,
         "Group": None,

@@ -16,16 +16,16 @@ from dataclasses import dataclass
 from typing import Any
 
 from p2p.deploy.credentials import copy_missing
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.inventory import HostPlan
 from p2p.deploy.login import is_in_current_context
 from p2p.deploy.onhost.node_client import NO_RESPONSE
 from p2p.deploy.orders import Fleet
 from p2p.deploy.ssh.openssh import asyncssh
-from p2p.deploy.ssh.output import CHUNK, Stream
+from p2p.deploy.ssh.output import CHUNK, ReadableStream
 from p2p.deploy.ssh.program import SshProcess
 from p2p.deploy.ssh.remote import Remote
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 from p2p.system.tasks import cancel_all, spawn
 
 POLL_SECONDS = 2.0  # between two checks of the node, and between two rounds of connection attempts
@@ -35,24 +35,24 @@ HOLD_SECONDS = 60.0  # the longest that a local connection waits for a host
 RETRY_SECONDS = 0.2
 
 Writer = asyncssh.SSHWriter[bytes] | SshProcess
-Streams = tuple[Stream, Writer]
+Streams = tuple[ReadableStream, Writer]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Route:
+class SshRoute:
     """The two ssh connections to a host whose node responds."""
 
-    host: Host
+    host: FleetHost
     traffic: Remote
     scheme: str
     connections: AsyncExitStack
 
     @classmethod
-    async def connect(cls, fleet: Fleet, plan: HostPlan) -> Route:
+    async def connect(cls, fleet: Fleet, plan: HostPlan) -> SshRoute:
         """Raises CliError."""
         async with AsyncExitStack() as stack:
             remote = await stack.enter_async_context(Remote(plan, fleet.inventory, accept_new=fleet.accept_new))
-            host = await Host.met(plan, fleet.inventory, remote, fleet.say)
+            host = await FleetHost.met(plan, fleet.inventory, remote, fleet.say)
             look = await host.order("look", files=[])
             if not look["node_pid"]:
                 raise Failed(f"{plan.name}: its node is not running")
@@ -87,12 +87,12 @@ class Route:
         await self.connections.aclose()
 
 
-class Tunnel:
-    """Listens on 127.0.0.1 and passes each connection to the current `Route`."""
+class SshTunnel:
+    """Listens on 127.0.0.1 and passes each connection to the current `SshRoute`."""
 
     def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
-        self._route: Route | None = None
+        self._route: SshRoute | None = None
         self._clients: set[asyncio.Task[None]] = set()
 
     async def run(self, port: int) -> None:
@@ -112,7 +112,7 @@ class Tunnel:
                 route = await self._next_route(route.host.plan)
                 self._fleet.say(route.host.name, f"now serves {route.scheme}://{address}")
 
-    async def _announce(self, route: Route, url: str) -> None:
+    async def _announce(self, route: SshRoute, url: str) -> None:
         """Names the variables for p2pctl unless the current context has this URL."""
         inventory, say = self._fleet.inventory, self._fleet.say
         lines, variables = [], {"P2P_URL": url, "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": inventory.token_file}
@@ -128,7 +128,7 @@ class Tunnel:
         for line in lines:
             say("", line)
 
-    async def _use(self, route: Route) -> None:
+    async def _use(self, route: SshRoute) -> None:
         self._route = route
         try:
             self._fleet.say("", f"{await route.watch()}; reconnecting")
@@ -136,7 +136,7 @@ class Tunnel:
             self._route = None
             await route.close()
 
-    async def _next_route(self, failed: HostPlan) -> Route:
+    async def _next_route(self, failed: HostPlan) -> SshRoute:
         """Tries all hosts, the failed one last, until one works."""
         plans = sorted(self._fleet.chosen, key=lambda plan: plan.name == failed.name)
         reported = ""
@@ -149,14 +149,14 @@ class Tunnel:
                     self._fleet.say("", f"{error}; still trying")
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _first_route(self, plans: Sequence[HostPlan]) -> Route:
+    async def _first_route(self, plans: Sequence[HostPlan]) -> SshRoute:
         """Connects to the first host that works. A silent host delays the next one only briefly. Raises Failed."""
         waiting, errors = list(plans), []
-        attempts: set[asyncio.Task[Route]] = set()
+        attempts: set[asyncio.Task[SshRoute]] = set()
         try:
             while waiting or attempts:
                 if waiting and len(attempts) < self._fleet.parallel:
-                    attempts.add(asyncio.create_task(Route.connect(self._fleet, waiting.pop(0))))
+                    attempts.add(asyncio.create_task(SshRoute.connect(self._fleet, waiting.pop(0))))
                 done, _ = await asyncio.wait(attempts, timeout=HEAD_START_SECONDS, return_when=asyncio.FIRST_COMPLETED)
                 for attempt in done:
                     attempts.remove(attempt)
@@ -168,7 +168,7 @@ class Tunnel:
             for attempt in attempts:
                 attempt.cancel()
             for spare in await asyncio.gather(*attempts, return_exceptions=True):
-                if isinstance(spare, Route):
+                if isinstance(spare, SshRoute):
                     await spare.close()
         raise Failed("; ".join(["no host has a running node", *sorted(errors)]), "start them: p2pctl fleet up")
 
@@ -197,12 +197,12 @@ class Tunnel:
                 await asyncio.sleep(RETRY_SECONDS)
 
 
-async def _open(host: Host, traffic: Remote) -> Streams:
+async def _open(host: FleetHost, traffic: Remote) -> Streams:
     """Opens a forwarded connection to the host's node. Raises Unreachable."""
     try:
         return await traffic.connection.open_connection(host.spec["address"], host.plan.p2p_port)
     except (OSError, asyncssh.Error) as error:
-        raise Unreachable(f"{host.name}: ssh cannot forward a connection to its node: {error}") from None
+        raise TargetUnreachable(f"{host.name}: ssh cannot forward a connection to its node: {error}") from None
 
 
 async def _upload(reader: asyncio.StreamReader, to_node: Writer) -> None:

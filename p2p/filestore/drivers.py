@@ -17,7 +17,7 @@ from typing import NamedTuple
 IMAGE_PREFIX = Path("/opt/p2p")  # where the Dockerfile installs the project
 
 
-class Driver(NamedTuple):
+class StorageDriver(NamedTuple):
     """A package as `pyproject.toml` requires it. A default dependency has no `extra`."""
 
     package: str
@@ -31,10 +31,10 @@ class Driver(NamedTuple):
 
 
 DRIVERS = (
-    Driver("huggingface_hub", "0.25", None, ("hf",)),
-    Driver("s3fs", "2024.2", "s3", ("s3", "s3a")),
-    Driver("gcsfs", "2024.2", "gs", ("gs", "gcs")),
-    Driver("adlfs", "2024.2", "az", ("az", "abfs", "abfss")),
+    StorageDriver("huggingface_hub", "0.25", None, ("hf",)),
+    StorageDriver("s3fs", "2024.2", "s3", ("s3", "s3a")),
+    StorageDriver("gcsfs", "2024.2", "gs", ("gs", "gcs")),
+    StorageDriver("adlfs", "2024.2", "az", ("az", "abfs", "abfss")),
 )
 
 

@@ -25,7 +25,7 @@ DOWNLOADS_PER_PAGE = 8  # at the same time; together they leave half of the node
 T = TypeVar("T")
 
 
-class Files(Protocol):
+class ManyTreeFiles(Protocol):
     """The part of `NodeFiles` that this module uses."""
 
     node: str
@@ -45,13 +45,13 @@ class NotFetched(Exception):
         self.root = root
 
 
-async def ensure_all(files: Files, roots: Sequence[str]) -> None:
+async def ensure_all(files: ManyTreeFiles, roots: Sequence[str]) -> None:
     """Waits until this node has all of these trees. Raises NotFetched for the first one that fails."""
     pages = [roots[at : at + MOST_TREES] for at in range(0, len(roots), MOST_TREES)]
     await _for_each(pages, lambda page: _ensure_page(files, page), at_once=PAGES_AT_ONCE)
 
 
-async def _ensure_page(files: Files, roots: Sequence[str]) -> None:
+async def _ensure_page(files: ManyTreeFiles, roots: Sequence[str]) -> None:
     lacking = [root for root in roots if not files.store.has(root)]
     if lacking and not files.peers.is_untrusted:  # bundles are closed to such a node
         stored = await files.give_bundle(lacking, files.node)

@@ -23,19 +23,19 @@ from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from coordination.leader.files.holders import ARCHIVE
 from coordination.leader.files.lost import Absence
 from coordination.leader.leases import AttemptId
-from coordination.scheduling.copies import Gap, Need
+from coordination.scheduling.copies import CopyNeed, Gap
 from coordination.space.amounts import StoreSpace
 from p2p.cluster.cluster import Cluster
-from p2p.filestore.backup.archive import Archive
+from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.copying import bundles
 from p2p.filestore.copying.awaited import AwaitedTree, Copies, Senders
 from p2p.filestore.copying.bulk_copies import BundleFetches
-from p2p.filestore.copying.completions import Completions
+from p2p.filestore.copying.completions import CompletionCopies
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
 from p2p.filestore.copying.pushes import Pushes
 from p2p.filestore.copying.targets import CopyTargets
 from p2p.filestore.fetching import local_parts, slowness
-from p2p.filestore.fetching.fetches import Fetch, Fetches
+from p2p.filestore.fetching.fetches import Fetches, TreeFetch
 from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.freeing.job_use import NO_JOBS, JobUse
 from p2p.filestore.freeing.old_trees import OldTrees
@@ -46,13 +46,13 @@ from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.reporting.cache_reports import CacheReports
 from p2p.filestore.reporting.report_schedule import ReportSchedule
 from p2p.filestore.storing.additions import Additions
-from p2p.filestore.storing.store import Incoming, Missing, Store
+from p2p.filestore.storing.store import IncomingTree, Missing, Store
 from p2p.filestore.untrusted.depositor import Depositor
 from p2p.filestore.untrusted.deposits import Deposits
 from p2p.filestore.untrusted.readers import Readers
 from p2p.system.batched_threads import BatchedThreads
 from p2p.system.tasks import cancel_all, spawn, wait_unless
-from p2p.transfer.download import Pace, Unavailable, fetch_listing, fetch_tree
+from p2p.transfer.download import BandwidthLimit, Unavailable, fetch_listing, fetch_tree
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import Tree
 
@@ -97,7 +97,7 @@ class NodeFiles:
         tls: ssl.SSLContext | None,
         untrusted_nodes: Callable[[], Container[str]] = tuple,
         is_untrusted: bool = False,
-        archive: Archive | None = None,
+        archive: BackupArchive | None = None,
         jobs: JobUse = NO_JOBS,
         packages: PackageCaches | None = None,
         reserve_bytes: int = 0,
@@ -123,14 +123,14 @@ class NodeFiles:
         self._threads = BatchedThreads(THREADS, "files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
         self.targets = CopyTargets(cluster, self.peers, node)
-        self.completions = Completions(
+        self.completions = CompletionCopies(
             cluster, self.peers, self.targets, settings, lambda root: self.leader.holders([root])
         )
         self._depositor = Depositor(node, store, self.peers, self.targets, self.network, self._ask_threads)
         self.deposits = Deposits()
         self.readers = Readers(lambda *asked: self.leader.tree_rights(*asked))  # noqa: PLW0108 - late binding
         self._asking = Links()  # requests to other nodes that are in progress
-        self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
+        self._pace, self._bundles = BandwidthLimit(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
         self._pushes = Pushes(self._push_bundle, self.peers.accepts_pushes)
         self._senders = Senders(node, store, self.targets, self._pushes, self.outgoing)
         self.fetches = Fetches(
@@ -187,7 +187,7 @@ class NodeFiles:
         self.space.on_cached()
 
     def make_room(self, size: int) -> None:
-        """See `Keeper.make_room`. Blocks. Raises OSError."""
+        """See `SpaceKeeper.make_room`. Blocks. Raises OSError."""
         self.space.keeper.make_room(size)
 
     async def free_bytes(self) -> int | None:
@@ -272,13 +272,13 @@ class NodeFiles:
             async with self._explained(root):
                 await self.fetches.wait(self.fetches.begin(root, hints), priority)
 
-    def expect(self, arrival: Incoming, only: Container[bytes] | None = None) -> bool:
+    def expect(self, arrival: IncomingTree, only: Container[bytes] | None = None) -> bool:
         """Makes room for an upload, and takes local parts for a few seconds. Returns whether it has taken all."""
         local_parts.admit(self.store, arrival, self.make_room)
         until = time.monotonic() + HOLD_SECONDS
         return local_parts.fill(self.store, arrival, lambda: time.monotonic() > until, only)
 
-    async def _sources(self, fetch: Fetch) -> Sequence[Address]:
+    async def _sources(self, fetch: TreeFetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
         if fetch.relies_on_hints:
             guesses = [node for node in self.others() if node not in fetch.hints][:MOST_GUESSES]
@@ -507,7 +507,7 @@ class NodeFiles:
         and such a node must name the attempts that the tree is `of`. The hosts of a `gang` are the last choice."""
         if self.peers.is_untrusted:
             return await self._depositor.deposit(root, copies, of)
-        need = Need(copies or self.settings.copies, Gap.COPIES, preferred=frozenset(near), avoided=frozenset(gang))
+        need = CopyNeed(copies or self.settings.copies, Gap.COPIES, preferred=frozenset(near), avoided=frozenset(gang))
         tree = AwaitedTree(root, self._senders, is_of_attempt=bool(of))
         known = None
         if tree.may_have_copies(need.copies):

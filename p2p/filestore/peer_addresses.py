@@ -10,7 +10,7 @@ from dataclasses import replace
 from coordination.errors import InvalidInput
 from coordination.http.endpoint import Endpoint, bearer
 from coordination.http.link import DIRECT, Address, address
-from coordination.http.pool import Pool
+from coordination.http.pool import ConnectionPool
 from coordination.queue.commands import FILES, PUSHED_TREES, UNTRUSTED
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
@@ -40,7 +40,7 @@ class PeerAddresses:
     ) -> None:
         self._untrusted_nodes, self.is_untrusted = untrusted_nodes, is_untrusted
         self._cluster, self._node, self._here, self._tls = cluster, node, here, tls
-        self._pool = Pool()
+        self._pool = ConnectionPool()
         # All addresses share these, so that a long transfer follows a rotation of the token.
         self._own_headers = {ASKER: node, **bearer(token)}
         self._headers = self._own_headers if is_untrusted else {**self._own_headers, DIRECT: "1"}

@@ -10,8 +10,8 @@ from collections.abc import Callable, MutableMapping, Sequence, Set
 from typing import Any
 
 from coordination.leader.files.holders import FileHolders
-from coordination.scheduling.copies import Fleet
-from p2p.filestore.copying.queue import Alternatives, Sent
+from coordination.scheduling.copies import StorageNodes
+from p2p.filestore.copying.queue import Alternatives, CopyResult
 from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.node_files import NodeFiles
 from p2p.transfer.download import Unavailable
@@ -31,7 +31,7 @@ class Repairs:
         stats: MutableMapping[str, int],
     ) -> None:
         self._files, self._node, self._record, self._counted, self._stats = files, node, record, counted, stats
-        self.fleet = Fleet({})
+        self.fleet = StorageNodes({})
 
     def holders(self, root: str) -> Set[str]:
         return self._counted(root)
@@ -39,7 +39,7 @@ class Repairs:
     def order_among_equals(self, root: str, node: str) -> Any:
         return self._record.count(node), node
 
-    async def send(self, root: str, node: str, alternatives: Alternatives) -> Sent:
+    async def send(self, root: str, node: str, alternatives: Alternatives) -> CopyResult:
         failure = await (
             self._take(root) if node == self._node else self._files.give(root, node, priority=Priority.REPAIR)
         )
@@ -48,7 +48,7 @@ class Repairs:
             self._stats["copies_refused"] += 1
         else:
             self._note_copies({root}, node)
-        return Sent(node, failure)
+        return CopyResult(node, failure)
 
     async def send_bundle(self, roots: Sequence[str], node: str) -> Set[str]:
         taken = await self._files.give_bundle(roots, node)

@@ -13,21 +13,23 @@ from itertools import chain, islice
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.snapshots.site_copies import SiteCopies, next_site_copies
 from coordination.reads.files.live_snapshots import LiveTree
-from coordination.scheduling.copies import POOL, Fleet, Gap, Need, assess, gaps_of, is_at_two_sites
+from coordination.scheduling.copies import POOL, CopyNeed, Gap, StorageNodes, assess, gaps_of, is_at_two_sites
 from p2p.filestore.copying.queue import CopyQueue
 
-NEED = Need(2, Gap.SITE)
+NEED = CopyNeed(2, Gap.SITE)
 MOST_WAITING = 16  # jobs whose targets are chosen at a time, which takes long in a large fleet
 
 
-def need_of_snapshot(live: LiveTree, holders: Set[str], need: Need, fleet: Fleet, near: Iterable[str]) -> Need:
+def need_of_snapshot(
+    live: LiveTree, holders: Set[str], need: CopyNeed, fleet: StorageNodes, near: Iterable[str]
+) -> CopyNeed:
     """Prefers one of the nodes that are `near`, or else one that depends only on the job."""
     need = need._replace(preferred=frozenset(near), barred=need.barred.union(filter(None, [live.host])))
     targets = sorted(assess(holders, need, fleet).targets)
     return need._replace(preferred=frozenset([targets[(live.seq + live.rank) % len(targets)]])) if targets else need
 
 
-def holders_across_sites(live: LiveTree, holders: Set[str], fleet: Fleet) -> Set[str]:
+def holders_across_sites(live: LiveTree, holders: Set[str], fleet: StorageNodes) -> Set[str]:
     """The nodes whose sites must differ for this tree to outlast the loss of a site.
 
     A job at one site needs its snapshot only if that site is lost, so its host stands for a copy there. A gang at
@@ -50,7 +52,7 @@ class SnapshotCrossings:
         self.queue, self._record, self._holders = queue, record, holders
         self._by_job: Mapping[str, SiteCopies] = {}
 
-    def plan(self, live: Mapping[str, LiveTree], fleet: Fleet, *, has_sites: bool) -> None:
+    def plan(self, live: Mapping[str, LiveTree], fleet: StorageNodes, *, has_sites: bool) -> None:
         """Starts the copies, and records in `FileHolders` which snapshots the queue must keep."""
 
         def has_arrived(root: str) -> bool:
@@ -95,7 +97,7 @@ class SnapshotCrossings:
         }
 
 
-def _elsewhere(live: LiveTree, holders: Set[str], fleet: Fleet) -> Need:
+def _elsewhere(live: LiveTree, holders: Set[str], fleet: StorageNodes) -> CopyNeed:
     """An old snapshot may have a single copy, and still needs no second one at that site, nor on its host."""
     sites = {fleet.nodes[node].site for node in holders if node in fleet.nodes and fleet.nodes[node].risk < POOL}
     here = (name for name, node in fleet.nodes.items() if node.site in sites or name == live.hosts.get(live.rank))

@@ -31,7 +31,7 @@ from coordination.responses import says
 from coordination.wording import few
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.filestore.backup.archive import Archive, BadObject, Manifest, NotOwner
+from p2p.filestore.backup.archive import BackupArchive, BackupManifest, BadObject, NotOwner
 from p2p.filestore.backup.bucket import BucketError
 from p2p.filestore.backup.prune import HOUR, expired, prune
 from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
@@ -67,7 +67,7 @@ class ArchiveLoop(Loop):
 
     def __init__(
         self,
-        archive: Archive,
+        archive: BackupArchive,
         settings: ArchiveSettings,
         files: NodeFiles,
         dispatcher: Dispatcher,
@@ -89,7 +89,7 @@ class ArchiveLoop(Loop):
     def _reset(self) -> None:
         self._ended_at = float("-inf")  # monotonic time of the last round's end
         self._started_at = float("inf")  # monotonic time of the current round's start
-        self._newest: Manifest | None = None
+        self._newest: BackupManifest | None = None
         self._current_at: float | None = None  # when the archive last had everything, in unix seconds
         self._error, self._failures, self._prune_error = "", 0, ""
         self._prune_after = float("-inf")
@@ -183,7 +183,7 @@ class ArchiveLoop(Loop):
         await in_thread(archive.claim, cluster)
         copy = await asyncio.to_thread(copy_queue, self._state, folder)
         trees, missing = await in_thread(self._upload, copy, links)
-        manifest = Manifest(cluster, copy.applied, copy.taken_at, copy.files.tree.root, sorted(missing))
+        manifest = BackupManifest(cluster, copy.applied, copy.taken_at, copy.files.tree.root, sorted(missing))
         await in_thread(archive.publish, manifest)
         # A tree that must be on every node is not offered for eviction.
         pinned = {root for root in copy.everywhere if holders.ever_had(root)}

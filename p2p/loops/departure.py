@@ -38,7 +38,7 @@ COPY_SHARE = 1 / 4  # the part of a notice period that is reserved for copying w
 TRANSFER_SECONDS = 15.0  # how long overloaded machines may take to work with a new leader
 
 
-class NodeInfo(Protocol):
+class DepartingNode(Protocol):
     leaving: bool
 
     @property
@@ -49,7 +49,9 @@ class NodeInfo(Protocol):
 class DepartureLoop(Loop):
     name = "DepartureLoop"
 
-    def __init__(self, node: str, info: NodeInfo, cluster: Cluster, leader: DispatcherClient, files: NodeFiles) -> None:
+    def __init__(
+        self, node: str, info: DepartingNode, cluster: Cluster, leader: DispatcherClient, files: NodeFiles
+    ) -> None:
         super().__init__(IDLE_SECONDS)
         self._node, self._info, self._cluster, self._leader = node, info, cluster, leader
         self._files = files

@@ -29,7 +29,7 @@ from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.files.reports import MissingFiles, all_missing
 from coordination.leader.monitoring.snapshot_warnings import unprotected
-from coordination.reads.files.names import Version
+from coordination.reads.files.names import NameVersion
 from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.scheduling.space import shortage
 from coordination.wording import few
@@ -56,7 +56,7 @@ REMEDIES = {  # by kind of owner, the most important first
 
 
 class Short(NamedTuple):
-    version: Version
+    version: NameVersion
     has: int
     wanted: int
 
@@ -206,10 +206,10 @@ class FileAlertsLoop(Loop):
         self._short_since = {key: self._short_since.get(key, first) for key in keys}
         return [one for one, key in zip(found, keys, strict=True) if now - self._short_since[key] >= PATIENCE_SECONDS]
 
-    async def _versions(self, after: tuple[str, int]) -> list[Version]:
+    async def _versions(self, after: tuple[str, int]) -> list[NameVersion]:
         return await self._dispatcher.ask(lambda reader: reader.files.all_versions(after, PAGE))
 
-    def _too_few(self, versions: list[Version]) -> Iterator[Short]:
+    def _too_few(self, versions: list[NameVersion]) -> Iterator[Short]:
         alive, usual = self._alive(), self._files.settings.copies
         for version in versions:
             wanted = len(alive) if version.copies < 0 else min(version.copies or usual, len(alive))

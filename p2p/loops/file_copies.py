@@ -26,13 +26,13 @@ from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
 from coordination.leader.survey_scope import SurveyScope
 from coordination.reads.files.live_snapshots import LiveTree
-from coordination.scheduling.copies import LOST_AFTER, CopyNode, Fleet, Gap, Need, gaps_of, need_of
+from coordination.scheduling.copies import LOST_AFTER, CopyNeed, CopyNode, Gap, StorageNodes, gaps_of, need_of
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.state_durations import is_leaving
-from p2p.filestore.copying.queue import CopyQueue, Limits
+from p2p.filestore.copying.queue import CopyLimits, CopyQueue
 from p2p.filestore.copying.targets import copy_node
 from p2p.filestore.fetching import slowness
 from p2p.filestore.node_files import NodeFiles
@@ -49,12 +49,12 @@ TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many
 # make the surveys slow and rare, and so delay the repairs.
 MOST_SPREADING = 2_000
 SPREADING_TREES_TIMES_NODES = 50_000
-URGENT = Limits(in_all=32, per_target=8, per_holder=2, retry_seconds=10.0)  # for the gaps up to `Gap.LASTING`
-SPREADING = Limits(in_all=12, per_target=4, per_holder=1, retry_seconds=30.0)  # for other sites and machines
-CROSSING = Limits(in_all=16, per_target=2, per_holder=1, retry_seconds=30.0)  # for snapshots on their way to a site
+URGENT = CopyLimits(in_all=32, per_target=8, per_holder=2, retry_seconds=10.0)  # for the gaps up to `Gap.LASTING`
+SPREADING = CopyLimits(in_all=12, per_target=4, per_holder=1, retry_seconds=30.0)  # for other sites and machines
+CROSSING = CopyLimits(in_all=16, per_target=2, per_holder=1, retry_seconds=30.0)  # for snapshots on their way to a site
 
 
-class Nodes(NamedTuple):
+class NodesForCopies(NamedTuple):
     """The members, grouped by how their copies count."""
 
     counted: Mapping[str, CopyNode]  # includes nodes that went away recently and may be restarting
@@ -69,9 +69,9 @@ class Nodes(NamedTuple):
 class _Survey:
     is_full: bool
     unsettled: set[str] = field(default_factory=set)  # the trees that the next survey examines again
-    gaps: dict[tuple[frozenset[str], Need], tuple[Gap, ...]] = field(default_factory=dict)  # most trees share a few
-    urgent: dict[str, Need] = field(default_factory=dict)  # by root
-    spreading: dict[str, Need] = field(default_factory=dict)
+    gaps: dict[tuple[frozenset[str], CopyNeed], tuple[Gap, ...]] = field(default_factory=dict)  # most trees share a few
+    urgent: dict[str, CopyNeed] = field(default_factory=dict)  # by root
+    spreading: dict[str, CopyNeed] = field(default_factory=dict)
     missing: dict[str, Absence] = field(default_factory=dict)
     may_be_new: set[str] = field(default_factory=set)
     surplus: dict[str, int] = field(default_factory=dict)
@@ -79,7 +79,7 @@ class _Survey:
     short: set[str] = field(default_factory=set)
     in_one_place: set[str] = field(default_factory=set)
 
-    def note_gap(self, root: str, need: Need, gap: Gap) -> None:
+    def note_gap(self, root: str, need: CopyNeed, gap: Gap) -> None:
         if gap <= Gap.VOTERS:
             self.short.add(root)
         if gap <= Gap.LASTING:
@@ -110,7 +110,7 @@ class FileCopiesLoop(Loop):
     def _reset(self) -> None:
         """Discards the state of an earlier term."""
         self._holders: FileHolders = self._dispatcher.files
-        self._nodes = Nodes({}, set(), set(), set(), set(), set())
+        self._nodes = NodesForCopies({}, set(), set(), set(), set(), set())
         self._repairs = repairs = Repairs(self._files, self._node, self._holders, self._counted, self.stats)
         self._snapshot_repairs = Repairs(self._files, self._node, self._holders, self._holders_across_sites, self.stats)
         self._urgent = CopyQueue(repairs, URGENT, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
@@ -122,7 +122,7 @@ class FileCopiesLoop(Loop):
         self._live: Mapping[str, LiveTree] = {}
         self._turns_to_skip = 0
         self._scope = SurveyScope(self._dispatcher)
-        self._surveyed_nodes: Nodes | None = None  # as of the last survey, unless that was interrupted
+        self._surveyed_nodes: NodesForCopies | None = None  # as of the last survey, unless that was interrupted
         self._unsettled: Set[str] = frozenset()
 
     async def clean_up(self) -> None:
@@ -147,8 +147,9 @@ class FileCopiesLoop(Loop):
         if self._turns_to_skip < 0 or self._nodes != self._surveyed_nodes:
             await self._survey()
 
-    def _fleet(self) -> Fleet:
-        """The `Nodes`, with what changes too often to cause a full survey: their free space and their links."""
+    def _fleet(self) -> StorageNodes:
+        """The `NodesForCopies`, with what changes too often to cause a full survey: their free space and their
+        links."""
         targets, free_bytes = self._nodes.targets, self._holders.free_bytes
         slow = slowness.slow_receivers(self._cluster.network, targets)
         nodes = {
@@ -159,7 +160,7 @@ class FileCopiesLoop(Loop):
         }
         now = time.time()
         leaving = {str(member.node): copy_node(member, now) for member in self._cluster.members() if is_leaving(member)}
-        return Fleet(nodes | leaving, self._nodes.voters)
+        return StorageNodes(nodes | leaving, self._nodes.voters)
 
     async def _awaits_reports(self) -> bool:
         """Whether a long first survey should wait for live nodes. It would have to be repeated after each report."""
@@ -168,7 +169,7 @@ class FileCopiesLoop(Loop):
         _, has_more = await self._dispatcher.ask(lambda reader: reader.files.wanted_page("", TREES_PER_TURN))
         return bool(has_more)
 
-    def _look_at_nodes(self) -> Nodes:
+    def _look_at_nodes(self) -> NodesForCopies:
         """Also records in `FileHolders` which nodes are dead, forgotten or safe."""
         untrusted = self._dispatcher.untrusted_nodes()
         members = {str(m.node): m for m in self._cluster.members() if m.node not in untrusted and not is_marked(m)}
@@ -198,7 +199,9 @@ class FileCopiesLoop(Loop):
         self._holders.safe = {node: counted[node] for node in alive - draining}
         self._holders.has_second_copies = min(self._files.settings.copies, len(alive)) > 1
         given_up = {node for node, seconds in away_for.items() if seconds >= LOST_AFTER * patience}
-        return Nodes(counted, (alive - draining) & reported, unheard, set(away_for), given_up, self._cluster.voting())
+        return NodesForCopies(
+            counted, (alive - draining) & reported, unheard, set(away_for), given_up, self._cluster.voting()
+        )
 
     # -- the survey --------------------------------------------------------------------------------------------------
 
@@ -274,7 +277,7 @@ class FileCopiesLoop(Loop):
         """Otherwise the tree waits in `in_one_place`, of which each survey examines a part."""
         return len(survey.spreading) < self._most_spreading or bool(self._spreading.coming(root))
 
-    def _look_at_absent(self, root: str, need: Need, survey: _Survey, *, is_due: bool) -> None:
+    def _look_at_absent(self, root: str, need: CopyNeed, survey: _Survey, *, is_due: bool) -> None:
         """A host that has given its snapshot up misses it only if another node should have it."""
         host = live.host if (live := self._live.get(root)) else None
         if host and host in self._nodes.targets and Gap.COPIES not in gaps_of([host], need, self._repairs.fleet):

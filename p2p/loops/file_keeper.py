@@ -1,4 +1,4 @@
-"""Deletes this node's unneeded files and fetches corrupt ones again. `Keeper` does the work."""
+"""Deletes this node's unneeded files and fetches corrupt ones again. `SpaceKeeper` does the work."""
 
 from __future__ import annotations
 

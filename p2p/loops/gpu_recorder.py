@@ -17,7 +17,7 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
 from p2p.worker.gpu.devices import Reading
-from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
+from p2p.worker.gpu.record import HOUR_MS, GpuHourUse, GpuUseLog
 
 INTERVAL_SECONDS = 10.0
 WATCHED_MS = 60_000  # a longer gap between iterations counts as unobserved
@@ -32,7 +32,7 @@ class GpuRecorderLoop(Loop):
 
     def __init__(
         self,
-        record: GpuRecord,
+        record: GpuUseLog,
         allocations: Allocations,
         gpus: Callable[[], Reading],
         *,
@@ -43,7 +43,7 @@ class GpuRecorderLoop(Loop):
         self._until: dict[Held, int] = {}  # how far each running attempt has been recorded
         self._began_ms = self._turned_ms = now_ms()
         self._tidied_ms = 0
-        self._unsaved: list[Piece] = []
+        self._unsaved: list[GpuHourUse] = []
 
     async def turn(self) -> None:
         allocations, reading, now = self._allocations, self._gpus(), self._now_ms()
@@ -67,17 +67,19 @@ class GpuRecorderLoop(Loop):
             self._record.close()  # the next use reopens the database, or recreates it if it is corrupt
             self._failed(error)
 
-    def _present(self, reading: Reading, now: int) -> Iterator[Piece]:
+    def _present(self, reading: Reading, now: int) -> Iterator[GpuHourUse]:
         if not 0 < now - self._turned_ms <= WATCHED_MS:
             return
         for place, gpu in enumerate(reading.gpus):
             index = gpu.index if gpu.index is not None else place
-            there = Piece(0, gpu.uuid, "", self._began_ms // 1000, index, "", "", "", "", self._turned_ms, now, 0, 0, 0)
+            there = GpuHourUse(
+                0, gpu.uuid, "", self._began_ms // 1000, index, "", "", "", "", self._turned_ms, now, 0, 0, 0
+            )
             yield from by_hour(there, share=1.0, use=None)
 
     def _held(
         self, jobs: Iterable[LocalJob], grants: Sequence[GpuGrant], reading: Reading, now: int, until: dict[Held, int]
-    ) -> Iterator[Piece]:
+    ) -> Iterator[GpuHourUse]:
         """Yields the GPU use since the last iteration, and notes in `until` how far each attempt is recorded."""
         owner, granted = ownership(grants), {grant.key: grant for grant in grants}
         places = {gpu.uuid: place if gpu.index is None else gpu.index for place, gpu in enumerate(reading.gpus)}
@@ -94,7 +96,7 @@ class GpuRecorderLoop(Loop):
                 grant = granted.get(job.key)
                 watched = grant is not None and end - since <= WATCHED_MS
                 use = utilization(grant._replace(gpus=(gpu,)), reading, owner) if grant and watched else None
-                piece = Piece(
+                piece = GpuHourUse(
                     0, gpu, job.id, job.attempt, places.get(gpu, 0), name, spec.kind or "",
                     spec.group or "", spec.user or "", since, end, 0, 0, 0,
                 )  # fmt: skip
@@ -105,7 +107,7 @@ class GpuRecorderLoop(Loop):
         return self._record.known_until(job.id, job.attempt, gpu) if job.gpu_use.given_ms is None else None
 
 
-def by_hour(piece: Piece, *, share: float, use: float | None) -> Iterator[Piece]:
+def by_hour(piece: GpuHourUse, *, share: float, use: float | None) -> Iterator[GpuHourUse]:
     """Splits `piece` at each full hour. `share` is the fraction of the GPU that was granted, and `use` the utilization
     of the whole GPU in percent, or None if unknown."""
     at = piece.began

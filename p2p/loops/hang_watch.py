@@ -23,10 +23,10 @@ from p2p.system.tasks import cancel_all, in_thread, spawn
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs import probes, samples
-from p2p.worker.hangs.activity import Activity
-from p2p.worker.hangs.inquiry import LEAST_SECONDS, Inquiry, Rhythm
-from p2p.worker.hangs.output import Output, point_of
-from p2p.worker.hangs.verdict import Finding
+from p2p.worker.hangs.activity import ProcessActivity
+from p2p.worker.hangs.inquiry import LEAST_SECONDS, Inquiry, ProgressRhythm
+from p2p.worker.hangs.output import OutputProgress, point_of
+from p2p.worker.hangs.verdict import HangEvidence
 from p2p.worker.inspection.processes import members
 from p2p.worker.leader_errors import NO_ANSWER
 
@@ -39,7 +39,7 @@ MOST_PROBES = 4  # at a time
 @dataclass(slots=True)
 class _Attempt:
     job: LocalJob
-    output: Output
+    output: OutputProgress
     inquiry: Inquiry
     point: str = ""  # as of its last probe
     own_progress_at: float = -math.inf
@@ -92,7 +92,11 @@ class HangWatchLoop(Loop):
         now, known = time.monotonic(), self._attempts
         self._attempts = {
             key: known.get(key)
-            or _Attempt(job, Output(job.folder), Inquiry(Rhythm(now, self._least_seconds), is_gang=job.nodes > 1))
+            or _Attempt(
+                job,
+                OutputProgress(job.folder),
+                Inquiry(ProgressRhythm(now, self._least_seconds), is_gang=job.nodes > 1),
+            )
             for key, job in self._worker.allocations.jobs.items()
             if job.pid is not None and not job.ended
             if not (job.spec.service or job.spec.interactive)
@@ -108,7 +112,7 @@ class HangWatchLoop(Loop):
         roots = {attempt.job.pid: attempt.job.key for attempt in attempts if attempt.job.pid is not None}
         gpus = {attempt.job.key: samples.gpus_of(attempt.job.gpu_grant, self._gpus()) for attempt in attempts}
 
-        def take() -> list[samples.Sample]:
+        def take() -> list[samples.JobSample]:
             found = members(roots, self._worker.runner.runner_pid)
             return [samples.take((stat for stat, owner in found if owner == key), gpus[key]) for key in gpus]
 
@@ -122,7 +126,7 @@ class HangWatchLoop(Loop):
         if is_free and (activity := attempt.inquiry.due_probe(time.monotonic())) is not None:
             attempt.probing = spawn(self._probing, self._probe(attempt, activity), name=f"probe-of-{attempt.job.id}")
 
-    async def _probe(self, attempt: _Attempt, activity: Activity) -> None:
+    async def _probe(self, attempt: _Attempt, activity: ProcessActivity) -> None:
         self.stats["probes"] += 1
         began_at = time.monotonic()
         try:
@@ -177,9 +181,9 @@ def _was_paused(job: LocalJob, since: float) -> bool:
     return job.pausing.locked() or job.paused_at >= since
 
 
-def _report_of(attempt: _Attempt, finding: Finding | None, now: float) -> HangReport:
+def _report_of(attempt: _Attempt, finding: HangEvidence | None, now: float) -> HangReport:
     job, rhythm = attempt.job, attempt.inquiry.rhythm
-    evidence, doubt, in_collective = finding or Finding("", "")
+    evidence, doubt, in_collective = finding or HangEvidence("", "")
     return HangReport(
         job.id,
         job.attempt,

@@ -13,7 +13,7 @@ from p2p.loops.base import Loop
 from p2p.system import disk_space
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.machine import cgroups
-from p2p.worker.machine.usage_history import INTERVAL_SECONDS, GpuUse, Sample, UsageHistory
+from p2p.worker.machine.usage_history import INTERVAL_SECONDS, GpuUsageSample, UsageHistory, UsageSample
 
 MIB = 1 << 20
 
@@ -37,10 +37,13 @@ class NodeHistoryLoop(Loop):
         self._busy: tuple[float, float] | None = None  # (busy, total) CPU seconds at the last iteration
 
     async def turn(self) -> None:
-        gpus = {gpu.uuid: GpuUse(gpu.model, gpu.memory_mb, gpu.utilization, gpu.used_mb) for gpu in self._gpus().gpus}
+        gpus = {
+            gpu.uuid: GpuUsageSample(gpu.model, gpu.memory_mb, gpu.utilization, gpu.used_mb)
+            for gpu in self._gpus().gpus
+        }
         self._history.add(await asyncio.to_thread(self._measure, self._running_jobs(), gpus))
 
-    def _measure(self, running_jobs: int, gpus: dict[str, GpuUse]) -> Sample:
+    def _measure(self, running_jobs: int, gpus: dict[str, GpuUsageSample]) -> UsageSample:
         try:
             disk = disk_space.usage(self._data_dir).free // MIB
         except OSError:
@@ -50,7 +53,7 @@ class NodeHistoryLoop(Loop):
         group = cgroups.memory()
         if group is not None and group.limit_bytes < total:
             total, used = group
-        return Sample(time.time(), self._cpu_percent(), total // MIB, used // MIB, disk, running_jobs, gpus)
+        return UsageSample(time.time(), self._cpu_percent(), total // MIB, used // MIB, disk, running_jobs, gpus)
 
     def _cpu_percent(self) -> float | None:
         """CPU utilization since the last iteration, or None on the first."""

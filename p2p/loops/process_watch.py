@@ -25,7 +25,7 @@ from p2p.worker.gpu.devices import Reading
 from p2p.worker.hangs import output
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.inspection.final_stacks import FinalStacks
-from p2p.worker.inspection.processes import LEAST_CPU_SHARE, Idle, Process, Sample
+from p2p.worker.inspection.processes import LEAST_CPU_SHARE, Idle, InspectedProcess, ProcessSample
 
 T = TypeVar("T")
 
@@ -47,7 +47,7 @@ class Remembered(NamedTuple):
 
 
 class JobView(NamedTuple):
-    processes: list[Process]
+    processes: list[InspectedProcess]
     left_out: int  # processes that are not described
     gpus: int
     gpu_percent: float | None  # of its busiest GPU; None if it has none or the value is unknown
@@ -146,7 +146,7 @@ class ProcessWatchLoop(Loop):
     def _members(self, roots: dict[int, Key]) -> list[tuple[Stat, Key]]:
         return job_processes.members(roots, self._worker.runner.runner_pid)
 
-    def _sample(self, roots: dict[int, Key]) -> dict[int, Sample]:
+    def _sample(self, roots: dict[int, Key]) -> dict[int, ProcessSample]:
         stats = [stat for stat, _ in self._members(roots)]
         self._remember(stats, whole=False)
         return {stat.pid: job_processes.sample_of(stat) for stat in stats}
@@ -176,8 +176,8 @@ class ProcessWatchLoop(Loop):
         return known._replace(cpu_seconds=stat.cpu_seconds, seen_at=now, ended=not stat.alive)
 
     def _describe(
-        self, samples: dict[int, Sample], before: dict[int, Sample], reading: Reading
-    ) -> tuple[list[Process], int]:
+        self, samples: dict[int, ProcessSample], before: dict[int, ProcessSample], reading: Reading
+    ) -> tuple[list[InspectedProcess], int]:
         holders = [holder for gpu in reading.gpus for holder in gpu.holders]
         now, found = self._clock(), []
         for stat, depth in job_processes.as_tree({pid: sample.stat for pid, sample in samples.items()}):

@@ -36,7 +36,7 @@ class UnexpectedResponse(Exception):
     """The response does not match the provider's documentation."""
 
 
-class Provider(ABC):
+class SpotNoticeSource(ABC):
     """One cloud's metadata service. `usual_seconds` is the notice that it gives if the response has no usable time."""
 
     default_endpoint: ClassVar[str] = LINK_LOCAL
@@ -68,7 +68,7 @@ class Provider(ABC):
         return self.usual_seconds
 
 
-class Aws(Provider):
+class Aws(SpotNoticeSource):
     """Uses a session token (IMDSv2), which every instance accepts and many require."""
 
     usual_seconds = 120.0
@@ -90,7 +90,7 @@ class Aws(Provider):
         return self._until(notice.get("time"), datetime.fromisoformat)
 
 
-class Gcp(Provider):
+class Gcp(SpotNoticeSource):
     """The notice has no time: the machine gets up to 30 s."""
 
     default_endpoint = "http://metadata.google.internal"
@@ -103,7 +103,7 @@ class Gcp(Provider):
         return self.usual_seconds if body == "TRUE" else None
 
 
-class Azure(Provider):
+class Azure(SpotNoticeSource):
     """A machine also receives the events of others in its scale set. Reboots and freezes are not notices."""
 
     _name: str | None = None
@@ -122,7 +122,7 @@ class Azure(Provider):
         return min(times, default=None)
 
 
-PROVIDERS: dict[str, type[Provider]] = {"aws": Aws, "gcp": Gcp, "azure": Azure}
+PROVIDERS: dict[str, type[SpotNoticeSource]] = {"aws": Aws, "gcp": Gcp, "azure": Azure}
 
 
 class SpotNoticeLoop(Loop):

@@ -12,7 +12,7 @@ from coordination.alerts import AlertBook
 from coordination.wording import clock
 from p2p.access import sealed_tokens
 from p2p.access.cluster_token import KIND, NAME, ClusterToken
-from p2p.access.records import AccessRecords, Copy
+from p2p.access.records import AccessRecords, AccessRecordsCopy
 from p2p.access.rotation import Rotation
 from p2p.access.token_delivery import FETCH_PATH, REQUEST_SECONDS
 from p2p.cluster.cluster import Cluster
@@ -72,7 +72,7 @@ class TokenWatchLoop(Loop):
         except (PeerUnreachable, PeerRefused):
             return False
         # The records come first: the node must know who was removed meanwhile before it sends the new token to anyone.
-        await self._access.take(Copy(**response["access"]))
+        await self._access.take(AccessRecordsCopy(**response["access"]))
         await sealed_tokens.remember(self._token, self._cluster.settings.data_dir, response["token"])
         self._token.follow(self._access.get(KIND, NAME))
         log.info("the cluster token was rotated; got the new one from %s", address)

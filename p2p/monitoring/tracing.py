@@ -50,7 +50,7 @@ _SAMPLED, _SCOPE = TraceFlags(TraceFlags.SAMPLED), InstrumentationScope("p2p_orc
 Records = Callable[[Sequence[str]], list[JobRecord]]
 
 
-class Tracer:
+class TraceExporter:
     """Exports on its own thread while `leads` is true. `records` reads jobs by id, and may block."""
 
     def __init__(
@@ -145,7 +145,7 @@ class Tracer:
             self._failing = True
             log.warning("traces do not reach %s: %s; they are dropped without further warnings", self._host, why)
 
-    def _to_otel(self, trace_id: str, span: trace.Span) -> ReadableSpan:
+    def _to_otel(self, trace_id: str, span: trace.TraceSpan) -> ReadableSpan:
         def at(id: str) -> SpanContext:
             return SpanContext(int(trace_id, 16), int(id, 16), is_remote=False, trace_flags=_SAMPLED)
 

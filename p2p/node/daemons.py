@@ -12,7 +12,7 @@ from coordination.operations import Operations
 from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
-from p2p.filestore.backup.archive import Archive
+from p2p.filestore.backup.archive import BackupArchive
 from p2p.loops.access import AccessSyncLoop, LockOutLoop
 from p2p.loops.archive import ArchiveLoop, LeaderCheck
 from p2p.loops.audit_log import AuditLogLoop
@@ -162,7 +162,7 @@ def _add_file_loops(node: NodeParts) -> None:
     node.add_daemon(DaemonType.FILE_ALERTS, FileAlertsLoop(files, dispatcher, node.alerts, node=name, expiry=expiry))
 
 
-def _add_archive(node: NodeParts, archive: Archive) -> None:
+def _add_archive(node: NodeParts, archive: BackupArchive) -> None:
     loop = ArchiveLoop(
         archive,
         node.settings.archive,

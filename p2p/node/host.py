@@ -12,7 +12,7 @@ from typing import TypeVar
 from coordination.queue.commands import PAUSED_FILE_REPORTS
 from p2p.access import untrusted
 from p2p.cluster.releases import voters_below
-from p2p.filestore.backup.archive import Archive
+from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.freeing.job_use import NO_JOBS
 from p2p.filestore.node_files import NodeFiles
@@ -26,7 +26,7 @@ from p2p.node.shutdown import ShutdownRequested
 from p2p.raft.storage import lock
 from p2p.raft.storage.room import is_full
 from p2p.system import disk_space
-from p2p.system.job_user import Unusable
+from p2p.system.job_user import UnusableJobUser
 from p2p.system.locks import CannotLock
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.launch import job_site
@@ -61,7 +61,7 @@ async def open_files(node: NodeParts) -> None:
     settings, host = node.settings, node.settings.host_here
     try:
         node.job_site = await asyncio.to_thread(job_site.prepare, settings)
-    except Unusable as error:
+    except UnusableJobUser as error:
         raise StartError(f"work.job_user is {settings.work.job_user}, but {error}") from None
     except OSError as error:
         if is_full(error):
@@ -80,7 +80,7 @@ async def open_files(node: NodeParts) -> None:
         tls=node.tls.client if node.tls else None,
         untrusted_nodes=lambda: node.access.all(untrusted.KIND),
         is_untrusted=settings.untrusted,
-        archive=None if archive_url is None else Archive(open_bucket(archive_url, must_exist=True)),
+        archive=None if archive_url is None else BackupArchive(open_bucket(archive_url, must_exist=True)),
         jobs=jobs if settings.worker else NO_JOBS,
         packages=jobs.package_caches(settings.data_dir) if settings.worker else None,
         reserve_bytes=settings.queue.min_free_disk_mb << 20,

@@ -41,7 +41,7 @@ from p2p.loops.departure import DepartureLoop
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.monitoring.drift.watch import DriftWatch
 from p2p.monitoring.history.recorder import FleetHistoryLoop
-from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.parts import MeasuredParts
 from p2p.monitoring.status.node_info import Hardware, NodeInfo
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.node.leadership_change import LeadershipChange
@@ -52,7 +52,7 @@ from p2p.startup.respawn import is_keeper
 from p2p.system.tls import Tls
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.inputs.remote import RemoteInputs
-from p2p.worker.gpu.record import GpuRecord
+from p2p.worker.gpu.record import GpuUseLog
 from p2p.worker.launch.job_site import JobSite
 from p2p.worker.machine.usage_history import UsageHistory
 
@@ -76,7 +76,7 @@ class NodeParts:
     event_log: EventLog  # reporting
     notifier: AlertNotifier
     status: NodeStatus
-    metrics: Parts
+    metrics: MeasuredParts
     tls: Tls | None = None  # consensus
     peers: PeerClient
     journal: DiskLog
@@ -125,7 +125,7 @@ class NodeParts:
         )
         self.gpus_sampled = asyncio.Event()
         self.history = UsageHistory()
-        self.gpu_record = GpuRecord(settings.data_dir / "gpus.db")
+        self.gpu_record = GpuUseLog(settings.data_dir / "gpus.db")
 
     @property
     def url(self) -> str:

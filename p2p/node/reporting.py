@@ -11,7 +11,7 @@ from coordination.jobs.records import JobRecord
 from p2p.access import untrusted
 from p2p.monitoring.alerting import alert_watch
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
-from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.parts import MeasuredParts
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.node.parts import NodeParts, StartError, log, version
 
@@ -71,7 +71,7 @@ def start_tracing(node: NodeParts) -> dict[str, int] | None:
     if tracing.otlp_endpoint is None:
         return None
     try:
-        from p2p.monitoring.tracing import Tracer
+        from p2p.monitoring.tracing import TraceExporter
     except ImportError:
         install = "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
         if tracing.otlp_endpoint == os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
@@ -85,7 +85,9 @@ def start_tracing(node: NodeParts) -> dict[str, int] | None:
     def records(jobs: Sequence[str]) -> list[JobRecord]:
         return node.read(lambda reader: [record for job in jobs if (record := reader.job(job)) is not None]).result()
 
-    tracer = Tracer(tracing, node.settings.node_id, version(), leads=lambda: node.dispatcher.leads, records=records)
+    tracer = TraceExporter(
+        tracing, node.settings.node_id, version(), leads=lambda: node.dispatcher.leads, records=records
+    )
     node.on_stop.append(lambda: asyncio.to_thread(tracer.stop))
     node.bus.subscribe(tracer.on_events, joined=True)
     tracer.start()
@@ -93,7 +95,7 @@ def start_tracing(node: NodeParts) -> dict[str, int] | None:
 
 
 def start_metrics(node: NodeParts) -> None:
-    node.metrics = Parts(
+    node.metrics = MeasuredParts(
         node=node.status,
         read=node.read,
         store=node.journal,

@@ -22,7 +22,7 @@ from p2p.loops.archive import ArchiveLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
 from p2p.monitoring.history.recorder import FleetHistoryLoop
-from p2p.monitoring.history.troubles import Troubles
+from p2p.monitoring.history.troubles import CurrentTroubles
 from p2p.monitoring.prometheus.exposition import Exposition
 from p2p.node import worker
 from p2p.node.feature import NodeFeature
@@ -105,7 +105,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
 
 def _add_fleet_history(node: NodeParts, context: Context) -> None:
     name = node.settings.node_id
-    troubles = Troubles(
+    troubles = CurrentTroubles(
         node.dispatcher,
         node.alerts,
         name,
@@ -161,7 +161,9 @@ def serve_in_process(node: NodeParts) -> None:
     node.on_stop.append(lambda: live.set_live(None))
 
 
-def backend_for(node: NodeParts, loop: asyncio.AbstractEventLoop | None, operation: str) -> live.Backend | None:
+def backend_for(
+    node: NodeParts, loop: asyncio.AbstractEventLoop | None, operation: str
+) -> live.OperationBackend | None:
     """Returns the backend for an operation, or None if this node executes it. Thread-safe. Raises Refused (503)."""
     if operation in live.NODE_OPERATIONS:
         return None

@@ -42,7 +42,7 @@ async def read(node: NodeParts) -> Kinds:
 def _is_applied_here(data_dir: Path) -> bool:
     """Every node has the access records, but a voter's queue can be newer. Blocks."""
     with suppress(OSError, ValueError, TypeError):
-        if _has_definition(records.Copy(**json.loads((data_dir / records.FILE).read_bytes()))):
+        if _has_definition(records.AccessRecordsCopy(**json.loads((data_dir / records.FILE).read_bytes()))):
             return True
     with suppress(OSError, apsw.Error), closing(QueueReader(str(state_path(data_dir)))) as reader:
         return bool(stored_definition(reader))
@@ -55,7 +55,7 @@ async def _is_applied_there(node: NodeParts) -> bool:
     async def has_definition(address: str) -> bool:
         with suppress(PeerUnreachable, PeerRefused, TypeError):
             response = await node.peers.call("GET", address, "/peer/access?own=1", seconds=REQUEST_SECONDS)
-            return _has_definition(records.Copy(**response))
+            return _has_definition(records.AccessRecordsCopy(**response))
         return False
 
     book = await asyncio.to_thread(AddressBook, node.settings.data_dir / "members.json")
@@ -63,5 +63,5 @@ async def _is_applied_there(node: NodeParts) -> bool:
     return any(await asyncio.gather(*map(has_definition, {*node.settings.peers, *members[:ASKED_MEMBERS]})))
 
 
-def _has_definition(copy: records.Copy) -> bool:
+def _has_definition(copy: records.AccessRecordsCopy) -> bool:
     return bool(copy.records.get(KIND_NAMES))

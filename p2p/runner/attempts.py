@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any
 
-from p2p.runner.confinement.link import Link
+from p2p.runner.confinement.link import DoorLink
 from p2p.runner.containers.record import Record
 from p2p.runner.linux.groups import Group
 from p2p.runner.logs import LogPair
@@ -60,7 +60,7 @@ _COMMAND_CHARACTERS = 200  # of the command line, kept in the record for display
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Attempt:
+class RunnerAttempt:
     """The state of one attempt. Only the supervisor changes it."""
 
     job: str
@@ -113,7 +113,7 @@ class Attempt:
     logs: LogPair | None = None
     secrets: Sequence[str] = field(default=(), repr=False)  # the values to mask
     masker: Masker | None = None  # until all output is in the logs
-    link: Link | None = None  # if it is confined
+    link: DoorLink | None = None  # if it is confined
     container: str = ""  # its name, until it is removed; `pid` is then that of its keeper
     contained: Record | None = None  # set once the command in the container has started
 
@@ -137,7 +137,7 @@ class Attempt:
             self.ending, self.ending_error = "memory_limit", memory_sentence(self)
 
     @classmethod
-    def from_spec(cls, spec: StartSpec, boot_id: str) -> Attempt:
+    def from_spec(cls, spec: StartSpec, boot_id: str) -> RunnerAttempt:
         return cls(
             job=spec.job,
             attempt=spec.attempt,
@@ -155,7 +155,7 @@ class Attempt:
         )
 
     @classmethod
-    def from_row(cls, row: Sequence[Any]) -> Attempt:
+    def from_row(cls, row: Sequence[Any]) -> RunnerAttempt:
         attempt = cls(**dict(zip(RECORD_COLUMNS, row, strict=True)))
         attempt.durable = attempt.state == EXITED
         return attempt
@@ -197,7 +197,7 @@ class Attempt:
         )
 
 
-def failure_sentence(attempt: Attempt, last_lines: str) -> str | None:
+def failure_sentence(attempt: RunnerAttempt, last_lines: str) -> str | None:
     """The ``error`` shown to users, or None after success."""
     if attempt.ending_error is not None:
         return attempt.ending_error
@@ -215,11 +215,11 @@ def failure_sentence(attempt: Attempt, last_lines: str) -> str | None:
     return f"{error}\n{why}" if why else error
 
 
-def memory_sentence(attempt: Attempt) -> str:
+def memory_sentence(attempt: RunnerAttempt) -> str:
     return f"killed: used more than its memory limit of {attempt.memory_limit_mb} MB"
 
 
-def _status(attempt: Attempt) -> str:
+def _status(attempt: RunnerAttempt) -> str:
     if attempt.signal is None:
         return f"exit code {attempt.exit_code}"
     cause = attempt.killed_by or _MEANINGS.get(attempt.signal, "")

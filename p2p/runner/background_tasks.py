@@ -17,13 +17,13 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from p2p.runner.attempts import Attempt
+from p2p.runner.attempts import RunnerAttempt
 from p2p.runner.linux import process_tree
 from p2p.runner.logs import LEAST_SECONDS
 from p2p.runner.memory import MemoryWatch
 from p2p.runner.orphans import Orphans
 from p2p.runner.protocol import ActivitySample, Key, ProtocolError
-from p2p.runner.session import Session
+from p2p.runner.session import RunnerSession
 from p2p.runner.supervisor import ProcessSupervisor
 
 LOG_TURN_SECONDS = 0.05  # each iteration checks the next batch of attempts
@@ -42,7 +42,7 @@ class BackgroundTasks:
         self._log = log
         self._thread = ThreadPoolExecutor(1, "observer")
         self._log_thread = ThreadPoolExecutor(1, "logs")
-        self._samples: asyncio.Queue[tuple[Session, Any]] = asyncio.Queue(MAX_WAITING_SAMPLES)
+        self._samples: asyncio.Queue[tuple[RunnerSession, Any]] = asyncio.Queue(MAX_WAITING_SAMPLES)
 
     async def restart_after_errors(self, task: Callable[[], Awaitable[None]]) -> None:
         while True:
@@ -74,14 +74,14 @@ class BackgroundTasks:
                 self._supervisor.finish(attempt)
             await asyncio.sleep(ORPHAN_LOOK_SECONDS)
 
-    def find_unrecorded(self, data_directory: Path) -> list[Attempt]:
+    def find_unrecorded(self, data_directory: Path) -> list[RunnerAttempt]:
         """Finds running attempts that have no record. Call this before a client can connect and start one again."""
         found = self._orphans.find_unrecorded(data_directory)
         for attempt in found:
             self._log(f"{attempt.key}: found running without a record")
         return found
 
-    def request_sample(self, session: Session, number: Any) -> None:
+    def request_sample(self, session: RunnerSession, number: Any) -> None:
         try:
             self._samples.put_nowait((session, number))
         except asyncio.QueueFull:
@@ -118,7 +118,7 @@ class BackgroundTasks:
         return await asyncio.get_running_loop().run_in_executor(self._thread, look)
 
 
-def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
+def _cap_for_a_turn(attempts: list[RunnerAttempt], starting: int) -> None:
     """Enforces the log caps for one iteration. Growing and large files are checked more often than the others."""
     quiet = min(max(LOG_LOOK_SECONDS, LOG_LOOK_EACH_SECONDS * (len(attempts) + starting)), LOG_TURN_SECONDS)
     now = time.monotonic()
@@ -133,7 +133,7 @@ def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
         now = time.monotonic()
 
 
-def _sample_activity(attempts: Sequence[Attempt], roots: Mapping[int, Attempt]) -> list[ActivitySample]:
+def _sample_activity(attempts: Sequence[RunnerAttempt], roots: Mapping[int, RunnerAttempt]) -> list[ActivitySample]:
     """Scans /proc once, and omits attempts that finish meanwhile. Blocks. For ``roots``, see
     ``process_tree.members``."""
     cpu_seconds: defaultdict[Key, float] = defaultdict(float)

@@ -240,7 +240,7 @@ class _Link(asyncio.Protocol):
         self.shares_env = self.reads_rows = self.enters = False
         self.takes_signals = self.pauses = False
         self.start_fields: frozenset[str] = frozenset()
-        self.inherited: inherited.Inherited | None = None
+        self.inherited: inherited.InheritedAttributes | None = None
         self.differences: Sequence[str] = ()
         self.shared_env = NOTHING  # as last sent to the runner
         self.lost_reason: str | None = None
@@ -339,7 +339,7 @@ class _Link(asyncio.Protocol):
             self.start_fields, self.enters = start_fields(message), message.get("enters", False)
             self.takes_signals, self.pauses = message.get("signals", False), message.get("pauses", False)
             if "inherited" in message:
-                self.inherited = inherited.Inherited.from_wire(message["inherited"])
+                self.inherited = inherited.InheritedAttributes.from_wire(message["inherited"])
         elif kind == "displaced":
             self.lost_reason = "a newer orchestrator took over the runner"
         elif kind == "error":

@@ -13,17 +13,17 @@ from pathlib import Path
 from typing import Any
 
 from p2p.runner.address import LOG_NAME, PAUSE_SOCKET_NAME, listen_in
-from p2p.runner.attempts import EXITED, Attempt
+from p2p.runner.attempts import EXITED, RunnerAttempt
 from p2p.runner.background_tasks import BackgroundTasks
 from p2p.runner.linux import signals
-from p2p.runner.linux.groups import Groups, Unusable
+from p2p.runner.linux.groups import Groups, UnusableCgroups
 from p2p.runner.linux.kernel_log import KernelLog
 from p2p.runner.logs import StreamCap
 from p2p.runner.orphans import Orphans
 from p2p.runner.protocol import MAX_KNOWN_ATTEMPTS, AttemptReport, Key, StartSpec
-from p2p.runner.recorder import Recorder
-from p2p.runner.session import Session
-from p2p.runner.store import Store
+from p2p.runner.recorder import AttemptRecorder
+from p2p.runner.session import RunnerSession
+from p2p.runner.store import RunnerStore
 from p2p.runner.supervisor import ProcessSupervisor
 from p2p.system.exit_codes import NOT_RUNNABLE
 
@@ -35,13 +35,13 @@ ALONE_SECONDS = 300.0
 STOPPED = "the runner was stopped while this job ran"
 
 
-class Daemon:
-    def __init__(self, directory: Path, store: Store) -> None:
+class RunnerDaemon:
+    def __init__(self, directory: Path, store: RunnerStore) -> None:
         self._directory = directory
         self._own_log = StreamCap(str(directory / LOG_NAME), OWN_LOG_BYTES, holes=False)
         self._store = store
         self._store_thread = ThreadPoolExecutor(1, "store")
-        self._recorder = Recorder(store=store, thread=self._store_thread, listener=self, log=self.log)
+        self._recorder = AttemptRecorder(store=store, thread=self._store_thread, listener=self, log=self.log)
         self._supervisor = ProcessSupervisor(
             changed=self._on_changed,
             log=self.log,
@@ -50,9 +50,9 @@ class Daemon:
             directory=directory,
         )
         self._background = BackgroundTasks(supervisor=self._supervisor, orphans=Orphans(self._load()), log=self.log)
-        self._session: Session | None = None
+        self._session: RunnerSession | None = None
         self._unsent_reports: list[AttemptReport] = []
-        self._untold: list[Attempt] = []  # started, but not yet reported
+        self._untold: list[RunnerAttempt] = []  # started, but not yet reported
         self._ended = asyncio.Event()
         self._ending = False
         self._alone_since = time.monotonic()
@@ -68,7 +68,7 @@ class Daemon:
         for_pauses = listen_in(self._directory, PAUSE_SOCKET_NAME)
         loop.add_reader(for_pauses, supervisor.pauses.admit, for_pauses)
         listener = listen_in(self._directory)
-        server = await loop.create_unix_server(lambda: Session(self), sock=listener)
+        server = await loop.create_unix_server(lambda: RunnerSession(self), sock=listener)
         self.log(f"ready, pid {os.getpid()}, {len(self._supervisor.attempts)} attempts on record")
         ready()
         background = self._background
@@ -99,14 +99,14 @@ class Daemon:
     def _find_groups(self) -> Groups | None:
         try:
             groups = Groups.find(self._directory, self.log)
-        except Unusable as reason:
+        except UnusableCgroups as reason:
             self.log(f"memory limits are enforced by polling, not by cgroups: {reason}")
             return None
         self.log(f"memory limits are enforced by cgroups below {groups.base}")
         return groups
 
-    def _load(self) -> list[Attempt]:
-        attempts = [Attempt.from_row(row) for row in self._store.load()]
+    def _load(self) -> list[RunnerAttempt]:
+        attempts = [RunnerAttempt.from_row(row) for row in self._store.load()]
         self._supervisor.attempts.update((attempt.key, attempt) for attempt in attempts)
         return [attempt for attempt in attempts if attempt.state != EXITED]
 
@@ -141,12 +141,12 @@ class Daemon:
         if self._ending and self._recorder.idle and not self._unfinished():
             self._ended.set()
 
-    def _unfinished(self) -> list[Attempt]:
+    def _unfinished(self) -> list[RunnerAttempt]:
         return [attempt for attempt in self._supervisor.attempts.values() if attempt.state != EXITED]
 
     # -- messages
 
-    def on_hello(self, session: Session) -> list[AttemptReport]:
+    def on_hello(self, session: RunnerSession) -> list[AttemptReport]:
         """A new connection displaces the previous one."""
         if self._session is not None:
             self._session.displace()
@@ -154,7 +154,7 @@ class Daemon:
         self._unsent_reports.clear()
         return [attempt.report() for attempt in self._supervisor.attempts.values()]
 
-    def on_disconnected(self, session: Session) -> None:
+    def on_disconnected(self, session: RunnerSession) -> None:
         if self._session is session:
             self._session = None
             self._alone_since = time.monotonic()
@@ -172,7 +172,7 @@ class Daemon:
             elif len(self._supervisor.attempts) >= MAX_KNOWN_ATTEMPTS:
                 self._refuse(spec.key, f"the runner already holds {MAX_KNOWN_ATTEMPTS} attempts")
             else:
-                attempt = self._supervisor.attempts[spec.key] = Attempt.from_spec(spec, self._supervisor.boot_id)
+                attempt = self._supervisor.attempts[spec.key] = RunnerAttempt.from_spec(spec, self._supervisor.boot_id)
                 intents.append(attempt)
         if intents:
             self._recorder.intend(intents)
@@ -198,7 +198,7 @@ class Daemon:
         if reported:
             self._recorder.ack(reported)
 
-    def on_sample(self, session: Session, number: Any) -> None:
+    def on_sample(self, session: RunnerSession, number: Any) -> None:
         self._background.request_sample(session, number)
 
     def secrets_of(self, key: Key) -> Sequence[str]:
@@ -218,10 +218,10 @@ class Daemon:
 
     # -- after commits (`CommitListener` in recorder.py)
 
-    def on_admitted(self, attempts: list[Attempt]) -> None:
+    def on_admitted(self, attempts: list[RunnerAttempt]) -> None:
         self._supervisor.start(attempts)
 
-    def on_refused(self, attempts: list[Attempt], error: str | None) -> None:
+    def on_refused(self, attempts: list[RunnerAttempt], error: str | None) -> None:
         for attempt in attempts:
             self._supervisor.attempts.pop(attempt.key, None)
             if error is None:
@@ -229,16 +229,16 @@ class Daemon:
             else:
                 self._refuse(attempt.key, error)
 
-    def on_ended(self, attempts: list[Attempt]) -> None:
+    def on_ended(self, attempts: list[RunnerAttempt]) -> None:
         for attempt in attempts:
             self._report(attempt.report())
         if self._ending:
             asyncio.get_running_loop().call_soon(self._end_if_idle)
 
-    def every_attempt(self) -> Iterable[Attempt]:
+    def every_attempt(self) -> Iterable[RunnerAttempt]:
         return self._supervisor.attempts.values()
 
-    def _on_changed(self, attempt: Attempt) -> None:
+    def _on_changed(self, attempt: RunnerAttempt) -> None:
         if attempt.state == EXITED:
             self._recorder.change(attempt)
             return

@@ -27,7 +27,7 @@ class Environment(Mapping[str, str]):
         return len(self.shared.keys() | self.own.keys())
 
 
-class Added(Mapping[str, str]):
+class AddedVariables(Mapping[str, str]):
     """Variables that are not in the shared layer, as NUL-separated ``NAME=value`` entries."""
 
     __slots__ = ("text",)
@@ -64,7 +64,7 @@ def entries(env: Mapping[str, str]) -> list[str]:
 
 
 def as_text(shared: Mapping[str, str], own: Mapping[str, str]) -> str | None:
-    """The text for `Added`, or None if it cannot represent exactly these variables."""
+    """The text for `AddedVariables`, or None if it cannot represent exactly these variables."""
     try:
         text = "\0".join(entries(own))
     except ValueError:

@@ -9,7 +9,7 @@ from typing import Any
 from p2p.runner.linux.processes import peer_of
 
 
-class Channel:
+class JsonLinesChannel:
     def __init__(self, connection: socket.socket) -> None:
         self.socket, self.peer, self._buffer = connection, peer_of(connection), b""
 

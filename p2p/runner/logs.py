@@ -15,7 +15,7 @@ import threading
 from pathlib import Path
 
 from p2p.runner.adaptive_interval import AdaptiveInterval
-from p2p.runner.stream import MAX_FILE_BYTES, Cut, Stream, data_from, size_of
+from p2p.runner.stream import MAX_FILE_BYTES, Stream, StreamCut, data_from, size_of
 
 TAIL_BYTES = 4_096
 TAIL_LINES = 20
@@ -46,7 +46,7 @@ class StreamCap:
         self._cap_bytes = cap_bytes
         self._holes = holes
         self._lock = threading.Lock()
-        self._cut: Cut | None = None  # not read yet
+        self._cut: StreamCut | None = None  # not read yet
         self._hole = 0  # where the live file's data begins, in its own offsets
         self._old_bytes = 0
         self.is_large = False  # whether it has exceeded a quarter of the cap
@@ -55,7 +55,7 @@ class StreamCap:
     def written_bytes(self) -> int:
         return self._known_cut().live_from + size_of(self._stream.path)
 
-    def _known_cut(self) -> Cut:
+    def _known_cut(self) -> StreamCut:
         cut = self._cut
         if cut is None:
             with self._lock:
@@ -143,7 +143,7 @@ class StreamCap:
         draft.replace(self._stream.old_path)
         size = os.fstat(fd).st_size
         os.ftruncate(fd, 0)
-        self._cut = Cut(cutting + 1, was.live_from + size, was.live_from + begin)
+        self._cut = StreamCut(cutting + 1, was.live_from + size, was.live_from + begin)
         self._stream.write_cut(self._cut)
         self._hole, self._old_bytes = 0, at - begin
 

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from p2p.runner.adaptive_interval import AdaptiveInterval
-from p2p.runner.attempts import Attempt
+from p2p.runner.attempts import RunnerAttempt
 from p2p.runner.linux import process_tree
 from p2p.runner.linux.processes import Stat
 from p2p.runner.protocol import Key
@@ -32,8 +32,8 @@ class MemoryWatch:
         self._intervals: dict[Key, AdaptiveInterval] = {}
 
     def look(
-        self, limited: Sequence[Attempt], roots: Mapping[int, Attempt]
-    ) -> tuple[list[tuple[Attempt, float]], float]:
+        self, limited: Sequence[RunnerAttempt], roots: Mapping[int, RunnerAttempt]
+    ) -> tuple[list[tuple[RunnerAttempt, float]], float]:
         """Returns the attempts over their limit, with their use in MB, and the seconds until the next poll. Blocks."""
         began = time.monotonic()
         processes: defaultdict[Key, list[Stat]] = defaultdict(list)

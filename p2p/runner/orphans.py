@@ -12,7 +12,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from p2p.runner.attempts import MAIN_SHARE, RUNNING, Attempt
+from p2p.runner.attempts import MAIN_SHARE, RUNNING, RunnerAttempt
 from p2p.runner.linux import processes
 from p2p.runner.linux.processes import JobMark, Stat
 
@@ -25,7 +25,7 @@ GONE = "the runner was killed while this job ran; its exit status is unknown"
 
 
 class _Orphan:
-    def __init__(self, attempt: Attempt, now: float) -> None:
+    def __init__(self, attempt: RunnerAttempt, now: float) -> None:
         self.attempt = attempt
         self.members: dict[int, int] = {}  # pid -> start time
         self.signalled: set[tuple[int, int]] = set()
@@ -42,7 +42,7 @@ class _Orphan:
 class Orphans:
     """Call ``look()``, which blocks for one scan of /proc, until ``done``. Not thread-safe."""
 
-    def __init__(self, attempts: Iterable[Attempt]) -> None:
+    def __init__(self, attempts: Iterable[RunnerAttempt]) -> None:
         self._marks: dict[tuple[int, int], JobMark | None] = {}
         self._boot_id = processes.boot_id()
         self._orphans = [_Orphan(attempt, time.monotonic()) for attempt in attempts]
@@ -51,7 +51,7 @@ class Orphans:
     def done(self) -> bool:
         return not self._orphans
 
-    def look(self) -> list[Attempt]:
+    def look(self) -> list[RunnerAttempt]:
         """Signals the remaining processes. Returns the attempts that have none left."""
         stats = {stat.pid: stat for stat in processes.scan() if stat.alive}
         marks = self._read_marks(stats)
@@ -59,11 +59,11 @@ class Orphans:
         self._orphans = [orphan for orphan in self._orphans if orphan not in ended]
         return [_describe(orphan, self._boot_id) for orphan in ended]
 
-    def find_unrecorded(self, data_directory: Path) -> list[Attempt]:
+    def find_unrecorded(self, data_directory: Path) -> list[RunnerAttempt]:
         """Finds jobs in ``data_directory`` that have no live runner. Used when the records were lost."""
         stats = {stat.pid: stat for stat in processes.scan() if stat.alive}
         known = {orphan.mark for orphan in self._orphans}
-        found: dict[JobMark, Attempt] = {}
+        found: dict[JobMark, RunnerAttempt] = {}
         own = (data_directory, (data_directory / "jobs").resolve())  # the second may be a link to another place
         for (pid, _), mark in self._read_marks(stats).items():
             if mark is None or mark in known or mark in found or not any(map(Path(mark.directory).is_relative_to, own)):
@@ -113,7 +113,7 @@ class Orphans:
                 processes.signal_exactly(pid, start, signal.SIGCONT)
 
 
-def _describe(orphan: _Orphan, boot_id: str) -> Attempt:
+def _describe(orphan: _Orphan, boot_id: str) -> RunnerAttempt:
     attempt = orphan.attempt
     if attempt.boot_id != boot_id:
         attempt.ending, attempt.ending_error = "machine_restarted", MACHINE_RESTARTED
@@ -122,8 +122,8 @@ def _describe(orphan: _Orphan, boot_id: str) -> Attempt:
     return attempt
 
 
-def _from_mark(mark: JobMark, boot_id: str) -> Attempt:
-    return Attempt(
+def _from_mark(mark: JobMark, boot_id: str) -> RunnerAttempt:
+    return RunnerAttempt(
         job=mark.job,
         attempt=mark.attempt,
         directory=mark.directory,

@@ -9,7 +9,7 @@ A ``hello`` announces optional features:
 
 - ``shares_env``: a ``start`` may have an ``env`` that is shared by its specs and later ones (``environment.py``).
 - ``rows``: a report is a list of its fields. A spec is a list of its first five fields if the others equal those of the
-  previous spec in the frame, and its ``env`` may be a string (`Added`).
+  previous spec in the frame, and its ``env`` may be a string (`AddedVariables`).
 - ``enters``: an ``enter`` starts another process in a running attempt, with its environment and limits. In a
   confined attempt, the last argument is the name of an abstract socket, to which the runner connects it.
 - ``signals``: a ``stop`` may have a ``signal``, which the main process's group gets instead of SIGTERM.
@@ -28,7 +28,7 @@ from typing import Any, NamedTuple, Self
 import msgpack
 
 from p2p.runner.confinement.policy import Policy
-from p2p.runner.environment import NOTHING, Added, Environment
+from p2p.runner.environment import NOTHING, AddedVariables, Environment
 
 PROTOCOL = 1  # increment when an older peer could misunderstand a newer one
 VERSION = "0.15.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
@@ -152,7 +152,7 @@ def _own_fields(row: list[Any], shared: Mapping[str, str]) -> tuple[Any, ...]:
     _check(type(argv) is list and {*map(type, argv)} == _TEXT, "argv: a list of strings")
     _check(type(directory) is str, "directory: a path")
     if type(env) is str:
-        return job, attempt, argv, Environment(shared, Added(env)), directory
+        return job, attempt, argv, Environment(shared, AddedVariables(env)), directory
     check_env(env)
     return job, attempt, argv, Environment(shared, env) if shared else env, directory
 

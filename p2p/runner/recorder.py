@@ -12,9 +12,9 @@ from concurrent.futures import Executor
 from functools import partial
 from typing import Protocol
 
-from p2p.runner.attempts import EXITED, Attempt
+from p2p.runner.attempts import EXITED, RunnerAttempt
 from p2p.runner.protocol import Key
-from p2p.runner.store import Store, StoreCorrupt, StoreError
+from p2p.runner.store import RunnerStore, StoreCorrupt, StoreError
 
 RETRY_SECONDS = 1.0
 
@@ -22,20 +22,22 @@ RETRY_SECONDS = 1.0
 class CommitListener(Protocol):
     """Is called after each commit, with the attempts in it."""
 
-    def on_admitted(self, attempts: list[Attempt]) -> None: ...
-    def on_refused(self, attempts: list[Attempt], error: str | None) -> None: ...
-    def on_ended(self, attempts: list[Attempt]) -> None: ...
-    def every_attempt(self) -> Iterable[Attempt]: ...
+    def on_admitted(self, attempts: list[RunnerAttempt]) -> None: ...
+    def on_refused(self, attempts: list[RunnerAttempt], error: str | None) -> None: ...
+    def on_ended(self, attempts: list[RunnerAttempt]) -> None: ...
+    def every_attempt(self) -> Iterable[RunnerAttempt]: ...
 
 
-class Recorder:
-    def __init__(self, *, store: Store, thread: Executor, listener: CommitListener, log: Callable[[str], None]) -> None:
+class AttemptRecorder:
+    def __init__(
+        self, *, store: RunnerStore, thread: Executor, listener: CommitListener, log: Callable[[str], None]
+    ) -> None:
         self._store = store
         self._thread = thread
         self._listener = listener
         self._log = log
-        self._intents: list[Attempt] = []
-        self._changes: dict[Key, Attempt] = {}
+        self._intents: list[RunnerAttempt] = []
+        self._changes: dict[Key, RunnerAttempt] = {}
         self._acks: list[Key] = []
         self._wake = asyncio.Event()
         self._busy = False
@@ -44,7 +46,7 @@ class Recorder:
     def idle(self) -> bool:
         return not (self._busy or self._intents or self._changes or self._acks)
 
-    def intend(self, attempts: list[Attempt]) -> None:
+    def intend(self, attempts: list[RunnerAttempt]) -> None:
         """Records starts. This needs no fsync, so it is done inline if the store's thread is idle, which is faster."""
         if self.idle:
             try:
@@ -60,15 +62,15 @@ class Recorder:
         self._intents += attempts
         self._wake.set()
 
-    def _refuse(self, intents: list[Attempt], error: Exception) -> None:
+    def _refuse(self, intents: list[RunnerAttempt], error: Exception) -> None:
         self._log(f"cannot record: {type(error).__name__}: {error}")
         self._listener.on_refused(intents, f"the runner cannot record it: {error}")
 
-    def _admit(self, intents: list[Attempt], refused: set[Key]) -> None:
+    def _admit(self, intents: list[RunnerAttempt], refused: set[Key]) -> None:
         self._listener.on_refused([attempt for attempt in intents if attempt.key in refused], None)
         self._listener.on_admitted([attempt for attempt in intents if attempt.key not in refused])
 
-    def change(self, attempt: Attempt) -> None:
+    def change(self, attempt: RunnerAttempt) -> None:
         self._changes[attempt.key] = attempt
         self._wake.set()
 

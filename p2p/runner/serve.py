@@ -10,10 +10,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from p2p.runner.address import LOCK_NAME
-from p2p.runner.daemon import Daemon, write_log
+from p2p.runner.daemon import RunnerDaemon, write_log
 from p2p.runner.linux import processes, signals
 from p2p.runner.orphans import PROCESS_NAME
-from p2p.runner.store import Store
+from p2p.runner.store import RunnerStore
 from p2p.system import locks
 
 OBJECTS_A_COLLECTION = 20_000  # the GC threshold; a few dozen starts reach the default of 700
@@ -33,7 +33,7 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
         signal.signal(number, signal.SIG_IGN)
     if not processes.adopt_orphans():
         write_log("this kernel has no subreapers: a process whose parent has exited may outlive its job")
-    store = Store(directory)
+    store = RunnerStore(directory)
     gc.freeze()
     gc.set_threshold(OBJECTS_A_COLLECTION)
     with lock:
@@ -41,9 +41,9 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
     return 0
 
 
-async def _serve(directory: Path, store: Store, ready: Callable[[], None], umask: int) -> None:
+async def _serve(directory: Path, store: RunnerStore, ready: Callable[[], None], umask: int) -> None:
     def listening() -> None:
         os.umask(umask)  # jobs inherit it; the runner's own files exist by now, or are made with a mode of their own
         ready()
 
-    await Daemon(directory, store).run(listening)
+    await RunnerDaemon(directory, store).run(listening)

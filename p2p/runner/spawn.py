@@ -15,9 +15,9 @@ from itertools import takewhile
 from pathlib import Path
 
 from p2p.runner import scripts
-from p2p.runner.confinement.link import Link
+from p2p.runner.confinement.link import DoorLink
 from p2p.runner.confinement.start import ConfinedProcess, NotConfined
-from p2p.runner.linux.posix_spawn import LOG_FLAGS, Process, inside
+from p2p.runner.linux.posix_spawn import LOG_FLAGS, PreparedProcess, inside
 from p2p.runner.masker import Masker
 from p2p.runner.protocol import StartSpec
 from p2p.system.exit_codes import NOT_FOUND, NOT_RUNNABLE, of_failed_start
@@ -29,20 +29,22 @@ class SpawnFailed(Exception):
         self.exit_code = exit_code
 
 
-class Start:
+class PreparedStart:
     """Does the preparation that needs no disk. In a batch this costs a third as much, as each spawn flushes CPU
     caches."""
 
     __slots__ = ("_folders", "_link", "_logs", "_masker", "_null_fd", "_process", "_spec")
 
-    def __init__(self, spec: StartSpec, null_fd: int, masker: Masker | None = None, link: Link | None = None) -> None:
+    def __init__(
+        self, spec: StartSpec, null_fd: int, masker: Masker | None = None, link: DoorLink | None = None
+    ) -> None:
         self._link = link
         self._spec, self._null_fd, self._masker, directory = spec, null_fd, masker, spec.directory
         self._folders = () if spec.bare else (directory, *[f"{directory}/{name}" for name in spec.folders])
         self._logs = () if spec.bare else (f"{directory}/stdout", f"{directory}/stderr")
-        self._process: Process | OSError | ValueError
+        self._process: PreparedProcess | OSError | ValueError
         try:
-            self._process = Process(spec.argv, spec.env, null_fd, self._logs, _directory(spec))
+            self._process = PreparedProcess(spec.argv, spec.env, null_fd, self._logs, _directory(spec))
         except (OSError, ValueError) as error:  # no memory; a NUL byte, or "=" in a variable's name
             self._process = error
 
@@ -61,7 +63,7 @@ class Start:
 
     def _begin(self) -> int:
         spec, process = self._spec, self._process
-        if not isinstance(process, Process):
+        if not isinstance(process, PreparedProcess):
             raise SpawnFailed(NOT_RUNNABLE, f"cannot run {spec.argv[0]!r}: {_explain(process)}")
         program = _find_program(spec)
         try:
@@ -82,10 +84,10 @@ class Start:
             for pipe in pipes:
                 os.close(pipe)
 
-    def _new_process(self, logs: Sequence[str], pipes: Sequence[int] = ()) -> Process | ConfinedProcess:
+    def _new_process(self, logs: Sequence[str], pipes: Sequence[int] = ()) -> PreparedProcess | ConfinedProcess:
         spec = self._spec
         if self._link is None:
-            return Process(spec.argv, spec.env, self._null_fd, logs, _directory(spec), pipes)
+            return PreparedProcess(spec.argv, spec.env, self._null_fd, logs, _directory(spec), pipes)
         return ConfinedProcess(self._link, spec.argv, spec.env, self._null_fd, logs, _directory(spec), pipes)
 
     def _make_folders(self) -> None:

@@ -19,9 +19,9 @@ from collections.abc import Callable, Iterable, Iterator
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from p2p.runner.attempts import Attempt
+from p2p.runner.attempts import RunnerAttempt
 from p2p.runner.logs import stderr_size
-from p2p.runner.spawn import SpawnFailed, Start
+from p2p.runner.spawn import PreparedStart, SpawnFailed
 from p2p.system.exit_codes import NOT_RUNNABLE
 
 THREADS = 5  # with fewer, a core may be idle while a process begins; more gain nothing
@@ -30,7 +30,7 @@ FEW = 48  # more starts are prepared when only this many are queued
 LOW = 120  # this many remaining starts last while the node learns of exits and claims new jobs
 
 
-class Death(NamedTuple):
+class ChildExit(NamedTuple):
     """The exit of a child as ``wait4`` reports it, and its monotonic time."""
 
     status: int
@@ -38,20 +38,20 @@ class Death(NamedTuple):
     at: float
 
 
-class Outcome(NamedTuple):
+class StartOutcome(NamedTuple):
     """The result of a start. `pid` is None if there is no process, because of `failure` or because the attempt was
     stopped first. `death` is set if the process has already been reaped."""
 
-    attempt: Attempt
+    attempt: RunnerAttempt
     pid: int | None = None
     failure: SpawnFailed | None = None
     started_ms: int = 0
-    death: Death | None = None
+    death: ChildExit | None = None
 
 
 class _Prepared(NamedTuple):
-    attempt: Attempt
-    start: Start
+    attempt: RunnerAttempt
+    start: PreparedStart
     refills: bool  # more starts are prepared after this one
 
 
@@ -65,21 +65,21 @@ class Starts:
     `threads=0`, the event loop starts the processes."""
 
     def __init__(
-        self, *, prepare: Callable[[Attempt], None], on_outcomes: Callable[[bool], None], threads: int = THREADS
+        self, *, prepare: Callable[[RunnerAttempt], None], on_outcomes: Callable[[bool], None], threads: int = THREADS
     ) -> None:
         self._prepare, self._on_outcomes, self._threads = prepare, on_outcomes, threads
         self._loop = asyncio.get_running_loop()
         self._null_fd = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
-        self._waiting: deque[Attempt] = deque()
+        self._waiting: deque[RunnerAttempt] = deque()
         self._prepared: SimpleQueue[_Prepared] = SimpleQueue()
         self._begun: deque[_Begun] = deque()
-        self._stopped: deque[Outcome] = deque()  # stopped before their start
-        self._deaths: dict[int, Death] = {}  # by pid, of children not yet matched to an attempt
+        self._stopped: deque[StartOutcome] = deque()  # stopped before their start
+        self._deaths: dict[int, ChildExit] = {}  # by pid, of children not yet matched to an attempt
         self.under_way = 0  # starts whose outcome has not been taken: their pids are not known yet
         for number in range(threads):
             threading.Thread(target=self._begin_all, name=f"start-{number}", daemon=True).start()
 
-    def add(self, attempts: Iterable[Attempt]) -> None:
+    def add(self, attempts: Iterable[RunnerAttempt]) -> None:
         self._waiting.extend(attempts)
         if self._prepared.qsize() <= FEW:
             self._prepare_some()
@@ -87,9 +87,9 @@ class Starts:
     def note_death(self, pid: int, status: int, usage: resource.struct_rusage) -> None:
         """An unknown child was reaped. It may have been started just now."""
         if self.under_way:
-            self._deaths[pid] = Death(status, usage, time.monotonic())
+            self._deaths[pid] = ChildExit(status, usage, time.monotonic())
 
-    def take(self) -> Iterator[Outcome]:
+    def take(self) -> Iterator[StartOutcome]:
         while self._stopped:
             yield self._stopped.popleft()
         while self._begun:
@@ -99,11 +99,13 @@ class Starts:
                 death = self._deaths.pop(result, None)
                 if death is not None and death.at < began:
                     death = None  # of a process that had the same pid before
-                yield Outcome(attempt, result, None, started_ns // 1_000_000, death)
+                yield StartOutcome(attempt, result, None, started_ns // 1_000_000, death)
             elif result is None or isinstance(result, SpawnFailed):
-                yield Outcome(attempt, failure=result)
+                yield StartOutcome(attempt, failure=result)
             else:
-                yield Outcome(attempt, failure=SpawnFailed(NOT_RUNNABLE, f"cannot run {attempt.command!r}: {result!r}"))
+                yield StartOutcome(
+                    attempt, failure=SpawnFailed(NOT_RUNNABLE, f"cannot run {attempt.command!r}: {result!r}")
+                )
         if not self.under_way:
             self._deaths.clear()
 
@@ -111,12 +113,14 @@ class Starts:
         for left in reversed(range(min(PREPARED_AT_ONCE, len(self._waiting)))):
             attempt = self._waiting.popleft()
             if attempt.ending is not None:
-                self._stopped.append(Outcome(attempt))
+                self._stopped.append(StartOutcome(attempt))
                 continue
             self._prepare(attempt)
             self.under_way += 1
             assert attempt.spec is not None
-            prepared = _Prepared(attempt, Start(attempt.spec, self._null_fd, attempt.masker, attempt.link), left == FEW)
+            prepared = _Prepared(
+                attempt, PreparedStart(attempt.spec, self._null_fd, attempt.masker, attempt.link), left == FEW
+            )
             if self._threads:
                 self._prepared.put(prepared)
             else:

@@ -53,7 +53,7 @@ StoreError = apsw.Error
 StoreCorrupt = (apsw.CorruptError, apsw.NotADBError)
 
 
-class Store:
+class RunnerStore:
     """A corrupt file is moved aside and recreated, which ``lost_records`` then describes."""
 
     def __init__(self, directory: Path) -> None:

@@ -27,7 +27,7 @@ CUTTING_SECONDS = 1.0  # a cut takes milliseconds; a longer one was interrupted 
 _LOOK_AGAIN_SECONDS = 0.002
 
 
-class Cut(NamedTuple):
+class StreamCut(NamedTuple):
     """The content of ``<stream>.cut``. While ``number`` is odd, the stream is being cut."""
 
     number: int = 0
@@ -108,16 +108,16 @@ class Stream:
             block += piece
         return first, block
 
-    def read_cut(self) -> Cut:
+    def read_cut(self) -> StreamCut:
         """All numbers are zero if the stream was never cut by copying."""
         try:
             with open(self._cut_path, encoding="ascii", opener=_open_unless_link) as file:
                 number, live_from, old_from = map(int, file.read(100).split())
         except (FileNotFoundError, NotADirectoryError, ValueError):
             return self._older_cut()
-        return Cut(number, live_from, old_from)
+        return StreamCut(number, live_from, old_from)
 
-    def write_cut(self, cut: Cut) -> None:
+    def write_cut(self, cut: StreamCut) -> None:
         """Atomic: readers see the old content or the new one."""
         draft = Path(self._cut_path + ".new")
         draft.unlink(missing_ok=True)  # the job may have put a link there
@@ -125,20 +125,20 @@ class Stream:
             file.write(f"{cut.number} {cut.live_from} {cut.old_from}\n")
         draft.replace(self._cut_path)
 
-    def _older_cut(self) -> Cut:
+    def _older_cut(self) -> StreamCut:
         """A cut by a runner of version 0.1, which wrote the number of dropped bytes into the first line of ``.old``."""
         try:
             with _opened(self.old_path) as old:
                 size, line = _size(old), os.pread(old, 200, 0).partition(b"\n")[0] if old >= 0 else b""
         except OSError:
-            return Cut()
+            return StreamCut()
         words = line.split()
         if not line.startswith(b"[runner: ") or not words[1].isdigit():
-            return Cut()
+            return StreamCut()
         dropped = int(words[1]) - len(line) - 1
-        return Cut(0, dropped + size, dropped)
+        return StreamCut(0, dropped + size, dropped)
 
-    def _between_cuts(self) -> Iterator[Cut]:
+    def _between_cuts(self) -> Iterator[StreamCut]:
         """Yields the current cut, and yields again if the stream was cut while the caller was reading."""
         give_up = time.monotonic() + CUTTING_SECONDS
         cut = self.read_cut()
@@ -154,7 +154,7 @@ class Stream:
                 time.sleep(_LOOK_AGAIN_SECONDS)
                 cut = self.read_cut()
 
-    def _read(self, cut: Cut, offset: int, most: int) -> tuple[int, bytes]:
+    def _read(self, cut: StreamCut, offset: int, most: int) -> tuple[int, bytes]:
         if offset < cut.live_from:
             with _opened(self.old_path) as old:
                 at = max(offset - cut.old_from, 0)

@@ -26,15 +26,15 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, failure_sentence, memory_sentence
+from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, RunnerAttempt, failure_sentence, memory_sentence
 from p2p.runner.confinement import door
-from p2p.runner.confinement.link import Link
+from p2p.runner.confinement.link import DoorLink
 from p2p.runner.containers import record as records
 from p2p.runner.containers.owner import Containers
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.linux.groups import Group, Groups
 from p2p.runner.linux.kernel_log import WRITE_SECONDS, KernelLog
-from p2p.runner.linux.posix_spawn import Process
+from p2p.runner.linux.posix_spawn import PreparedProcess
 from p2p.runner.linux.processes import JobMark
 from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.masker import Masker
@@ -61,7 +61,7 @@ class ProcessSupervisor:
     def __init__(
         self,
         *,
-        changed: Callable[[Attempt], None],
+        changed: Callable[[RunnerAttempt], None],
         log: Callable[[str], None],
         find_groups: Callable[[], Groups | None],
         kernel_log: KernelLog | None,
@@ -75,15 +75,17 @@ class ProcessSupervisor:
         self._changed = changed
         self._log = log
         self.boot_id = processes.boot_id()
-        self._main_processes: dict[int, Attempt] = {}  # by pid, until they are reaped
-        self._sessions: dict[int, Attempt] = {}  # by session id (the main process's pid), until the attempt has exited
-        self._strays: dict[int, Attempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
+        self._main_processes: dict[int, RunnerAttempt] = {}  # by pid, until they are reaped
+        self._sessions: dict[
+            int, RunnerAttempt
+        ] = {}  # by session id (the main process's pid), until the attempt has exited
+        self._strays: dict[int, RunnerAttempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
         self._marks: dict[int, JobMark | None] = {}  # by pid, of strays whose attempt may be one that is being started
         self._reaping: asyncio.TimerHandle | None = None
         self._gather_seconds = 0.0
         self._gather_until = 0.0  # the event loop's time
         self.set_listening: Callable[[bool], None] = lambda listens: None  # see ``signals.listen``
-        self.attempts: dict[Key, Attempt] = {}  # including finished ones
+        self.attempts: dict[Key, RunnerAttempt] = {}  # including finished ones
         self._find_groups, self._looked_for_groups = find_groups, False
         self.groups: Groups | None = None  # made when the first attempt needs one
         self._kernel_log = kernel_log
@@ -92,18 +94,18 @@ class ProcessSupervisor:
         self.busy = asyncio.Event()  # set by each spawn
         self.limited = asyncio.Event()  # set by each spawn with a memory limit
 
-    def running(self) -> list[Attempt]:
+    def running(self) -> list[RunnerAttempt]:
         return list(self._sessions.values())
 
     @property
     def starting(self) -> int:
         return self._starts.under_way
 
-    def watched(self) -> list[Attempt]:
+    def watched(self) -> list[RunnerAttempt]:
         """Running attempts whose memory limit is not enforced by a cgroup."""
         return [a for a in self._sessions.values() if a.memory_limit_mb and (a.group is None or not a.group.holds)]
 
-    def roots(self) -> dict[int, Attempt]:
+    def roots(self) -> dict[int, RunnerAttempt]:
         """The unreaped main processes and strays, by pid. Checks for new strays, which the kernel does not announce.
         For a job with an image, they are the children of its container's init."""
         self._adopt()
@@ -120,7 +122,7 @@ class ProcessSupervisor:
 
     # -- starting ------------------------------------------------------------------------------------------------------
 
-    def start(self, attempts: Sequence[Attempt]) -> None:
+    def start(self, attempts: Sequence[RunnerAttempt]) -> None:
         if not attempts:
             return
         self._gather_seconds = min(GATHER_EACH_SECONDS * (len(attempts) - 1), GATHER_MOST_SECONDS)
@@ -129,15 +131,15 @@ class ProcessSupervisor:
             self._gather_seconds = 0.0  # a memory limit must apply without delay
         self._starts.add(attempts)
 
-    def _prepare(self, attempt: Attempt) -> None:
+    def _prepare(self, attempt: RunnerAttempt) -> None:
         assert attempt.spec is not None and attempt.state == STARTING
         attempt.group = self._group_for(attempt.spec)
         if (attempt.secrets or attempt.spec.piped_logs) and not attempt.spec.bare:
             attempt.masker = Masker(attempt.secrets)
         if attempt.spec.confinement is not None:
-            attempt.link = Link(attempt.spec.confinement)
+            attempt.link = DoorLink(attempt.spec.confinement)
 
-    def _take_started(self) -> list[Attempt]:
+    def _take_started(self) -> list[RunnerAttempt]:
         """Returns the attempts whose main process has already exited, in start order."""
         ended = []
         for outcome in self._starts.take():
@@ -166,7 +168,7 @@ class ProcessSupervisor:
             self.finish(attempt)
         return ended
 
-    def _on_started(self, attempt: Attempt, pid: int, started_ms: int) -> StartSpec:
+    def _on_started(self, attempt: RunnerAttempt, pid: int, started_ms: int) -> StartSpec:
         spec, attempt.spec = attempt.spec, None
         assert spec is not None
         if attempt.group is not None and self.groups is not None:
@@ -176,7 +178,7 @@ class ProcessSupervisor:
         self._main_processes[pid] = self._sessions[pid] = attempt
         return spec
 
-    def _watch(self, attempt: Attempt, timeout_seconds: float | None) -> None:
+    def _watch(self, attempt: RunnerAttempt, timeout_seconds: float | None) -> None:
         """Starts enforcing the limits of an attempt, and reports its start. Most short attempts finish before this."""
         attempt.logs = LogPair(attempt.directory, attempt.log_cap_bytes)
         if timeout_seconds is not None:
@@ -186,7 +188,7 @@ class ProcessSupervisor:
             self.limited.set()
         self._changed(attempt)
 
-    def identify(self, attempt: Attempt) -> bool:
+    def identify(self, attempt: RunnerAttempt) -> bool:
         """Records the main process's start time. Returns False if it has exited and waits for a batched reap, or if
         its container has not started the command yet."""
         if attempt.container and attempt.contained is None:
@@ -201,7 +203,7 @@ class ProcessSupervisor:
             attempt.pid_start = stat.start if stat else None
         return True
 
-    def enter(self, attempt: Attempt | None, argv: list[str]) -> str:
+    def enter(self, attempt: RunnerAttempt | None, argv: list[str]) -> str:
         """Starts another process in a running attempt, as one of its strays. Returns the problem, if there is one."""
         if attempt is None or attempt.env is None or attempt.ending is not None:
             return "it is exiting"
@@ -211,7 +213,7 @@ class ProcessSupervisor:
             return attempt.link.enter(argv, attempt.env, logs[1])
         try:
             with Path(os.devnull).open("rb") as nothing:
-                pid = Process(argv, attempt.env, nothing.fileno(), logs, "/").begin(argv[0])
+                pid = PreparedProcess(argv, attempt.env, nothing.fileno(), logs, "/").begin(argv[0])
         except (OSError, ValueError) as error:
             return str(error)
         if attempt.group is not None and self.groups is not None:
@@ -235,7 +237,7 @@ class ProcessSupervisor:
 
     # -- stopping ------------------------------------------------------------------------------------------------------
 
-    def exceeded(self, attempt: Attempt, used_mb: float) -> None:
+    def exceeded(self, attempt: RunnerAttempt, used_mb: float) -> None:
         """Handles an attempt that exceeds its memory limit."""
         if attempt.state == EXITED or attempt.killing:
             return
@@ -253,7 +255,7 @@ class ProcessSupervisor:
             attempt.deadline.cancel()
         self._kill(attempt)
 
-    def stop(self, attempt: Attempt, *, reason: str, grace_seconds: float, error: str | None = None) -> None:
+    def stop(self, attempt: RunnerAttempt, *, reason: str, grace_seconds: float, error: str | None = None) -> None:
         """Stops an attempt. A second call can shorten the grace period, but does not change the reason."""
         if attempt.state == EXITED:
             return
@@ -264,7 +266,7 @@ class ProcessSupervisor:
         if self._sessions.get(attempt.pid or 0) is attempt:  # false for orphans of an earlier runner
             self._end_within(attempt, grace_seconds)
 
-    def interrupt(self, attempt: Attempt, number: int) -> None:
+    def interrupt(self, attempt: RunnerAttempt, number: int) -> None:
         """Call it before `stop`. Signals the main process's group, which then gets no SIGTERM. The other processes get
         theirs when they lose their parent."""
         if attempt.ending is not None or attempt.reaped:
@@ -274,7 +276,7 @@ class ProcessSupervisor:
         elif attempt.state == RUNNING and self._sessions.get(attempt.pid or 0) is attempt:
             self._send_instead_of_sigterm(attempt, number)
 
-    def _send_instead_of_sigterm(self, attempt: Attempt, number: int) -> None:
+    def _send_instead_of_sigterm(self, attempt: RunnerAttempt, number: int) -> None:
         assert attempt.pid is not None
         attempt.signal_group = True
         attempt.signalled.add(attempt.pid)
@@ -283,7 +285,7 @@ class ProcessSupervisor:
         else:
             processes.signal_as_terminal(attempt.pid, number)
 
-    def kill(self, attempt: Attempt, *, reason: str, error: str) -> None:
+    def kill(self, attempt: RunnerAttempt, *, reason: str, error: str) -> None:
         """Sends SIGKILL without SIGTERM, and finishes the attempt soon, even if its main process hangs in a driver."""
         self.reap()  # it may have completed
         if attempt.is_urgent:
@@ -298,11 +300,11 @@ class ProcessSupervisor:
             attempt.deadline.cancel()
         self._kill(attempt)
 
-    def _timed_out(self, attempt: Attempt, timeout_seconds: float) -> None:
+    def _timed_out(self, attempt: RunnerAttempt, timeout_seconds: float) -> None:
         error = f"timeout after {timeout_seconds:g} s"
         self.stop(attempt, reason="timeout", grace_seconds=attempt.grace_seconds, error=error)
 
-    def _end_within(self, attempt: Attempt, seconds: float) -> None:
+    def _end_within(self, attempt: RunnerAttempt, seconds: float) -> None:
         when = self._loop.time() + seconds
         if not attempt.killing and (attempt.deadline is None or when < attempt.deadline.when()):
             if attempt.deadline is not None:
@@ -317,7 +319,7 @@ class ProcessSupervisor:
                 )
         self._signal(attempt)
 
-    def _check_main_process(self, attempt: Attempt, latest: float, cpu_before: float | None) -> None:
+    def _check_main_process(self, attempt: RunnerAttempt, latest: float, cpu_before: float | None) -> None:
         """Signals the other processes if the main one was idle since the last check, or at ``latest`` in any case."""
         stat = None if attempt.reaped else processes.read_stat(attempt.command_pid or 0)
         now = self._loop.time()
@@ -328,7 +330,7 @@ class ProcessSupervisor:
             again = min(now + LOOK_SECONDS, latest)
             attempt.others = self._loop.call_at(again, self._check_main_process, attempt, latest, stat.cpu_seconds)
 
-    def _signal_others(self, attempt: Attempt) -> None:
+    def _signal_others(self, attempt: RunnerAttempt) -> None:
         """Sends SIGTERM to all but the main process, because many programs abort on a second SIGTERM."""
         attempt.signal_group = True
         if not attempt.reaped and not attempt.killing and attempt.pid is not None:
@@ -339,7 +341,7 @@ class ProcessSupervisor:
                 processes.signal_rest(attempt.pid, signal.SIGTERM)
         self._signal(attempt)
 
-    def _kill(self, attempt: Attempt) -> None:
+    def _kill(self, attempt: RunnerAttempt) -> None:
         attempt.killing = True
         attempt.deadline = self._loop.call_later(_patience(attempt), self._give_up, attempt)
         # Once its parent is dead, a process with its own session and no environment belongs to no known job.
@@ -347,7 +349,7 @@ class ProcessSupervisor:
             processes.signal_exactly(stat.pid, stat.start, signal.SIGKILL)
         self._signal(attempt)
 
-    def _give_up(self, attempt: Attempt) -> None:
+    def _give_up(self, attempt: RunnerAttempt) -> None:
         if not attempt.reaped and attempt.pid is not None:
             self._log(f"{attempt.key}: pid {attempt.pid} still exists {_patience(attempt):g} s after SIGKILL")
             if not attempt.is_urgent:
@@ -359,7 +361,7 @@ class ProcessSupervisor:
             self._log(f"{attempt.key}: gave up on {sorted(attempt.strays)}, which survived SIGKILL")
         self.finish(attempt)
 
-    def _signal(self, attempt: Attempt) -> None:
+    def _signal(self, attempt: RunnerAttempt) -> None:
         """Signals each process group that holds an unreaped child of ours: SIGTERM once each, SIGKILL every time."""
         self._end_pause(attempt)
         groups = set() if attempt.reaped or attempt.pid is None else {attempt.pid}
@@ -382,7 +384,7 @@ class ProcessSupervisor:
             processes.signal_group(group, signal.SIGTERM)
             processes.signal_group(group, signal.SIGCONT)
 
-    def _end_pause(self, attempt: Attempt) -> None:
+    def _end_pause(self, attempt: RunnerAttempt) -> None:
         """A pause must not use up the grace period."""
         self.pauses.end(attempt.key)
         if attempt.group is not None and self.groups is not None:
@@ -422,7 +424,7 @@ class ProcessSupervisor:
         while (dead := _next_dead()) is not None:
             pid, status, usage = dead
             if pid in self._main_processes:
-                attempt: Attempt | None = self._on_main_death(pid, status, usage)
+                attempt: RunnerAttempt | None = self._on_main_death(pid, status, usage)
             elif pid in self._strays:
                 attempt = self._on_stray_death(pid, status, usage)
             elif pid in self.containers.removals:
@@ -442,7 +444,7 @@ class ProcessSupervisor:
             if attempt.state == RUNNING and attempt.logs is None:  # its strays are still running
                 self._watch(attempt, None)
 
-    def _on_main_death(self, pid: int, status: int, usage: resource.struct_rusage) -> Attempt:
+    def _on_main_death(self, pid: int, status: int, usage: resource.struct_rusage) -> RunnerAttempt:
         attempt = self._main_processes.pop(pid)
         attempt.reaped, attempt.env = True, None
         if attempt.link is not None:
@@ -457,7 +459,7 @@ class ProcessSupervisor:
         attempt.max_rss_mb = round(usage.ru_maxrss / 1024, 3)
         return attempt
 
-    def _on_stray_death(self, pid: int, status: int, usage: resource.struct_rusage) -> Attempt | None:
+    def _on_stray_death(self, pid: int, status: int, usage: resource.struct_rusage) -> RunnerAttempt | None:
         attempt = self._strays.pop(pid)
         if attempt is not None:
             attempt.strays.discard(pid)
@@ -468,7 +470,7 @@ class ProcessSupervisor:
             attempt.stray_cpu_seconds += usage.ru_utime + usage.ru_stime
         return attempt
 
-    def _adopt(self) -> set[Attempt]:
+    def _adopt(self) -> set[RunnerAttempt]:
         """Finds the attempts of new strays, and returns those attempts. A process becomes a child of this one when its
         parent dies, so there may be new strays after each death."""
         owners = set()
@@ -491,7 +493,7 @@ class ProcessSupervisor:
                 owners.add(owner)
         return owners
 
-    def _owner_of(self, pid: int) -> Attempt | None:
+    def _owner_of(self, pid: int) -> RunnerAttempt | None:
         stat = processes.read_stat(pid)
         if stat is not None and stat.session in self._sessions:
             return self._sessions[stat.session]
@@ -501,7 +503,7 @@ class ProcessSupervisor:
         owner = self.attempts.get((mark.job, mark.attempt)) if mark else None
         return owner if owner is not None and self._sessions.get(owner.pid or 0) is owner else None
 
-    def _after_death(self, attempt: Attempt) -> None:
+    def _after_death(self, attempt: RunnerAttempt) -> None:
         if attempt.reaped and not attempt.strays:
             if self._kernel_log is not None and attempt.signal == signal.SIGKILL and attempt.ending is None:
                 self._loop.call_later(WRITE_SECONDS, self.finish, attempt)  # the kernel log may name the killer
@@ -512,7 +514,7 @@ class ProcessSupervisor:
         elif attempt.reaped:
             self._end_within(attempt, min(attempt.grace_seconds, LEFTOVER_GRACE_SECONDS))
 
-    def finish(self, attempt: Attempt) -> None:
+    def finish(self, attempt: RunnerAttempt) -> None:
         """Finishes an attempt that has no process left. It may be one of an earlier runner."""
         if attempt.state == EXITED:
             return
@@ -549,7 +551,7 @@ class ProcessSupervisor:
             del self._sessions[attempt.pid]
         self._changed(attempt)
 
-    def _ask_who_killed(self, attempt: Attempt) -> None:
+    def _ask_who_killed(self, attempt: RunnerAttempt) -> None:
         """Checks for an OOM kill: first in the cgroup, which shows whether its own limit was hit, then in the log."""
         group, attempt.group = attempt.group, None
         if group is not None and self.groups is not None:
@@ -566,7 +568,7 @@ class ProcessSupervisor:
             attempt.killed_by = self._kernel_log.who_killed(attempt.command_pid or 0, since_us=since_us)
 
 
-def _patience(attempt: Attempt) -> float:
+def _patience(attempt: RunnerAttempt) -> float:
     return URGENT_SECONDS if attempt.is_urgent else UNKILLABLE_SECONDS
 
 

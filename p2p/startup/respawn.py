@@ -3,8 +3,9 @@
 A node that stops cleanly removes its pid from ``node.lock`` and exits with 0. One that cannot start exits with 1 or 2,
 and one that has lost its cluster with 3. Any other exit is a crash: the OOM killer, ``kill -9`` or a failed disk.
 
-`Supervisor` runs the node and applies a `Rule`. `main` uses it for ``p2pctl node start``, and `Keeper` for a fleet's
-host without systemd. Fleet uploads this file alone, as ``keeper.py``, so it uses only the standard library.
+`NodeSupervisor` runs the node and applies a `RestartRule`. `main` uses it for ``p2pctl node start``, and `NodeKeeper`
+for a fleet's host without systemd. Fleet uploads this file alone, as ``keeper.py``, so it uses only the standard
+library.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ POLL_SECONDS = 0.2
 STOP_SECONDS = 90.0  # a clean shutdown normally takes a second or two
 
 
-class Rule(NamedTuple):
+class RestartRule(NamedTuple):
     """When a node is restarted. Its exits count as a row until it has run for `STEADY_SECONDS`."""
 
     restarts_after: Callable[[int], bool] = lambda code: code < 0 or code == FATAL
@@ -38,10 +39,12 @@ class Rule(NamedTuple):
     max_exits: int | None = None
 
 
-class Supervisor:
+class NodeSupervisor:
     """With a `log`, the node writes to it and has its own session. Otherwise it shares both with this process."""
 
-    def __init__(self, name: str, command: Sequence[str], rule: Rule, log: Path | None, cwd: Path | None) -> None:
+    def __init__(
+        self, name: str, command: Sequence[str], rule: RestartRule, log: Path | None, cwd: Path | None
+    ) -> None:
         self._name, self._command, self._rule, self._log, self._cwd = name, command, rule, log, cwd
         self.stopping = False
 
@@ -119,7 +122,7 @@ def main() -> None:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     task = json.load(sys.stdin)
     if _died(task["pid"], Path(task["lock"])):
-        supervisor = Supervisor("scripts/start", task["command"], Rule(), Path(task["log"]), None)
+        supervisor = NodeSupervisor("scripts/start", task["command"], RestartRule(), Path(task["log"]), None)
         supervisor.pause("died", exits=1)
         supervisor.keep_running(exits=1)
 
@@ -146,7 +149,7 @@ def is_keeper(pid: int) -> bool:
         return False
 
 
-class Keeper(Supervisor):
+class NodeKeeper(NodeSupervisor):
     """``python -I keeper.py DIR`` runs ``DIR/fleet/run`` while ``DIR/run/wanted`` exists, holding
     ``DIR/run/keeper.lock``. It restarts the node after any exit, unless the cluster is lost.
 
@@ -156,7 +159,7 @@ class Keeper(Supervisor):
 
     def __init__(self, folder: Path) -> None:
         self._run, self._node_log, self._ends = folder / "run", folder / "logs/p2p.log", 0
-        rule = Rule(restarts_after=lambda code: code != CLUSTER_LOST)
+        rule = RestartRule(restarts_after=lambda code: code != CLUSTER_LOST)
         super().__init__("keeper", ["/bin/sh", str(folder / "fleet/run")], rule, self._node_log, folder)
 
     def run(self) -> None:
@@ -211,4 +214,4 @@ class Keeper(Supervisor):
 
 
 if __name__ == "__main__":
-    Keeper(Path(sys.argv[1])).run()
+    NodeKeeper(Path(sys.argv[1])).run()

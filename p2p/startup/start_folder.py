@@ -40,7 +40,7 @@ class AmbiguousStart(Exception):
     """The start may be meant for another node. The message has the command for each meaning."""
 
 
-class Start(NamedTuple):
+class NodeStart(NamedTuple):
     settings: Settings
     flags: list[str]
     env: Mapping[str, str]
@@ -49,7 +49,7 @@ class Start(NamedTuple):
     founding_objection: str = ""  # the message with which the node stops if it has no cluster to join
 
 
-def enter(flags: Sequence[str]) -> Start:
+def enter(flags: Sequence[str]) -> NodeStart:
     """Like `choose`, and moves this process to the chosen folder."""
     start = choose(flags, os.environ)
     if start.folder is not None:
@@ -58,7 +58,7 @@ def enter(flags: Sequence[str]) -> Start:
     return start
 
 
-def choose(flags: Sequence[str], env: Mapping[str, str], checkout: Path = ROOT) -> Start:
+def choose(flags: Sequence[str], env: Mapping[str, str], checkout: Path = ROOT) -> NodeStart:
     """Raises SettingsError or AmbiguousStart."""
     choice = _Choice(list(flags), env, checkout.resolve())
     start = choice.make()
@@ -70,7 +70,7 @@ class _Choice:
         self._flags, self._env, self._checkout = flags, env, checkout
         self._given = parser().parse_args(flags)
 
-    def make(self) -> Start:
+    def make(self) -> NodeStart:
         if self._given.port == 0:
             return self._here()
         if _real(Path()) == self._checkout:
@@ -92,7 +92,7 @@ class _Choice:
             self._check_replaces(node, there.settings.port)
         return self._here()
 
-    def founding_objection(self, start: Start) -> str:
+    def founding_objection(self, start: NodeStart) -> str:
         """Empty unless the node has no cluster yet, and may be a stopped node whose host had another name. The node
         never takes that data by itself, because hosts may share a checkout."""
         settings = start.settings
@@ -121,17 +121,17 @@ class _Choice:
         ]
         return "\n".join(lines)
 
-    def _here(self) -> Start:
-        return Start(load(self._flags, self._env), self._flags, self._env)
+    def _here(self) -> NodeStart:
+        return NodeStart(load(self._flags, self._env), self._flags, self._env)
 
-    def _there(self) -> Start | None:
+    def _there(self) -> NodeStart | None:
         """This start in the checkout. None if the checkout cannot be meant."""
         flags, env = list(_anchored_flags(self._flags, self._checkout)), dict(self._env)
         if env.get(TOKEN_FILE):
             env[TOKEN_FILE] = _anchored_file(env[TOKEN_FILE])
         try:
             with _inside(self._checkout):
-                return Start(load(flags, env), flags, env, self._checkout)
+                return NodeStart(load(flags, env), flags, env, self._checkout)
         except OSError:
             return None
         except SettingsError as error:
@@ -180,7 +180,7 @@ class _Choice:
         is_mapped = settings.advertise is not None and settings.advertise == node.addresses.get(node.node_id)
         return node.port == settings.port or (is_mapped and node.last_start is None)
 
-    def _return_to(self, node: StoredNode, there: Start) -> Start:
+    def _return_to(self, node: StoredNode, there: NodeStart) -> NodeStart:
         with suppress(SettingsError):  # the flags may be valid only in the checkout
             here = self._here()
             if here.settings.data_dir == node.data_dir:
@@ -199,7 +199,7 @@ class _Choice:
             warning += f"; its previous start had other flags: {shlex.join(last.flags)}"
         return there._replace(warning=warning)
 
-    def _stay_beside(self, node: StoredNode, here: Start, there: Start) -> Start:
+    def _stay_beside(self, node: StoredNode, here: NodeStart, there: NodeStart) -> NodeStart:
         """Both folders have data. Stops if this folder's looks like the remains of a start without ``cd``."""
         local = stored_node.read(here.settings.data_dir, here.settings.node_id)
         if local is None:

@@ -19,7 +19,7 @@ from coordination.space.amounts import UNLIMITED, Disk, Space
 JOB_INODES = 16
 
 
-class Usage(NamedTuple):
+class DiskUsage(NamedTuple):
     """In bytes. `is_learned` means that the figures rest on a limit that the node has inferred, which may be wrong."""
 
     total: int
@@ -42,20 +42,20 @@ class Limit(Protocol):
     @property
     def capacity(self) -> int | None: ...
 
-    def usage(self, *, learned: bool) -> Usage | None: ...
+    def usage(self, *, learned: bool) -> DiskUsage | None: ...
     def check(self) -> bool: ...
 
 
 limits: list[Limit] = []  # one for each node in this process
 
 
-def usage(path: Path | str, *, learned: bool = True) -> Usage:
+def usage(path: Path | str, *, learned: bool = True) -> DiskUsage:
     """Like `shutil.disk_usage`, but within the quota if the path is on the node's volume. A caller that deletes a
     user's results passes ``learned=False``, which leaves out an inferred limit."""
     disk = shutil.disk_usage(path)
     quota = _quota_of(path, learned=learned)
     if quota is None:
-        return Usage(disk.total, disk.used, disk.free)
+        return DiskUsage(disk.total, disk.used, disk.free)
     return quota._replace(total=min(quota.total, disk.total), free=min(quota.free, disk.free))
 
 
@@ -116,7 +116,7 @@ def check_quota() -> None:
         limit.check()
 
 
-def _quota_of(file: Path | str | int, *, learned: bool) -> Usage | None:
+def _quota_of(file: Path | str | int, *, learned: bool) -> DiskUsage | None:
     for limit in limits:
         if limit.capacity is not None and os.stat(file).st_dev == limit.device:  # noqa: PTH116 - or a descriptor
             return limit.usage(learned=learned)

@@ -30,7 +30,7 @@ class Usage(CliError):
     code = 2
 
 
-class Unreachable(CliError):
+class TargetUnreachable(CliError):
     """No node responded, and no write was sent."""
 
     code = 3

@@ -23,7 +23,7 @@ _PROTECTED_HARDLINKS = Path("/proc/sys/fs/protected_hardlinks")
 _CAP_SYS_PTRACE = 1 << 19
 
 
-class Unusable(Exception):
+class UnusableJobUser(Exception):
     """Jobs cannot run as this user. The message is for the operator."""
 
 
@@ -41,25 +41,29 @@ class JobUser(NamedTuple):
         import pwd
 
         if os.geteuid() != 0:
-            raise Unusable(f"only root can run jobs as another user, and this node runs as uid {os.geteuid()}")
+            raise UnusableJobUser(f"only root can run jobs as another user, and this node runs as uid {os.geteuid()}")
         try:
             entry = pwd.getpwnam(name)
         except KeyError:
-            raise Unusable(f"this machine has no such user; create it with: useradd --create-home {name}") from None
+            raise UnusableJobUser(
+                f"this machine has no such user; create it with: useradd --create-home {name}"
+            ) from None
         if entry.pw_uid == 0:
-            raise Unusable("this user is root; name an unprivileged user, or remove the setting")
+            raise UnusableJobUser("this user is root; name an unprivileged user, or remove the setting")
         if platform.machine() not in _SETGROUPS:
-            raise Unusable(f"this is not supported on {platform.machine()}")
+            raise UnusableJobUser(f"this is not supported on {platform.machine()}")
         with suppress(OSError):
             if _PROTECTED_HARDLINKS.read_bytes().strip() == b"0":
-                raise Unusable("jobs could make hard links to root's files; run: sysctl fs.protected_hardlinks=1")
+                raise UnusableJobUser(
+                    "jobs could make hard links to root's files; run: sysctl fs.protected_hardlinks=1"
+                )
         groups = tuple(os.getgrouplist(name, entry.pw_gid))
         user = cls(name, entry.pw_uid, entry.pw_gid, groups, entry.pw_dir, entry.pw_shell or "/bin/sh")
         try:
             with acting(user):
                 return user
         except OSError:
-            raise Unusable("the node may not change its user; it needs CAP_SETUID and CAP_SETGID") from None
+            raise UnusableJobUser("the node may not change its user; it needs CAP_SETUID and CAP_SETGID") from None
 
     def can_reach(self, path: str | Path) -> bool:
         """Whether the user may search every directory on the way to `path`, and `path` itself if it is one."""

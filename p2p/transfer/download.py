@@ -19,7 +19,7 @@ from itertools import takewhile
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links
 from p2p.transfer import listing, stripes
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.incoming import BadPart, Incoming
+from p2p.transfer.incoming import BadPart, IncomingTree
 from p2p.transfer.parts import batches, ranges
 from p2p.transfer.rates import RateMeter
 from p2p.transfer.sparse_body import SPARSE, PartsResponse, shows_rate
@@ -57,7 +57,7 @@ class _Enough(Exception):
     """The rest of a response is not needed."""
 
 
-class Pace:
+class BandwidthLimit:
     """A bandwidth limit shared by all transfers of this process. 0 means no limit."""
 
     def __init__(self, bytes_per_second: float = 0.0) -> None:
@@ -85,7 +85,7 @@ def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None
     return fetch_listing(root, sources, links or Links(), with_content=False).tree
 
 
-def fetch_listing(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> listing.Listing:
+def fetch_listing(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> listing.TreeListing:
     """Raises Unavailable."""
     try:
         return listing.from_any(root, sources, links, with_content=with_content)
@@ -112,10 +112,10 @@ class Download:
 
     def __init__(
         self,
-        arrival: Incoming,
+        arrival: IncomingTree,
         *,
         links: Links | None = None,
-        pace: Pace | None = None,
+        pace: BandwidthLimit | None = None,
         meter: RateMeter | None = None,
         done: Callable[[int], None] = lambda size: None,
         on_data: Callable[[], None] = lambda: None,
@@ -125,7 +125,7 @@ class Download:
         """`done` gets the bytes received for new parts, from one thread at a time. Ending `links` cancels the download.
         `turn` gets whether no request is open, and returns whether the next one may be sent now. `on_data` is
         also called while a part is incomplete. `needs_stripes` is whether one connection to a node is too slow."""
-        self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
+        self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or BandwidthLimit(), done
         self._turn = turn
         self._on_data = on_data
         self._needs_stripes = needs_stripes

@@ -29,7 +29,7 @@ _MISTAKES = (
 )
 
 
-class Line(NamedTuple):
+class IgnoreLine(NamedTuple):
     text: str
     leaves_out: bool
     regex: re.Pattern[str]
@@ -45,10 +45,10 @@ class IgnoreFile:
         self.name, self.is_known_to_git = name, is_known_to_git
         self._rows = re.split(r"\r\n|\r|\n" if is_lenient else r"\r?\n", text.removesuffix("\r"))
         self._is_lenient = is_lenient
-        self._used: set[Line] = set()
+        self._used: set[IgnoreLine] = set()
 
     @cached_property
-    def _lines(self) -> list[Line]:
+    def _lines(self) -> list[IgnoreLine]:
         """The last one first."""
         numbered = list(enumerate(self._rows, 1))
         if self._is_lenient:
@@ -87,7 +87,7 @@ class IgnoreFile:
         line = self.line_for(path, name, is_folder=is_folder)
         return None if line is None else line.leaves_out
 
-    def line_for(self, path: str, name: str, *, is_folder: bool) -> Line | None:
+    def line_for(self, path: str, name: str, *, is_folder: bool) -> IgnoreLine | None:
         """The last line that matches a path, which is relative to the file's folder."""
         if not (self._names.match(name) or self._paths.match(path)):
             return None  # the fast path, for nearly every file
@@ -135,7 +135,7 @@ def _doubt(row: str, is_lenient: bool) -> str:
     return next((message for mistake, message in _MISTAKES if mistake.match(pattern)), "")
 
 
-def _line(row: str, number: int) -> Line | None:
+def _line(row: str, number: int) -> IgnoreLine | None:
     """None for a comment or an invalid pattern, which git ignores too."""
     import pathspec  # most `p2pctl` commands do not need it
 
@@ -154,10 +154,10 @@ def _line(row: str, number: int) -> Line | None:
         return None
     if found is None or found.include is None or found.regex is None:
         return None
-    return Line(text, found.include, found.regex, has_path, text.endswith("/"), number)
+    return IgnoreLine(text, found.include, found.regex, has_path, text.endswith("/"), number)
 
 
-def _any_of(lines: Iterable[Line]) -> re.Pattern[str]:
+def _any_of(lines: Iterable[IgnoreLine]) -> re.Pattern[str]:
     plain = [_NAMED.sub("(?:", line.regex.pattern).removeprefix("^") for line in lines]
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -181,12 +181,12 @@ def read(path: Path, name: str, *, is_lenient: bool = False) -> IgnoreFile:
     return IgnoreFile(text, name=name, is_known_to_git=b"\0" not in raw, is_lenient=is_lenient)
 
 
-class Level(NamedTuple):
+class IgnoreLevel(NamedTuple):
     """A folder's ignore file, chained to those above it. The deeper one takes precedence."""
 
     file: IgnoreFile
     length: int  # of the folder's path, including its trailing slash
-    above: Level | None
+    above: IgnoreLevel | None
 
     def says(self, path: str, name: str, *, is_folder: bool) -> bool | None:
         """Whether a path is excluded, or None if no line matches."""
@@ -198,8 +198,8 @@ class Level(NamedTuple):
         found = self._match(path, name, is_folder)
         return "" if found is None else f"{found[0].name}:{found[1].number}:{found[1].text}"
 
-    def _match(self, path: str, name: str, is_folder: bool) -> tuple[IgnoreFile, Line] | None:
-        level: Level | None = self
+    def _match(self, path: str, name: str, is_folder: bool) -> tuple[IgnoreFile, IgnoreLine] | None:
+        level: IgnoreLevel | None = self
         while level is not None:
             line = level.file.line_for(path[level.length :], name, is_folder=is_folder)
             if line is not None:

@@ -24,7 +24,7 @@ from p2p.transfer.content import CHUNK_BYTES, digest_of, read_sparse
 from p2p.transfer.durable import write_behind
 from p2p.transfer.holes import LEAST_BYTES, nonzero_ranges, pieces_with_data, write_end, write_fully, write_sparse
 from p2p.transfer.packs import Drafts
-from p2p.transfer.parts import Part, Parts
+from p2p.transfer.parts import FileChunk, Parts
 from p2p.transfer.tree import Tree
 
 MOST_SPARSENESS = 64  # holes in a chunk must be hashed, so a part needs room for at least this fraction of its length
@@ -39,14 +39,14 @@ class Missing(Exception):
     """This node lacks all or part of the tree."""
 
 
-class Objects(Protocol):
+class IncomingObjects(Protocol):
     """The store behind an arrival. `losses` counts the deletions of corrupt objects."""
 
     losses: int
 
     def lacking(self, sizes: Mapping[str, int], root: str = "") -> list[str]: ...
 
-    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool: ...
+    def complete(self, arrival: IncomingTree, objects: Collection[str], losses: int) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -60,10 +60,10 @@ class _Run:
     objects: dict[int, str]  # by the number of the part
 
 
-class Incoming:
+class IncomingTree:
     """`missing`, `missing_bytes` and `touched_at` never wait for the disk."""
 
-    def __init__(self, store: Objects, tree: Tree, folder: Path, *, in_place: bool = False) -> None:
+    def __init__(self, store: IncomingObjects, tree: Tree, folder: Path, *, in_place: bool = False) -> None:
         """With `in_place`, the store keeps its complete objects in `folder` too."""
         self.tree, self.parts, self.folder = tree, Parts(tree), folder
         self._prefix = f"{folder}{os.sep}"  # a Path for each of thousands of files takes longer than the work on them
@@ -195,7 +195,7 @@ class Incoming:
     def write_all(self, numbers: Sequence[int], data: bytes | bytearray | memoryview) -> None:
         """As `write`, for the concatenated bytes of several parts. Those before a damaged one are written."""
         view, at, self.touched_at = memoryview(data), 0, time.time()
-        sound: list[tuple[int, Part]] = []
+        sound: list[tuple[int, FileChunk]] = []
         for number in numbers:
             part = self.parts[number]
             if at + part.length > len(view) or digest_of(view[at : at + part.length]) != part.digest:
@@ -210,7 +210,7 @@ class Incoming:
     def _bad_part(self, number: int) -> BadPart:
         return BadPart(f"part {number} of {self.tree.root[:12]} arrived damaged")
 
-    def _runs(self, parts: Iterable[tuple[int, Part]]) -> Iterator[_Run]:
+    def _runs(self, parts: Iterable[tuple[int, FileChunk]]) -> Iterator[_Run]:
         """Leaves out the parts that another caller has written."""
         run, end = None, 0
         for number, part in parts:
@@ -258,7 +258,7 @@ class Incoming:
                 self._mark_received(dict.fromkeys(self.parts.to_copy([id]), id), self._prefix + id)
                 _unlink(self._prefix + id)
 
-    def take_over(self, id: str, other: Incoming) -> None:
+    def take_over(self, id: str, other: IncomingTree) -> None:
         """Moves the other's file of an object here, and verifies its parts. Raises OSError if this arrival has one."""
         with other._whole:
             status = other.path_of(id).stat()
@@ -313,7 +313,7 @@ class Incoming:
         return [id for id in self.sizes if id in here]
 
 
-def _clear(path: Path, part: Part) -> None:
+def _clear(path: Path, part: FileChunk) -> None:
     """Overwrites the data in a part's place with zeros, because the zeros of the part itself will not be written."""
     with path.open("r+b") as file:
         for start, end in nonzero_ranges(read_sparse(file.fileno(), part.length, part.offset)):
@@ -322,4 +322,4 @@ def _clear(path: Path, part: Part) -> None:
 
 def _unlink(path: str) -> None:
     with suppress(FileNotFoundError):
-        os.unlink(path)  # noqa: PTH108 - see `Incoming._prefix`
+        os.unlink(path)  # noqa: PTH108 - see `IncomingTree._prefix`

@@ -27,7 +27,7 @@ LATE_SECONDS = 3.0  # a node that has not begun to respond is asked again after 
 _NUMBER = re.compile(r"[0-9]{1,19}")
 
 
-class Listing(NamedTuple):
+class TreeListing(NamedTuple):
     """`content` is empty unless the node has sent the whole tree. Neither it nor `hole_bytes` is verified."""
 
     tree: Tree
@@ -45,7 +45,7 @@ class NotListed(Exception):
         self.failures = failures
 
 
-def from_any(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> Listing:
+def from_any(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> TreeListing:
     """Asks the sources in turn. Raises NotListed."""
     failures: list[tuple[Address, Exception]] = []
     queue = deque((source, False) for source in sources)
@@ -63,7 +63,7 @@ def from_any(root: str, sources: Sequence[Address], links: Links, *, with_conten
     raise NotListed(failures)
 
 
-def _request(root: str, link: Link, *, is_patient: bool) -> Listing:
+def _request(root: str, link: Link, *, is_patient: bool) -> TreeListing:
     with link.get(f"/trees/{root}", late_seconds=None if is_patient else LATE_SECONDS) as response:
         body = response.read(MAX_BYTES + 1)
     found = _decode(root, body, is_whole=response.headers.get_content_type() == WHOLE_TREE)
@@ -72,11 +72,11 @@ def _request(root: str, link: Link, *, is_patient: bool) -> Listing:
     return found
 
 
-def _decode(root: str, body: bytes, *, is_whole: bool) -> Listing:
+def _decode(root: str, body: bytes, *, is_whole: bool) -> TreeListing:
     try:
         raw, content = msgpack.unpackb(body) if is_whole else (body, b"")
     except (ValueError, TypeError, msgpack.UnpackException):
         raise BadTree("its list is damaged") from None
     if not isinstance(raw, bytes) or not isinstance(content, bytes) or digest_of(raw).hex() != root:
         raise BadTree("its list is damaged")
-    return Listing(decode(raw), content)
+    return TreeListing(decode(raw), content)

@@ -35,7 +35,7 @@ class BadPack(ValueError):
     """The index of a pack is damaged."""
 
 
-class Place(NamedTuple):
+class PackLocation(NamedTuple):
     """Where an object is. `pack` is a path."""
 
     pack: str
@@ -47,8 +47,8 @@ class Drafts:
     """The packs of an arrival. Its lock guards `note`."""
 
     def __init__(self) -> None:
-        self.places: dict[str, Place] = {}  # of the objects that are to be written into packs
-        self.written: dict[str, dict[str, Place]] = {}  # those that have been, by pack
+        self.places: dict[str, PackLocation] = {}  # of the objects that are to be written into packs
+        self.written: dict[str, dict[str, PackLocation]] = {}  # those that have been, by pack
 
     def plan(self, folder: Path, sizes: Mapping[str, int], lacking: Collection[str], names: Collection[str]) -> None:
         """Chooses which of the `lacking` objects go into packs, and finds those that arrived before a restart. `sizes`
@@ -82,7 +82,7 @@ class Drafts:
         with Path(place.pack).open("rb") as file:
             return read_fully(file.fileno(), place.length, place.offset)
 
-    def seal(self) -> dict[str, dict[str, Place]]:
+    def seal(self) -> dict[str, dict[str, PackLocation]]:
         """Writes each pack's index, and returns `written`. May be repeated."""
         ends = {pack: offset + length for pack, offset, length in self.places.values()}
         for pack, places in self.written.items():
@@ -93,24 +93,24 @@ class Drafts:
         return self.written
 
 
-def _places(prefix: str, sizes: Mapping[str, int]) -> dict[str, Place]:
-    places: dict[str, Place] = {}
+def _places(prefix: str, sizes: Mapping[str, int]) -> dict[str, PackLocation]:
+    places: dict[str, PackLocation] = {}
     pack, offset = "", 0
     for id, size in sizes.items():
         if size <= SMALL_BYTES:
             if len(places) % MOST_OBJECTS == 0:
                 pack, offset = f"{prefix}{len(places) // MOST_OBJECTS}", 0
-            places[id] = Place(pack, offset, size)
+            places[id] = PackLocation(pack, offset, size)
             offset += size
     return places
 
 
-def read_index(pack: str) -> dict[str, Place]:
+def read_index(pack: str) -> dict[str, PackLocation]:
     """The objects of a sealed pack. Raises BadPack and OSError."""
     with Path(pack).open("rb", buffering=0) as file:
         end = file.seek(0, os.SEEK_END) - _END.size
         if end > 0:
             digest, length = _END.unpack(read_fully(file.fileno(), _END.size, end))
             if length <= end and digest_of(index := read_fully(file.fileno(), length, end - length)) == digest:
-                return {id: Place(pack, offset, length) for id, offset, length in msgpack.unpackb(index)}
+                return {id: PackLocation(pack, offset, length) for id, offset, length in msgpack.unpackb(index)}
     raise BadPack(f"the index of {pack} is damaged")

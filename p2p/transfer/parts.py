@@ -30,7 +30,7 @@ class BadParts(ValueError):
     """Ranges that are invalid for this tree."""
 
 
-class Part(NamedTuple):
+class FileChunk(NamedTuple):
     """One chunk of a file."""
 
     object: str
@@ -69,11 +69,11 @@ class Parts:
     def __len__(self) -> int:
         return self._firsts[-1]
 
-    def __getitem__(self, number: int) -> Part:
+    def __getitem__(self, number: int) -> FileChunk:
         at = bisect_right(self._firsts, number) - 1
         entry, chunk = self._entries[at], number - self._firsts[at]
         digest = entry.content[chunk * DIGEST_BYTES : (chunk + 1) * DIGEST_BYTES]
-        return Part(self.objects[at], chunk * CHUNK_BYTES, self.lengths[number], digest)
+        return FileChunk(self.objects[at], chunk * CHUNK_BYTES, self.lengths[number], digest)
 
     def of_objects(self, ids: Iterable[str]) -> Iterator[int]:
         """The numbers of all chunks of these files, in order. The cost does not depend on the size of the tree."""

@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from coordination.pools.records import Listed, Pool, Presence, Resources
+from coordination.pools.records import Listed, OfferedResources, Pool, Presence
 from p2p.features.pools.providers import kubernetes_pod
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.kubernetes import KubernetesProvider
@@ -20,7 +20,7 @@ from tests.support.nodes import wait_until
 pytestmark = [pytest.mark.campaign("kubernetes"), pytest.mark.usefixtures("kubelet")]
 
 NAMESPACE, LABEL, TOKEN = "p2p-pool", "0123abcd", "the-join-token"
-SMALL = Resources(cpus=1, memory_mb=512)
+SMALL = OfferedResources(cpus=1, memory_mb=512)
 WAITS = "import signal; print('joining', flush=True); signal.pause()"
 _numbers = itertools.count(1)
 
@@ -71,7 +71,7 @@ def machine(plane, pool_kubeconfig):
 
 
 def test_pod_runs_the_join_command_which_is_only_in_its_secret(plane, machine):
-    one = machine(resources=Resources(cpus=0.5, memory_mb=512, disk_mb=100, gpus=2)).up()
+    one = machine(resources=OfferedResources(cpus=0.5, memory_mb=512, disk_mb=100, gpus=2)).up()
     wait_until(lambda: one.explain() == "joining", every=0.5)
     assert one.listed() == Listed()
     pod = plane.objects(NAMESPACE, "pods")[one.name]
@@ -83,7 +83,7 @@ def test_pod_runs_the_join_command_which_is_only_in_its_secret(plane, machine):
 
 
 def test_unschedulable_pod_is_queued_with_the_message_of_the_scheduler(machine):
-    one = machine(resources=Resources(cpus=1, gpus=8)).up()
+    one = machine(resources=OfferedResources(cpus=1, gpus=8)).up()
     assert one.wait_for("Insufficient nvidia.com/gpu").presence is Presence.QUEUED
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from config.settings import ClusterSettings
 from p2p.cluster import autopilot
-from p2p.cluster.autopilot_facts import Follower, Member
+from p2p.cluster.autopilot_facts import Follower, GossipedMember
 from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.events import Changed, Effect, JoinThrough, Leave, SetMeta
 from p2p.cluster.membership.member import State, first_record
@@ -44,7 +44,7 @@ class Machine:
     site: str  # where it truly is; the nodes know only labels and round trips
     durations: StateDurations = field(default_factory=StateDurations)
     site_map: SiteMap = field(default_factory=SiteMap)
-    last_change: autopilot.Change | None = None
+    last_change: autopilot.VoterChange | None = None
     changes_left: int = 0  # in the current autopilot iteration
 
 
@@ -212,7 +212,7 @@ class Churn:
         taken = node.order(Transfer(change.hand_over) if change.hand_over else Reconfigure(change.config))
         machine.changes_left = machine.changes_left - 1 if taken and not change.hand_over else 0
 
-    def _members(self, leader: Machine) -> list[Member]:
+    def _members(self, leader: Machine) -> list[GossipedMember]:
         """As `VoterAdmin._members`. Round trips are measured only in a cluster with sites."""
         name = leader.node.name
         known = self.gossip.hosts[name].core.members

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from coordination.pools.records import Listed, Pool, Presence, Resources
+from coordination.pools.records import Listed, OfferedResources, Pool, Presence
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.slurm import SlurmProvider
 from tests.slurm.pool_site import Site, running_site
@@ -18,7 +18,7 @@ from tests.support.nodes import wait_until
 pytestmark = pytest.mark.campaign("slurm")
 
 LABEL = "0123abcd"
-SMALL = Resources(cpus=1)
+SMALL = OfferedResources(cpus=1)
 NODE = """\
 import json, os, signal, sys
 with open(os.environ["REPORT"] + ".new", "w") as file:
@@ -81,7 +81,7 @@ def test_node_gets_its_allocation_and_nothing_of_the_leader(site, tmp_path, monk
     wait_until(lambda: site.run("squeue", "-h", "-j", other, "-o", "%T").strip() == "RUNNING")
     for name, value in leader.items():
         monkeypatch.setenv(name, value)
-    resources = Resources(cpus=2, memory_mb=300, gpus=1)
+    resources = OfferedResources(cpus=2, memory_mb=300, gpus=1)
     machine = Machine(site, tmp_path, "a", resources, ssh=ssh, sbatch="--nodelist=n1", setup="export JOB=$SLURM_JOB_ID")
     machine.up()
     report = machine.report()

@@ -64,14 +64,14 @@ def trend(values: Sequence[float]) -> float:
     return sum(signs) / len(signs) * min(len(finite) / RELIABLE_REPORTS, 1.0)
 
 
-class Vote(NamedTuple):
+class TrendVote(NamedTuple):
     """The `trend` of the first `reports` values of one run."""
 
     trend: float
     reports: int
 
 
-def votes_for_rising(votes: Sequence[Vote]) -> bool:
+def votes_for_rising(votes: Sequence[TrendVote]) -> bool:
     """Whether the curves of an array rise on the whole. One curve alone may have diverged. A tie counts as rising while
     all curves are too short to be reliable. Voters apply this rule to journal entries, so it must not change."""
     total = math.fsum(vote.trend for vote in votes)

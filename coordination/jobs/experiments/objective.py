@@ -64,7 +64,7 @@ def doubted(field: str, text: str) -> list[str]:
     return [f"{field}: {doubt}"] if doubt else []
 
 
-class Candidate(NamedTuple):
+class CandidateRun(NamedTuple):
     """A completed run. `metrics` is its `metric_summary.Summary`."""
 
     id: str
@@ -135,7 +135,7 @@ class Objective(NamedTuple):
             return math.inf
         return -score if self.maximize else score
 
-    def best(self, runs: Iterable[Candidate]) -> Best | None:
+    def best(self, runs: Iterable[CandidateRun]) -> Best | None:
         """The run with the best score, and the first on a tie. None if no run has a score.
 
         The score says little about the files of two kinds of runs. One that was stopped early may have saved nothing,
@@ -160,10 +160,10 @@ class Objective(NamedTuple):
         notes += self._about_tie([run.id for run, _ in tied], score, len(runs))
         return Best(winner.id, score, len(diverged) + len(better), len(runs) - len(reported), notes)
 
-    def _diverged(self, run: Candidate) -> bool:
+    def _diverged(self, run: CandidateRun) -> bool:
         return run.metrics[self.metric]["last"] is None
 
-    def _doubts(self, winner: Candidate) -> Iterable[str]:
+    def _doubts(self, winner: CandidateRun) -> Iterable[str]:
         if self._diverged(winner):
             yield f"no run ended with a finite value: the last {self.metric} of {winner.id} is NaN or infinite too"
             return
@@ -182,7 +182,7 @@ class Objective(NamedTuple):
             were, their = ("was", "its") if len(ids) == 1 else ("were", "their")
             yield f"{_named(ids)} {were} passed over, because {their} last {self.metric} is NaN or infinite"
 
-    def _about_stopped(self, better: Sequence[tuple[Candidate, float]]) -> Iterable[str]:
+    def _about_stopped(self, better: Sequence[tuple[CandidateRun, float]]) -> Iterable[str]:
         if better:
             run, score = min(better, key=lambda candidate: self.rank(candidate[1]))
             like = f", like {len(better) - 1:,} more" if len(better) > 1 else ""

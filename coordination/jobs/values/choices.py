@@ -25,7 +25,7 @@ Range = tuple[int, int]  # the first and the last version
 Listed = TypeVar("Listed", bound=Mapping[str, Any])  # a version as ``GET /files/NAME`` lists it
 
 
-class Choice(NamedTuple):
+class VersionChoice(NamedTuple):
     """``NAME@FORM``. A rerun has ``NAME@FORM=VERSIONS``, with the versions that its original got."""
 
     name: str
@@ -73,7 +73,7 @@ def is_late(text: str) -> bool:
     return "://" not in text and not _NUMBER.fullmatch(text.partition("@")[2].partition("=")[0])
 
 
-def parse(text: str) -> Choice | None:
+def parse(text: str) -> VersionChoice | None:
     """None unless the input `is_late`. Raises ValueError with a message for the user."""
     if not is_late(text):
         return None
@@ -88,7 +88,7 @@ def parse(text: str) -> Choice | None:
         raise ValueError(f"{text[:80]!r}: after @ comes a version's number, a tag, latest, new, last2000 or last30d")
     if is_fixed and count_of(ranges_of(versions)) > 1 and not is_window(form):
         raise ValueError(f"{text[:80]!r}: @{form} is a single version")
-    return Choice(name, form, versions if is_fixed else None)
+    return VersionChoice(name, form, versions if is_fixed else None)
 
 
 def is_window(form: str) -> bool:

@@ -9,7 +9,7 @@ from enum import StrEnum
 from pathlib import PurePosixPath
 
 
-class Format(StrEnum):
+class EnvironmentFormat(StrEnum):
     REQUIREMENTS = "requirements"  # or a list that conda wrote
     PROJECT = "project"  # of uv, unless its pyproject.toml belongs to pixi or Poetry
     CONDA = "conda"
@@ -20,18 +20,22 @@ class Format(StrEnum):
 
 
 _BY_NAME = {
-    r"pyproject\.toml|uv\.lock": Format.PROJECT,
-    r"pixi\.(toml|lock)": Format.PIXI,
-    r".+\.(txt|in)": Format.REQUIREMENTS,
-    r".+\.ya?ml": Format.CONDA,
+    r"pyproject\.toml|uv\.lock": EnvironmentFormat.PROJECT,
+    r"pixi\.(toml|lock)": EnvironmentFormat.PIXI,
+    r".+\.(txt|in)": EnvironmentFormat.REQUIREMENTS,
+    r".+\.ya?ml": EnvironmentFormat.CONDA,
 }
 _BY_NEWER_NAME = {  # see `is_newer`
-    r"poetry\.lock": Format.POETRY,
-    r"pylock(\.[^.]+)?\.toml": Format.PYLOCK,
-    r"setup\.(py|cfg)": Format.SETUPTOOLS,
-    r"(requirements|conda).*\.lock": Format.REQUIREMENTS,
+    r"poetry\.lock": EnvironmentFormat.POETRY,
+    r"pylock(\.[^.]+)?\.toml": EnvironmentFormat.PYLOCK,
+    r"setup\.(py|cfg)": EnvironmentFormat.SETUPTOOLS,
+    r"(requirements|conda).*\.lock": EnvironmentFormat.REQUIREMENTS,
 }
-LOCKS = {Format.PROJECT: "uv.lock", Format.POETRY: "poetry.lock", Format.PIXI: "pixi.lock"}
+LOCKS = {
+    EnvironmentFormat.PROJECT: "uv.lock",
+    EnvironmentFormat.POETRY: "poetry.lock",
+    EnvironmentFormat.PIXI: "pixi.lock",
+}
 # The commands that convert the files of other tools.
 EXPORTS = {
     "pdm.lock": "pdm export -o requirements.txt",
@@ -40,7 +44,7 @@ EXPORTS = {
 }
 
 
-def format_of(path: str) -> Format:
+def format_of(path: str) -> EnvironmentFormat:
     """Raises ValueError if the name has no known format."""
     if found := _find(path, _BY_NAME) or _find(path, _BY_NEWER_NAME):
         return found
@@ -58,6 +62,6 @@ def is_newer(path: str) -> bool:
     return _find(path, _BY_NEWER_NAME) is not None
 
 
-def _find(path: str, formats: dict[str, Format]) -> Format | None:
+def _find(path: str, formats: dict[str, EnvironmentFormat]) -> EnvironmentFormat | None:
     name = PurePosixPath(path.lower()).name
     return next((found for pattern, found in formats.items() if re.fullmatch(pattern, name)), None)

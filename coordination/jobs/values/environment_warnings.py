@@ -11,8 +11,15 @@ from collections.abc import Iterator, Sequence
 from coordination.job_warnings import first_of
 from coordination.jobs.spelling import FLAGS, Spelling
 from coordination.jobs.values import project_tools
-from coordination.jobs.values.environment_files import EXPORTS, Format
-from coordination.jobs.values.project_tools import CONDA_PLATFORM, PYPROJECT, Files, PyProject, Toml, run_option
+from coordination.jobs.values.environment_files import EXPORTS, EnvironmentFormat
+from coordination.jobs.values.project_tools import (
+    CONDA_PLATFORM,
+    PYPROJECT,
+    ProjectFileReader,
+    PyProject,
+    Toml,
+    run_option,
+)
 
 _EXPORTED_LOCKS = ("pylock.toml", "requirements.lock")  # beside uv.lock, they are probably made from it
 _OTHER_FILES = ("requirements.txt", "environment.yml", "environment.yaml", "pixi.toml", "setup.py", "Pipfile")
@@ -22,18 +29,18 @@ _PIP_SOURCE = re.compile(r"^\s*-\s+[\"']?(-[ifr]|--(extra-)?index-url|--find-lin
 
 
 def of_job(
-    files: Files, environment: str | None, command: Sequence[str], cwd: str, spelling: Spelling = FLAGS
+    files: ProjectFileReader, environment: str | None, command: Sequence[str], cwd: str, spelling: Spelling = FLAGS
 ) -> list[str]:
     """`environment` is relative to the top of the job's folder."""
     found = list(_of_uv_run(files, command, cwd, spelling)) if list(command[:2]) == ["uv", "run"] else []
     if environment is not None and files.has(environment):
         kind = project_tools.tool_of(files, environment)
-        if kind is not Format.PROJECT or list(command[:2]) != ["uv", "run"]:
+        if kind is not EnvironmentFormat.PROJECT or list(command[:2]) != ["uv", "run"]:
             found += _of_file(files, environment, kind, spelling)
     return found
 
 
-def _of_uv_run(files: Files, command: Sequence[str], cwd: str, spelling: Spelling) -> Iterator[str]:
+def _of_uv_run(files: ProjectFileReader, command: Sequence[str], cwd: str, spelling: Spelling) -> Iterator[str]:
     if run_option(command, "--no-project", "--no-sync") is not None:
         return
     start = posixpath.join(cwd, run_option(command, "--directory") or "")
@@ -53,17 +60,17 @@ def _of_uv_run(files: Files, command: Sequence[str], cwd: str, spelling: Spellin
             yield f"{path} lists no dependencies, so `uv run` installs none. {remedy}"
 
 
-def _of_file(files: Files, path: str, kind: Format, spelling: Spelling) -> Iterator[str]:
+def _of_file(files: ProjectFileReader, path: str, kind: EnvironmentFormat, spelling: Spelling) -> Iterator[str]:
     folder, name = posixpath.split(path)
-    if kind is Format.PROJECT:
+    if kind is EnvironmentFormat.PROJECT:
         yield from _of_uv_project(PyProject(files, folder), spelling)
-    elif kind is Format.CONDA:
+    elif kind is EnvironmentFormat.CONDA:
         yield from _of_conda(files, path, spelling)
-    elif kind is Format.PIXI:
+    elif kind is EnvironmentFormat.PIXI:
         yield from _of_pixi(PyProject(files, folder))
-    elif kind is Format.POETRY:
+    elif kind is EnvironmentFormat.POETRY:
         yield from _of_poetry(PyProject(files, folder), spelling)
-    elif kind is Format.REQUIREMENTS:
+    elif kind is EnvironmentFormat.REQUIREMENTS:
         if not _REQUIREMENT.search(files.text(path)):
             option = spelling.option("--environment")
             yield f"{path} lists no packages, so the job has none. Add them, or omit {option} to use the host's"
@@ -71,7 +78,7 @@ def _of_file(files: Files, path: str, kind: Format, spelling: Spelling) -> Itera
             yield from _unused_lock(files, posixpath.join(folder, "requirements.lock"), spelling)
 
 
-def _unused_lock(files: Files, path: str, spelling: Spelling, instead: str = "") -> Iterator[str]:
+def _unused_lock(files: ProjectFileReader, path: str, spelling: Spelling, instead: str = "") -> Iterator[str]:
     if files.has(path):
         yield f"{path} is not used, so the job may get other versions. {_how_to_use(path, spelling, instead)}"
 
@@ -142,7 +149,7 @@ def _of_poetry(project: PyProject, spelling: Spelling) -> Iterator[str]:
         )
 
 
-def _of_conda(files: Files, path: str, spelling: Spelling) -> Iterator[str]:
+def _of_conda(files: ProjectFileReader, path: str, spelling: Spelling) -> Iterator[str]:
     text, folder = files.text(path), posixpath.dirname(path)
     if project_tools.CONDA_LOCK.search(text) or project_tools.EXPLICIT.search(text):
         yield from _without_linux(path, sorted(set(CONDA_PLATFORM.findall(text))), "Write it for linux-64")

@@ -11,7 +11,7 @@ import tomllib
 from collections.abc import Iterator, Sequence
 from typing import Any, Protocol
 
-from coordination.jobs.values.environment_files import Format, format_of
+from coordination.jobs.values.environment_files import EnvironmentFormat, format_of
 
 PYPROJECT = "pyproject.toml"
 MAX_TEXT_BYTES = 16 << 20  # of a file that is read; the lock file of conda-lock has a few MB
@@ -22,7 +22,7 @@ _CONDA_EXPORT = re.compile(r"^[\w.-]+=[\w.!+*]+=[\w.*]+\s*$", re.MULTILINE)  # a
 _SWITCH = re.compile(r"--(no-.*|all-.*|frozen|locked|as-is|exact|quiet|verbose|clean-env|skip-deps|executable)|-[qvx]+")
 
 
-class Files(Protocol):
+class ProjectFileReader(Protocol):
     """Paths are relative to the top of the job's folder."""
 
     def has(self, path: str) -> bool: ...
@@ -59,7 +59,7 @@ class Toml:
 class PyProject(Toml):
     """The pyproject.toml of a folder, and the files beside it."""
 
-    def __init__(self, files: Files, folder: str) -> None:
+    def __init__(self, files: ProjectFileReader, folder: str) -> None:
         self.files, self.folder = files, folder
         super().__init__(files.text(self.path(PYPROJECT)))
 
@@ -88,24 +88,30 @@ class PyProject(Toml):
         return bool(self.table("tool.poetry.dependencies").keys() - {"python"}) or any(others)
 
     @property
-    def tool(self) -> Format:
+    def tool(self) -> EnvironmentFormat:
         """``uv run`` leaves a uv.lock in any project, so that file counts only if uv finds dependencies."""
         if self.table("tool.pixi").keys() & {"workspace", "project"}:
-            return Format.PIXI
+            return EnvironmentFormat.PIXI
         names_poetry = "poetry" in self.table("tool") or "poetry" in str(self.get("build-system.build-backend"))
         is_locked = names_poetry and self.has("poetry.lock")
         is_of_uv = self.has_dependencies and (self.has("uv.lock") or (bool(self.get("tool.uv")) and not is_locked))
-        return Format.POETRY if (is_locked or self.has_poetry_tables) and not is_of_uv else Format.PROJECT
+        return (
+            EnvironmentFormat.POETRY
+            if (is_locked or self.has_poetry_tables) and not is_of_uv
+            else EnvironmentFormat.PROJECT
+        )
 
 
-def tool_of(files: Files, path: str) -> Format:
+def tool_of(files: ProjectFileReader, path: str) -> EnvironmentFormat:
     """The format of an environment file. Raises ValueError if its name has none."""
     folder, name = posixpath.split(path)
     if name == PYPROJECT:
         return PyProject(files, folder).tool
     kind = format_of(path)
-    if kind is Format.REQUIREMENTS and (EXPLICIT.search(text := files.text(path)) or _CONDA_EXPORT.search(text)):
-        return Format.CONDA
+    if kind is EnvironmentFormat.REQUIREMENTS and (
+        EXPLICIT.search(text := files.text(path)) or _CONDA_EXPORT.search(text)
+    ):
+        return EnvironmentFormat.CONDA
     return kind
 
 
@@ -116,7 +122,7 @@ def folders_up(folder: str) -> Iterator[str]:
         folder = posixpath.join(folder, "..")
 
 
-def nearest(files: Files, folder: str, name: str) -> str | None:
+def nearest(files: ProjectFileReader, folder: str, name: str) -> str | None:
     """The path of the file with this name in `folder` or above it."""
     return next(filter(files.has, (posixpath.join(ancestor, name) for ancestor in folders_up(folder))), None)
 

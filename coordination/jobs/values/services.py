@@ -14,7 +14,7 @@ KEY_PREFIX = "service:"
 MEMBERS = "members"  # in `share`: all of them
 
 
-class Probe(NamedTuple):
+class ServiceProbe(NamedTuple):
     """A service's `port` and `ready_path`."""
 
     port: int | None

@@ -10,14 +10,14 @@ if TYPE_CHECKING:
 
 PROGRAM = "p2p-batch"  # the job's command is ``p2p-batch NAME ARGUMENTS``
 PROGRAMS = ("sbatch", "srun", "squeue", "scancel", "sinfo", "sacct", "sacctmgr", "scontrol", "sshare")
-FILE = "slurm.json"  # in the job's folder on each node: the fields of `Batch`
+FILE = "slurm.json"  # in the job's folder on each node: the fields of `SubmittedScript`
 RUNTIME_MB = 64  # added to the job's memory limit, which also covers ``p2p-batch`` and ``srun``
 NOWHERE = "/dev/null"
 RUN_ARGUMENTS = '#!/bin/sh\nexec "$@"\n'  # the script of a job whose arguments are a command
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Batch:
+class SubmittedScript:
     """A script and its options. The field names are stored with jobs, so new fields need defaults."""
 
     script: str

@@ -23,14 +23,14 @@ from typing import Any, NamedTuple, Self
 
 from coordination.jobs.training_loops import ITERATION, STATE, TrainingLoop, name_of
 from coordination.leader.auto_submit.delays import delay_left
-from coordination.reads.files.names import Version
+from coordination.reads.files.names import NameVersion
 
 LAST = "last"
 DONE = "done"
 MOST_LAG = 4.0  # maximum weight relative to the loop that is furthest ahead
 
 
-class Step(Enum):
+class IterationStep(Enum):
     """The next step of a loop."""
 
     START = "the next iteration"
@@ -49,7 +49,7 @@ class Progress(NamedTuple):
     numbers: Mapping[str, float] = {}  # the metrics that `until` names
 
     @classmethod
-    def of(cls, loop: TrainingLoop, state: Version | None) -> Self:
+    def of(cls, loop: TrainingLoop, state: NameVersion | None) -> Self:
         if state is None:
             return cls()
         numbers = {
@@ -109,17 +109,17 @@ class LastJob(NamedTuple):
         return cls(record["id"], record["state"], batch, int(batch.split("/")[-2]), root, record["result"], record)
 
 
-def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept: str = "") -> Step:
+def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept: str = "") -> IterationStep:
     """`kept` is the last job whose outputs this leader stored. Without it, a job whose version was dropped would look
     like one whose outputs have not been stored yet."""
     if last is None or last.id == kept or (last.iteration, last.root) != (progress.iteration + 1, progress.root):
-        return Step.OVER if progress.is_enough(loop) else Step.START
+        return IterationStep.OVER if progress.is_enough(loop) else IterationStep.START
     match last.state:
         case "completed":
-            return Step.KEEP
+            return IterationStep.KEEP
         case "failed" | "cancelled":
-            return Step.PAUSED
-    return Step.UNDER_WAY
+            return IterationStep.PAUSED
+    return IterationStep.UNDER_WAY
 
 
 def repeat_in(loop: TrainingLoop, last: LastJob, definition: str, applied_ms: int, now_ms: int) -> float | None:

@@ -77,7 +77,7 @@ class KindCounts:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class WantedJobs:
     """Jobs to add, as bodies of ``POST /jobs``, with a status message for ``/populator``."""
 
     kind: str
@@ -87,7 +87,7 @@ class Wanted:
     problems: tuple[str, ...] = ()  # of single series
 
 
-def wanted_of(name: str, kind: Kind, have: KindCounts, *, force: bool, totals: Mapping[str, int]) -> Wanted:
+def wanted_of(name: str, kind: Kind, have: KindCounts, *, force: bool, totals: Mapping[str, int]) -> WantedJobs:
     """The missing jobs of a populated kind. `force` overrides its pauses and delays, but not its total or its trigger.
     `totals` overrides the kinds' own totals."""
     assert kind.populate is not None
@@ -95,7 +95,7 @@ def wanted_of(name: str, kind: Kind, have: KindCounts, *, force: bool, totals: M
     return decide(name, kind, kind.populate, have, totals.get(name, kind.populate.total), force)
 
 
-def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: int | None, force: bool) -> Wanted:
+def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: int | None, force: bool) -> WantedJobs:
     lacking = max(rule.pending - have.unfinished, 0)
     why = f"{have.unfinished} of {rule.pending} in the queue"
     if total is not None:
@@ -118,7 +118,7 @@ def _by_count(name: str, kind: Kind, rule: Populate, have: KindCounts, total: in
         if (trouble := trouble_of(state, counts_failures=bool(rule.vary), pauses=True))
     }
     notes = [_about(name, key, trouble) for key, trouble in sorted(troubles.items())]
-    return Wanted(name, jobs, _explained([why, *notes]), is_paused=is_paused, problems=tuple(notes))
+    return WantedJobs(name, jobs, _explained([why, *notes]), is_paused=is_paused, problems=tuple(notes))
 
 
 def _next_jobs(
@@ -143,7 +143,7 @@ def _next_jobs(
     return jobs
 
 
-def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: int | None, force: bool) -> Wanted:
+def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: int | None, force: bool) -> WantedJobs:
     combinations = {kind.series(name, params).key: params for params in kind.combinations()}
     states = {key: have.series.get(key, SeriesState()) for key in combinations}
     jobs: list[dict[str, Any]] = []
@@ -156,7 +156,7 @@ def _by_trigger(name: str, kind: Kind, rule: Populate, have: KindCounts, total: 
             jobs.append(job_of(name, kind, combinations[key], number + have.replaced))
         notes[key] = _about(name, key, wait or "a job was submitted")
     problems = (_about(name, key, trouble) for key, state in states.items() if (trouble := trouble_of(state)))
-    return Wanted(name, jobs, _explained(list(notes.values())), problems=tuple(problems))
+    return WantedJobs(name, jobs, _explained(list(notes.values())), problems=tuple(problems))
 
 
 def wait_of(state: SeriesState, rule: Populate, force: bool) -> str:

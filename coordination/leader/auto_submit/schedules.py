@@ -25,7 +25,7 @@ from coordination.jobs.schedules import UNSUBMITTED, Schedule, ScheduleRecord, z
 from coordination.jobs.validation import join, validated
 from coordination.leader import older_voters, quota_rules
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.submitting.steps import Publisher
+from coordination.leader.submitting.steps import PublishingUser
 from coordination.leader.submitting.submission import Submission
 from coordination.leader.submitting.user_names import check_shares
 from coordination.leader.submitting.validator import check_size
@@ -140,7 +140,7 @@ class Scheduler:
                 "user" if self._is_users_own(name, schedule) else "recurring"
             ),
             definition_version=self._dispatcher.submitter.definition_version,
-            publisher=Publisher(schedule.job.user or "", only_own=schedule.job.user is not None),
+            publisher=PublishingUser(schedule.job.user or "", only_own=schedule.job.user is not None),
         )
         await self._aside(lambda: submission.add(schedule.job.model_dump(exclude_unset=True)))
         return submission

@@ -14,20 +14,20 @@ from coordination.jobs.series import PAUSE_AFTER_FAILURES, REPLACED, counted_job
 from coordination.jobs.states import FINISHED
 from coordination.leader.auto_submit.delays import LONGEST_DELAY_SECONDS, longest_step
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
-from coordination.leader.keeper import Held
+from coordination.leader.keeper import HeldSeries
 from coordination.reads.reader import QueueReader
 from coordination.reads.series import SeriesRow
 
 
 @dataclass(frozen=True)
-class Standing:
+class SubmissionState:
     """`changed_ms` is when the definition came into force. It may be a fix, so earlier failures cause no delay.
     The queue `has_series` once no voter runs release 0.5.0."""
 
     kinds: Kinds
     now_ms: int
     changed_ms: int
-    held: Sequence[Held]
+    held: Sequence[HeldSeries]
     has_series: bool = True
 
     def read(self, reader: QueueReader) -> dict[str, KindCounts]:

@@ -87,18 +87,18 @@ class TrainingLoopRunner:
         )
         last = iterations.LastJob.of(record) if record is not None else None
         step, trouble = iterations.next_step(loop, progress, last, self._kept.get(name, "")), ""
-        if last is not None and step is iterations.Step.KEEP:
+        if last is not None and step is iterations.IterationStep.KEEP:
             trouble = await self._keep(name, loop, last, progress.version)
             if not trouble:
                 return await self._advance(name, loop, force=force)
-        if last is not None and step is iterations.Step.PAUSED:
+        if last is not None and step is iterations.IterationStep.PAUSED:
             trouble = await self._what_failed(last.record)
-        if step is iterations.Step.START:
+        if step is iterations.IterationStep.START:
             return await self._start(name, loop, progress, last, iterations.Try(self._definition))
         if last is not None and trouble:
             return await self._after_failure(name, loop, progress, last, trouble, force=force)
-        self.why[name_of(name)] = progress.in_words(loop, is_over=step is iterations.Step.OVER)
-        if last is not None and step is not iterations.Step.OVER:
+        self.why[name_of(name)] = progress.in_words(loop, is_over=step is iterations.IterationStep.OVER)
+        if last is not None and step is not iterations.IterationStep.OVER:
             self._awaited[name], self._reached[name_of(name)] = last.id, progress.iteration
         return 0
 

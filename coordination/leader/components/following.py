@@ -23,7 +23,7 @@ MOST_LATE = 20  # messages in a response
 MOST_CHARS = 1_000  # of a message
 
 
-class Origin(enum.IntEnum):
+class StateOrigin(enum.IntEnum):
     """Where a state comes from. Within an attempt, a later kind is preferred."""
 
     SNAPSHOT = 0
@@ -94,7 +94,7 @@ class Offer(NamedTuple):
     largest: str = ""
 
     @classmethod
-    def of(cls, source: Source, origin: Origin = Origin.SNAPSHOT) -> Offer:
+    def of(cls, source: Source, origin: StateOrigin = StateOrigin.SNAPSHOT) -> Offer:
         return cls(source.job, source.rank, Serial(source.attempt, int(origin), source.number), [source.root])
 
     @property
@@ -129,7 +129,7 @@ class _Heard(NamedTuple):
     @property
     def offer(self) -> Offer:
         said = self.announcement
-        serial = Serial(said.attempt, int(Origin.EDITION), said.number)
+        serial = Serial(said.attempt, int(StateOrigin.EDITION), said.number)
         return Offer(said.job, said.rank, serial, said.roots, self.node, said.largest)
 
 
@@ -206,7 +206,7 @@ class Following:
         copies = self._copies(found.component, poll.path)
         snapshots = defaultdict[str, list[Offer]](list)
         for source, is_result in self._present(found.trees):
-            snapshots[source.job].append(Offer.of(source, Origin.RESULT if is_result else Origin.SNAPSHOT))
+            snapshots[source.job].append(Offer.of(source, StateOrigin.RESULT if is_result else StateOrigin.SNAPSHOT))
         offers = []
         newer = []
         for id in dict.fromkeys([*snapshots, *copies]):
@@ -249,7 +249,7 @@ class Following:
         if snapshot and snapshot[0].serial.attempt > copy.attempt:
             return snapshot
         is_final = bool(editions) and all(offer.serial.number == FINAL for offer in editions)
-        if not is_final and snapshot and snapshot[0].serial[:2] == (copy.attempt, Origin.RESULT):
+        if not is_final and snapshot and snapshot[0].serial[:2] == (copy.attempt, StateOrigin.RESULT):
             return snapshot
         if self._runs(id, copy):
             return editions or [offer for offer in snapshot if offer.serial.attempt < copy.attempt]

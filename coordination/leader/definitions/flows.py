@@ -15,7 +15,7 @@ from coordination.jobs.values.name_params import PLACEHOLDER
 from coordination.reads.masking import masked_text
 
 
-class Reading(NamedTuple):
+class NameRead(NamedTuple):
     """A name that jobs read or wait for."""
 
     name: str
@@ -36,7 +36,7 @@ class Flow(NamedTuple):
     place: Place
     kind: str
     is_automatic: bool  # false for a kind as users may submit it
-    readings: tuple[Reading, ...]
+    readings: tuple[NameRead, ...]
     publishes: str  # or "". It has a placeholder for each param that varies freely, such as a seed
 
     def may_publish(self, name: str) -> bool:
@@ -95,11 +95,11 @@ def _flow(
     def filled(text: str) -> str:
         return PLACEHOLDER.sub(lambda found: masked_text(texts.get(found[1], found[0])), text)
 
-    readings = [Reading(filled(name), "populate.after", "", least, name) for name, least in trigger.items()]
+    readings = [NameRead(filled(name), "populate.after", "", least, name) for name, least in trigger.items()]
     for written in (text for text in inputs.values() if "://" not in text):
         text, template = filled(written), written.partition("@")[0]
         choice = None if "{" in text else choices.parse(text)
         form = choice.form if choice is not None else ""
-        readings.append(Reading(text.partition("@")[0], "inputs", form, choices.window_count(form) or 1, template))
+        readings.append(NameRead(text.partition("@")[0], "inputs", form, choices.window_count(form) or 1, template))
     known = tuple(reading for reading in readings if "{" not in reading.name)
     return Flow(place, kind, True, known, filled(publish or ""))

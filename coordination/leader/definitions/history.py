@@ -17,7 +17,7 @@ from coordination.responses import At, says
 MAX_LIST_BYTES = 16 << 10  # of each list of changes that is stored with a version
 
 
-class Summary(TypedDict):
+class VersionSummary(TypedDict):
     """What a version has changed in the definition that was in force before it."""
 
     changes: list[DefinitionChange]
@@ -25,7 +25,7 @@ class Summary(TypedDict):
     unlisted_changes: Annotated[int, says("number of further changes of both sorts, which are too many to store")]
 
 
-class DefinitionVersion(Summary):
+class DefinitionVersion(VersionSummary):
     """An applied definition."""
 
     version: int
@@ -42,7 +42,7 @@ class DefinitionHistory(TypedDict):
     versions: Annotated[list[DefinitionVersion], says("the last ten, newest first")]
 
 
-def summary_of(changes: Sequence[DefinitionChange], changed_files: Sequence[DefinitionChange]) -> Summary:
+def summary_of(changes: Sequence[DefinitionChange], changed_files: Sequence[DefinitionChange]) -> VersionSummary:
     listed, listed_files = _first(changes), _first(changed_files)
     unlisted = len(changes) - len(listed) + len(changed_files) - len(listed_files)
     return {"changes": listed, "changed_files": listed_files, "unlisted_changes": unlisted}
@@ -53,8 +53,8 @@ def _first(changes: Sequence[DefinitionChange]) -> list[DefinitionChange]:
     return [change for change, size in zip(changes, sizes, strict=True) if size <= MAX_LIST_BYTES]
 
 
-def stored_summary(applied: Applied) -> Summary:
-    return cast(Summary, applied.summary or summary_of((), ()))
+def stored_summary(applied: Applied) -> VersionSummary:
+    return cast(VersionSummary, applied.summary or summary_of((), ()))
 
 
 def listed(versions: Sequence[Applied], in_force: Applied | None) -> DefinitionHistory:

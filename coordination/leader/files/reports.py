@@ -20,7 +20,7 @@ T = TypeVar("T")
 REPORTED_MS = 10_000  # a node has reported its copy of a tree within this time after the job finished
 
 
-class Leader(Protocol):
+class ReportDispatcher(Protocol):
     """What the reports need of the dispatcher."""
 
     files: FileHolders
@@ -54,21 +54,21 @@ def _missing(absence_of: Callable[[str], Absence | None], owners: Iterable[Owner
     return [MissingFiles(owner, absence) for owner in owners if (absence := absence_of(owner.root)) is not None]
 
 
-async def all_missing(leader: Leader) -> list[MissingFiles]:
+async def all_missing(leader: ReportDispatcher) -> list[MissingFiles]:
     """The trees that were missing in the last survey, are still missing, and still have an owner."""
     roots = list(leader.files.missing)
     owners = await leader.ask(lambda reader: reader.files.owners.of_trees(roots)) if roots else []
     return _missing(leader.files.possible_absence, owners)
 
 
-async def missing_of_job(leader: Leader, id: str) -> list[MissingFiles]:
+async def missing_of_job(leader: ReportDispatcher, id: str) -> list[MissingFiles]:
     """The same for one job or array, without the trees that may be new. Costs nothing while no tree is missing."""
     if not leader.files.missing:
         return []
     return _missing(leader.files.absence, await leader.ask(lambda reader: reader.files.owners.of_job(id)))
 
 
-async def single_log_copies(leader: Leader, record: JobRecord | ArrayRecord, now_ms: int) -> list[JobWarning]:
+async def single_log_copies(leader: ReportDispatcher, record: JobRecord | ArrayRecord, now_ms: int) -> list[JobWarning]:
     """Warnings for the record of a finished job whose logs should be on several nodes and are on one. The result of a
     short job is reported before its logs are stored, so it cannot contain this warning."""
     files, finished_at = leader.files, record.get("finished_at")
@@ -84,7 +84,7 @@ async def single_log_copies(leader: Leader, record: JobRecord | ArrayRecord, now
     return [JobWarning(code=FEW_LOG_COPIES.code, fields={"nodes": nodes}, message=message)] if nodes else []
 
 
-async def lost_for_retry(leader: Leader, id: str) -> tuple[tuple[str, ...], bool]:
+async def lost_for_retry(leader: ReportDispatcher, id: str) -> tuple[tuple[str, ...], bool]:
     """The lost trees that a retry of this job forgets, and whether they justify running a completed job again. Raises
     Refused (409) if the job could not start."""
     if not leader.files.missing:
@@ -105,7 +105,7 @@ def _needed_to_start(reader: QueueReader, id: str) -> list[str]:
     return [root for root in reader.files.owners.inputs_of(id) if root not in times]
 
 
-async def surplus_on(leader: Leader, node: str, roots: Collection[str], *, named: bool) -> set[str]:
+async def surplus_on(leader: ReportDispatcher, node: str, roots: Collection[str], *, named: bool) -> set[str]:
     """Those of these trees that the node may delete because enough others keep them. The files of unfinished jobs stay,
     since a job may be running in them. `named`: whether named trees are included."""
     surplus = [root for root in roots if leader.files.is_surplus(root, node)]

@@ -20,13 +20,13 @@ from coordination.reads.reader import QueueReader
 from coordination.reads.streaks import Streak
 
 
-class Failure(NamedTuple):
+class WorkFailure(NamedTuple):
     work: str  # such as ``kind training``
     cause: str
     at_ms: int  # of the last failed job
 
 
-def read(reader: QueueReader, kinds: Kinds, totals: Mapping[str, int], *, is_populated: bool) -> list[Failure]:
+def read(reader: QueueReader, kinds: Kinds, totals: Mapping[str, int], *, is_populated: bool) -> list[WorkFailure]:
     """`totals` override the kinds' own. Only schedules run unless the queue `is_populated`."""
     streaks = {(streak.type, streak.name): streak for streak in reader.streaks.all() if streak.failures}
     if not streaks:
@@ -49,7 +49,7 @@ def read(reader: QueueReader, kinds: Kinds, totals: Mapping[str, int], *, is_pop
     return failures
 
 
-def _of_series(name: str, kind: Kind, streaks: Mapping[tuple[str, str], Streak]) -> Iterator[Failure]:
+def _of_series(name: str, kind: Kind, streaks: Mapping[tuple[str, str], Streak]) -> Iterator[WorkFailure]:
     for params in kind.combinations():
         key = kind.series(name, params).key
         if (streak := streaks.get((SERIES, key))) and streak.failures >= failures_to_stop(kind):
@@ -63,6 +63,6 @@ def _is_done(reader: QueueReader, name: str, total: int | None) -> bool:
     return not any(jobs for state, kind, _, jobs in reader.counts() if kind == name and state not in FINISHED)
 
 
-def _failure(work: str, streak: Streak, unit: str, variant: str = "") -> Failure:
+def _failure(work: str, streak: Streak, unit: str, variant: str = "") -> WorkFailure:
     job = f" (job {streak.job})" if streak.job else ""
-    return Failure(work, f"{variant}{failures_in_words(streak, unit)}{job}", streak.failed_ms or streak.first_ms)
+    return WorkFailure(work, f"{variant}{failures_in_words(streak, unit)}{job}", streak.failed_ms or streak.first_ms)

@@ -61,7 +61,7 @@ def quantile(counts: Sequence[int], q: float) -> float | None:
     return round(middle_of(bisect_left(upto, rank)) / 1000, 3)
 
 
-class Histogram(NamedTuple):
+class DurationCounts(NamedTuple):
     """Durations since this process started. `counts` has one non-cumulative count for each of `BOUNDS_SECONDS`, and a
     last one for longer durations."""
 
@@ -118,8 +118,8 @@ class _Series:
             kind = OTHER
         return self.by_kind.setdefault(kind, [0] * (len(_BOUNDS_MS) + 2))
 
-    def histograms(self) -> dict[str, Histogram]:
-        return {kind: Histogram(tuple(sums[:-1]), sums[-1] / 1000) for kind, sums in self.by_kind.items()}
+    def histograms(self) -> dict[str, DurationCounts]:
+        return {kind: DurationCounts(tuple(sums[:-1]), sums[-1] / 1000) for kind, sums in self.by_kind.items()}
 
 
 class QueueStats:
@@ -151,12 +151,12 @@ class QueueStats:
                 del self._depths[old]
         self._depths[minute] = self._pending_now()
 
-    def waits(self) -> dict[str, Histogram]:
+    def waits(self) -> dict[str, DurationCounts]:
         """Per kind, the time from becoming pending to being claimed."""
         with self._lock:
             return self._waits.histograms()
 
-    def runs(self) -> dict[str, Histogram]:
+    def runs(self) -> dict[str, DurationCounts]:
         """Per kind, the run time of attempts, regardless of their result."""
         with self._lock:
             return self._runs.histograms()

@@ -11,12 +11,12 @@ from coordination.daemon_types import DaemonState
 from coordination.errors import InvalidInput
 from coordination.jobs.grids import param_text
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.series import Series, counted_jobs
+from coordination.jobs.series import JobSeries, counted_jobs
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, PopulatorHealth
 from coordination.leader.auto_submit.iterations import Progress
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.monitoring.recurring_work import JOBS_IN_A_ROW, Facts, unsubmitted
+from coordination.leader.monitoring.recurring_work import JOBS_IN_A_ROW, RecurringWorkFacts, unsubmitted
 from coordination.leader.submitting.watched_work import uncounted_streaks
 from coordination.queue.tables.streaks import SERIES
 from coordination.reads.reader import QueueReader
@@ -25,7 +25,7 @@ from coordination.reads.streaks import Streak
 MOST_EXPLAINED = 20  # pending jobs, because each is compared with every node
 
 
-async def gather(dispatcher: Dispatcher, populator: PopulatorHealth, node: str = "the leader") -> Facts:
+async def gather(dispatcher: Dispatcher, populator: PopulatorHealth, node: str = "the leader") -> RecurringWorkFacts:
     """On the leader, which is `node`. The problems of `populator` include those of the scheduler."""
     kinds, now_ms = dispatcher.kinds, dispatcher.now_ms()
     facts = await dispatcher.ask(partial(read, kinds, now_ms, populates=populator["details"]["enabled"]))
@@ -42,14 +42,14 @@ async def gather(dispatcher: Dispatcher, populator: PopulatorHealth, node: str =
     )
 
 
-def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> Facts:
+def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> RecurringWorkFacts:
     """`populates` is false if the populator is switched off, so that no kind or loop is due."""
     streaks = reader.streaks.all() + ([] if reader.streaks.digests() else uncounted_streaks(now_ms, reader))
     populated = {name for name, kind in kinds.by_name.items() if kind.populate and populates}
     loops = [name for name in sorted(kinds.loops) if populates and not _is_over(kinds, name, reader)]
     unstarted = [work for work in reader.streaks.unstarted_of_series() if work.kind in populated] if populated else []
     totals = reader.totals()
-    return Facts(
+    return RecurringWorkFacts(
         now_ms=now_ms,
         streaks=streaks,
         unstarted=unstarted + [work for name in loops for work in reader.streaks.unstarted_of_loop(name_of(name))],
@@ -85,7 +85,7 @@ def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -
         return False  # it has worked, and its last jobs happened to fail
     if not kind.trigger:
         return rule.pending > 0
-    series = Series(streak.kind, tuple(sorted(params.items())))
+    series = JobSeries(streak.kind, tuple(sorted(params.items())))
     try:
         trigger = kind.trigger_of(series)
     except InvalidInput:  # the populator reports that it cannot be submitted

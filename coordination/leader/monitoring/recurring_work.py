@@ -28,7 +28,7 @@ MOST_NAMED = 3  # causes in one alert
 
 
 @dataclass(frozen=True, kw_only=True)
-class Facts:
+class RecurringWorkFacts:
     """They come from the queue and the definition, except for the leader's name and time in office, `obstacles` and
     `why_pending`."""
 
@@ -46,7 +46,7 @@ class Facts:
     why_pending: Mapping[str, str] = field(default_factory=dict)  # by job; it only adds to a message
 
 
-def check(facts: Facts) -> dict[AlertName, str]:
+def check(facts: RecurringWorkFacts) -> dict[AlertName, str]:
     """Returns alert name -> message."""
     causes: defaultdict[AlertName, list[str]] = defaultdict(list)
     for name, cause in (
@@ -70,7 +70,7 @@ def unsubmitted(schedules: Iterable[ScheduleRecord]) -> list[str]:
     return [f"schedule {row['name']} {row['note']}" for row in schedules if (row["note"] or "").startswith(UNSUBMITTED)]
 
 
-def _of_kinds(facts: Facts) -> Iterator[tuple[AlertName, str]]:
+def _of_kinds(facts: RecurringWorkFacts) -> Iterator[tuple[AlertName, str]]:
     """A kind's own streak also has the jobs of users. It is reported unless that of a series says more."""
     due = [streak for streak in facts.streaks if streak.type == SERIES and streak.name in facts.due_series]
     failing = [streak for streak in due if _is_too_long(streak, JOBS_IN_A_ROW, facts.now_ms)]
@@ -85,7 +85,7 @@ def _of_kinds(facts: Facts) -> Iterator[tuple[AlertName, str]]:
             yield KIND_FAILING.about(streak.name), _failures(f"kind {streak.name}", "job", streak)
 
 
-def _of_schedules(facts: Facts) -> Iterator[tuple[AlertName, str]]:
+def _of_schedules(facts: RecurringWorkFacts) -> Iterator[tuple[AlertName, str]]:
     streaks = {streak.name: streak for streak in facts.streaks if streak.type == SCHEDULE}
     waits = {work.name: _long_wait(work, facts) for work in facts.unstarted_runs}
     for row in facts.schedules:
@@ -102,7 +102,7 @@ def _of_schedules(facts: Facts) -> Iterator[tuple[AlertName, str]]:
         yield SCHEDULE_FAILING.about(name), "; ".join(causes)
 
 
-def _overdue(facts: Facts) -> Iterator[tuple[AlertName, str]]:
+def _overdue(facts: RecurringWorkFacts) -> Iterator[tuple[AlertName, str]]:
     for row in facts.schedules if facts.led_seconds >= SETTLED_SECONDS else ():
         late_ms = facts.now_ms - row["next_due_at"] * 1000 if row["next_due_at"] else 0
         if late_ms >= OVERDUE_MS:
@@ -110,7 +110,7 @@ def _overdue(facts: Facts) -> Iterator[tuple[AlertName, str]]:
             yield SCHEDULE_FAILING.about(row["name"]), f"{late}. Look with p2pctl cluster doctor"
 
 
-def _of_loops(facts: Facts) -> Iterator[tuple[AlertName, str]]:
+def _of_loops(facts: RecurringWorkFacts) -> Iterator[tuple[AlertName, str]]:
     streaks = {streak.name: streak for streak in facts.streaks if streak.type == LOOP}
     for name in facts.loops:
         streak = streaks.get(name_of(name))
@@ -118,7 +118,7 @@ def _of_loops(facts: Facts) -> Iterator[tuple[AlertName, str]]:
             yield LOOP_FAILING.about(name), _failures(f"loop {name}", "iteration", streak)
 
 
-def _unstarted(facts: Facts) -> Iterator[tuple[AlertName, str]]:
+def _unstarted(facts: RecurringWorkFacts) -> Iterator[tuple[AlertName, str]]:
     """Work that neither fails nor is skipped, because it never gets a node."""
     loops = {name_of(name): name for name in facts.loops}
     for work in facts.unstarted:
@@ -130,7 +130,7 @@ def _unstarted(facts: Facts) -> Iterator[tuple[AlertName, str]]:
             yield KIND_FAILING.about(work.kind), f"{_series_in_words(work.kind, work.name)} {cause}"
 
 
-def _long_wait(work: Unstarted, facts: Facts) -> str:
+def _long_wait(work: Unstarted, facts: RecurringWorkFacts) -> str:
     """Empty unless the job has waited for too long."""
     waited_ms = facts.now_ms - max(work.since_ms, work.succeeded_ms or 0)
     if waited_ms < PATIENCE_MS:
@@ -157,13 +157,13 @@ def _failures(subject: str, unit: str, streak: Streak) -> str:
     return f"{failed}; the newest{where} with: {error}. Read it: p2pctl logs {streak.job}"
 
 
-def _skip_cause(row: ScheduleRecord, facts: Facts) -> str:
+def _skip_cause(row: ScheduleRecord, facts: RecurringWorkFacts) -> str:
     if row["last_job"] and row["last_state"] in ("waiting", "pending", "claimed", "running"):
         return f", because {_unfinished(row['last_job'], row['last_state'], facts)}"
     return f": {row['note']}" if row["note"] else ""
 
 
-def _unfinished(job: str, state: str, facts: Facts) -> str:
+def _unfinished(job: str, state: str, facts: RecurringWorkFacts) -> str:
     why = f" ({facts.why_pending[job]})" if job in facts.why_pending else ""
     return f"its job {job} is still {state}{why}. Look with p2pctl why {job}"
 

@@ -35,14 +35,14 @@ from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.dependencies import renamed, split
 from coordination.queue.specs import StoredSpec, parsed
-from coordination.reads.cached import Earlier
+from coordination.reads.cached import CachedJob
 from coordination.reads.reader import QueueReader
 
 JsonObject = dict[str, Any]
 MOST_WARNINGS = 10
 
 
-class Reuse:
+class CacheLookups:
     """The lookups of one submission. `positions` are those of its jobs with `cache`, and `request` is its
     idempotency key."""
 
@@ -55,7 +55,7 @@ class Reuse:
         self._reused: dict[int, str] = {}  # by position
         self._published: dict[str, Input] = {}  # by reused job: the version that now has its outputs
         self._untrusted: set[str] = set()  # the roots of those versions that have `origins.TAG`
-        self._retried: dict[str, tuple[Earlier, c.NewJob]] = {}  # the reused arrays of which members run again
+        self._retried: dict[str, tuple[CachedJob, c.NewJob]] = {}  # the reused arrays of which members run again
         self._warnings: dict[int, list[str]] = {}  # about reused jobs, by position
         self._passed_over: list[str] = []  # warnings about jobs that have results, but are not reused
         self._tags = TagChecks(leader)
@@ -107,13 +107,13 @@ class Reuse:
             warnings[MOST_WARNINGS:] = [f"there are {len(warnings) - MOST_WARNINGS:,} more such warnings"]
         return {**made, **response, "warnings": [*made.get("warnings", ()), *warnings]}
 
-    def _look_up(self, key: str, job: c.NewJob, reader: QueueReader) -> tuple[Earlier | None, bool]:
+    def _look_up(self, key: str, job: c.NewJob, reader: QueueReader) -> tuple[CachedJob | None, bool]:
         """The job or array to reuse, and whether an unfinished one holds the key."""
         dependencies = [split(dep)[0] for dep in job.depends_on]
         earlier = reader.cached.newest(key, dependencies, retried=self._retried, lost=self._lost)
         return earlier, bool(reader.holders([key]))
 
-    async def _usable(self, earlier: Earlier, job: c.NewJob, spec: StoredSpec) -> list[str] | None:
+    async def _usable(self, earlier: CachedJob, job: c.NewJob, spec: StoredSpec) -> list[str] | None:
         """Like `_adopt`, but first checks that the job's tag still names the image of `earlier`."""
         tag = await self._tags.status(earlier, spec)
         if tag.has_moved:
@@ -124,7 +124,7 @@ class Reuse:
             notes.append(f"it is not known whether the tag {spec['image']} has moved: {tag.problem}")
         return notes
 
-    async def _adopt(self, earlier: Earlier, job: c.NewJob) -> list[str] | None:
+    async def _adopt(self, earlier: CachedJob, job: c.NewJob) -> list[str] | None:
         """Plans the retry of the members that `earlier` lacks. Returns the warnings, or None if it cannot be reused."""
         if not earlier.is_partial or earlier.id in self._retried:
             return []
@@ -147,13 +147,13 @@ class Reuse:
         accepted = any(f"{array.id}:ended" in self._jobs[n].depends_on for n in self._positions)
         return accepted and not any(array.id in job.depends_on for job in self._jobs)
 
-    async def _retry(self, earlier: Earlier, job: c.NewJob) -> None:
+    async def _retry(self, earlier: CachedJob, job: c.NewJob) -> None:
         for command in _retries(earlier, job, self._leader.now_ms()):
             if not await self._leader.propose(command):
                 problem = "it is being cancelled, or another array of the same step is unfinished"
                 raise Refused(409, f"{earlier.id} cannot be completed, because {problem}; submit again later")
 
-    async def _not_notified(self, earlier: Earlier, spec: StoredSpec) -> str:
+    async def _not_notified(self, earlier: CachedJob, spec: StoredSpec) -> str:
         """A warning if the user may wait for a notification that an unfinished job will not send."""
         if (earlier.is_finished and earlier.id not in self._retried) or "notify" not in spec:
             return ""
@@ -219,7 +219,7 @@ def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set
 # -- arrays that lack some results -------------------------------------------------------------------------------------
 
 
-def _obstacle(earlier: Earlier, job: c.NewJob, level: int, now_ms: int, reader: QueueReader) -> str:
+def _obstacle(earlier: CachedJob, job: c.NewJob, level: int, now_ms: int, reader: QueueReader) -> str:
     """Why the missing members of `earlier` cannot run as `job` asks, or ""."""
     record = reader.array_row(earlier.id)
     if record is None or earlier.is_pruned:
@@ -231,7 +231,7 @@ def _obstacle(earlier: Earlier, job: c.NewJob, level: int, now_ms: int, reader: 
     return "its missing runs cannot wait for `not_before`" if job.not_before_ms > now_ms else ""
 
 
-def _keeps_failing(earlier: Earlier, job: c.NewJob, reader: QueueReader) -> bool:
+def _keeps_failing(earlier: CachedJob, job: c.NewJob, reader: QueueReader) -> bool:
     """Whether `earlier` lacks only members that have failed again after a retry with the settings of `job`."""
     stored = reader.stored.find(earlier.id)
     if stored is None or earlier.unmade or earlier.is_pruned:
@@ -239,7 +239,7 @@ def _keeps_failing(earlier: Earlier, job: c.NewJob, reader: QueueReader) -> bool
     return _settings(stored.job) == _settings(job) and reader.cached.failed_again(earlier.again)
 
 
-def _retries(earlier: Earlier, job: c.NewJob, now_ms: int) -> Iterator[c.RetryArray]:
+def _retries(earlier: CachedJob, job: c.NewJob, now_ms: int) -> Iterator[c.RetryArray]:
     for members in entry_slices(earlier.again) if earlier.again else [()]:
         yield c.RetryArray(now_ms, earlier.id, members, earlier.lost, *_settings(job))
 
@@ -260,7 +260,7 @@ def _settings(job: c.NewJob) -> tuple[str, str, int, str, int, int, int, str]:
     )
 
 
-def _runs_again(earlier: Earlier, job: c.NewJob) -> str:
+def _runs_again(earlier: CachedJob, job: c.NewJob) -> str:
     """Tells the user which members are reused and which are not."""
     parts = [f"only {earlier.kept:,} of {parse(job.array).size:,} runs have results"]
     if earlier.again:
@@ -270,12 +270,12 @@ def _runs_again(earlier: Earlier, job: c.NewJob) -> str:
     return "; ".join(parts)
 
 
-def _stays_failed(earlier: Earlier) -> str:
+def _stays_failed(earlier: CachedJob) -> str:
     retry = f"p2pctl retry {earlier.again[0]}"
     return f"{_members(earlier)} failed again with these limits and will not run; to try once more: {retry}"
 
 
-def _members(earlier: Earlier) -> str:
+def _members(earlier: CachedJob) -> str:
     return f"run{'s' * (len(earlier.again) > 1)} {first_of([id.rpartition('.')[2] for id in earlier.again])}"
 
 

@@ -19,7 +19,7 @@ from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.queue.tables.image_pins import Pinned, TaggedJob
-from coordination.reads.cached import Earlier
+from coordination.reads.cached import CachedJob
 
 CHECK_SECONDS = 7.0  # for all checks of a submission, which must be answered within the deadline of a write
 LEAST_SECONDS = 2.0  # that a check needs
@@ -105,7 +105,7 @@ class TagChecks:
     def __init__(self, leader: LeaderCore) -> None:
         self._leader, self._known, self._spent_ms = leader, dict[tuple[str, str], TagStatus](), 0
 
-    async def status(self, earlier: Earlier, spec: StoredSpec) -> TagStatus:
+    async def status(self, earlier: CachedJob, spec: StoredSpec) -> TagStatus:
         """Whether the tag of a new job with this spec still names the image of `earlier`."""
         if not _has_tag(spec):
             return TagStatus()

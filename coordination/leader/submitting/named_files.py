@@ -17,13 +17,13 @@ from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind
 from coordination.jobs.lane import beside_files
 from coordination.jobs.records import Input
-from coordination.jobs.series import Mark, Submitter
+from coordination.jobs.series import SeriesMark, Submitter
 from coordination.jobs.values import choices, file_times, name_params
-from coordination.jobs.values.choices import Choice
+from coordination.jobs.values.choices import VersionChoice
 from coordination.jobs.values.file_names import split_version
 from coordination.queue import origins, specs
 from coordination.queue.commands import NewJob
-from coordination.reads.files.names import Version
+from coordination.reads.files.names import NameVersion
 from coordination.reads.reader import QueueReader
 
 LARGE_BYTES = 64 << 20  # from this size, a job prefers nodes that already have the input
@@ -37,7 +37,7 @@ class Unchosen(NamedTuple):
     preferred: frozenset[str]
 
 
-Found = Version | Unchosen  # what an input stands for at the submission
+Found = NameVersion | Unchosen  # what an input stands for at the submission
 
 
 def with_params(spec: JobSpec, kind: Kind) -> JobSpec:
@@ -74,7 +74,7 @@ def _names(spec: JobSpec) -> set[str]:
     return {text.partition("@")[0] for text in texts if text and "://" not in text}
 
 
-def mark_of(spec: JobSpec, name: str, kind: Kind, by: Submitter) -> Mark | None:
+def mark_of(spec: JobSpec, name: str, kind: Kind, by: Submitter) -> SeriesMark | None:
     """The job's place in a series of its kind `name`, if it needs one. Raises InvalidInput."""
     if name == "command" and kind.populate is None and kind.keep is None:
         by = "user"  # such jobs have nothing in common
@@ -85,7 +85,7 @@ def mark_of(spec: JobSpec, name: str, kind: Kind, by: Submitter) -> Mark | None:
     if by == "user" and not unused:
         return None
     series = kind.series(name, spec.params)
-    mark = Mark(key=series.key, params=dict(series.params), by=by)
+    mark = SeriesMark(key=series.key, params=dict(series.params), by=by)
     if by == "populator" and kind.trigger:
         mark["after"] = kind.trigger_of(series)
     return mark
@@ -114,7 +114,7 @@ def look_up(named: Mapping[str, str], now_ms: int, reader: QueueReader) -> tuple
     return found, warnings[:MOST_NAMED]
 
 
-def about_promotion(reader: QueueReader, text: str, version: Version, field: str) -> list[str]:
+def about_promotion(reader: QueueReader, text: str, version: NameVersion, field: str) -> list[str]:
     """A warning if the input `text` is a plain name, and its newest `version` is not the promoted one."""
     if "@" in text:
         return []
@@ -127,7 +127,7 @@ def about_promotion(reader: QueueReader, text: str, version: Version, field: str
     ]
 
 
-def _preferred(reader: QueueReader, choice: Choice, now_ms: int, field: str) -> frozenset[str]:
+def _preferred(reader: QueueReader, choice: VersionChoice, now_ms: int, field: str) -> frozenset[str]:
     """Some of the trees that the job would get now. No node is likely to have those of ``@new``."""
     if choice.versions is not None:
         if deleted := reader.files.deleted_among(choice.name, choice.versions):
@@ -178,7 +178,7 @@ def with_inputs(
     return job._replace(requires=requires, spec=spec, files=tuple(dict.fromkeys((*job.files, *roots))))
 
 
-def _pinned(version: Version, *, was_newest: bool) -> Input:
+def _pinned(version: NameVersion, *, was_newest: bool) -> Input:
     pinned = version.as_input()
     return pinned | {"was_newest": True} if was_newest else pinned
 

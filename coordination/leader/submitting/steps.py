@@ -29,20 +29,20 @@ MOST_WARNINGS = 10
 Publishers = dict[str, frozenset[str]]  # name -> the jobs that will publish it
 
 
-class Publisher(NamedTuple):
+class PublishingUser(NamedTuple):
     """On whose behalf jobs publish. The fields are those of `commands.PutFiles`."""
 
     user: str
     only_own: bool
 
 
-class Steps:
+class PipelineSteps:
     """`jobs` is the growing list of the submission's jobs, and `prefix` gives the field of one of them in errors."""
 
-    def __init__(self, jobs: Sequence[NewJob], prefix: Callable[[int], str], publisher: Publisher | None) -> None:
+    def __init__(self, jobs: Sequence[NewJob], prefix: Callable[[int], str], publisher: PublishingUser | None) -> None:
         caller = CALLER.get()
         self._jobs, self._prefix = jobs, prefix
-        self._publisher = publisher or Publisher(caller.owner, caller.role < Role.ADMIN)
+        self._publisher = publisher or PublishingUser(caller.owner, caller.role < Role.ADMIN)
         self.warnings: list[str] = []
         # All of these are by the position of the job.
         self._sources: dict[int, dict[str, dict[str, Any]]] = {}

@@ -43,8 +43,8 @@ from coordination.leader.submitting import components, named_files
 from coordination.leader.submitting.grid_jobs import GridJob
 from coordination.leader.submitting.named_files import Found
 from coordination.leader.submitting.similar_jobs import OWN, Pattern, pattern_of
-from coordination.leader.submitting.steps import Publisher, Steps
-from coordination.leader.submitting.user_names import Share
+from coordination.leader.submitting.steps import PipelineSteps, PublishingUser
+from coordination.leader.submitting.user_names import SharedService
 from coordination.leader.submitting.validator import check_filled, check_size
 from coordination.queue.commands import Needs, NewJob
 
@@ -75,7 +75,7 @@ class Submission:
         user: str | None = None,
         lanes_by_user: bool = True,
         lanes_by_secrets: bool = True,
-        publisher: Publisher | None = None,
+        publisher: PublishingUser | None = None,
         indirect: bool = False,
         by: Submitter = "user",
         definition_version: int = 0,
@@ -96,7 +96,7 @@ class Submission:
         self._jobs: list[NewJob] = []
         # A method would form a cycle with `steps`, and keep the jobs in memory until a full garbage collection.
         self._prefix = partial(_field_prefix, batch=batch)
-        self.steps = Steps(self._jobs, self._prefix, publisher)
+        self.steps = PipelineSteps(self._jobs, self._prefix, publisher)
         self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # one shared copy of each list of dependencies
         self._ids_ahead: list[str] = []
         self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
@@ -105,7 +105,7 @@ class Submission:
         self.notify: dict[tuple[str | None, tuple[str, ...]], None] = {}  # the distinct (user, `notify`)
         self.warnings: dict[str, None] = {}  # an ordered set
         self.service_keys: set[str] = set()
-        self.shares: list[Share] = []
+        self.shares: list[SharedService] = []
         self.with_cache: set[int] = set()  # positions
         self.reruns: set[int] = set()  # positions of the jobs that may replace a cached result
         self.originals: dict[int, str] = {}  # the `rerun_of` of jobs, by position
@@ -229,7 +229,9 @@ class Submission:
         if spec.stop_early is not None:
             self._warn(halving.warnings(spec.stop_early, spec.metrics))
         if spec.share:
-            self.shares.append(Share(join(self._prefix(len(self._jobs)), "share"), spec.share, values["command"]))
+            self.shares.append(
+                SharedService(join(self._prefix(len(self._jobs)), "share"), spec.share, values["command"])
+            )
         if spec.notify:
             self.notify[values["user"], tuple(spec.notify)] = None
         for variable, secret in spec.secrets.items():

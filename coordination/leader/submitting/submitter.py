@@ -16,7 +16,7 @@ from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
 from coordination.leader.submitting import components, image_tags, named_files
 from coordination.leader.submitting.batches import laid_out, parts_of
-from coordination.leader.submitting.cache import Reuse, with_rerun_keys
+from coordination.leader.submitting.cache import CacheLookups, with_rerun_keys
 from coordination.leader.submitting.named_files import Found
 from coordination.leader.submitting.submission import Precedent, Submission
 from coordination.leader.submitting.user_names import check_shares
@@ -102,9 +102,9 @@ class Submitter:
         if submission.reruns:
             jobs = await leader.ask(partial(with_rerun_keys, jobs, submission.reruns))
         if submission.service_keys:
-            exits = ended_services.Exits.of(leader)
+            exits = ended_services.ExitingServices.of(leader)
             submission.steps.warnings += await leader.ask(partial(ended_services.warnings, jobs, exits))
-        reuse = Reuse(leader, jobs, submission.with_cache, key) if submission.with_cache else None
+        reuse = CacheLookups(leader, jobs, submission.with_cache, key) if submission.with_cache else None
         result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest, bounded=bounded)
         for describe in leader.hooks.describe_notify if submission.notify else ():
             result = {**result, **describe(submission.notify)}

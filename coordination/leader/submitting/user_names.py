@@ -17,7 +17,7 @@ from coordination.reads.reader import QueueReader
 _RUNS_CODE = re.compile(r"\b(jupyter|code-server|openvscode|marimo|rserver|sshd|ttyd|gotty|ray start|dask.scheduler)")
 
 
-class Share(NamedTuple):
+class SharedService(NamedTuple):
     """A shared service of a submission. `field` is the place of its `share` in the request."""
 
     field: str
@@ -25,7 +25,7 @@ class Share(NamedTuple):
     command: Sequence[str]
 
 
-def check_shares(shares: Sequence[Share], reader: QueueReader) -> list[str]:
+def check_shares(shares: Sequence[SharedService], reader: QueueReader) -> list[str]:
     """Returns warnings. Raises InvalidInput for a name that is not a user's."""
     roles = {name: json.loads(body)["role"] for name, body in reader.access.of_kind(USER).items()}
     warnings = []

@@ -35,7 +35,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables.attempt_notes import Facts
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.logs import EMPTY
-from coordination.reads.granted import Place
+from coordination.reads.granted import RankInAttempt
 
 OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
@@ -78,7 +78,7 @@ class UntrustedCalls(FileCalls):
         except ValueError as error:
             raise Refused(422, str(error), field="room") from None
 
-    async def _given(self, items: Iterable[Sequence[Any]]) -> dict[tuple[str, int], Place]:
+    async def _given(self, items: Iterable[Sequence[Any]]) -> dict[tuple[str, int], RankInAttempt]:
         """Every item of a call starts with its job and attempt."""
         return await self.leader.grants.places(self.node, ((item[0], item[1]) for item in items))
 

@@ -35,7 +35,7 @@ class Applied(NamedTuple):
     user: str | None
     text: str
     folders: Mapping[str, Mapping[str, Any]]
-    summary: Mapping[str, Any] | None = None  # see `coordination.leader.definitions.history.Summary`
+    summary: Mapping[str, Any] | None = None  # see `coordination.leader.definitions.history.VersionSummary`
     reverted_to: int | None = None  # the version whose file and folders it has, if it is a return to that one
     key: str = ""  # the idempotency key of that return
 

@@ -57,8 +57,8 @@ def reach(run: Run, arrays: ArrayTable, command: c.ReachRungs) -> bool:
     return False
 
 
-def _votes(run: Run, array_seq: int, size: int) -> list[direction.Vote]:
-    return [direction.Vote(*row) for row in run(_VOTES, (array_seq, array_seq + size, MOST_COMPARED))]
+def _votes(run: Run, array_seq: int, size: int) -> list[direction.TrendVote]:
+    return [direction.TrendVote(*row) for row in run(_VOTES, (array_seq, array_seq + size, MOST_COMPARED))]
 
 
 def warnings(run: Run, array_seq: int, size: int, stop_early: str) -> list[str]:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from coordination.causes import broken_dependency_in
-from coordination.jobs.series import Mark
+from coordination.jobs.series import SeriesMark
 from coordination.jobs.states import JobState
 from coordination.queue import commands as c
 
@@ -84,7 +84,7 @@ class Streaks:
         if group in self._loops:
             self._job_of_loop_ended(group, Ended(seq, kind, state, now_ms))
 
-    def populated_job_ended(self, mark: Mark, job: Ended) -> None:
+    def populated_job_ended(self, mark: SeriesMark, job: Ended) -> None:
         """A cancelled job does not count, because the populator replaces it."""
         if job.kind in self._defined_seq and job.state != JobState.CANCELLED:
             row = (SERIES, mark["key"], job.kind, json.dumps(mark["params"]))

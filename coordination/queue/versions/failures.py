@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from coordination.jobs.series import MARK, PAUSE_AFTER_FAILURES, Mark
+from coordination.jobs.series import MARK, PAUSE_AFTER_FAILURES, SeriesMark
 from coordination.queue import specs
 
 Run = Callable[..., Any]  # executes a statement
@@ -20,7 +20,7 @@ class MarkedJob(NamedTuple):
     id: str
     seq: int
     created_ms: int
-    definition: str  # see `Mark.definition`
+    definition: str  # see `SeriesMark.definition`
 
 
 class _Count(NamedTuple):
@@ -35,7 +35,7 @@ def marked_job(run: Run, id: str) -> MarkedJob | None:
     return None
 
 
-def note_failed(run: Run, kind: str, mark: Mark, id: str, now_ms: int) -> None:
+def note_failed(run: Run, kind: str, mark: SeriesMark, id: str, now_ms: int) -> None:
     job = marked_job(run, id)
     assert job is not None
     own = _count(run, mark["key"], job)
@@ -49,7 +49,7 @@ def note_failed(run: Run, kind: str, mark: Mark, id: str, now_ms: int) -> None:
             _add(run, kind, whole, job, now_ms)
 
 
-def note_completed(run: Run, kind: str, mark: Mark, id: str) -> None:
+def note_completed(run: Run, kind: str, mark: SeriesMark, id: str) -> None:
     failing = run("SELECT key FROM series WHERE key IN (?, ?) AND failures > 0", (mark["key"], kind)).fetchall()
     for (key,) in failing:
         if (job := marked_job(run, id)) and _count(run, key, job):

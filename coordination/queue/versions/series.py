@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from coordination.jobs.records import Input
-from coordination.jobs.series import Mark, Series, series_of
+from coordination.jobs.series import JobSeries, SeriesMark, series_of
 from coordination.jobs.values import choices
 
 Run = Callable[..., Any]  # executes a statement
@@ -21,7 +21,7 @@ _USED = "SELECT params, version FROM used_versions WHERE kind = ? AND name = ? A
 _UNUSED = "SELECT count(*) FROM (SELECT 1 FROM files WHERE name = ? AND version > ? AND version <= ? LIMIT ?)"
 
 
-def note_submitted(run: Run, kind: str, mark: Mark, now_ms: int) -> None:
+def note_submitted(run: Run, kind: str, mark: SeriesMark, now_ms: int) -> None:
     run(
         "INSERT OR IGNORE INTO series (key, kind, axes) VALUES (?,?,?)", (mark["key"], kind, series_of(kind, mark).axes)
     )
@@ -29,7 +29,7 @@ def note_submitted(run: Run, kind: str, mark: Mark, now_ms: int) -> None:
         run("UPDATE series SET populated_ms = ? WHERE key = ?", (now_ms, mark["key"]))
 
 
-def note_completed(run: Run, kind: str, mark: Mark, *, was_stale: bool) -> None:
+def note_completed(run: Run, kind: str, mark: SeriesMark, *, was_stale: bool) -> None:
     """Uses up the job's trigger."""
     run("UPDATE series SET stale_starts = iif(?, stale_starts + 1, 0) WHERE key = ?", (was_stale, mark["key"]))
     if was_stale or is_superseded(run, kind, mark):
@@ -39,7 +39,7 @@ def note_completed(run: Run, kind: str, mark: Mark, *, was_stale: bool) -> None:
         run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?,?)", (kind, name, *columns, last))
 
 
-def last_used(run: Run, series: Series, name: str) -> int:
+def last_used(run: Run, series: JobSeries, name: str) -> int:
     """The last version of a name that a series has used, or one that it continues. 0 if there is none."""
     rows = run(_USED, (series.kind, name, series.key, series.axes)).fetchall()
     return max((int(version) for params, version in rows if series.continues(json.loads(params))), default=0)
@@ -50,8 +50,8 @@ def count_unused(run: Run, name: str, used: int, most: int, last: int = NO_LIMIT
     return int(run(_UNUSED, (name, used, last, most)).fetchall()[0][0])
 
 
-def uses_of(run: Run, kind: str, mark: Mark, inputs: Mapping[str, Input]) -> dict[str, list[int]]:
-    """The value of `Mark.uses` for a triggered job whose inputs are chosen now."""
+def uses_of(run: Run, kind: str, mark: SeriesMark, inputs: Mapping[str, Input]) -> dict[str, list[int]]:
+    """The value of `SeriesMark.uses` for a triggered job whose inputs are chosen now."""
     names = {*mark["after"], *(given["name"] for given in inputs.values() if given.get("choice") == choices.NEW)}
     uses = {}
     for name in sorted(names):
@@ -64,7 +64,7 @@ def uses_of(run: Run, kind: str, mark: Mark, inputs: Mapping[str, Input]) -> dic
     return uses
 
 
-def is_due(run: Run, mark: Mark) -> bool:
+def is_due(run: Run, mark: SeriesMark) -> bool:
     """Whether the trigger of a job with `uses` is due for those versions."""
     uses = mark["uses"]
     return all(
@@ -72,6 +72,6 @@ def is_due(run: Run, mark: Mark) -> bool:
     )
 
 
-def is_superseded(run: Run, kind: str, mark: Mark) -> bool:
+def is_superseded(run: Run, kind: str, mark: SeriesMark) -> bool:
     """Whether another job has used this job's trigger, as happens before an old job is retried."""
     return any(last_used(run, series_of(kind, mark), name) > used for name, (used, _) in mark.get("uses", {}).items())

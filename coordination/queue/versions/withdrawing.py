@@ -36,7 +36,7 @@ class PopulatedJob(NamedTuple):
     id: str
     seq: int
     kind: str
-    definition: str  # see `Mark.definition`
+    definition: str  # see `SeriesMark.definition`
 
 
 def unfinished_jobs(run: Run) -> list[PopulatedJob]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.jobs.experiments import direction
-from coordination.jobs.experiments.objective import Candidate, Objective
+from coordination.jobs.experiments.objective import CandidateRun, Objective
 from coordination.reads.experiments.runs import Run
 
 _LEFT_OUT = {"failed": "it failed", "cancelled": "it was cancelled"}
@@ -22,7 +22,7 @@ _OUTPUTS = {
 }
 
 
-class Choice(NamedTuple):
+class BestRunChoice(NamedTuple):
     """`passed_over` and `unscored` are as in `objective.Best`. `note` is advice that does not indicate a fault."""
 
     run: Run
@@ -33,7 +33,7 @@ class Choice(NamedTuple):
     note: str | None
 
 
-def choose(goal: Objective, runs: Iterable[Run]) -> Choice | None:
+def choose(goal: Objective, runs: Iterable[Run]) -> BestRunChoice | None:
     """The best completed run. None if no completed run has a score."""
     by_id = {run["id"]: run for run in sorted(runs, key=itemgetter("number"))}
     completed = [run for run in by_id.values() if run["state"] == "completed"]
@@ -47,11 +47,11 @@ def choose(goal: Objective, runs: Iterable[Run]) -> Choice | None:
         *_about_left_out(goal, best.score, by_id.values()),
     ]
     note = _about_last(goal, winner, completed)
-    return Choice(winner, best.score, best.passed_over, best.unscored, warnings, note)
+    return BestRunChoice(winner, best.score, best.passed_over, best.unscored, warnings, note)
 
 
-def _candidates(runs: Iterable[Run]) -> Iterator[Candidate]:
-    return (Candidate(run["id"], run["metrics"], run["stopped_early"]) for run in runs)
+def _candidates(runs: Iterable[Run]) -> Iterator[CandidateRun]:
+    return (CandidateRun(run["id"], run["metrics"], run["stopped_early"]) for run in runs)
 
 
 def incomplete(runs: Iterable[Run], metrics: Sequence[str], consequence: str = "") -> list[str]:

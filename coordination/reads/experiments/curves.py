@@ -24,7 +24,7 @@ GREATEST = 1e300
 Point = tuple[float, float]
 
 
-class Sample(NamedTuple):
+class ReportedSample(NamedTuple):
     """The numbers that a job reported at one time, in unix seconds or seconds since the job started."""
 
     at: float
@@ -39,7 +39,7 @@ class Curve(NamedTuple):
     points: list[Point]
 
 
-class Line(NamedTuple):
+class CurveLine(NamedTuple):
     """The curve of one job, or a line with one point for each of several jobs."""
 
     jobs: list[str]
@@ -51,7 +51,7 @@ class Chart(NamedTuple):
 
     name: str
     x: str
-    lines: list[Line]
+    lines: list[CurveLine]
 
 
 def numbers_of(value: Any, *, finite: bool = True, most: int | None = MOST_NUMBERS) -> dict[str, float]:
@@ -89,13 +89,13 @@ def _lists(name: str, value: Any) -> Iterator[Curve]:
         if all(map(_is_number, value)):
             yield Curve(name or WHOLE, INDEX, [(float(at), number) for at, number in enumerate(value)])
         elif all(isinstance(element, dict) for element in value):
-            samples = [Sample(at, numbers_of(element)) for at, element in enumerate(value)]
+            samples = [ReportedSample(at, numbers_of(element)) for at, element in enumerate(value)]
             for curve in _curves(samples, None, otherwise=INDEX):
                 yield curve._replace(name=f"{name}.{curve.name}" if name else curve.name)
 
 
 def of_job(
-    attempts: Sequence[Sequence[Sample]],
+    attempts: Sequence[Sequence[ReportedSample]],
     reported: Any = None,
     result: Any = None,
     ended_at: float = 0.0,
@@ -105,11 +105,11 @@ def of_job(
 ) -> list[Curve]:
     """The curves of one job. `attempts` has the samples of each attempt, oldest first, and `reported` is the last full
     report. Times are relative to `began_at`. `over` is the metric for the x axis, or TIME."""
-    samples = [Sample(round(at - began_at, 3), numbers) for at, numbers in _continued(attempts)]
+    samples = [ReportedSample(round(at - began_at, 3), numbers) for at, numbers in _continued(attempts)]
     if numbers := numbers_of(with_numbers(result)):
         step = _step(samples[-1]) if samples else None
         known = {step: samples[-1].numbers[step]} if step is not None else {}
-        samples.append(Sample(round(ended_at - began_at, 3), {**known, **numbers}))
+        samples.append(ReportedSample(round(ended_at - began_at, 3), {**known, **numbers}))
     curves = _curves(samples, over)
     if over is None:
         lists = {curve.name: curve for value in (reported, result) for curve in lists_of(value)}
@@ -117,10 +117,10 @@ def of_job(
     return curves
 
 
-def _continued(attempts: Sequence[Sequence[Sample]]) -> list[Sample]:
+def _continued(attempts: Sequence[Sequence[ReportedSample]]) -> list[ReportedSample]:
     """Concatenates the samples of all attempts. Steps that a later attempt repeats replace the earlier ones. Metrics
     from different sources count their steps differently, so each metric is replaced from its own first step."""
-    story: list[Sample] = []
+    story: list[ReportedSample] = []
     for samples in attempts:
         starts: dict[tuple[str, str], float] = {}  # by the name of the step and of the metric
         for sample in samples if story else ():
@@ -130,14 +130,14 @@ def _continued(attempts: Sequence[Sequence[Sample]]) -> list[Sample]:
     return story
 
 
-def _is_repeated(sample: Sample, starts: Mapping[tuple[str, str], float]) -> bool:
+def _is_repeated(sample: ReportedSample, starts: Mapping[tuple[str, str], float]) -> bool:
     if (step := _step(sample)) is None:
         return False
     known = [starts[step, name] for name in sample.numbers if name != step and (step, name) in starts]
     return sample.numbers[step] >= max(known, default=starts.get((step, step), math.inf))
 
 
-def continues(earlier: Sequence[Sequence[Sample]], later: Sequence[Sequence[Sample]]) -> bool:
+def continues(earlier: Sequence[Sequence[ReportedSample]], later: Sequence[Sequence[ReportedSample]]) -> bool:
     """Whether the later attempts repeat or directly follow the last steps of the earlier ones. Any further samples of
     the earlier attempts would then be replaced. This is a guess, because steps may be irregular."""
     before, after = _by_metric(earlier), _by_metric(later)
@@ -153,7 +153,7 @@ def continues(earlier: Sequence[Sequence[Sample]], later: Sequence[Sequence[Samp
     return bool(follows) and all(follows)
 
 
-def _by_metric(attempts: Sequence[Sequence[Sample]]) -> dict[tuple[str, str], list[Point]]:
+def _by_metric(attempts: Sequence[Sequence[ReportedSample]]) -> dict[tuple[str, str], list[Point]]:
     return {(name, x): points for name, x, points in _curves(_continued(attempts), None) if name not in STEPS}
 
 
@@ -162,11 +162,11 @@ def step_name(names: Collection[str]) -> str | None:
     return next((name for name in STEPS if name in names), None)
 
 
-def _step(sample: Sample) -> str | None:
+def _step(sample: ReportedSample) -> str | None:
     return step_name(sample.numbers)
 
 
-def _curves(samples: Sequence[Sample], over: str | None, *, otherwise: str = TIME) -> list[Curve]:
+def _curves(samples: Sequence[ReportedSample], over: str | None, *, otherwise: str = TIME) -> list[Curve]:
     """One curve per metric. If several values have the same x, the newest is used."""
     points: dict[tuple[str, str], dict[float, float]] = {}
     for sample in samples:
@@ -188,20 +188,20 @@ def _curves(samples: Sequence[Sample], over: str | None, *, otherwise: str = TIM
 def laid_over(jobs: Mapping[str, Sequence[Curve]]) -> list[Chart]:
     """Groups the curves of several jobs into charts, the most informative first. If each job has a single point, they
     form one line: by step if the steps differ (a training loop), and otherwise by job (a sweep)."""
-    charts: dict[tuple[str, str], list[Line]] = {}
+    charts: dict[tuple[str, str], list[CurveLine]] = {}
     for job, curves in jobs.items():
         for curve in curves:
-            charts.setdefault((curve.name, curve.x), []).append(Line([job], curve.points))
+            charts.setdefault((curve.name, curve.x), []).append(CurveLine([job], curve.points))
     return sorted((_joined(name, x, lines) for (name, x), lines in charts.items()), key=_says_little)
 
 
-def _joined(name: str, x: str, lines: list[Line]) -> Chart:
+def _joined(name: str, x: str, lines: list[CurveLine]) -> Chart:
     if len(lines) < 2 or any(len(line.points) != 1 for line in lines):
         return Chart(name, x, lines)
     if x == TIME or len({line.points[0][0] for line in lines}) < len(lines):
-        x, lines = JOB, [Line(line.jobs, [(float(n), line.points[0][1])]) for n, line in enumerate(lines, 1)]
+        x, lines = JOB, [CurveLine(line.jobs, [(float(n), line.points[0][1])]) for n, line in enumerate(lines, 1)]
     lines = sorted(lines, key=lambda line: line.points[0])
-    return Chart(name, x, [Line([line.jobs[0] for line in lines], [line.points[0] for line in lines])])
+    return Chart(name, x, [CurveLine([line.jobs[0] for line in lines], [line.points[0] for line in lines])])
 
 
 def _says_little(chart: Chart) -> tuple[bool, bool]:

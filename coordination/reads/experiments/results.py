@@ -66,7 +66,7 @@ class ResultPage(TypedDict):
     warnings: Annotated[list[str], says("ties, incomplete values and other doubts about the table and `best`")]
 
 
-class Order(NamedTuple):
+class ResultSorting(NamedTuple):
     """What to sort by. `value` says which value of a metric counts."""
 
     kind: Kind
@@ -91,7 +91,7 @@ class Order(NamedTuple):
         }
 
 
-class Table:
+class ResultCollector:
     """Collects runs. It keeps the values of the `metrics` that are named, or of the `most_metrics` most informative
     ones, or of all. The metric to sort by is always kept."""
 
@@ -174,7 +174,9 @@ class Table:
             "warnings": warnings,
         }
 
-    def _best(self, order: Order | None, included: Sequence[str]) -> tuple[choice.Choice | None, list[str]]:
+    def _best(
+        self, order: ResultSorting | None, included: Sequence[str]
+    ) -> tuple[choice.BestRunChoice | None, list[str]]:
         """The best completed run if the table is sorted by a metric, and the warnings about the metrics."""
         runs = self._runs
         if order is None or order.value is None:
@@ -207,21 +209,21 @@ def _keep(runs: Iterable[Run], names: Iterable[str]) -> int:
 
 def _order(
     name: str, value: Value | None, desc: bool, params: Collection[str], metrics: Collection[str], *, is_early: bool
-) -> Order:
+) -> ResultSorting:
     """A plain name is a parameter, else a metric, else a field. ``params.NAME``, ``NAME:min`` and ``run.NAME`` choose
     among these."""
     if value is None and name in params:
-        return Order("param", name, None, desc)
+        return ResultSorting("param", name, None, desc)
     if name not in metrics and value is None:
         if (param := name.removeprefix("params.")) in params:
-            return Order("param", param, None, desc)
+            return ResultSorting("param", param, None, desc)
         if (field := name.removeprefix("run.").removesuffix("_seconds")) in FIELDS:
-            return Order("field", field, None, desc)
+            return ResultSorting("field", field, None, desc)
     if name not in metrics and not is_early:
         if value is not None:
             raise _unknown("sort", name, metrics=metrics)
         raise _unknown("sort", name, metrics=metrics, parameters=params, fields=FIELDS)
-    return Order("metric", name, value or ("max" if desc else "min"), desc)
+    return ResultSorting("metric", name, value or ("max" if desc else "min"), desc)
 
 
 def _unknown(field: str, name: str, **known: Collection[str]) -> InvalidInput:
@@ -236,7 +238,7 @@ def _unknown(field: str, name: str, **known: Collection[str]) -> InvalidInput:
     return InvalidInput(field, f"no run has a {what} {name[:80]!r}{near}; {lists}")
 
 
-def in_order(runs: Sequence[Run], order: Order) -> list[Run]:
+def in_order(runs: Sequence[Run], order: ResultSorting) -> list[Run]:
     """Numbers come first, then text, then runs without a value, in both directions. Equal runs keep their order."""
     numbers: list[tuple[Any, Run]] = []
     texts: list[tuple[Any, Run]] = []
@@ -264,7 +266,9 @@ def _common_params(runs: Sequence[Run]) -> dict[str, Any]:
     return {name: value for name, value in first.items() if all(run["params"].get(name) == value for run in runs)}
 
 
-def _described(name: str, order: Order | None, included: Collection[str], changing: Collection[str]) -> ResultMetric:
+def _described(
+    name: str, order: ResultSorting | None, included: Collection[str], changing: Collection[str]
+) -> ResultMetric:
     is_higher = by_name(name) == "max"
     sorted_by = order.value if order is not None and order.name == name else None
     return {

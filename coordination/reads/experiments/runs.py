@@ -1,7 +1,7 @@
 """Reads jobs as the runs of an experiment: their parameters, metrics, outputs, duration and GPU hours.
 
-A request is divided into `Span`s of job numbers, and each span is one query. Other reads can then run in between.
-`coordination.reads.experiments.results` combines the runs into a table.
+A request is divided into `JobNumberSpan`s of job numbers, and each span is one query. Other reads can then run in
+between. `coordination.reads.experiments.results` combines the runs into a table.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Run(TypedDict):
     gpu_hours: Annotated[float, says("time for which GPUs were allocated, over all attempts, GPUs and nodes")]
 
 
-class Span(NamedTuple):
+class JobNumberSpan(NamedTuple):
     """The jobs with the numbers `first` to `last`. If they are members, `array` is the record of their array."""
 
     first: int
@@ -74,7 +74,7 @@ class Span(NamedTuple):
     array: ArraySummary | None
 
 
-class Stored(NamedTuple):
+class StoredSpan(NamedTuple):
     """What the queue has of a span. `to_come` are the numbers of members that have not been created, and `to_come_as`
     is their state. `cut_short` counts the runs whose history has lost some attempts."""
 
@@ -85,7 +85,7 @@ class Stored(NamedTuple):
     cut_short: int
 
 
-class Attempt(NamedTuple):
+class AttemptTimes(NamedTuple):
     """When an attempt got its resources, started and ended, in unix milliseconds."""
 
     claimed: int
@@ -99,30 +99,30 @@ class RunReads:
     def __init__(self, execute: Callable[[str, Any], Any], array: Callable[[str], ArraySummary | None]) -> None:
         self._execute, self._array, self._numbers = execute, array, JobNumbers(execute)
 
-    def spans(self, ids: Iterable[str]) -> list[Span]:
+    def spans(self, ids: Iterable[str]) -> list[JobNumberSpan]:
         """The spans of these jobs, arrays and members, without duplicates. Each is given by its id or its number.
         Raises KeyError."""
         found = dict(self._span(text) for text in ids)
         spans = [span for id, span in found.items() if "." not in id or id.partition(".")[0] not in found]
         return [
-            Span(start, min(start + SPAN - 1, last), array)
+            JobNumberSpan(start, min(start + SPAN - 1, last), array)
             for first, last, array in spans
             for start in range(first, last + 1, SPAN)
         ]
 
-    def _span(self, text: str) -> tuple[str, Span]:
+    def _span(self, text: str) -> tuple[str, JobNumberSpan]:
         id = (self._numbers.id_of(int(text)) or "") if _is_number(text) else text
         parent, dot, index = id.partition(".")
         array = self._array(parent)
         if array is None and (number := self._numbers.of(id)) is not None:
-            return id, Span(number, number, None)
+            return id, JobNumberSpan(number, number, None)
         if array is not None and not dot:
-            return id, Span(array["number"] + 1, array["number"] + array["count"], array)
+            return id, JobNumberSpan(array["number"] + 1, array["number"] + array["count"], array)
         if array is not None and _is_number(index) and (at := parse(array["array"]).position(int(index))) is not None:
-            return f"{parent}.{int(index)}", Span(array["number"] + 1 + at, array["number"] + 1 + at, array)
+            return f"{parent}.{int(index)}", JobNumberSpan(array["number"] + 1 + at, array["number"] + 1 + at, array)
         raise KeyError(text)
 
-    def stored(self, span: Span, now_ms: int, live: Mapping[int, bytes]) -> Stored:
+    def stored(self, span: JobNumberSpan, now_ms: int, live: Mapping[int, bytes]) -> StoredSpan:
         """`live` has the summaries of the attempts that were running at `now_ms`. Some may have finished since."""
         bounds = span.first, span.last
         histories = defaultdict(list)
@@ -137,7 +137,7 @@ class RunReads:
             if seq in histories:
                 attempts = _attempts(histories[seq], now_ms, newest=attempt, started=started)
             else:
-                attempts = [Attempt(claimed, started, finished or now_ms)] if claimed else []
+                attempts = [AttemptTimes(claimed, started, finished or now_ms)] if claimed else []
             name, params, is_recurring = json_text.read(described)
             run = _run(id, seq, state, name, params)
             run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": summaries.get(seq, {})}
@@ -148,7 +148,7 @@ class RunReads:
             runs.append(run)
         to_come, to_come_as = self._to_come(span)
         deleted = span.last - span.first + 1 - len(runs) - len(to_come)
-        return Stored(
+        return StoredSpan(
             runs, to_come, to_come_as, deleted, sum(steps[-1][0] > len(steps) for steps in histories.values())
         )
 
@@ -156,7 +156,7 @@ class RunReads:
         """The runs of a finished array that have a record."""
         return [run for span in self.spans([array]) for run in self.stored(span, 0, {}).runs]
 
-    def _to_come(self, span: Span) -> tuple[range, JobState]:
+    def _to_come(self, span: JobNumberSpan) -> tuple[range, JobState]:
         query = "SELECT seq + made + 1, closed OR state <> '' FROM arrays WHERE seq = ?"
         for first, is_closed in self._execute(query, (span.array["number"],)).fetchall() if span.array else ():
             return range(max(first, span.first), span.last + 1), JobState.CANCELLED if is_closed else JobState.WAITING
@@ -214,19 +214,19 @@ def _is_number(text: str) -> bool:
     return text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS
 
 
-def _attempts(steps: Sequence[Sequence[Any]], now_ms: int, *, newest: int, started: int | None) -> list[Attempt]:
+def _attempts(steps: Sequence[Sequence[Any]], now_ms: int, *, newest: int, started: int | None) -> list[AttemptTimes]:
     """The attempts in a history. The journal learns of a start with a delay, and only the newest attempt has its exact
     time in `started`. Earlier attempts count from their claim."""
-    found: dict[int, Attempt] = {}
+    found: dict[int, AttemptTimes] = {}
     for (n, at, state, attempt), following in zip(steps, [*steps[1:], None], strict=True):
         if state in _HELD and (following is None or following[0] == n + 1):
             claimed, has_started, _ = found.get(attempt, (at, None, 0))
             start = started if attempt == newest and started else claimed if state == "running" else has_started
-            found[attempt] = Attempt(claimed, start, following[1] if following else now_ms)
+            found[attempt] = AttemptTimes(claimed, start, following[1] if following else now_ms)
     return list(found.values())
 
 
-def _cost(attempts: Sequence[Attempt], gpus: float) -> tuple[float | None, float]:
+def _cost(attempts: Sequence[AttemptTimes], gpus: float) -> tuple[float | None, float]:
     """The duration in seconds, and the GPU hours. A start is on the worker's clock and an end on the leader's, so a
     difference may be negative."""
     ran = [max(ended - started, 0) for _, started, ended in attempts if started]

@@ -57,7 +57,7 @@ class FileVersion(TypedDict):
     missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
 
-class Version(NamedTuple):
+class NameVersion(NamedTuple):
     """One version of a name."""
 
     name: str
@@ -93,7 +93,7 @@ class Version(NamedTuple):
         return shown | {"times": self.times} if self.times else shown
 
 
-class Left(NamedTuple):
+class LeftOutputs(NamedTuple):
     """The outputs of one attempt, or of one member of a gang."""
 
     attempt: int
@@ -193,10 +193,10 @@ class FileReads:
         self.targets = partial(file_usage.targets, run)
         self.logs_of = partial(log_table.of_attempt, run)
 
-    def versions(self, name: str) -> list[Version]:
+    def versions(self, name: str) -> list[NameVersion]:
         """All versions of a name, the newest first."""
         rows = self._run(f"SELECT {_WITH_TIMES} FROM files WHERE name = ? ORDER BY version DESC", (name,))  # noqa: S608
-        return [Version(*row) for row in rows]
+        return [NameVersion(*row) for row in rows]
 
     def users_of(self, names: Iterable[str]) -> dict[str, str]:
         """The owners of those names that have one."""
@@ -228,36 +228,36 @@ class FileReads:
                 ]
         return warnings
 
-    def all_versions(self, after: tuple[str, int], limit: int) -> list[Version]:
+    def all_versions(self, after: tuple[str, int], limit: int) -> list[NameVersion]:
         """A page of all versions of all names, starting after the (name, version) `after`."""
         rows = self._run(
             f"SELECT {_COLUMNS} FROM files WHERE (name, version) > (?, ?) ORDER BY name, version LIMIT ?",  # noqa: S608
             (*after, limit),
         )
-        return [Version(*row) for row in rows]
+        return [NameVersion(*row) for row in rows]
 
-    def newest(self, *, after: str = "", prefix: str = "", limit: int = 1_000) -> list[Version]:
+    def newest(self, *, after: str = "", prefix: str = "", limit: int = 1_000) -> list[NameVersion]:
         """The newest version of each name with this prefix, sorted by name and starting after `after`."""
         rows = self._run(
             f"SELECT {_COLUMNS}, max(version) FROM files "  # noqa: S608 - a constant
             "WHERE name > ? AND substr(name, 1, length(?)) = ? GROUP BY name ORDER BY name LIMIT ?",
             (after, prefix, prefix, limit),
         )
-        return [Version(*row[:-1]) for row in rows]
+        return [NameVersion(*row[:-1]) for row in rows]
 
     def model_names(self) -> list[str]:
         """The first thousand names that have a version of the category ``model``, or with the tag ``promoted``."""
         query = "SELECT DISTINCT name FROM files WHERE kind = 'model' OR instr(' ' || tags || ' ', ?) LIMIT 1000"
         return [name for (name,) in self._run(query, (f" {choices.PROMOTED} ",))]
 
-    def find(self, name: str, version: int) -> Version | None:
+    def find(self, name: str, version: int) -> NameVersion | None:
         """A version of a name; 0: the newest."""
         found = self.newest_up_to(name, version or _ANY_VERSION)
         return found if found is not None and version in (0, found.version) else None
 
-    def newest_up_to(self, name: str, version: int) -> Version | None:
+    def newest_up_to(self, name: str, version: int) -> NameVersion | None:
         query = f"SELECT {_WITH_TIMES} FROM files WHERE name = ? AND version <= ? ORDER BY version DESC LIMIT 1"  # noqa: S608
-        return next((Version(*row) for row in self._run(query, (name, version)).fetchall()), None)
+        return next((NameVersion(*row) for row in self._run(query, (name, version)).fetchall()), None)
 
     def select(self, name: str, form: str, now_ms: int) -> list[int]:
         """See `choosing.select`."""
@@ -272,7 +272,7 @@ class FileReads:
         ranges = choices.ranges_of(versions)
         return choosing.deleted(name, ranges, (row[0] for row in choosing.rows_in(self._run, name, ranges)))
 
-    def lineage_of(self, versions: Iterable[Version]) -> dict[tuple[str, int], Lineage]:
+    def lineage_of(self, versions: Iterable[NameVersion]) -> dict[tuple[str, int], Lineage]:
         """By name and number, for those of these versions that a job has made."""
         found = (
             (version.name, version.version, lineage.of_version(self._run, version.name, version.version))
@@ -280,14 +280,14 @@ class FileReads:
         )
         return {(name, version): made_by for name, version, made_by in found if made_by is not None}
 
-    def left_by(self, seq: int) -> list[Left]:
+    def left_by(self, seq: int) -> list[LeftOutputs]:
         """The outputs of the attempts of job number `seq`, newest first."""
         rows = self._run(
             "SELECT attempt, rank, o.root, size, files, ok, coalesce(times, '') FROM outputs o "
             "LEFT JOIN output_times USING (seq, attempt, rank) WHERE seq = ? ORDER BY attempt DESC, rank",
             (seq,),
         )
-        found = [Left(*row) for row in rows]
+        found = [LeftOutputs(*row) for row in rows]
         projects: dict[tuple[int, int], FileTree] = {  # see `FileTable.publish`
             (-row.attempt, row.rank): {"root": row.root, "size": row.size, "files": row.files} for row in found
         }

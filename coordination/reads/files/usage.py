@@ -158,7 +158,7 @@ def _grouped(sizes: Iterable[tuple[str | None, int]]) -> dict[str | None, list[i
     return groups
 
 
-class Target(NamedTuple):
+class DeletionTarget(NamedTuple):
     """A job or an array whose files a user wants to delete."""
 
     id: str
@@ -167,7 +167,7 @@ class Target(NamedTuple):
     is_pinned: bool
 
 
-def targets(run: Callable[..., Any], id: str) -> list[Target]:
+def targets(run: Callable[..., Any], id: str) -> list[DeletionTarget]:
     """A job, or an array followed by its members. Empty if the id is unknown."""
     array = run("SELECT seq, size, finished_ms FROM arrays WHERE id = ?", (id.partition(".")[0],)).fetchone()
     is_pinned = bool(array and run("SELECT 1 FROM kept_jobs WHERE seq = ? AND pinned", array[:1]).fetchall())
@@ -177,4 +177,4 @@ def targets(run: Callable[..., Any], id: str) -> list[Target]:
         rows = [(id, 0, finished_ms, 0), *run(f"{query} seq > ? AND seq <= ?", (seq, seq + size))]
     else:
         rows = list(run(f"{query} id = ?", (id,)))
-    return [Target(job, attempt, at is not None, is_pinned or bool(pin)) for job, attempt, at, pin in rows]
+    return [DeletionTarget(job, attempt, at is not None, is_pinned or bool(pin)) for job, attempt, at, pin in rows]

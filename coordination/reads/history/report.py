@@ -15,7 +15,7 @@ from coordination.queue.history.steps import TIERS
 from coordination.queue.history.subjects import OTHERS, Subject
 from coordination.queue.history.totals import Totals
 from coordination.reads.history import response as r
-from coordination.reads.history.stored import HistoryReads, Stored
+from coordination.reads.history.stored import HistoryReads, StoredPeriod
 from coordination.reads.masking import masked_text
 from coordination.wording import count, few
 
@@ -26,7 +26,7 @@ class Reader(Protocol):
     history: HistoryReads
 
 
-Ask = Callable[[Callable[[Reader], Stored]], Awaitable[Stored]]
+Ask = Callable[[Callable[[Reader], StoredPeriod]], Awaitable[StoredPeriod]]
 Steps = dict[int, Totals]  # by their start, oldest first
 
 SLACK_MS = 1_000  # between the times at which a request's `since` and `until` are taken
@@ -49,7 +49,7 @@ def axis(since_ms: int, until_ms: int) -> tuple[int, int]:
     return since_ms - since_ms % tier.width_ms, tier.width_ms
 
 
-def build(stored: Stored, since_ms: int, until_ms: int, width_ms: int) -> r.History:
+def build(stored: StoredPeriod, since_ms: int, until_ms: int, width_ms: int) -> r.History:
     """Pure. Anything that a wrong clock has dated after `until_ms` counts in the last step."""
     steps: defaultdict[Subject, Steps] = defaultdict(dict)
     for id, at_ms, body in stored.steps:
@@ -162,7 +162,7 @@ def _merged(steps: dict[Subject, Steps]) -> Iterator[str]:
         yield f"{few(cut, MOST_NAMED)}: only {totals.MOST_NUMBERS} numbers of the results are kept"
 
 
-def _omitted(stored: Stored, since_ms: int) -> Iterator[str]:
+def _omitted(stored: StoredPeriod, since_ms: int) -> Iterator[str]:
     omitted, names = Counter[str](), defaultdict[str, set[str]](set)
     for type, _, fields, before in stored.moments:
         if before:

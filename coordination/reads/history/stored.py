@@ -24,7 +24,7 @@ _GPU_JOBS_WAIT = (
 )
 
 
-class Stored(NamedTuple):
+class StoredPeriod(NamedTuple):
     """The rows of one period."""
 
     started_ms: int | None
@@ -41,11 +41,11 @@ class HistoryReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
 
-    def since(self, since_ms: int) -> Stored:
+    def since(self, since_ms: int) -> StoredPeriod:
         run = self._run
         start = run("SELECT at_ms, dropped_until_ms FROM history_start", ()).fetchall() or [(None, 0)]
         subjects = run("SELECT id, type, name, variant, submitter FROM history_subjects", ()).fetchall()
-        return Stored(
+        return StoredPeriod(
             started_ms=start[0][0],
             dropped_until_ms=start[0][1],
             subjects={id: Subject(*columns) for id, *columns in subjects},

@@ -19,7 +19,7 @@ class Item(NamedTuple):
     place: int
 
 
-class Section(NamedTuple):
+class TextSection(NamedTuple):
     head: str
     items: Sequence[Item]  # the most important first
     weight: int  # its share of the lines, if not all sections fit
@@ -30,7 +30,7 @@ class Section(NamedTuple):
         return ["", self.head, *(line for item in shown for line in item.lines)]
 
 
-def share_lines(sections: Sequence[Section], room: int) -> list[int]:
+def share_lines(sections: Sequence[TextSection], room: int) -> list[int]:
     """How many items of each section fit. The section that has the fewest lines for its weight gets the next item."""
     room -= sum(len(section.lines(0)) for section in sections)
     counts, used = [0] * len(sections), [0] * len(sections)

@@ -13,7 +13,7 @@ from coordination.jobs.values import choices, name_params
 from coordination.reads.reader import QueueReader
 
 
-class Role(IntEnum):
+class NameRole(IntEnum):
     """A guess at what a name holds. It only orders the names."""
 
     PROMOTED = 0  # it has a threshold to pass, or is a model by its category or tag
@@ -26,19 +26,21 @@ class CurrentVersion(NamedTuple):
     name: str
     version: int
     created_at: float
-    role: Role
+    role: NameRole
 
 
-def declared_roles(kinds: Kinds) -> dict[str, Role]:
+def declared_roles(kinds: Kinds) -> dict[str, NameRole]:
     """The names that kinds and loops publish, or read in windows."""
-    roles = dict.fromkeys(map(name_of, kinds.loops), Role.PUBLISHED)
+    roles = dict.fromkeys(map(name_of, kinds.loops), NameRole.PUBLISHED)
     for kind in kinds.by_name.values():
-        role = Role.PROMOTED if isinstance(kind.publish_if, dict) else Role.PUBLISHED
+        role = NameRole.PROMOTED if isinstance(kind.publish_if, dict) else NameRole.PUBLISHED
         roles |= dict.fromkeys(_filled(kind, kind.publish) if kind.publish else (), role)
     for kind in kinds.by_name.values():
         for template, _, form in (text.partition("@") for text in kind.inputs.values()):
             if choices.is_window(form):
-                roles |= {name: Role.DATA for name in _filled(kind, template) if roles.get(name) is not Role.PROMOTED}
+                roles |= {
+                    name: NameRole.DATA for name in _filled(kind, template) if roles.get(name) is not NameRole.PROMOTED
+                }
     return roles
 
 
@@ -48,8 +50,14 @@ def _filled(kind: Kind, template: str) -> Iterator[str]:
             yield name_params.filled_name(template, kind.param_texts(params))
 
 
-def current_versions(reader: QueueReader, declared: Mapping[str, Role], others: Iterable[str]) -> list[CurrentVersion]:
+def current_versions(
+    reader: QueueReader, declared: Mapping[str, NameRole], others: Iterable[str]
+) -> list[CurrentVersion]:
     """Of the declared names, the stored models, and these other names. Names without a version are omitted."""
-    roles = dict.fromkeys(others, Role.OTHER) | dict.fromkeys(reader.files.model_names(), Role.PROMOTED) | {**declared}
+    roles = (
+        dict.fromkeys(others, NameRole.OTHER)
+        | dict.fromkeys(reader.files.model_names(), NameRole.PROMOTED)
+        | {**declared}
+    )
     found = filter(None, (reader.files.find(name, 0) for name in roles))
     return [CurrentVersion(newest.name, newest.version, newest.at_ms / 1000, roles[newest.name]) for newest in found]

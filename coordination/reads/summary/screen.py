@@ -14,7 +14,7 @@ from typing import get_args
 from coordination.alert_catalogue import Severity
 from coordination.reads.history.response import DefinitionChange, DroppedVersion, Incident
 from coordination.reads.summary import response as r
-from coordination.reads.summary.layout import COLUMNS, GAP, Item, Section, share_lines, table, wrapped
+from coordination.reads.summary.layout import COLUMNS, GAP, Item, TextSection, share_lines, table, wrapped
 from coordination.widths import MORE, both_ends, width
 from coordination.wording import count, figure, span
 
@@ -57,7 +57,7 @@ def render(summary: r.Summary, zone: tzinfo | None, *, whole: bool, how_to_see_a
     return head + body + (["", *wrapped("Left out: ", footer, indent=2)] if omitted else [])
 
 
-def _sections(summary: r.Summary, zone: tzinfo | None, *, whole: bool, with_variants: bool) -> dict[str, Section]:
+def _sections(summary: r.Summary, zone: tzinfo | None, *, whole: bool, with_variants: bool) -> dict[str, TextSection]:
     """By the noun for their items."""
     sections = {
         "kind": _kinds(summary, whole=whole, with_variants=with_variants),
@@ -107,7 +107,7 @@ def _use(use: r.ResourceUse) -> str:
 # -- work and names ----------------------------------------------------------------------------------------------------
 
 
-def _kinds(summary: r.Summary, *, whole: bool, with_variants: bool) -> Section:
+def _kinds(summary: r.Summary, *, whole: bool, with_variants: bool) -> TextSection:
     kinds, has_gpus = summary["kinds"], any(kind["gpu_seconds"] for kind in summary["kinds"])
     hours = "GPU HOURS" if has_gpus else "RUN HOURS"
     rows: list[tuple[str, ...]] = [("KIND", "COMPLETED", "FAILED", "RETRIED", "PER HOUR", "TREND", hours, "RESULT")]
@@ -120,7 +120,7 @@ def _kinds(summary: r.Summary, *, whole: bool, with_variants: bool) -> Section:
         places.append((first, len(rows)))
     lines = table(rows, numeric=range(1, 7), most_first=None if whole else NAME_COLUMNS)
     by_importance = sorted(range(len(kinds)), key=lambda at: _kind_rank(kinds[at]))
-    return Section(lines[0], [Item(lines[slice(*places[at])], at) for at in by_importance], weight=3)
+    return TextSection(lines[0], [Item(lines[slice(*places[at])], at) for at in by_importance], weight=3)
 
 
 def _kind_rank(kind: r.KindSummary) -> tuple[bool, float]:
@@ -140,7 +140,7 @@ def _work_row(label: str, work: r.WorkFigures, has_gpus: bool) -> tuple[str, ...
     return label, *counts, _rounded(work["per_hour"]), trend, hours, _number(work["number"])
 
 
-def _names(names: list[r.NameSummary], *, whole: bool) -> Section:
+def _names(names: list[r.NameSummary], *, whole: bool) -> TextSection:
     rows = [("NAME", "VERSION", "AGE", "NEW VERSIONS", "RESULT")]
     for row in names:
         result = _number(row["number"], row["turn"])
@@ -148,7 +148,7 @@ def _names(names: list[r.NameSummary], *, whole: bool) -> Section:
     others = max(map(width, table([("", *row[1:]) for row in rows], numeric=(1, 2, 3), most_first=None)))
     name_columns = min(max(COLUMNS - others, NAME_COLUMNS), 2 * NAME_COLUMNS)
     head, *lines = table(rows, numeric=(1, 2, 3), most_first=None if whole else name_columns)
-    return Section(head, [Item([line], at) for at, line in enumerate(lines)], weight=4)
+    return TextSection(head, [Item([line], at) for at, line in enumerate(lines)], weight=4)
 
 
 def _number(number: r.ChosenNumber | None, turn: r.TurningPoint | None = None) -> str:
@@ -165,14 +165,14 @@ def _number(number: r.ChosenNumber | None, turn: r.TurningPoint | None = None) -
 # -- events ------------------------------------------------------------------------------------------------------------
 
 
-def _changes(summary: r.Summary, zone: tzinfo | None, *, whole: bool) -> Section:
+def _changes(summary: r.Summary, zone: tzinfo | None, *, whole: bool) -> TextSection:
     changes = [(change["at"], _deploy(change), change["user"]) for change in summary["definitions"]]
     changes += [(drop["at"], _drop(drop), drop["user"]) for drop in summary["drops"]]
     items = []
     for at, (when, what, user) in enumerate(sorted(changes, key=lambda change: change[0])):
         start, text = _time(when, zone) + GAP, what + (f" by {user}" if user else "")
         items.append(Item(wrapped(start, text, indent=len(start), most_lines=None if whole else 1), at))
-    return Section(f"{'TIME':16}{GAP}DEPLOY OR ROLL-BACK", items[::-1], weight=2)
+    return TextSection(f"{'TIME':16}{GAP}DEPLOY OR ROLL-BACK", items[::-1], weight=2)
 
 
 def _deploy(change: DefinitionChange) -> str:
@@ -187,14 +187,14 @@ def _drop(drop: DroppedVersion) -> str:
     return f"{drop['name']}@{drop['version']} was dropped" if drop["version"] else f"all of {drop['name']} was dropped"
 
 
-def _incidents(incidents: list[Incident], zone: tzinfo | None, *, whole: bool) -> Section:
+def _incidents(incidents: list[Incident], zone: tzinfo | None, *, whole: bool) -> TextSection:
     items = []
     for at in _by_importance(incidents):
         incident = incidents[at]
         start = f"{_time(incident['started_at'], zone)}{GAP}{duration(incident['seconds']):>{LASTED_COLUMNS}}{GAP}"
         lines = wrapped(start, _incident(incident), indent=len(start), most_lines=None if whole else CAUSE_LINES)
         items.append(Item(lines, at))
-    return Section(f"{'STARTED':16}{GAP}{'LASTED':>{LASTED_COLUMNS}}{GAP}INCIDENT AND CAUSE", items, weight=8)
+    return TextSection(f"{'STARTED':16}{GAP}{'LASTED':>{LASTED_COLUMNS}}{GAP}INCIDENT AND CAUSE", items, weight=8)
 
 
 def _by_importance(incidents: Sequence[Incident]) -> list[int]:

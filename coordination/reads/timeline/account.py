@@ -13,7 +13,7 @@ from coordination.jobs.experiments.timeline import Part, Timeline, TimelineAttem
 from coordination.jobs.states import FINISHED
 from coordination.queue.tables.attempt_notes import Facts
 from coordination.reads.timeline import slow_nodes
-from coordination.reads.timeline.attempts import Attempt, attempts_in, within
+from coordination.reads.timeline.attempts import AttemptPeriod, attempts_in, within
 from coordination.reads.timeline.kept_work import ALL, Kept, kept_work
 from coordination.reads.tries import HistoryStep
 from coordination.wording import few, span
@@ -26,7 +26,7 @@ ROUGH_STOP = "the time of the fault is only an estimate"
 NO_FIRST_WORK = "the output does not show when the program began to work, so its own start-up counts as work"
 
 
-class Recorded(NamedTuple):
+class RecordedJob(NamedTuple):
     """What the queue has of a job. `steps` are the newest consecutive ones, and `snapshots` has the time of each
     attempt's last snapshot. `saved_after_ms` has that snapshot's field, if it is still known."""
 
@@ -41,7 +41,7 @@ class Recorded(NamedTuple):
 class Account:
     """`totals` are milliseconds. There must be an attempt."""
 
-    def __init__(self, job: Recorded, now: int) -> None:
+    def __init__(self, job: RecordedJob, now: int) -> None:
         times = list(accumulate((step.at_ms for step in job.steps), max))
         steps = [step._replace(at_ms=at) for step, at in zip(job.steps, times, strict=True)]
         is_finished = steps[-1].state in FINISHED
@@ -96,7 +96,7 @@ class Account:
             yield f"attempt{'s' * (len(some) > 1)} {few(some)}: {note}"
 
 
-def _parts(attempt: Attempt, kept: Kept) -> Counter[Part]:
+def _parts(attempt: AttemptPeriod, kept: Kept) -> Counter[Part]:
     working, last = attempt.working, attempt.last_progress
     if attempt.started < kept.at_most < working:  # it had saved before its output showed any work
         working = attempt.started
@@ -106,7 +106,7 @@ def _parts(attempt: Attempt, kept: Kept) -> Counter[Part]:
     return Counter({name: until - since for name, (since, until) in zip(names, moments, strict=True)}) + attempt.after
 
 
-def _shown(attempt: Attempt, parts: Counter[Part]) -> TimelineAttempt:
+def _shown(attempt: AttemptPeriod, parts: Counter[Part]) -> TimelineAttempt:
     paces, end = attempt.facts.get("paces"), attempt.end
     return {
         "attempt": attempt.number,
@@ -119,7 +119,7 @@ def _shown(attempt: Attempt, parts: Counter[Part]) -> TimelineAttempt:
     }
 
 
-def _ending(attempt: Attempt, end: HistoryStep) -> str:
+def _ending(attempt: AttemptPeriod, end: HistoryStep) -> str:
     words = causes.in_words(attempt.cause)
     if end.state in ("completed", "cancelled"):
         return ": ".join(filter(None, [end.state, words]))

@@ -19,7 +19,7 @@ LAST_WORDS_SHARE = 0.1  # output that lasts less than this share of the silence 
 
 
 @dataclass(kw_only=True)
-class Attempt:
+class AttemptPeriod:
     """`until` is when the queue ended it, or now. `after` is the time from then until the next claim."""
 
     number: int
@@ -103,16 +103,16 @@ def within(at: float, first: int, last: int) -> int:
 
 def attempts_in(
     steps: Sequence[HistoryStep], now: int, notes: Mapping[int, Facts], snapshots: Mapping[int, int]
-) -> list[Attempt]:
+) -> list[AttemptPeriod]:
     """`steps` are consecutive, and their times do not decrease. An attempt that was given up and then resumed has run
     all the time."""
-    found: list[Attempt] = []
+    found: list[AttemptPeriod] = []
     idle: Part = "queued"
     for step, until in zip(steps, [*(step.at_ms for step in steps[1:]), now], strict=True):
         last = found[-1] if found else None
         if step.state in IN_PROGRESS:
             if last is None or last.number != step.attempt:
-                last = Attempt(
+                last = AttemptPeriod(
                     number=step.attempt,
                     node=step.worker or "",
                     claimed=step.at_ms,

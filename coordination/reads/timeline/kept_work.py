@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 
-from coordination.reads.timeline.attempts import Attempt
+from coordination.reads.timeline.attempts import AttemptPeriod
 
 FIRST_NOTE_MS = 10_000  # an attempt without a note by then runs on an older release
 # Each follows "attempt 2" or "attempts 2, 3".
@@ -34,7 +34,7 @@ ALL = Kept(inf, inf)
 
 
 def kept_work(
-    attempts: Sequence[Attempt], saved_after_ms: Mapping[int, int], *, is_finished: bool, has_host_folder: bool
+    attempts: Sequence[AttemptPeriod], saved_after_ms: Mapping[int, int], *, is_finished: bool, has_host_folder: bool
 ) -> tuple[list[Kept], dict[int, str]]:
     """What was kept of each attempt, and the notes about how attempts resumed, by number. `has_host_folder`: the job
     runs in a directory that outlasts its attempts."""
@@ -60,12 +60,12 @@ def kept_work(
     return found[::-1], {number: note for number, note in notes.items() if note}
 
 
-def _expected(earlier: Sequence[Attempt], saved_after_ms: Mapping[int, int], has_host_folder: bool) -> Kept:
+def _expected(earlier: Sequence[AttemptPeriod], saved_after_ms: Mapping[int, int], has_host_folder: bool) -> Kept:
     save = max(_last_saved_work(earlier, saved_after_ms), _last_checkpoint(earlier))
     return Kept(save, save, EXPECTED) if save > -inf else _without_checkpoint(has_host_folder)
 
 
-def _resumed(attempt: Attempt, earlier: Sequence[Attempt], has_host_folder: bool) -> Kept:
+def _resumed(attempt: AttemptPeriod, earlier: Sequence[AttemptPeriod], has_host_folder: bool) -> Kept:
     resumed, snapshot = attempt.facts.get("resumed"), _last_snapshot(earlier)
     if resumed == "restarted":
         return Kept(-inf, -inf, RESTARTED)
@@ -84,7 +84,7 @@ def _without_checkpoint(has_host_folder: bool) -> Kept:
     return Kept(-inf, inf, ELSEWHERE) if has_host_folder else Kept(-inf, -inf, NOTHING)
 
 
-def _last_saved_work(attempts: Sequence[Attempt], saved_after_ms: Mapping[int, int]) -> float:
+def _last_saved_work(attempts: Sequence[AttemptPeriod], saved_after_ms: Mapping[int, int]) -> float:
     """Of a snapshot that is no longer retained, only the time is known."""
     for attempt in reversed(attempts):
         after_ms = saved_after_ms.get(attempt.number, inf)
@@ -93,17 +93,17 @@ def _last_saved_work(attempts: Sequence[Attempt], saved_after_ms: Mapping[int, i
     return -inf
 
 
-def _last_snapshot(attempts: Sequence[Attempt]) -> float:
+def _last_snapshot(attempts: Sequence[AttemptPeriod]) -> float:
     return next((attempt.snapshot for attempt in reversed(attempts) if attempt.snapshot is not None), -inf)
 
 
-def _last_checkpoint(attempts: Sequence[Attempt]) -> float:
+def _last_checkpoint(attempts: Sequence[AttemptPeriod]) -> float:
     return next(
         (attempt.facts["checkpointed"] for attempt in reversed(attempts) if "checkpointed" in attempt.facts), -inf
     )
 
 
-def _on_leaders_clock(save: int, earlier: Sequence[Attempt]) -> float:
+def _on_leaders_clock(save: int, earlier: Sequence[AttemptPeriod]) -> float:
     """A file keeps the time of the node that wrote it. That is the newest attempt that has a snapshot, and had started
     by then. A file that is older than all of them came with the job."""
     for attempt in reversed([previous for previous in earlier if previous.snapshot is not None] or earlier):

@@ -21,7 +21,7 @@ from typing_extensions import TypedDict
 from coordination.jobs.cache_keys import NOT_IN_KEY, TRACE_VARIABLE
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables.attempt_notes import Facts
-from coordination.reads.timeline.attempts import Attempt
+from coordination.reads.timeline.attempts import AttemptPeriod
 from coordination.responses import says
 from coordination.wording import figure, span
 
@@ -41,7 +41,7 @@ class SlowNode(TypedDict):
     says: Annotated[str, says("human-readable evidence")]
 
 
-class Run(NamedTuple):
+class ComparableRun(NamedTuple):
     """An attempt. Those with equal `work` are comparable. With `is_whole`, so are their durations."""
 
     job: str
@@ -60,12 +60,12 @@ class Run(NamedTuple):
         return self.facts.get("paces") or ({"": 1000 / ms} if self.is_whole and ms >= LEAST_MS else {})
 
 
-class Comparison(NamedTuple):
+class SpeedComparison(NamedTuple):
     """`others` are the runs on other nodes, and `elsewhere` their median speed."""
 
-    run: Run
+    run: ComparableRun
     metric: str
-    others: Sequence[Run]
+    others: Sequence[ComparableRun]
     elsewhere: float
     is_slow: bool
 
@@ -95,7 +95,7 @@ def work_of(id: str, spec: StoredSpec, requires: Mapping[str, Any], *, in_grid: 
     return json.dumps([same, requires.get("cpus")], sort_keys=True)
 
 
-def among(runs: Iterable[Run]) -> list[SlowNode]:
+def among(runs: Iterable[ComparableRun]) -> list[SlowNode]:
     """The slowest first."""
     by_node = defaultdict(list)
     for comparison in _comparisons(runs):
@@ -107,9 +107,9 @@ def among(runs: Iterable[Run]) -> list[SlowNode]:
     return sorted(filter(None, found), key=lambda row: -row["slowdown"])
 
 
-def within_job(attempts: Sequence[Attempt]) -> list[str]:
+def within_job(attempts: Sequence[AttemptPeriod]) -> list[str]:
     """Describes the newest attempt of a job that was much slower than those on other nodes."""
-    runs = (Run("", attempt.number, "", attempt.facts) for attempt in attempts)
+    runs = (ComparableRun("", attempt.number, "", attempt.facts) for attempt in attempts)
     slow = sorted(
         (comparison for comparison in _comparisons(runs) if comparison.is_slow),
         key=lambda comparison: comparison.run.attempt,
@@ -120,7 +120,7 @@ def within_job(attempts: Sequence[Attempt]) -> list[str]:
     ]
 
 
-def _comparisons(runs: Iterable[Run]) -> Iterator[Comparison]:
+def _comparisons(runs: Iterable[ComparableRun]) -> Iterator[SpeedComparison]:
     groups = defaultdict(list)
     for run in runs:
         if "gpu" in run.facts and "nodes" in run.facts and run.speeds():
@@ -133,16 +133,16 @@ def _comparisons(runs: Iterable[Run]) -> Iterator[Comparison]:
             yield from _of_node(node, by_speed, metric)
 
 
-def _of_node(node: str, by_speed: Sequence[Run], metric: str) -> Iterator[Comparison]:
+def _of_node(node: str, by_speed: Sequence[ComparableRun], metric: str) -> Iterator[SpeedComparison]:
     """The slowest quarter of the other runs is ignored, so that two slow nodes do not hide each other."""
     if others := [run for run in by_speed if run.node != node]:
         slowest, usual = (others[at].speeds()[metric] for at in (len(others) // 4, (len(others) - 1) // 2))
         for run in by_speed:
             if run.node == node:
-                yield Comparison(run, metric, others, usual, run.speeds()[metric] * SLOWER <= slowest)
+                yield SpeedComparison(run, metric, others, usual, run.speeds()[metric] * SLOWER <= slowest)
 
 
-def _judge(compared: Sequence[Comparison]) -> SlowNode | None:
+def _judge(compared: Sequence[SpeedComparison]) -> SlowNode | None:
     slow = [comparison for comparison in compared if comparison.is_slow]
     if len(slow) < max(LEAST_SLOW, SLOW_SHARE * len(compared)):
         return None
@@ -158,10 +158,10 @@ def _judge(compared: Sequence[Comparison]) -> SlowNode | None:
     return SlowNode(node=last.run.node, slowdown=slowdown, slow_runs=len(slow), compared_runs=len(compared), says=text)
 
 
-def _alternate(slow: Sequence[Run], fast: Sequence[Run]) -> bool:
+def _alternate(slow: Sequence[ComparableRun], fast: Sequence[ComparableRun]) -> bool:
     """Whether neither kind came wholly before the other, as it would if the work had changed."""
 
-    def starts_before_end(some: Sequence[Run], others: Sequence[Run]) -> bool:
+    def starts_before_end(some: Sequence[ComparableRun], others: Sequence[ComparableRun]) -> bool:
         return min(run.facts.get("started", 0) for run in some) < max(run.facts["noted"] for run in others)
 
     return len(fast) >= LEAST_SLOW and starts_before_end(slow, fast) and starts_before_end(fast, slow)

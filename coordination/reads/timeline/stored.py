@@ -15,8 +15,8 @@ from coordination.queue.specs import parsed
 from coordination.queue.tables import attempt_notes, resume_checks
 from coordination.queue.tables.snapshots import recorded
 from coordination.reads.timeline import slow_nodes
-from coordination.reads.timeline.account import Account, Recorded
-from coordination.reads.timeline.slow_nodes import Run, SlowNode
+from coordination.reads.timeline.account import Account, RecordedJob
+from coordination.reads.timeline.slow_nodes import ComparableRun, SlowNode
 from coordination.reads.tries import HistoryStep
 
 DAY_MS = 86_400_000
@@ -69,7 +69,7 @@ class TimelineReads:
             in_grid = "." in id and is_grid(id.partition(".")[0])
             work = slow_nodes.work_of(id, parsed(spec), json.loads(requires), in_grid=in_grid)
             if work is not None:
-                runs.append(Run(id, attempt, work, json.loads(facts), bool(is_whole) and not in_grid))
+                runs.append(ComparableRun(id, attempt, work, json.loads(facts), bool(is_whole) and not in_grid))
         return slow_nodes.among(runs)
 
     def _account(self, seq: int, now_ms: int) -> Account | None:
@@ -91,7 +91,7 @@ class TimelineReads:
         has_host_folder = (bool(cwd) and not working_dir) or has_folder is False
         saved = self._saved_after_ms(seq) if snapshots else {}
         return Account(
-            Recorded(steps[::-1], notes, snapshots, traits.is_service(max_attempts), has_host_folder, saved), now_ms
+            RecordedJob(steps[::-1], notes, snapshots, traits.is_service(max_attempts), has_host_folder, saved), now_ms
         )
 
     def _saved_after_ms(self, seq: int) -> dict[int, int]:

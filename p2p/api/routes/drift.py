@@ -8,7 +8,7 @@ from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
-from p2p.monitoring.drift.report import Report
+from p2p.monitoring.drift.report import ConfigurationReport
 from p2p.monitoring.drift.watch import Drift
 
 routes = Routes()
@@ -25,5 +25,5 @@ async def drift(request: web.Request) -> Json[Drift]:
 async def report(request: web.Request) -> web.Response:
     """Records a node's report about its configuration."""
     check_query(request)
-    context(request).drift.receive(await read_model(request, Report))
+    context(request).drift.receive(await read_model(request, ConfigurationReport))
     return answer(request, {})

@@ -18,7 +18,7 @@ from p2p.api.server.operation import Json, Query, integer, operation, string
 from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.worker.gpu import bars
-from p2p.worker.gpu.record import KEPT_HOURS, Piece
+from p2p.worker.gpu.record import KEPT_HOURS, GpuHourUse
 
 T = TypeVar("T")
 routes = Routes()
@@ -81,7 +81,7 @@ async def hours(request: web.Request) -> Json[GpuHours]:
     return answer(request, {"since": since, "until": until, "by": by, **total, "unreachable": unreachable})
 
 
-async def _own(node_context: Context, since: float, read: Callable[[list[Piece]], T]) -> T:
+async def _own(node_context: Context, since: float, read: Callable[[list[GpuHourUse]], T]) -> T:
     """Applies `read` to this node's GPU record, in a thread."""
     record = node_context.gpu_record
     return await asyncio.to_thread(lambda: read(record.since(_ms(since)) if record is not None else []))

@@ -17,7 +17,7 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import Json, flag, operation
 from p2p.api.server.other_nodes import ASK_SECONDS, gather
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
-from p2p.system.job_user import JobUser, Unusable, acting
+from p2p.system.job_user import JobUser, UnusableJobUser, acting
 from p2p.system.packages import fingerprints
 from p2p.worker.confinement import variables
 from p2p.worker.launch import user_processes
@@ -62,7 +62,7 @@ async def _read_here(node_context: Context, seconds: float, *, is_confined: bool
     try:
         async with asyncio.timeout(seconds):
             return await asyncio.to_thread(_of_jobs, user, seconds * 0.75, is_confined=is_confined)
-    except (TimeoutError, Unusable, OSError):
+    except (TimeoutError, UnusableJobUser, OSError):
         return set()
 
 

@@ -15,7 +15,7 @@ from aiohttp import web
 from coordination.access.callers import CALLER
 from coordination.leader.monitoring.leader_events import HeardUpTo
 from p2p.access import untrusted
-from p2p.access.records import Copy
+from p2p.access.records import AccessRecordsCopy
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.ports import JobPorts, ports_here
 from p2p.api.routes.jobs.processes import JobProcesses, look
@@ -133,7 +133,7 @@ async def access(request: web.Request) -> web.Response:
     return answer(request, {} if version == copy.tag else _for_caller(copy)._asdict())
 
 
-def _for_caller(copy: Copy) -> Copy:
+def _for_caller(copy: AccessRecordsCopy) -> AccessRecordsCopy:
     """An untrusted node learns only which nodes it must not connect to."""
     if not CALLER.get().untrusted_node:
         return copy

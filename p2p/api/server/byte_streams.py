@@ -10,7 +10,7 @@ from typing import Protocol
 import aiohttp
 from aiohttp import web
 
-from p2p.cluster.transport.streams import Stream, TunnelError
+from p2p.cluster.transport.streams import TunnelError, TunnelStream
 from p2p.system.tasks import cancel_all
 
 CHUNK_BYTES = 256 << 10
@@ -55,7 +55,7 @@ class OverWebSocket:
 
 
 class OverTunnel:
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: TunnelStream) -> None:
         self._stream = stream
 
     async def read(self) -> bytes:

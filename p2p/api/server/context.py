@@ -48,8 +48,8 @@ from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
 from p2p.worker.agent.inputs.url_helpers import Errands
 from p2p.worker.folders.job_folders import Cleaned
-from p2p.worker.gpu.record import GpuRecord
-from p2p.worker.inspection.ports import Connection, Port
+from p2p.worker.gpu.record import GpuUseLog
+from p2p.worker.inspection.ports import Port, PortConnection
 from p2p.worker.machine.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0
@@ -96,14 +96,14 @@ class Context:
     read_index: Callable[[], Awaitable[int]]
     view: Callable[[], View]
     applied_index: Callable[[], int]
-    gpu_record: GpuRecord | None = None
+    gpu_record: GpuUseLog | None = None
     job_credentials: JobCredentials | None = None  # on a worker with a token
     archive_status: Callable[[], ArchiveStatus] | None = None  # None without an archive
     gpus: Callable[[], list[LocalGpu]] = list  # this node's GPUs with their jobs
     started_at: float = field(default_factory=time.time)
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
-    port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.routes.jobs.ports`)
+    port_connections: dict[str, PortConnection] = field(default_factory=dict)  # by name (`p2p.api.routes.jobs.ports`)
     port_lookups: SharedWork[list[Port]] = field(default_factory=SharedWork)
     shared_connections: set[tuple[Caller, str, int]] = field(default_factory=set)  # audited: (caller, job, hour)
 

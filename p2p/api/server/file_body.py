@@ -34,7 +34,7 @@ SILENT_SECONDS = 120.0
 READAHEAD_BYTES = 128 << 10  # Linux's minimum readahead, so one byte shows whether the block is cached
 
 
-class Piece(NamedTuple):
+class ObjectRange(NamedTuple):
     """Bytes of one object of the store."""
 
     object: str
@@ -43,7 +43,11 @@ class Piece(NamedTuple):
 
 
 async def send(
-    request: web.Request, response: web.StreamResponse, files: NodeFiles, pieces: Iterable[Piece], head: bytes = b""
+    request: web.Request,
+    response: web.StreamResponse,
+    files: NodeFiles,
+    pieces: Iterable[ObjectRange],
+    head: bytes = b"",
 ) -> None:
     """Sends `head` and the pieces in order on a prepared `response`. Raises ConnectionResetError if the client
     disconnects, or if a file is missing or truncated."""
@@ -80,8 +84,8 @@ async def send_stream(
         raise ConnectionResetError(str(error)) from None
 
 
-def _batches(pieces: Iterable[Piece]) -> Iterator[list[Piece]]:
-    batch: list[Piece] = []
+def _batches(pieces: Iterable[ObjectRange]) -> Iterator[list[ObjectRange]]:
+    batch: list[ObjectRange] = []
     size = 0
     for piece in pieces:
         batch.append(piece)
@@ -99,19 +103,19 @@ class _Body:
     def __init__(self, request: web.Request, response: web.StreamResponse, files: NodeFiles) -> None:
         self._request, self._response, self._files = request, response, files
 
-    async def send_small(self, batch: list[Piece]) -> None:
+    async def send_small(self, batch: list[ObjectRange]) -> None:
         await self.send_bytes(await self._files.run(_read, self._files.store, batch))
 
     async def send_bytes(self, data: bytes) -> None:
         async with self._patience():
             await self._response.write(data)
 
-    async def send_large(self, piece: Piece) -> None:
+    async def send_large(self, piece: ObjectRange) -> None:
         is_lent = piece.object in self._files.store.loans  # then each chunk is verified as it is read
         if self._request.secure or is_lent:
             for at in range(0, piece.length, step := CHUNK_BYTES if is_lent else SMALL_BYTES):
                 length = min(step, piece.length - at)
-                await self.send_small([Piece(piece.object, piece.offset + at, length)])
+                await self.send_small([ObjectRange(piece.object, piece.offset + at, length)])
             return
         with await self._files.run(_open, self._files.store, piece.object) as file:
             end = piece.offset + piece.length
@@ -145,7 +149,7 @@ def _open(store: Store, id: str) -> IO[bytes]:
     return store.object_path(id).open("rb", buffering=0)
 
 
-def _read(store: Store, pieces: list[Piece]) -> bytes:
+def _read(store: Store, pieces: list[ObjectRange]) -> bytes:
     data = b"".join(store.content.read(pieces))
     if len(data) != sum(piece.length for piece in pieces):
         raise ConnectionResetError("a file is shorter than it was")

@@ -33,7 +33,7 @@ class Permission(IntEnum):
         return {Permission.OPEN: "none", Permission.NODE: "cluster token"}.get(self, self.name.lower())
 
 
-class Place(Enum):
+class HandlerPlace(Enum):
     """Where a handler runs (`p2p.api.server.forward`)."""
 
     LEADER = "leader"
@@ -42,7 +42,7 @@ class Place(Enum):
 
 
 OPEN, VIEWER, MEMBER, ADMIN, NODE = Permission
-LEADER, PAGE, LOCAL = Place
+LEADER, PAGE, LOCAL = HandlerPlace
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Policy:
     """How the server treats the requests of one route. HEAD has the policy of GET."""
 
     role: Permission
-    place: Place = LEADER
+    place: HandlerPlace = LEADER
     _: KW_ONLY
     extra_seconds: float = 0.0  # how long the leader's response may take beyond the deadline
     keyed: bool = False  # the queue deduplicates the write by its idempotency key, so it may be sent twice

@@ -23,7 +23,7 @@ from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import JSON, Relayed
 from p2p.api.server.untrusted_responses import checked
-from p2p.cluster.peer_client import NO_ROUTE, PACKED, PeerRefused, PeerUnreachable, Route
+from p2p.cluster.peer_client import NO_ROUTE, PACKED, PeerRefused, PeerRoute, PeerUnreachable
 from p2p.cluster.transport.streams import NoTunnel, TunnelError
 from p2p.cluster.transport.tunnel import MAX_UNTRUSTED_BYTES
 from p2p.system import tls
@@ -144,7 +144,13 @@ async def _ask_through_tunnel(
 
 
 async def _try_all_routes(
-    request: web.Request, node: str, path: str, routes: list[Route], direct: str, body: bytes, added: Mapping[str, str]
+    request: web.Request,
+    node: str,
+    path: str,
+    routes: list[PeerRoute],
+    direct: str,
+    body: bytes,
+    added: Mapping[str, str],
 ) -> tuple[Relayed | None, str]:
     """Tries each route to the node once. Returns the response, or None and the reason for the failure."""
     peers, reason = context(request).peers, NO_ROUTE

@@ -10,7 +10,7 @@ import typer
 
 from config import units
 from coordination.wording import clock
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, option
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
 
@@ -30,7 +30,7 @@ def audit(
         str | None, option("--since", "WHEN", "An age such as 2h, or a time such as 2026-01-31T08:00.")
     ] = None,
     limit: Annotated[int, option("--limit -n", "N", "Maximum number of writes.")] = 50,
-) -> Answer:
+) -> CommandResult:
     """List the latest writes with their user, address and target. Needs the role admin.
 
     Example: p2pctl cluster audit cancel --since 2h
@@ -56,7 +56,7 @@ def audit(
             lines.append(f"these are the latest {len(records)}; --limit shows more")
     else:
         lines.append("no writes match" if page["enabled"] else "a cluster without a token keeps no audit log")
-    return Answer({**page, "records": records}, lines)
+    return CommandResult({**page, "records": records}, lines)
 
 
 def _moment(text: str) -> float:

@@ -10,7 +10,7 @@ import typer
 from coordination import confinement_gaps
 from coordination.jobs.names import shortened_list
 from coordination.wording import count
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import Table, plain
 from p2p.system.errors import CliError, Failed
@@ -27,7 +27,7 @@ Name = Annotated[str, argument("NAME", "Name of a node or a pool.")]
 
 
 @listing(app)
-def confinement(call: Call) -> Answer:
+def confinement(call: Call) -> CommandResult:
     """Show whether members' jobs are confined, and which nodes can confine them."""
     answer = _request(call, None)
     if call.as_json:
@@ -50,7 +50,7 @@ def on(
             "Implies --untrusted-code.",
         ),
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Confine the jobs of users who are not admins, and give new pools and invites a worker's credential.
 
     Running attempts, and existing pools and machines, stay as they are. Every voter must run this release.
@@ -69,7 +69,7 @@ def off(
     call: Call,
     untrusted_code: Annotated[bool, flag("--untrusted-code", "Only undo `on --untrusted-code`.")] = False,
     avoid_open_hosts: Annotated[bool, flag("--avoid-open-hosts", "Only let jobs run on open hosts again.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Stop confining members' jobs. Any member can then read the cluster token and become an admin."""
     change = {}
     if untrusted_code:
@@ -80,7 +80,7 @@ def off(
 
 
 @command(app, "allow")
-def allow(call: Call, name: Name) -> Answer:
+def allow(call: Call, name: Name) -> CommandResult:
     """Let a node, or the machines of a pool, run members' jobs unconfined if it cannot confine them.
 
     Such a job can read everything that the node can, including its token and the secrets of other jobs there.
@@ -90,7 +90,7 @@ def allow(call: Call, name: Name) -> Answer:
 
 
 @command(app, "disallow")
-def disallow(call: Call, name: Name) -> Answer:
+def disallow(call: Call, name: Name) -> CommandResult:
     """Undo `allow` for a node or a pool. Running attempts continue."""
     return _request(call, {"disallow": name})
 
@@ -120,7 +120,7 @@ def gaps_of(client: Client, node: str) -> list[str]:
     return [gap for row in rows if row["node"] == node for gap in row.get("gaps", ())]
 
 
-def _request(call: Call, body: JsonObject | None) -> Answer:
+def _request(call: Call, body: JsonObject | None) -> CommandResult:
     client = call.client()
     try:
         state = client.get("/confinement") if body is None else client.post("/confinement", body)
@@ -128,7 +128,7 @@ def _request(call: Call, body: JsonObject | None) -> Answer:
         if error.status == 404 and not error.field:
             raise Failed("the cluster runs an older release, which confines no jobs", "upgrade every voter") from None
         raise
-    return Answer(state, [line if isinstance(line, Table) else plain(line) for line in _shown(state)])
+    return CommandResult(state, [line if isinstance(line, Table) else plain(line) for line in _shown(state)])
 
 
 def _shown(state: JsonObject) -> list[str | Table]:

@@ -10,7 +10,7 @@ import typer
 from config import contexts
 from config.access import SettingsError
 from coordination.http import authority
-from p2p.cli.call import Answer, Call, a_context, argument, command, flag, listing, usage_errors, warn
+from p2p.cli.call import Call, CommandResult, a_context, argument, command, flag, listing, usage_errors, warn
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
 
@@ -19,22 +19,22 @@ OVERRIDING = ("P2P_URL", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", "RINGRIFT_CLUSTER_A
 
 
 @listing(app)
-def default(call: Call) -> Answer:
+def default(call: Call) -> CommandResult:
     """List the clusters that you have logged in to, and select one."""
     return list_contexts(call)
 
 
 @command(app, "list", remote=False)
-def list_contexts(call: Call) -> Answer:
+def list_contexts(call: Call) -> CommandResult:
     """List the contexts, and mark the current one with *. --json adds the fingerprints of their CAs."""
     with usage_errors():
         current = contexts.current_name()
         rows: list[dict[str, Any]] = [_describe(name) | {"current": name == current} for name in contexts.names()]
     if not rows:
-        return Answer({"contexts": []}, ["there are no contexts; create one with `p2pctl login`"])
+        return CommandResult({"contexts": []}, ["there are no contexts; create one with `p2pctl login`"])
     warn_of_variables(current)
     cells = [["*" * row["current"], row["name"], row["error"] or ",".join(row["urls"])] for row in rows]
-    return Answer({"contexts": rows}, [Table(["CURRENT", "NAME", "URLS"], cells)])
+    return CommandResult({"contexts": rows}, [Table(["CURRENT", "NAME", "URLS"], cells)])
 
 
 @command(app, "use", remote=False)
@@ -42,14 +42,14 @@ def use(
     call: Call,
     name: Annotated[str | None, argument("NAME", "Name of the context.", a_context)] = None,
     none: Annotated[bool, flag("--none", "Use no context, and so the node on this machine.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Make a context the current one, for p2pctl and for the Python client."""
     if (name is not None) == none:
         raise Usage("give either the name of a context or --none", "list the contexts with p2pctl cluster context list")
     with usage_errors():
         contexts.use(name)
     warn_of_variables(name)
-    return Answer({"context": name}, [f"the current context is {name!r}" if name else "no context is current"])
+    return CommandResult({"context": name}, [f"the current context is {name!r}" if name else "no context is current"])
 
 
 def warn_of_variables(current: str | None) -> None:

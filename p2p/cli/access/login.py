@@ -17,13 +17,13 @@ import typer.core
 
 from config import contexts
 from config.access import DEFAULT_PORT, SettingsError, read_token
-from config.contexts import Context
+from config.contexts import ClusterContext
 from coordination.errors import InvalidInput
 from coordination.http import authority
 from coordination.http.endpoint import Endpoint
 from p2p.cli.access import verify_login
 from p2p.cli.access.contexts import warn_of_variables
-from p2p.cli.call import Answer, Call, a_context, argument, command, flag, option, usage_errors
+from p2p.cli.call import Call, CommandResult, a_context, argument, command, flag, option, usage_errors
 from p2p.cli.output import terminal
 from p2p.cli.output.shapes import plain
 from p2p.system.errors import Usage
@@ -68,7 +68,7 @@ def login(
         bool, flag("--keep-token", "Keep the context's token, and change its URLs or its CA.")
     ] = False,
     name: Annotated[str | None, option("--name", "NAME", "Name of the context (default: the first host).")] = None,
-) -> Answer:
+) -> CommandResult:
     """Log in to a cluster, and make it the current context.
 
     Fetches the cluster's CA and compares it with the fingerprint before the token is sent. The URLs, the token and the
@@ -100,21 +100,21 @@ def login(
     if identity.get("via") == "token":
         who = f" as {plain(user)} ({plain(role)})"
     saved = f"{'replaced' if replaces else 'created'} the context {name!r}, which is now the current one"
-    return Answer({"context": name, "urls": urls, "user": user, "role": role}, [f"logged in{who}; {saved}"])
+    return CommandResult({"context": name, "urls": urls, "user": user, "role": role}, [f"logged in{who}; {saved}"])
 
 
 @command(app, "logout", remote=False)
 def logout(
     call: Call,
     name: Annotated[str | None, argument("[NAME]", "Context to delete (default: the one in use).", a_context)] = None,
-) -> Answer:
+) -> CommandResult:
     """Delete a context and its token from this machine. The token stays valid until it expires or is revoked."""
     with usage_errors():
         name = name or call.context or os.environ.get(contexts.VARIABLE) or contexts.current_name()
         if not name:
             raise Usage("there is no current context", "name one of those that `p2pctl cluster context list` shows")
         contexts.remove(name)
-    return Answer({"context": name}, [f"deleted the context {name!r} and its token from this machine"])
+    return CommandResult({"context": name}, [f"deleted the context {name!r} and its token from this machine"])
 
 
 def _parts(values: Sequence[str]) -> list[str]:
@@ -174,7 +174,7 @@ def _token(given: str | None) -> str | None:
     return (_bare(given) if _bare(given).startswith(USER_TOKEN) else given.strip()) or None
 
 
-def _context_to_renew(name: str) -> Context:
+def _context_to_renew(name: str) -> ClusterContext:
     if not (chosen := name or os.environ.get(contexts.VARIABLE) or contexts.current_name()):
         raise Usage("--keep-token: there is no current context", "name one with --name")
     return contexts.load(chosen)

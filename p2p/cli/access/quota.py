@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option
 from p2p.cli.output.terminal import Table, say
 from p2p.system.errors import Usage
 
@@ -25,13 +25,13 @@ def _limit(name: str, what: str) -> Any:
 
 
 @listing(app)
-def quota(call: Call) -> Answer:
+def quota(call: Call) -> CommandResult:
     """List quotas with each user's usage."""
     return _shown(call.client().read("/quotas"))
 
 
 @command(app, "list")
-def list_them(call: Call) -> Answer:
+def list_them(call: Call) -> CommandResult:
     """List quotas with each user's usage. HELD is the number of pending jobs that the quota holds back."""
     return _shown(call.client().read("/quotas"))
 
@@ -44,7 +44,7 @@ def set_limits(
     gpus: Annotated[str | None, _limit("--gpus", "GPUs in use")] = None,
     cpus: Annotated[str | None, _limit("--cpus", "cores in use")] = None,
     jobs: Annotated[str | None, _limit("--jobs", "running jobs")] = None,
-) -> Answer:
+) -> CommandResult:
     """Set limits for a user, or with --default for everyone. Other limits stay as they are.
 
     Example: p2pctl cluster quota set ann --gpus 4. A job that would exceed a limit waits. Running jobs continue.
@@ -57,7 +57,7 @@ def set_limits(
 
 
 @command(app, "clear")
-def clear(call: Call, user: User = None, default: Default = False) -> Answer:
+def clear(call: Call, user: User = None, default: Default = False) -> CommandResult:
     """Delete a user's quota, so that the default applies, or with --default delete the default."""
     name = _name(user, default)
     return _shown(call.client().delete(f"/quotas/{quote(name, safe='')}"))
@@ -82,7 +82,7 @@ def _amount(resource: str, text: str) -> float | str:
     return amount
 
 
-def _shown(response: JsonObject) -> Answer:
+def _shown(response: JsonObject) -> CommandResult:
     if warning := response.get("warning"):
         say(warning)
     rows = [
@@ -99,7 +99,7 @@ def _shown(response: JsonObject) -> Answer:
         lines.append(f"default for each user: {' '.join(default)}")
     elif not any(row["own"] for row in response["users"]):
         lines.append("there are no quotas; to set one: p2pctl cluster quota set USER --gpus N")
-    return Answer(response, lines)
+    return CommandResult(response, lines)
 
 
 def _used(usage: float, limit: float | None) -> str:

@@ -15,7 +15,7 @@ import typer
 
 from coordination.jobs.states import FINISHED
 from coordination.wording import count
-from p2p.cli.call import Answer, Call, JsonObject
+from p2p.cli.call import Call, CommandResult, JsonObject
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.system.errors import CliError
@@ -44,11 +44,11 @@ def offer_to_stop(call: Call, user: str, *, may_ask: bool = True) -> int:
     return 0
 
 
-def stop(client: Client, user: str) -> Answer:
+def stop(client: Client, user: str) -> CommandResult:
     response = client.post(f"/users/{quote(user, safe='')}/stop", {})
     jobs, schedules = count(response["cancelled"], "job"), count(len(response["paused"]), "schedule")
     left = [f"the schedule {name} is not paused: {why}" for name, why in response["not_paused"].items()]
-    return Answer(response, [f"{jobs} of {user} cancelled, and {schedules} paused", *left], int(bool(left)))
+    return CommandResult(response, [f"{jobs} of {user} cancelled, and {schedules} paused", *left], int(bool(left)))
 
 
 def _jobs(client: Client, user: str) -> list[str]:

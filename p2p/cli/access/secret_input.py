@@ -21,7 +21,7 @@ _BLANK = re.compile(r"[ \t]*(?:#[^\n]*)?(?:\n|\Z)")  # or a comment
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "$", "`": "`"}
 
 
-class Value(NamedTuple):
+class SecretInput(NamedTuple):
     text: str
     notes: list[str]
 
@@ -31,7 +31,7 @@ class _Variable(NamedTuple):
     found: re.Match[str]
 
 
-def value_in(text: str, name: str) -> Value:
+def value_in(text: str, name: str) -> SecretInput:
     """The value of the secret `name`. Raises ValueError with a message that continues "the value"."""
     lines = text.replace("\r", "\n")
     variables, bad_line = _variables(lines)
@@ -48,7 +48,7 @@ def value_in(text: str, name: str) -> Value:
                 f"the input looks like NAME=VALUE but does not set {name}, so all of it was stored; "
                 "to store one variable, give the secret that variable's name"
             )
-    return Value(value.text, value.notes + _doubts(value.text))
+    return SecretInput(value.text, value.notes + _doubts(value.text))
 
 
 def _variables(text: str) -> tuple[list[_Variable], int | None]:
@@ -70,7 +70,7 @@ def _is_typical(variable: _Variable) -> bool:
     return bare is None or (name.isupper() and bare.strip("=") != "")
 
 
-def _of_variable(variable: _Variable) -> Value:
+def _of_variable(variable: _Variable) -> SecretInput:
     line, found = variable
     note = f"stored only the value of {found['name']} in line {line}"
     if found["double"] is not None:
@@ -85,14 +85,14 @@ def _of_variable(variable: _Variable) -> Value:
         raise ValueError(f"of {found['name']} in line {line} is empty")
     if found["single"] is None and re.search(r"\$[{(]|^\$[A-Z_]+$", text):
         note += "; it seems to refer to a variable or a command, which was not expanded"
-    return Value(text, [note])
+    return SecretInput(text, [note])
 
 
-def _verbatim(text: str) -> Value:
+def _verbatim(text: str) -> SecretInput:
     filled = [line for line in text.split("\n") if line.strip()]
     if len(filled) == 1 and filled[0] != text:
-        return Value(filled[0], ["the blank lines around the value were removed"])
-    return Value(text, [])
+        return SecretInput(filled[0], ["the blank lines around the value were removed"])
+    return SecretInput(text, [])
 
 
 def _doubts(text: str) -> list[str]:

@@ -13,7 +13,7 @@ import typer
 from config import secret_names
 from coordination.wording import clock
 from p2p.cli.access import secret_input
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -35,12 +35,12 @@ TrustedOnly = Annotated[
 
 @listing(app)
 @command(app, "list")
-def secrets(call: Call) -> Answer:
+def secrets(call: Call) -> CommandResult:
     """List your secrets and the shared ones, without their values. Admins see those of all users."""
     response = call.client().get("/secrets")
     found = response["secrets"]
     if not found:
-        return Answer(response, ["there are no secrets; add one with: p2pctl jobs secrets set NAME"])
+        return CommandResult(response, ["there are no secrets; add one with: p2pctl jobs secrets set NAME"])
     rows = [
         (secret["name"], secret["user"] or "(shared)", clock(secret["updated_at"]), _state(secret)) for secret in found
     ]
@@ -50,7 +50,7 @@ def secrets(call: Call) -> Answer:
             "unreadable secrets were stored under another cluster token or key file; "
             "start the cluster with that one, or set them again"
         )
-    return Answer(response, lines)
+    return CommandResult(response, lines)
 
 
 def _state(secret: JsonObject) -> str:
@@ -60,7 +60,7 @@ def _state(secret: JsonObject) -> str:
 @command(app, "set")
 def set_it(
     call: Call, name: Name, shared: Shared = False, user: User = None, trusted_only: TrustedOnly = None
-) -> Answer:
+) -> CommandResult:
     """Create or replace a secret. Its value is read from standard input, or from a hidden prompt.
 
     The value is text of at most 64 KiB, and may have several lines. A byte order mark is removed, Windows line endings
@@ -85,15 +85,15 @@ def set_it(
     mark = ", which is trusted-only" if response.get("trusted_only") else ""
     if trusted_only:
         mark += "; attempts that already run keep the value that they have"
-    return Answer(response, [f"set {_shown(name, response)}{mark}"])
+    return CommandResult(response, [f"set {_shown(name, response)}{mark}"])
 
 
 @command(app, "delete")
-def delete(call: Call, name: Name, shared: Shared = False, user: User = None) -> Answer:
+def delete(call: Call, name: Name, shared: Shared = False, user: User = None) -> CommandResult:
     """Delete a secret. Running attempts keep its value, and jobs that need it later fail."""
     path = _path(name, shared=shared, user=user)
     response = call.client().delete(path)
-    return Answer(response, [f"deleted {_shown(name, response)}"])
+    return CommandResult(response, [f"deleted {_shown(name, response)}"])
 
 
 def _path(name: str, *, shared: bool, user: str | None) -> str:

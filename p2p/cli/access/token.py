@@ -16,7 +16,7 @@ import typer
 from config import contexts
 from config.access import SettingsError, read_token, with_home
 from coordination.wording import clock
-from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, command, flag, option
 from p2p.cli.client import Client, ask_until, ignoring
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
@@ -41,7 +41,7 @@ def rotate(
     call: Call,
     grace: Annotated[str, option("--grace", "TIME", "How long the old token stays valid. Use 0 after a leak.")] = "1h",
     stdout: Annotated[bool, flag("--stdout", "Print the new token, and change no token file or context.")] = False,
-) -> Answer | None:
+) -> CommandResult | None:
     """Replace the cluster token without downtime.
 
     The new token is saved before the cluster depends on it. It replaces the old one in the token file that this command
@@ -67,7 +67,7 @@ def rotate(
         error.hint = "the old token may still be valid; run this command again, with the new token or your own"
         raise
     if call.as_json:
-        return Answer({**response, "saved_in": list(places), "token": None if places else new})
+        return CommandResult({**response, "saved_in": list(places), "token": None if places else new})
     for line in _report(response, uses_tls=target.nodes[0].tls is not None):
         say(plain(line))
     return None

@@ -13,7 +13,7 @@ import typer
 from coordination.wording import clock, count
 from p2p.cli import units
 from p2p.cli.access import confinement, remaining_work
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, listing, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -32,16 +32,16 @@ Expires = Annotated[
 
 @listing(app)
 @command(app, "list")
-def users(call: Call) -> Answer:
+def users(call: Call) -> CommandResult:
     """List users with their roles and tokens."""
     response = call.client().get("/users")
     if not response["users"]:
-        return Answer(response, ["there are no users; add one with: p2pctl cluster users add NAME"])
+        return CommandResult(response, ["there are no users; add one with: p2pctl cluster users add NAME"])
     rows = []
     for user in response["users"]:
         tokens = [(one["id"], clock(one["created_at"]), expiry(one["expires_at"])) for one in user["tokens"]]
         rows += [(user["name"], user["role"], *token) for token in tokens or [("-", "-", "-")]]
-    return Answer(response, [Table(("USER", "ROLE", "TOKEN ID", "ISSUED", "EXPIRES"), rows, spare=("ISSUED",))])
+    return CommandResult(response, [Table(("USER", "ROLE", "TOKEN ID", "ISSUED", "EXPIRES"), rows, spare=("ISSUED",))])
 
 
 @command(app, "add")
@@ -50,7 +50,7 @@ def add(
     name: Name,
     role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)] = "member",
     expires: Expires = None,
-) -> Answer:
+) -> CommandResult:
     """Create a user, and print the user's token.
 
     The token goes to stdout, and the `p2pctl login` command to send to the user goes to stderr. The cluster stores only
@@ -60,11 +60,11 @@ def add(
 
 
 @command(app, "set")
-def set_role(call: Call, name: Name, role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)]) -> Answer:
+def set_role(call: Call, name: Name, role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)]) -> CommandResult:
     """Change a user's role. The user's tokens stay valid."""
     response = call.client().post(_path(name), {"role": role})
     _say_if_confined(call, name, role)
-    answer = Answer(response, [f"{name} has the role {role}", *_ended_invites(response)])
+    answer = CommandResult(response, [f"{name} has the role {role}", *_ended_invites(response)])
     return _with_offer(call, name, answer) if role == "viewer" else answer
 
 
@@ -79,7 +79,7 @@ def _say_if_confined(call: Call, name: str, role: str) -> None:
 
 
 @command(app, "remove")
-def remove(call: Call, name: Name) -> Answer:
+def remove(call: Call, name: Name) -> CommandResult:
     """Delete a user with the user's tokens and secrets. The user's jobs, files and schedules remain."""
     client, path = call.client(), _path(name)
     # Requested first, because admins can remove themselves.
@@ -94,11 +94,11 @@ def remove(call: Call, name: Name) -> Answer:
         for schedule in response["schedules"]
     ]
     terminal.err(f"{name}'s named files, and any home on the nodes, remain; a new user of this name would get them")
-    return _with_offer(call, name, Answer(response, lines))
+    return _with_offer(call, name, CommandResult(response, lines))
 
 
 @command(app, "stop")
-def stop(call: Call, name: Name) -> Answer:
+def stop(call: Call, name: Name) -> CommandResult:
     """Cancel all jobs and services of a user, and pause the user's schedules. The user may have been removed."""
     if not name:
         raise Usage("NAME is empty")
@@ -106,7 +106,7 @@ def stop(call: Call, name: Name) -> Answer:
 
 
 @command(app, "token")
-def token(call: Call, name: Name, expires: Expires = None) -> Answer:
+def token(call: Call, name: Name, expires: Expires = None) -> CommandResult:
     """Issue another token to a user, and print it like `users add`. The user's other tokens stay valid."""
     return _issue(call, f"{_path(name)}/tokens", {"expires_seconds": _lifetime(expires)})
 
@@ -116,7 +116,7 @@ def revoke(
     call: Call,
     name: Name,
     id: Annotated[str | None, argument("[ID]", "Id of a token, as `users list` shows it (default: all).")] = None,
-) -> Answer:
+) -> CommandResult:
     """Revoke one or all of a user's tokens. Every node rejects them within seconds, and closes their streams.
 
     The user's unused invites end too.
@@ -125,17 +125,17 @@ def revoke(
         raise Usage("ID is empty", "omit it to revoke all of the user's tokens")
     response = call.client().delete(f"{_path(name)}/tokens" + ("" if id is None else f"/{quote(id, safe='')}"))
     lines = [f"{count(len(response['revoked']), 'token')} of {name} revoked", *_ended_invites(response)]
-    return _with_offer(call, name, Answer(response, lines))
+    return _with_offer(call, name, CommandResult(response, lines))
 
 
-def _with_offer(call: Call, name: str, answer: Answer) -> Answer:
+def _with_offer(call: Call, name: str, answer: CommandResult) -> CommandResult:
     """Prints the lines of the answer now, so that the user's remaining work follows them."""
     if not call.as_json:
         terminal.show(answer.shown)
-    return Answer(answer.data, code=remaining_work.offer_to_stop(call, name))
+    return CommandResult(answer.data, code=remaining_work.offer_to_stop(call, name))
 
 
-def _issue(call: Call, path: str, body: JsonObject) -> Answer:
+def _issue(call: Call, path: str, body: JsonObject) -> CommandResult:
     client = call.client()
     issued = client.post(path, body)
     if issued.get("was_removed"):
@@ -157,7 +157,7 @@ def _issue(call: Call, path: str, body: JsonObject) -> Answer:
     until = "" if issued["expires_at"] is None else f", until {clock(issued['expires_at'])}"
     terminal.err(terminal.plain(f"Send this line to {issued['user']} privately (role {issued['role']}{until}):"))
     terminal.err(terminal.plain(login))
-    return Answer({**issued, "login": login}, [issued["token"]])
+    return CommandResult({**issued, "login": login}, [issued["token"]])
 
 
 def _reachable(urls: list[str]) -> list[str]:

@@ -12,7 +12,7 @@ from coordination.http.target import Target
 from p2p.cli.call import Call, warn
 from p2p.cli.client import CONNECT_SECONDS, Client, ignoring
 from p2p.cli.output import terminal
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 
 _NETWORK = "check the addresses, and that this machine can reach them (VPN, firewall or ssh tunnel)"
 _NEW_LINE = "ask an admin of the cluster for a new login command"
@@ -27,7 +27,7 @@ def fetch_ca(call: Call, urls: Sequence[str], pins: Sequence[str]) -> str:
                 offered = authority.download(node, call.timeout or CONNECT_SECONDS)
         except NodeUnreachable as error:
             plain = "the node does not use TLS, so the token was not sent; " + _NEW_LINE
-            failures.append(Unreachable(str(error), plain if NOT_TLS in str(error) else _NETWORK))
+            failures.append(TargetUnreachable(str(error), plain if NOT_TLS in str(error) else _NETWORK))
             continue
         except Refused as error:
             hint = "the node may run an earlier release; get ca.pem from an admin, and pass it with --ca FILE"
@@ -46,7 +46,7 @@ def fetch_ca(call: Call, urls: Sequence[str], pins: Sequence[str]) -> str:
     raise (
         responded[0]
         if responded
-        else Unreachable("; ".join(failure.sentence for failure in failures), failures[0].hint)
+        else TargetUnreachable("; ".join(failure.sentence for failure in failures), failures[0].hint)
     )
 
 
@@ -65,11 +65,11 @@ def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None)
     """The response of ``/whoami``, which is empty for a node of an earlier release. Raises CliError."""
     try:
         found = whoami(call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)))
-    except Unreachable as error:
+    except TargetUnreachable as error:
         hint = _NETWORK
         if UNTRUSTED in error.sentence:
             hint = f"the token was not sent; {_NEW_LINE}" if ca else "add the cluster's --ca-fingerprint, or --ca FILE"
-        raise Unreachable(error.sentence, hint) from None
+        raise TargetUnreachable(error.sentence, hint) from None
     except Failed as error:
         if error.status != 401:
             raise

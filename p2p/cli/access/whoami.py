@@ -5,7 +5,7 @@ from __future__ import annotations
 import typer
 
 from p2p.cli.access.users import expiry
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Call, CommandResult, command
 
 app = typer.Typer()
 
@@ -19,7 +19,7 @@ CREDENTIALS = {
 
 
 @command(app, "whoami")
-def whoami(call: Call) -> Answer:
+def whoami(call: Call) -> CommandResult:
     """Show your user name and role, and when your token expires."""
     client = call.client()
     response = client.get("/whoami")
@@ -30,4 +30,4 @@ def whoami(call: Call) -> Answer:
         *([f"expires:     {expiry(response['expires_at'])}"] if response["via"] == "token" else []),
         f"node:        {client.url}",
     ]
-    return Answer(response, lines)
+    return CommandResult(response, lines)

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, argument, command, listing, option
+from p2p.cli.call import Call, CommandResult, argument, command, listing, option
 from p2p.cli.job_numbers import numbering
 from p2p.cli.output import queue as show_queue
 
@@ -15,11 +15,11 @@ Name = Annotated[str, argument("NAME", "Name of the alert.")]
 
 
 @listing(app)
-def alerts(call: Call) -> Answer:
+def alerts(call: Call) -> CommandResult:
     """List the active alerts of all nodes. Use `raise` and `clear` for manual alerts."""
     client = call.client()
     response, numbered = client.get("/alerts"), numbering(client.get)
-    return Answer(response, [numbered(str(line)) for line in show_queue.alerts(response)])
+    return CommandResult(response, [numbered(str(line)) for line in show_queue.alerts(response)])
 
 
 @command(app, "raise")
@@ -30,14 +30,14 @@ def raise_alert(
     severity: Annotated[
         str, option("--severity", "SEVERITY", "Alert severity: info, warning or critical.")
     ] = "warning",
-) -> Answer:
+) -> CommandResult:
     """Raise a manual alert. Has no effect if the alert is already active."""
     response = call.client().post("/alerts", {"name": name, "message": message, "severity": severity})
-    return Answer(response, ["raised" if response["raised"] else "the alert is already active"])
+    return CommandResult(response, ["raised" if response["raised"] else "the alert is already active"])
 
 
 @command(app, "clear")
-def clear(call: Call, name: Name) -> Answer:
+def clear(call: Call, name: Name) -> CommandResult:
     """Clear a manual alert."""
     response = call.client().post("/alerts/clear", {"name": name})
-    return Answer(response, ["cleared" if response["cleared"] else "no such alert is active"])
+    return CommandResult(response, ["cleared" if response["cleared"] else "no such alert is active"])

@@ -13,7 +13,7 @@ from config import documents
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
 from coordination.wording import clock, count
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import plain, say
 from p2p.system.errors import Failed, Usage
@@ -44,7 +44,7 @@ def apply(
         int | None, option("--revert", "N", "Version to return to, with its code. Implies --replace.", min=1)
     ] = None,
     yes: Annotated[bool, flag("--yes", "Upload a working_dir larger than 1 GiB without confirmation.")] = False,
-) -> Answer | None:
+) -> CommandResult | None:
     """Apply a jobs.yaml with kinds, schedules and loops to the whole cluster, or return to an earlier one.
 
     The folders that its kinds name are uploaded. New jobs use the definition immediately, and existing jobs keep
@@ -77,7 +77,7 @@ def apply(
         raise
     warnings = (f"warning: {text}" for text in plan["warnings"])
     lines = [*_changes(plan), *warnings, _outcome(plan, replaces=replace or revert is not None)]
-    return Answer(plan, [plain(line) for line in lines])
+    return CommandResult(plan, [plain(line) for line in lines])
 
 
 def _path(route: str, **query: int | None) -> str:
@@ -86,12 +86,12 @@ def _path(route: str, **query: int | None) -> str:
     return f"{route}?{given}" if given else route
 
 
-def _history(client: Client) -> Answer:
+def _history(client: Client) -> CommandResult:
     found = client.get("/definition/history")
     lines = [line for version in found["versions"] for line in _about_version(version)]
     if not any(version["in_force"] for version in found["versions"]):
         lines.insert(0, "the leader's file is in force" if lines else "no definition has been applied")
-    return Answer(found, [plain(line) for line in lines])
+    return CommandResult(found, [plain(line) for line in lines])
 
 
 def _about_version(version: JsonObject) -> list[str]:
@@ -107,12 +107,12 @@ def _about_version(version: JsonObject) -> list[str]:
     return [", ".join(filter(None, facts)), *(f"  {line}" for line in changes or [nothing])]
 
 
-def _show(client: Client, path: str, *, as_json: bool) -> Answer | None:
+def _show(client: Client, path: str, *, as_json: bool) -> CommandResult | None:
     with client.stream(path) as response:
         content = response.read()
         version = int(response.headers["X-P2P-Definition"])
     if as_json:
-        return Answer({"version": version, "text": content.decode()})
+        return CommandResult({"version": version, "text": content.decode()})
     sys.stdout.buffer.write(content)  # YAML has no control characters
     return None
 

@@ -16,13 +16,13 @@ import typer
 from config.settings import NODE_ID
 from coordination.http.link import Links
 from coordination.wording import clock, size_of
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.commands import cluster_requests
 from p2p.cli.output import cluster as show
 from p2p.cli.output.byte_bar import counting
 from p2p.cli.output.terminal import plain
-from p2p.filestore.backup.archive import Archive, BadObject, Manifest
+from p2p.filestore.backup.archive import BackupArchive, BackupManifest, BadObject
 from p2p.filestore.backup.bucket import BucketError, open_bucket
 from p2p.filestore.backup.prune import prune
 from p2p.filestore.backup.save import NodeSource, Saver, named_trees
@@ -42,10 +42,10 @@ def _errors(hint: str) -> Iterator[None]:
         raise Failed(str(error), hint) from None
 
 
-def _open(location: str) -> Archive:
+def _open(location: str) -> BackupArchive:
     if not location:
         raise Usage("the location of the backup is empty")
-    return Archive(open_bucket(location))
+    return BackupArchive(open_bucket(location))
 
 
 def _is_same(first: str | None, second: str) -> bool:
@@ -69,7 +69,7 @@ def backup(
     take_over: Annotated[
         bool, flag("--take-over", "Take DEST over from another cluster, which loses its use.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Back up the running cluster: the queue, schedules, named files, outputs and logs.
 
     Only data that DEST lacks is uploaded. An interrupted backup leaves the earlier ones usable. The exit code is 1 if
@@ -90,12 +90,12 @@ def backup(
         if is_archive and not verify:
             if not take_over:
                 raise Usage(f"{archive.name} is the cluster's archive, which the leader writes", "see p2pctl status")
-            return Answer({"dest": archive.name}, [plain(f"cluster {copy['cluster']} now owns {archive.name}")])
+            return CommandResult({"dest": archive.name}, [plain(f"cluster {copy['cluster']} now owns {archive.name}")])
         saver = Saver(archive, links, verify=verify, on_bytes=bar.add)
         copy, trees, missing = _save(client, archive, saver, NodeSource(client.address(), links), copy)
         number = None
         if not is_archive:
-            manifest = Manifest(copy["cluster"], copy["applied"], copy["taken_at"], copy["root"], sorted(missing))
+            manifest = BackupManifest(copy["cluster"], copy["applied"], copy["taken_at"], copy["root"], sorted(missing))
             number = archive.publish(manifest)
     lines = [f"repaired: {problem}" for problem in saver.repaired]
     lines += [f"NOT SAVED: {trees[root]}: {why}" for root, why in missing.items()]
@@ -120,11 +120,11 @@ def backup(
         "repaired": saver.repaired,
         "missing": _listed(missing, trees),
     }
-    return Answer(data, [plain(line) for line in lines], int(bool(missing)))
+    return CommandResult(data, [plain(line) for line in lines], int(bool(missing)))
 
 
 def _save(
-    client: Client, archive: Archive, saver: Saver, source: NodeSource, copy: JsonObject
+    client: Client, archive: BackupArchive, saver: Saver, source: NodeSource, copy: JsonObject
 ) -> tuple[JsonObject, dict[str, str], dict[str, str]]:
     """Return the copy of the queue that was saved, its trees, and why some of them were not saved.
 
@@ -164,7 +164,7 @@ def restore(
     take_over: Annotated[
         bool, flag("--take-over", "Make the new cluster the owner of SOURCE, so that it can write there.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Create the data directory of a new one-node cluster from a backup.
 
     Every object is verified by its digest. Missing and corrupt objects are named, the rest is restored, and the exit
@@ -215,7 +215,7 @@ def restore(
         "skipped": done.skipped,
         "missing": _listed(done.failed, trees),
     }
-    return Answer(data, [plain(line) for line in lines], int(bool(done.failed or done.skipped)))
+    return CommandResult(data, [plain(line) for line in lines], int(bool(done.failed or done.skipped)))
 
 
 def _node_id(given: str | None, data_dir: Path) -> str:

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.received import AnyRecord, records_in
-from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.commands import cluster_requests
 from p2p.cli.job_numbers import numbering
@@ -34,7 +34,7 @@ def status(
         option("--since", "WHEN", "Summarize the period since an age such as 7d, or a time such as 2026-01-31T08:00."),
     ] = None,
     whole: Annotated[bool, flag("--all", "With --since, show everything instead of one screen.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Show each node's role, state and replication lag.
 
     Works without a leader. LAG is the number of journal entries that a node's replica of the queue is behind, and JOBS
@@ -62,8 +62,8 @@ def status(
     if jobs := recent.result():
         shown += show.job_warnings(jobs, time.time())
     if line := archive_status.describe(archive.result()):
-        return Answer({**data, "archive": archive.result()}, [*shown, line])
-    return Answer(data, shown)
+        return CommandResult({**data, "archive": archive.result()}, [*shown, line])
+    return CommandResult(data, shown)
 
 
 def _archive(client: Client) -> JsonObject:
@@ -79,13 +79,13 @@ def _recent_jobs(client: Client) -> list[AnyRecord]:
 
 
 @command(app, "leader")
-def leader(call: Call) -> Answer:
+def leader(call: Call) -> CommandResult:
     """Show the current leader, its term (election number) and when it was elected.
 
     Exits with 1 if there is no leader, and with 3 if the node does not respond.
     """
     data = cluster_requests.leader(call.client())
-    return Answer(data, show.leader(data))
+    return CommandResult(data, show.leader(data))
 
 
 @command(app, "transfer")
@@ -99,10 +99,10 @@ def transfer(
             "Node to make leader, one of `p2pctl cluster voters` (default: the leader's preferred successor).",
         ),
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Transfer leadership to another voter (a node that replicates the queue), and wait for the transfer."""
     data = call.client().post("/admin/leadership/transfer", {"to": to} if to else {})
-    return Answer(data, [f"{data['leader']} leads term {data['term']}"])
+    return CommandResult(data, [f"{data['leader']} leads term {data['term']}"])
 
 
 @command(app, "recover", remote=False)
@@ -115,7 +115,7 @@ def recover(
     accepted: Annotated[
         bool, flag("--i-accept-data-loss", "Perform the recovery. Without this flag, only show what may be lost.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Create a new cluster from one surviving voter (queue replica) after permanent loss of quorum. May lose data.
 
     Run this on the voter's machine while its node is stopped. Without --i-accept-data-loss, the command reports what
@@ -124,4 +124,4 @@ def recover(
     from p2p.cli.commands import recover  # imports SQLite and the queue, which would slow down other commands
 
     data = recover.recover(data_dir, node=node_id, accepted=accepted)
-    return Answer(data, recover.lines(data), int(not data["done"]))
+    return CommandResult(data, recover.lines(data), int(not data["done"]))

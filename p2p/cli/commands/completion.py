@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, argument, command
+from p2p.cli.call import Call, CommandResult, argument, command
 from p2p.cli.output import terminal
 from p2p.system.errors import Usage
 
@@ -21,7 +21,7 @@ ZSH_BEGINS = "(( $+functions[compdef] )) || { autoload -Uz compinit && compinit 
 def completion(
     call: Call,
     shell: Annotated[str, argument("SHELL", "Shell name: bash, zsh, fish, powershell or pwsh.")] = "bash",
-) -> Answer:
+) -> CommandResult:
     """Print a shell completion script. No file is changed.
 
     For bash, run eval "$(p2pctl cluster completion bash)" or add it to ~/.bashrc. For zsh, use zsh and ~/.zshrc. Job
@@ -35,4 +35,4 @@ def completion(
     if shell == "zsh":
         head, line, rest = script.partition("\n")
         script = f"{head}{line}{ZSH_BEGINS}{line}{rest}"
-    return Answer({"shell": shell, "script": script}, [script])
+    return CommandResult({"shell": shell, "script": script}, [script])

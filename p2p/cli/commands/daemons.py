@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, argument, command, listing, warn
+from p2p.cli.call import Call, CommandResult, argument, command, listing, warn
 from p2p.cli.complete import a_daemon
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output.terminal import plain
@@ -17,32 +17,32 @@ Type = Annotated[str, argument("TYPE", "Name of the loop, such as queue_populato
 
 
 @listing(app)
-def daemons(call: Call) -> Answer:
+def daemons(call: Call) -> CommandResult:
     """List the background loops of the node at --url, with their state."""
     response = call.client().get("/daemons")
-    return Answer(response, show_queue.daemons(response))
+    return CommandResult(response, show_queue.daemons(response))
 
 
 @command(app, "restart")
-def restart(call: Call, type: Type) -> Answer:
+def restart(call: Call, type: Type) -> CommandResult:
     """Restart a background loop of the node at --url. For queue_populator, the node reads its jobs.yaml again."""
     return _control(call, type, "restart")
 
 
 @command(app, "start")
-def start(call: Call, type: Type) -> Answer:
+def start(call: Call, type: Type) -> CommandResult:
     """Start a background loop of the node at --url."""
     return _control(call, type, "start")
 
 
 @command(app, "stop")
-def stop(call: Call, type: Type) -> Answer:
+def stop(call: Call, type: Type) -> CommandResult:
     """Stop a background loop of the node at --url."""
     return _control(call, type, "stop")
 
 
-def _control(call: Call, type: str, verb: str) -> Answer:
+def _control(call: Call, type: str, verb: str) -> CommandResult:
     response = call.client().post(f"/daemons/{quote(type, safe='')}/{verb}", {})
     for warning in response.get("warnings", ()):
         warn(plain(warning))
-    return Answer(response, [f"{response['daemon']} is {response['state']}"])
+    return CommandResult(response, [f"{response['daemon']} is {response['state']}"])

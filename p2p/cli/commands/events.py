@@ -25,7 +25,7 @@ from p2p.cli.job_numbers import numbering
 from p2p.cli.output import events as show_events
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.system.errors import Unreachable, Usage
+from p2p.system.errors import TargetUnreachable, Usage
 
 app = typer.Typer()
 REMEMBERED_SECONDS = 20.0  # the time limit for reading a node's history
@@ -111,7 +111,7 @@ def _print(event: Event, numbered: Callable[[str], str], *, as_json: bool) -> No
         terminal.out(show_events.log_line(body))
 
 
-def _history(client: Client, stream: EventStream) -> tuple[list[Event], Unreachable | None]:
+def _history(client: Client, stream: EventStream) -> tuple[list[Event], TargetUnreachable | None]:
     """The node's recent events, and an error if they are incomplete. Raises CliError."""
     found: list[Event] = []
     try:
@@ -120,7 +120,7 @@ def _history(client: Client, stream: EventStream) -> tuple[list[Event], Unreacha
                 found.append(event)
     except NETWORK_ERRORS as error:
         why = "stopped" if isinstance(error, TimeoutError) else "broke off"
-        return found, Unreachable(
+        return found, TargetUnreachable(
             f"the node at {client.url} {why} in the middle of its response", "try another node with --url"
         )
     return found, None

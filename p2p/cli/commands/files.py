@@ -14,14 +14,14 @@ from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.wording import files_of, size_of
 from p2p.cli import transfers
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, listing, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, listing, option
 from p2p.cli.client import Client
 from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain, say
 from p2p.system.errors import Usage
-from p2p.transfer.fetching.landing import Wanted
+from p2p.transfer.fetching.landing import WantedTrees
 from p2p.transfer.fetching.results import differing
 
 app = typer.Typer(help="Manage named files that jobs use as inputs.")
@@ -35,7 +35,7 @@ _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
 
 
 @listing(app)
-def files(call: Call) -> Answer:
+def files(call: Call) -> CommandResult:
     """List named files with their newest version, size and the nodes that store them."""
     return list_them(call)
 
@@ -44,7 +44,7 @@ def files(call: Call) -> Answer:
 def list_them(
     call: Call,
     prefix: Annotated[str, argument("PREFIX", "List only names with this prefix.", a_file)] = "",
-) -> Answer:
+) -> CommandResult:
     """List named files with their newest version, size and the nodes that store them."""
     prefix = prefix.removeprefix("./")
     client, found, after = call.client(), list[JsonObject](), ""
@@ -55,13 +55,13 @@ def list_them(
             break
         after = found[-1]["name"]
     if found:
-        return Answer({**response, "files": found}, [_table(found)])
+        return CommandResult({**response, "files": found}, [_table(found)])
     hint = (
         f"no name starts with {prefix!r}: p2pctl files"
         if prefix
         else "there are no files: p2pctl files put FOLDER NAME"
     )
-    return Answer(response, [hint])
+    return CommandResult(response, [hint])
 
 
 def _table(found: list[JsonObject]) -> Table:
@@ -90,7 +90,7 @@ def _nodes(version: JsonObject) -> str:
 
 
 @command(app, "missing")
-def missing(call: Call) -> Answer:
+def missing(call: Call) -> CommandResult:
     """List outputs, logs, inputs and named files that are lost or whose nodes are down.
 
     Exits with 1 while the list may be incomplete, which is the case shortly after an election.
@@ -98,19 +98,21 @@ def missing(call: Call) -> Answer:
     return missing_answer(call.client().read("/missing-files"))
 
 
-def missing_answer(response: JsonObject) -> Answer:
+def missing_answer(response: JsonObject) -> CommandResult:
     rows = [(loss["kind"], loss["id"], loss["message"]) for loss in response["missing"]]
     tables = [Table(("KIND", "OF", "STATE"), rows, wide=("OF", "STATE"))] if rows else []
     if not response["complete"]:
-        return Answer(response, [*tables, "the leader is new and has not checked all files yet: try again soon"], 1)
-    return Answer(response, tables or ["no files are missing"])
+        return CommandResult(
+            response, [*tables, "the leader is new and has not checked all files yet: try again soon"], 1
+        )
+    return CommandResult(response, tables or ["no files are missing"])
 
 
 command(app, "usage")(usage)
 
 
 @command(app, "show")
-def show(call: Call, name: Name) -> Answer:
+def show(call: Call, name: Name) -> CommandResult:
     """Show the versions of a named file, with their sizes, tags and nodes, and the job and versions that made each."""
     response = _versions(call.client(), name)
     rows = [
@@ -131,7 +133,7 @@ def show(call: Call, name: Name) -> Answer:
     head = ("VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "COPIES", "ON", "JOB", "FROM")
     table = Table(head, rows, wide=("TAGS", "ON", "FROM"), spare=("KIND", "COPIES", "AGE"))
     has_lineage = any("made_by" in version for version in response["versions"])
-    return Answer(response, [table if has_lineage else table.without({"JOB", "FROM"})])
+    return CommandResult(response, [table if has_lineage else table.without({"JOB", "FROM"})])
 
 
 def _made_from(version: JsonObject) -> str:
@@ -161,7 +163,7 @@ def put(
     tag: Annotated[list[str] | None, option("--tag", "WORD", "Tag for this version. Repeatable.")] = None,
     copies: Annotated[int, option("--copies", "N", "Number of replicas (0: cluster setting, -1: all nodes).")] = 0,
     keep: Annotated[int, option("--keep", "N", "Number of versions to keep (0: all).")] = 0,
-) -> Answer:
+) -> CommandResult:
     """Upload a file or folder under a name, which jobs can use with --input NAME.
 
     The upload becomes the newest version of the name. Only content that the cluster does not have yet is sent.
@@ -180,7 +182,9 @@ def put(
     response = client.post_once("/files", {**body, "copies": copies, "keep": keep})
     what = f"{files_of(tree.files)}, {size_of(tree.size)}"
     news = f"{size_of(sent)} sent" if response["created"] else "unchanged"
-    return Answer({**response, "root": tree.root, "sent": sent}, [f"{name}@{response['version']}: {what}, {news}"])
+    return CommandResult(
+        {**response, "root": tree.root, "sent": sent}, [f"{name}@{response['version']}: {what}, {news}"]
+    )
 
 
 @command(app, "get")
@@ -193,7 +197,7 @@ def get(
     target: Annotated[
         Path | None, argument("[PATH]", "Destination (default: a new file or folder in the current directory).")
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Download a named file or folder.
 
     A folder's contents go directly into PATH, as with rsync. Existing files are never overwritten: identical files are
@@ -202,7 +206,7 @@ def get(
     client = call.client()
     found = _one_version(client, name)
     last = found["name"].rpartition("/")[2]
-    wanted = Wanted({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
+    wanted = WantedTrees({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
     landed = transfers.fetch(client, wanted._replace(times={0: found["times"]}) if "times" in found else wanted)
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
     which = f"{found['name']}@{found['version']}"
@@ -210,7 +214,7 @@ def get(
     if landed.differing:
         say(f"not overwritten, because it differs from {which}: {differing(landed)}")
     data = {**found, "path": str(landed.path), "new_files": landed.files, "differing": list(landed.differing)}
-    return Answer(data, lines, int(bool(landed.differing)))
+    return CommandResult(data, lines, int(bool(landed.differing)))
 
 
 def _one_version(client: Client, text: str) -> JsonObject:
@@ -228,7 +232,7 @@ def _one_version(client: Client, text: str) -> JsonObject:
 
 
 @command(app, "drop")
-def drop(call: Call, name: Name) -> Answer:
+def drop(call: Call, name: Name) -> CommandResult:
     """Drop a name, or one version of it, and free its space unless a job or another name needs the content."""
     client = call.client()
     base, version, wants_newest = read_name(name)
@@ -239,14 +243,14 @@ def drop(call: Call, name: Name) -> Answer:
     which = f"version {version}" if version else f"{count} version{'s' * (count != 1)}"
     action = f"dropped {which} of {response['name']}"
     if "freed_bytes" not in response:  # the leader runs an older release
-        return Answer(response, [f"{action}; the space is freed {WHEN_FREED}"])
+        return CommandResult(response, [f"{action}; the space is freed {WHEN_FREED}"])
     lines = freed_lines(action, response)
     if needed := response["still_needed"]:
         subject = "1 version still takes" if needed == 1 else f"{needed} versions still take"
         lines.append(f"{subject} space, because a job or another name needs the content; see p2pctl files usage")
     if descendants := response.get("made_from_it"):
         lines.append(f"these were made from it, and stay: {', '.join(descendants)}")
-    return Answer(response, lines)
+    return CommandResult(response, lines)
 
 
 def read_name(text: str) -> tuple[str, int, bool]:

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from p2p.cli.call import Answer, Call, command, flag, option
+from p2p.cli.call import Call, CommandResult, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.output import gpu_timeline as draw_gpus
 from p2p.cli.output import gpus as show_gpus
@@ -33,7 +33,7 @@ SumBy = Annotated[
 @command(app, "gpus")
 def gpus(
     call: Call, by: Order = "held", timeline: Timeline = False, hours: Hours = 24, usage: SumBy = None, days: Days = 7
-) -> Answer:
+) -> CommandResult:
     """Show which jobs hold the GPUs, and since when.
 
     The GPUs that one job holds on one node share a line. BUSY is the utilization over the last few seconds, which helps
@@ -42,20 +42,22 @@ def gpus(
     return report(call, by, timeline, hours, partial(gpu_hours, by=usage, days=days) if usage else None)
 
 
-def report(call: Call, by: str, timeline: bool, hours: int, usage: Callable[[Client], Answer] | None) -> Answer:
+def report(
+    call: Call, by: str, timeline: bool, hours: int, usage: Callable[[Client], CommandResult] | None
+) -> CommandResult:
     """The command after its options are parsed. A feature that adds to ``--usage`` passes its own `usage`."""
     client = call.client()
     if timeline and usage is not None:
         raise Usage("--usage: cannot be combined with --timeline")
     if timeline:
         response = client.get(f"/gpus/timeline?hours={hours}")
-        return Answer(response, draw_gpus.timeline(response, shutil.get_terminal_size().columns))
+        return CommandResult(response, draw_gpus.timeline(response, shutil.get_terminal_size().columns))
     if usage is not None:
         return usage(client)
     response = client.get("/gpus")
-    return Answer(response, show_gpus.held(response, time.time(), by_node=by == "node"))
+    return CommandResult(response, show_gpus.held(response, time.time(), by_node=by == "node"))
 
 
-def gpu_hours(client: Client, by: str, days: int) -> Answer:
+def gpu_hours(client: Client, by: str, days: int) -> CommandResult:
     response = client.get(f"/gpus/hours?by={by}&days={days}")
-    return Answer(response, show_gpus.hours(response))
+    return CommandResult(response, show_gpus.hours(response))

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, command, flag, option
+from p2p.cli.call import Call, CommandResult, command, flag, option
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import Mine, User, as_query
 from p2p.system.errors import Usage
@@ -22,7 +22,7 @@ def doctor(
     gpus: Annotated[
         bool, flag("--gpus", "Instead, check with a short job on each free GPU that CUDA sees it.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Diagnose problems in the cluster and suggest fixes.
 
     Queries one node about the cluster, then every node about itself. If no node responds, the local machine is
@@ -42,7 +42,7 @@ def doctor(
     if not call.as_json and terminal.is_terminal(sys.stdout):
         show.in_colour(result, in_full=gpus)
         raise typer.Exit(code)
-    return Answer(result, show.lines(result), code)
+    return CommandResult(result, show.lines(result), code)
 
 
 @command(app, "top")
@@ -54,7 +54,7 @@ def top(
     ] = 2.0,
     user: User = None,
     mine: Mine = False,
-) -> Answer:
+) -> CommandResult:
     """Monitor nodes, GPUs and jobs live, like htop.
 
     Keys: q quits, Tab switches panes, the arrows or j and k select a row, Enter shows a job's history and logs or a
@@ -69,5 +69,5 @@ def top(
 
     owner = as_query(user, mine)
     if call.as_json:
-        return Answer(snapshot(call.target(), owner))
+        return CommandResult(snapshot(call.target(), owner))
     raise typer.Exit(run(call.target(), interval=interval, single=once, owner=owner))

@@ -9,7 +9,7 @@ import typer
 
 from coordination import removal
 from coordination.wording import clock
-from p2p.cli.call import Answer, Call, command, flag, listing
+from p2p.cli.call import Call, CommandResult, command, flag, listing
 from p2p.cli.client import ask_until
 from p2p.cli.commands.nodes import Node, drain
 from p2p.cli.output import queue as show_queue
@@ -20,10 +20,10 @@ app = typer.Typer(help="List, remove and readmit nodes.")
 
 
 @listing(app)
-def nodes(call: Call) -> Answer:
+def nodes(call: Call) -> CommandResult:
     """List nodes with their resources, running jobs, availability and number of active alerts."""
     response = call.client().get("/nodes")
-    return Answer(response, show_queue.nodes(response))
+    return CommandResult(response, show_queue.nodes(response))
 
 
 @command(app, "remove")
@@ -33,7 +33,7 @@ def remove(
     now: Annotated[
         bool, flag("--now", "Do not wait for a running node to hand over its jobs and files. May lose data.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Remove a node from the cluster and lock it out.
 
     A running node first hands over its vote, jobs and files, as with `p2pctl nodes drain --remove`. For a node that is
@@ -61,11 +61,11 @@ def remove(
         "  a machine that joined with an invite, on that machine: p2p-fleet/current/bin/p2pctl fleet leave",
         "  any other node, on its host: p2pctl node stop",
     ]
-    return Answer(response, [*map(plain, done), *unsafe, *removal.lock_out_lines(response)])
+    return CommandResult(response, [*map(plain, done), *unsafe, *removal.lock_out_lines(response)])
 
 
 @command(app, "removed")
-def removed(call: Call) -> Answer:
+def removed(call: Call) -> CommandResult:
     """List the nodes that are locked out.
 
     CERTIFICATE is `locked` if the node's latest certificate is rejected too, whatever id it claims. Otherwise only the
@@ -76,7 +76,7 @@ def removed(call: Call) -> Answer:
         [node, clock(row["removed_at"]), row["by"] or "-", row["certificate"] or "-"]
         for node, row in sorted(response["removed"].items())
     ]
-    return Answer(
+    return CommandResult(
         response, [Table(("NODE", "REMOVED", "BY", "CERTIFICATE"), rows) if rows else "no node is locked out"]
     )
 
@@ -88,7 +88,7 @@ def readmit(
     new_certificate: Annotated[
         bool, flag("--new-certificate", "Keep the old certificate locked out. Use it for another machine.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Let a removed node, or another machine with its id, join the cluster again.
 
     A node that was down learns of this from another node. If it has none to ask, stop it, delete access.json in its
@@ -98,6 +98,6 @@ def readmit(
     done = f"{node} may join again" + (", but not with its old certificate" if new_certificate else "")
     if response.get("needs_invite"):
         done = f"{node} may join again, but its credential has ended; for a new one: p2pctl fleet invite {node}"
-    return Answer(
+    return CommandResult(
         response, [plain(done if response["was_removed"] else f"{node} was not removed; nothing was changed")]
     )

@@ -20,7 +20,7 @@ from config.access import SettingsError
 from config.settings import Settings, default_node_id, load, log_file, parser
 from coordination.http.endpoint import Endpoint
 from p2p.cli import local_node
-from p2p.cli.call import Answer, Call, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, argument, command, flag, option
 from p2p.deploy.onhost.processes import lock_holder
 from p2p.startup import start_folder, stored_node
 from p2p.startup.import_path import isolated_command
@@ -42,7 +42,7 @@ class NotHere(CliError):
 
 
 @command(app, "start", remote=False, context_settings=PASSED_ON)
-def start(call: Call, flags: Flags = None) -> Answer:
+def start(call: Call, flags: Flags = None) -> CommandResult:
     """Start a node in the background, and wait until it responds.
 
     Without flags, this starts a one-node cluster on 127.0.0.1:8770 with its data and logs in the current directory. The
@@ -50,13 +50,13 @@ def start(call: Call, flags: Flags = None) -> Answer:
     the node starts again. If the checkout has this node's data, the node starts there instead.
     """
     if flags == ["--flags"]:
-        return Answer({"flags": parser().format_help()}, [parser().format_help()])
+        return CommandResult({"flags": parser().format_help()}, [parser().format_help()])
     done = subprocess.run([*isolated_command("p2p.background"), *(flags or [])], check=False)
-    return Answer({"code": done.returncode}, code=done.returncode)
+    return CommandResult({"code": done.returncode}, code=done.returncode)
 
 
 @command(app, "stop", remote=False, context_settings=PASSED_ON)
-def stop(call: Call, flags: Flags = None) -> Answer:
+def stop(call: Call, flags: Flags = None) -> CommandResult:
     """Stop the local node gracefully, and wait for it to exit. Its jobs keep running."""
     flags = flags or _implied_flags()
     settings = _settings(flags)
@@ -77,11 +77,11 @@ def stop(call: Call, flags: Flags = None) -> Answer:
     if is_fleet_node(flags):
         down = f"p2pctl fleet down --keep-jobs --limit {settings.node_id}"
         lines.append(f"the fleet's supervisor will start it again; to keep it stopped, run `{down}` {FROM_INVENTORY}")
-    return Answer({"pid": pid}, lines)
+    return CommandResult({"pid": pid}, lines)
 
 
 @command(app, "status", remote=False, context_settings=PASSED_ON)
-def status(call: Call, flags: Flags = None) -> Answer:
+def status(call: Call, flags: Flags = None) -> CommandResult:
     """Show the local node's process, URL, data directory and log. Exits with 1 if it is not running or responding."""
     flags = flags or _implied_flags()
     settings = _settings(flags)
@@ -98,7 +98,7 @@ def status(call: Call, flags: Flags = None) -> Answer:
     lines = [f"node {settings.node_id} runs (process {pid}) and {says} on {data['url']}", f"data {data['data_dir']}"]
     lines.append(f"log {data['log']}")
     lines += ["if it was started with --port or --config, give the same flags here"] * (health is None and not flags)
-    return Answer(data, lines, code=0 if health is not None else 1)
+    return CommandResult(data, lines, code=0 if health is not None else 1)
 
 
 @command(app, "logs", remote=False, context_settings=PASSED_ON)
@@ -107,7 +107,7 @@ def logs(
     flags: Flags = None,
     lines: Annotated[int, option("--lines -n", "N", "Number of lines to print.", min=0)] = 50,
     follow: Annotated[bool, flag("--follow -f", "Keep printing new log lines.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Print the log of the local node."""
     flags = flags or _implied_flags()
     path = log_file(_settings(flags), flags).resolve()
@@ -116,7 +116,7 @@ def logs(
             f"there is no log {path}", "a node that was started manually logs to wherever its output was redirected"
         )
     tail = ["tail", "-n", str(lines), *(["-F"] if follow else []), "--", str(path)]
-    return Answer({"log": str(path)}, code=subprocess.run(tail, check=False).returncode)
+    return CommandResult({"log": str(path)}, code=subprocess.run(tail, check=False).returncode)
 
 
 def _implied_flags() -> list[str]:

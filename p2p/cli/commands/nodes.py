@@ -10,7 +10,7 @@ import typer
 
 from coordination import removal
 from coordination.wording import count, size_of
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client, ignoring
 from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
@@ -51,7 +51,7 @@ def drain(
         bool, flag("--gone", "With --remove: the node is down and will not return. Lists the lost files.")
     ] = False,
     reason: Reason = "operator",
-) -> Answer:
+) -> CommandResult:
     """Prepare a node for a restart, or for its removal: let its jobs finish and give it no new ones.
 
     A plain drain leaves the node's files and queue replica where they are. Use --remove before you give up the machine.
@@ -86,12 +86,14 @@ def drain(
             *removal.loss_lines(lost),
             *removal.lock_out_lines(response),
         ]
-        return Answer({**response, "lost": lost}, lines, 0 if lost == [] else BLOCKED)
+        return CommandResult({**response, "lost": lost}, lines, 0 if lost == [] else BLOCKED)
     if remove:
         return _until_safe(client, node, response, until)
     if wait:
         response = _until_drained(client, node, response, until)
-    return Answer(response, [show_queue.marked(response)], TOO_LATE if wait and not response.get("drained") else 0)
+    return CommandResult(
+        response, [show_queue.marked(response)], TOO_LATE if wait and not response.get("drained") else 0
+    )
 
 
 def _remove_dead_voter(client: Client, node: str) -> None:
@@ -117,20 +119,22 @@ def _lost_with(client: Client, node: str, until: float | None) -> list[JsonObjec
         time.sleep(LOOK_SECONDS)
 
 
-def _until_safe(client: Client, node: str, response: JsonObject, until: float | None) -> Answer:
+def _until_safe(client: Client, node: str, response: JsonObject, until: float | None) -> CommandResult:
     contact, reported_at = Contact(say), time.monotonic()
     with terminal.progress(f"removing {terminal.plain(node)}", total=None) as bar:
         while True:
             shown, departure = show_queue.marked(response), response.get("departure")
             if not departure or not response.get("draining"):
-                return Answer(response, [plain(f"{node} is not safe to stop: its removal was cancelled")], BLOCKED)
+                return CommandResult(
+                    response, [plain(f"{node} is not safe to stop: its removal was cancelled")], BLOCKED
+                )
             if departure["safe_to_stop"]:
-                return Answer(response, [shown])
+                return CommandResult(response, [shown])
             if departure["blocked"] or (until is not None and time.monotonic() > until):
                 hint = plain(f"it remains drained for removal; to cancel that: p2pctl nodes undrain {node}")
                 if removal.is_down(response):
                     hint += plain(f"; if it will not return: p2pctl nodes drain {node} --remove --gone")
-                return Answer(response, [shown, hint], BLOCKED if departure["blocked"] else TOO_LATE)
+                return CommandResult(response, [shown, hint], BLOCKED if departure["blocked"] else TOO_LATE)
             bar.say(plain("; ".join(departure["remaining"])))
             if time.monotonic() - reported_at >= REPORT_SECONDS:
                 reported_at = time.monotonic()
@@ -164,7 +168,7 @@ def _until_drained(client: Client, node: str, response: JsonObject, until: float
 
 
 @command(app, "undrain")
-def undrain(call: Call, node: Node, reason: Reason = "operator") -> Answer:
+def undrain(call: Call, node: Node, reason: Reason = "operator") -> CommandResult:
     """Let a drained node accept jobs again. This also cancels a drain for removal, and readmits a removed node."""
     return _mark(call, node, "undrain", reason)
 
@@ -176,7 +180,7 @@ def clean(
     caches: Annotated[
         bool, flag("--caches", "Delete all caches that are not in use, even if enough space is free.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Delete caches and finished jobs' directories to free disk space on a node.
 
     Caches (environments, URL inputs, packages, models of jobs in images, and confined users' ~/.cache) and then
@@ -192,21 +196,21 @@ def clean(
     if left := response.get("cache_bytes"):
         advice = "they are in use, or no leader responds" if caches else "add --caches to delete those that are unused"
         lines.append(f"{size_of(left)} of caches remain; {advice}")
-    return Answer(response, list(map(plain, lines)))
+    return CommandResult(response, list(map(plain, lines)))
 
 
 @command(app, "cordon")
-def cordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
+def cordon(call: Call, node: Node, reason: Reason = "operator") -> CommandResult:
     """Stop scheduling new jobs on a node. Running jobs continue."""
     return _mark(call, node, "cordon", reason)
 
 
 @command(app, "uncordon")
-def uncordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
+def uncordon(call: Call, node: Node, reason: Reason = "operator") -> CommandResult:
     """Let a node accept jobs again after `p2pctl nodes cordon`."""
     return _mark(call, node, "uncordon", reason)
 
 
-def _mark(call: Call, node: str, verb: str, reason: str) -> Answer:
+def _mark(call: Call, node: str, verb: str, reason: str) -> CommandResult:
     response = call.client().post_state(f"/nodes/{quote(node, safe='')}/{verb}", {"reason": reason})
-    return Answer(response, [show_queue.marked(response)])
+    return CommandResult(response, [show_queue.marked(response)])

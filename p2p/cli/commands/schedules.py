@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, argument, command, flag, listing, option, warn
+from p2p.cli.call import Call, CommandResult, argument, command, flag, listing, option, warn
 from p2p.cli.client import Client
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
@@ -23,10 +23,10 @@ Name = Annotated[str, argument("NAME", "Name of the schedule.", a_schedule)]
 
 @listing(app)
 @command(app, "list")
-def schedules(call: Call) -> Answer:
+def schedules(call: Call) -> CommandResult:
     """List schedules with their next run, their last job, and the reason if a run was skipped."""
     response = call.client().read("/schedules")
-    return Answer(response, show_queue.schedules(response))
+    return CommandResult(response, show_queue.schedules(response))
 
 
 @command(app, "put")
@@ -49,7 +49,7 @@ def put(
     ] = True,
     enabled: Annotated[bool, flag("--enabled/--disabled", "Whether the schedule submits jobs.")] = True,
     yes: Annotated[bool, flag("--yes", "Upload a working_dir larger than 1 GiB without confirmation.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Create or replace a schedule.
 
     Example: p2pctl jobs schedules put nightly --cron '30 3 * * *' -- python report.py. Each job starts in its own
@@ -65,7 +65,7 @@ def put(
     for warning in response.get("warnings", ()):
         warn(terminal.plain(warning))
     submission.hint_at_secrets([job], in_file=True)
-    return Answer(response, show_queue.schedules({"schedules": [response]}))
+    return CommandResult(response, show_queue.schedules({"schedules": [response]}))
 
 
 def _job(
@@ -88,7 +88,7 @@ def _job(
 
 
 @command(app, "drop")
-def drop(call: Call, name: Name) -> Answer:
+def drop(call: Call, name: Name) -> CommandResult:
     """Delete a schedule. The jobs that it submitted are kept."""
     response = call.client().delete(f"/schedules/{quote(name, safe='')}")
-    return Answer(response, [f"{response['dropped']} is dropped"])
+    return CommandResult(response, [f"{response['dropped']} is dropped"])

@@ -9,7 +9,7 @@ import typer
 
 from coordination.jobs.received import as_record
 from coordination.wording import size_of
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
@@ -30,7 +30,7 @@ def rm(
     inputs: Annotated[
         bool, flag("--inputs", "Also delete the working directory and inputs. The job then cannot be retried.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Delete the outputs, checkpoints and logs of finished jobs on all nodes, including copies saved while they ran.
 
     The record of a job stays. Content that another job or a name needs stays too. Nothing is deleted if one of the jobs
@@ -50,7 +50,7 @@ def rm(
     lines = freed_lines(f"{files} were already deleted" if is_repeat else f"deleted {files}", response)
     if response["skipped"]:
         lines.append(f"skipped, because they were retried, pinned or pruned meanwhile: {named(response['skipped'])}")
-    return Answer(response, lines, int(bool(response["skipped"])))
+    return CommandResult(response, lines, int(bool(response["skipped"])))
 
 
 def _is_deleted(client: Client, id: str, *, inputs: bool) -> bool:
@@ -75,10 +75,10 @@ def freed_lines(action: str, response: JsonObject) -> list[str]:
 def usage(
     call: Call,
     limit: Annotated[int, option("--limit", "N", "Number of rows in each table.", min=1, max=1_000)] = 10,
-) -> Answer:
+) -> CommandResult:
     """Show storage usage by job, user, name and node."""
     response = call.client().read(f"/file-usage?limit={limit}")
-    return Answer(response, list(_usage_tables(response)))
+    return CommandResult(response, list(_usage_tables(response)))
 
 
 def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:

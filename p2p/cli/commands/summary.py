@@ -8,11 +8,11 @@ from urllib.parse import urlencode
 from config import units
 from coordination.reads.summary import screen
 from coordination.reads.summary.response import Summary
-from p2p.cli.call import Answer, Call
+from p2p.cli.call import Call, CommandResult
 from p2p.system.errors import Failed, Usage
 
 
-def summarize(call: Call, since: str, *, whole: bool) -> Answer:
+def summarize(call: Call, since: str, *, whole: bool) -> CommandResult:
     """Raises Usage or Failed."""
     value = _for_node(since)
     try:
@@ -24,7 +24,7 @@ def summarize(call: Call, since: str, *, whole: bool) -> Answer:
         if error.field == "since":
             raise Usage(f"--since: {error.sentence.replace(value, since)}") from None
         raise
-    return Answer(summary, screen.render(summary, None, whole=whole, how_to_see_all="add --all."))
+    return CommandResult(summary, screen.render(summary, None, whole=whole, how_to_see_all="add --all."))
 
 
 def _for_node(since: str) -> str:

@@ -7,17 +7,19 @@ from pathlib import Path
 from coordination.jobs import provenance
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
-from p2p.cli.call import Answer
+from p2p.cli.call import CommandResult
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import Failed
-from p2p.transfer.fetching.landing import Wanted
+from p2p.transfer.fetching.landing import WantedTrees
 from p2p.transfer.fetching.results import differing
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.selection import PathSelection
 
 
-def fetch_code(client: Client, id: str, folder: Path | None, selection: Selection, *, overwrite: bool) -> Answer:
+def fetch_code(
+    client: Client, id: str, folder: Path | None, selection: PathSelection, *, overwrite: bool
+) -> CommandResult:
     """Raises CliError."""
     spec = job_specs.read(client, id)
     root, git = spec.body.get("working_dir"), spec.body.get("git")
@@ -26,7 +28,9 @@ def fetch_code(client: Client, id: str, folder: Path | None, selection: Selectio
         raise Failed(f"the cluster does not have the code of {id}, which was submitted without --working-dir", hint)
     if "working_dir" in spec.deleted:
         raise Failed(f"{id}: {spec.deleted['working_dir']}")
-    wanted = Wanted({0: root}, folder or Path(f"{id}-code"), selection=selection, overwrite=overwrite, keeps_modes=True)
+    wanted = WantedTrees(
+        {0: root}, folder or Path(f"{id}-code"), selection=selection, overwrite=overwrite, keeps_modes=True
+    )
     landed = transfers.fetch(client, wanted)
     warnings = [f"--{kind} {pattern} matches no file" for kind, pattern in selection.unmatched()]
     warnings += [
@@ -39,4 +43,6 @@ def fetch_code(client: Client, id: str, folder: Path | None, selection: Selectio
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "no new files"
     line = f"{landed.path}: the code of {id}, {what}" + (f"; {provenance.in_words(git)}" if git else "")
     data = {"id": id, "path": str(landed.path), "root": root, "git": git, "new_files": landed.files}
-    return Answer({**data, "differing": list(landed.differing)}, [terminal.plain(line)], int(bool(landed.differing)))
+    return CommandResult(
+        {**data, "differing": list(landed.differing)}, [terminal.plain(line)], int(bool(landed.differing))
+    )

@@ -16,7 +16,7 @@ import typer
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import transfers
-from p2p.cli.call import Answer, Call, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, argument, command, flag, option
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.fetch import best_run
@@ -24,15 +24,24 @@ from p2p.cli.fetch.report import FetchReport
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
 from p2p.cli.job_numbers import split_number
-from p2p.cli.jobs.logs import Interrupted
+from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.transfer.fetching.job_changes import Ask, JobChanges
-from p2p.transfer.fetching.landing import Landed, Wanted
-from p2p.transfer.fetching.results import TRIES, Choice, Left, Place, folder_of, left_by, places, snapshot_of
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.landing import Landed, WantedTrees
+from p2p.transfer.fetching.results import (
+    TRIES,
+    AttemptChoice,
+    AttemptDownload,
+    FetchDestination,
+    folder_of,
+    left_by,
+    places,
+    snapshot_of,
+)
+from p2p.transfer.fetching.selection import PathSelection
 
 app = typer.Typer()
 LOOK_SECONDS = 0.5
@@ -95,7 +104,7 @@ def fetch(
     code: Annotated[
         bool, flag("--code", "Fetch the directory that --working-dir uploaded instead of the outputs.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Download the outputs of jobs: their --output paths and the contents of $P2P_OUTPUT_DIR.
 
     A job that is running, has failed or was cancelled gives its newest files. The output names its state and their age.
@@ -130,8 +139,11 @@ def fetch(
 
         if len(ids) > 1 or watch or checkpoints or completed or failed or attempt is not None or best is not None:
             raise Usage("--code takes one job, and only the options --include, --exclude and --overwrite")
-        return fetch_code(client, ids[0], folder, Selection(include or (), exclude or ()), overwrite=overwrite)
-    choice, selection = Choice(attempt, failed, completed, checkpoints), Selection(include or (), exclude or ())
+        return fetch_code(client, ids[0], folder, PathSelection(include or (), exclude or ()), overwrite=overwrite)
+    choice, selection = (
+        AttemptChoice(attempt, failed, completed, checkpoints),
+        PathSelection(include or (), exclude or ()),
+    )
     report = FetchReport(choice, selection, as_json=call.as_json)
     fetching = _Fetching(client, ask, report, choice, selection, overwrite=overwrite, watch=watch)
     try:
@@ -145,7 +157,9 @@ def fetch(
             report.best = best_run.choose(client, ids, objective, as_json=call.as_json)
             fetching.run_best(report.best["id"], folder)
     except KeyboardInterrupt:
-        raise Interrupted("interrupted; downloaded files are kept", "run the same command again to resume") from None
+        raise WaitInterrupted(
+            "interrupted; downloaded files are kept", "run the same command again to resume"
+        ) from None
     return report.answer(had_files=fetching.had_files)
 
 
@@ -190,8 +204,8 @@ class _Fetching:
         client: Client,
         ask: Ask,
         report: FetchReport,
-        choice: Choice,
-        selection: Selection,
+        choice: AttemptChoice,
+        selection: PathSelection,
         *,
         overwrite: bool,
         watch: bool,
@@ -205,7 +219,7 @@ class _Fetching:
         self._best_folder: Path | None = None
         self.had_files = False
 
-    def run(self, where: list[Place]) -> None:
+    def run(self, where: list[FetchDestination]) -> None:
         followed = [(JobChanges(self._ask, id), folder) for id, folder in where]
         self._bring(self._look(followed))
         while self._watch and not all(changes.is_over for changes, _ in followed):
@@ -218,7 +232,7 @@ class _Fetching:
         self._best_folder = folder
         self.run(places([id], None))
 
-    def _wait(self, followed: list[tuple[JobChanges, Path]]) -> list[Left]:
+    def _wait(self, followed: list[tuple[JobChanges, Path]]) -> list[AttemptDownload]:
         """Returns when there are new files, or all jobs have finished."""
         pause = LOOK_SECONDS
         with terminal.progress("waiting", None) as bar:
@@ -230,8 +244,8 @@ class _Fetching:
                     return found
                 pause = min(max(LOOK_SECONDS, IDLE_FACTOR * (time.monotonic() - began)), BRIEF_SECONDS)
 
-    def _look(self, followed: list[tuple[JobChanges, Path]]) -> list[Left]:
-        found: dict[str, Left | None] = {}
+    def _look(self, followed: list[tuple[JobChanges, Path]]) -> list[AttemptDownload]:
+        found: dict[str, AttemptDownload | None] = {}
         for changes, folder in followed:
             members = {}
             for record in changes.changed() if self._watch else changes.all():
@@ -240,7 +254,7 @@ class _Fetching:
             found |= sorted(members.items(), key=lambda member: (len(member[0]), member[0]))
         return [left for left in found.values() if left and self._fetched.get(left.job) != left.version]
 
-    def _choose(self, record: AnyRecord) -> Left | None:
+    def _choose(self, record: AnyRecord) -> AttemptDownload | None:
         while record.get("component") and record.get("stopping_on"):
             self._report.say_once("waiting for the last files of the components that are still stopping")
             time.sleep(LOOK_SECONDS)
@@ -252,7 +266,7 @@ class _Fetching:
             self._final[left.job] = final
         return left
 
-    def _bring(self, found: list[Left]) -> None:
+    def _bring(self, found: list[AttemptDownload]) -> None:
         """A snapshot may be deleted while it is downloaded. Then the job's newest files are fetched instead."""
         for _ in range(TRIES):
             superseded = self._download(found)
@@ -261,9 +275,9 @@ class _Fetching:
             text = f"{left.job} replaces its snapshots faster than they download; skip large files with --exclude"
             self._report.failed(left, CliError(text))
 
-    def _download(self, found: list[Left]) -> list[Left]:
+    def _download(self, found: list[AttemptDownload]) -> list[AttemptDownload]:
         """Return the results whose snapshots were replaced during the download."""
-        lefts, superseded, complete = iter(found), list[Left](), list[FinalResult]()
+        lefts, superseded, complete = iter(found), list[AttemptDownload](), list[FinalResult]()
 
         def came(_: object, landed: Landed | CliError) -> None:
             left, self.had_files = next(lefts), True
@@ -291,19 +305,19 @@ class _Fetching:
             self._client.connection.notify("/retention/fetched", body)  # or else they count as never fetched
         return superseded
 
-    def _wanted(self, left: Left) -> Wanted:
+    def _wanted(self, left: AttemptDownload) -> WantedTrees:
         """The folder of the best run is never final, because the next fetch may find a better run to replace it."""
         wanted = left.wanted(self._selection, overwrite=self._overwrite)
         return wanted._replace(owner=BEST_OWNER, is_final=False) if self._best_folder else wanted
 
-    def _is_superseded(self, left: Left) -> bool:
+    def _is_superseded(self, left: AttemptDownload) -> bool:
         """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch fail over."""
         with suppress(CliError):
             newest = left_by(get_record(self._client.get, left.job), self._folders[left.job], self._choice)
             return newest is None or newest.parts != left.parts
         return False
 
-    def _note_checkpoints(self, record: AnyRecord, left: Left | None) -> None:
+    def _note_checkpoints(self, record: AnyRecord, left: AttemptDownload | None) -> None:
         outputs = {part.rank: part.root for part in left.parts} if left else {}
         snapshot, attempt = snapshot_of(record, self._choice.attempt), self._choice.attempt
         members = snapshot["members"] if snapshot and attempt in (None, snapshot["attempt"]) else []

@@ -15,13 +15,22 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
 from coordination.wording import files_of, size_of
-from p2p.cli.call import Answer, JsonObject
+from p2p.cli.call import CommandResult, JsonObject
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, Failed
 from p2p.transfer.fetching.landing import Landed
-from p2p.transfer.fetching.results import Choice, Left, Nothing, Part, conflicts, differing, named, why_nothing
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.results import (
+    AttemptChoice,
+    AttemptDownload,
+    NothingToFetch,
+    RankTree,
+    conflicts,
+    differing,
+    named,
+    why_nothing,
+)
+from p2p.transfer.fetching.selection import PathSelection
 
 MOST_WARNED = 10  # jobs whose warnings are printed
 
@@ -29,10 +38,10 @@ MOST_WARNED = 10  # jobs whose warnings are printed
 class FetchReport:
     """Keeps the newest outcome for each job. While watching, each warning is printed only once."""
 
-    def __init__(self, choice: Choice, selection: Selection, *, as_json: bool) -> None:
+    def __init__(self, choice: AttemptChoice, selection: PathSelection, *, as_json: bool) -> None:
         self._choice, self._selection, self._as_json = choice, selection, as_json
-        self._nothing: dict[str, Nothing] = {}
-        self._fetched: dict[str, tuple[Left, Landed]] = {}
+        self._nothing: dict[str, NothingToFetch] = {}
+        self._fetched: dict[str, tuple[AttemptDownload, Landed]] = {}
         self._new_files: dict[str, Counter[int]] = {}  # by job and rank, of the jobs for which something was written
         self._problems: dict[str, CliError] = {}
         self._warnings: dict[str, list[str]] = {}
@@ -40,12 +49,12 @@ class FetchReport:
         self._dropped = False
         self.best: JsonObject | None = None  # the run that --best has chosen
 
-    def saw(self, record: AnyRecord, left: Left | None) -> None:
+    def saw(self, record: AnyRecord, left: AttemptDownload | None) -> None:
         """Notes a job's record, and what will be fetched of it."""
         id = record["id"]
         is_unused = record["state"] == "cancelled" and not record["attempt"] and outcome.is_part(record)  # a spare copy
         if left is None and not is_unused:
-            self._nothing[id] = Nothing.of(record, self._choice.attempt)
+            self._nothing[id] = NothingToFetch.of(record, self._choice.attempt)
         else:
             self._nothing.pop(id, None)
         if record["state"] == "running" and (problem := (record.get("progress") or {}).get("checkpoint_error")):
@@ -60,11 +69,11 @@ class FetchReport:
             for line in outcome.warning_lines(record) if len(self._warnings) <= MOST_WARNED else ():
                 self.say_once(line)
 
-    def failed(self, left: Left, error: CliError) -> None:
+    def failed(self, left: AttemptDownload, error: CliError) -> None:
         self._problems[left.job] = error
         self.say_once(error.sentence)
 
-    def landed(self, left: Left, landed: Landed) -> None:
+    def landed(self, left: AttemptDownload, landed: Landed) -> None:
         self._problems.pop(left.job, None)
         before = self._fetched.get(left.job)
         if not landed.selected and not landed.is_new and before is None:
@@ -92,7 +101,7 @@ class FetchReport:
             self._said.add(key or text)
             say(text)
 
-    def answer(self, *, had_files: bool) -> Answer:
+    def answer(self, *, had_files: bool) -> CommandResult:
         """Raises Failed if there was nothing to fetch. `had_files`: some job has files, selected or not."""
         nothing = sorted(self._nothing.values(), key=lambda job: (len(job.id), job.id))
         reasons = why_nothing(nothing, self._choice)
@@ -126,7 +135,7 @@ class FetchReport:
                 say("run the same command again to fetch what is missing")
         there = sum(job not in self._new_files and not landed.differing for job, (_, landed) in self._fetched.items())
         codes = [error.code for error in self._problems.values()]
-        return Answer(
+        return CommandResult(
             self._document(),
             [f"{there} {'was' if there == 1 else 'were'} there already"] if there else [],
             codes[0] if codes else int(differs or self._dropped or has_no_result),
@@ -148,7 +157,7 @@ class FetchReport:
             **({"best": self.best} if self.best else {}),
         }
 
-    def _row(self, left: Left, part: Part, landed: Landed) -> JsonObject:
+    def _row(self, left: AttemptDownload, part: RankTree, landed: Landed) -> JsonObject:
         """A path that is in no rank's own folder is listed in the first rank's row."""
         folders = {f"rank-{one.rank}": one for one in left.parts} if left.rank_folders else {}
         folder = f"rank-{part.rank}" if left.rank_folders else ""
@@ -171,7 +180,7 @@ class FetchReport:
         }
 
 
-def _line(left: Left, landed: Landed, *, name_state: bool) -> str:
+def _line(left: AttemptDownload, landed: Landed, *, name_state: bool) -> str:
     """``results/3: 2 files, 1.2 MB, 1 deleted (running; snapshot taken 4 s ago)``."""
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "up to date"
     deleted = f", {landed.deleted:,} deleted" if landed.deleted else ""

@@ -21,7 +21,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination import removal
-from p2p.cli.call import Answer, Call, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, argument, command, flag, option
 from p2p.cli.fleet import invites, output
 from p2p.cli.output import cluster as show
 from p2p.cli.output import terminal
@@ -31,7 +31,7 @@ from p2p.deploy.host_pool import DEFAULT_PARALLEL
 from p2p.deploy.inventory import Inventory, find, load
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.orders import Fleet
-from p2p.deploy.tunnel import Tunnel
+from p2p.deploy.tunnel import SshTunnel
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Install, start, upgrade and stop nodes on many hosts over SSH.")
@@ -106,13 +106,15 @@ class Hosts:
             return asyncio.run(work(fleet))
 
 
-def fleet_command(*, without: tuple[str, ...] = (), **options: Any) -> Callable[[Callable[..., Answer | None]], Any]:
+def fleet_command(
+    *, without: tuple[str, ...] = (), **options: Any
+) -> Callable[[Callable[..., CommandResult | None]], Any]:
     """Registers a function whose first parameter is `Hosts`, with the options of `Hosts` except those in `without`."""
     call, *shared = (p for p in inspect.signature(Hosts, eval_str=True).parameters.values() if p.name not in without)
 
-    def add(function: Callable[..., Answer | None]) -> Any:
+    def add(function: Callable[..., CommandResult | None]) -> Any:
         @wraps(function)
-        def run(call: Call, **values: Any) -> Answer | None:
+        def run(call: Call, **values: Any) -> CommandResult | None:
             return function(Hosts(call, **{p.name: values.pop(p.name) for p in shared}), **values)
 
         _, *own = inspect.signature(function, eval_str=True).parameters.values()
@@ -149,7 +151,7 @@ def up(
             "Exit with 1 if jobs can still leave their confinement on a host.",
         ),
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Create a cluster: install the package, write the settings, start the nodes and log in. Safe to repeat.
 
     For example: p2pctl fleet up box-1 box-2 ann@203.0.113.13:2222
@@ -173,11 +175,11 @@ def up(
     warnings += output.open_hosts(inventory, result, tried_sudo=apparmor)
     has_failed = apparmor and (result["open_hosts"] or result["unchecked_hosts"])
     steps = [*output.login(result["login"]), *output.next_steps(inventory, result)]
-    return Answer(result, [*lines, _table(result), *warnings, *steps], 1 if has_failed else 0)
+    return CommandResult(result, [*lines, _table(result), *warnings, *steps], 1 if has_failed else 0)
 
 
 @fleet_command()
-def status(hosts: Hosts) -> Answer:
+def status(hosts: Hosts) -> CommandResult:
     """Show the hosts and their nodes, including unreachable hosts. Exits with 1 unless every node is ready."""
     result = hosts.run(orders.status)
     well = all(row.get("ready") for row in result["nodes"])
@@ -189,11 +191,11 @@ def status(hosts: Hosts) -> Answer:
     warnings = [*show.fault_tolerance(result), *output.tls_warning(hosts.inventory, result)]
     if any(row.get("token_rotated") for row in result["nodes"]):
         warnings.append("the token was rotated; to update the token files here and on the hosts: p2pctl fleet up")
-    return Answer(result, [_table(result), *reasons, leads, *warnings], 0 if well else 1)
+    return CommandResult(result, [_table(result), *reasons, leads, *warnings], 0 if well else 1)
 
 
 @fleet_command()
-def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause = False) -> Answer:
+def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause = False) -> CommandResult:
     """Restart the nodes one at a time, the leader last, with the inventory's settings. Jobs keep running.
 
     The command stops at the first node that does not come back, and never takes down a majority of the voters (the
@@ -201,7 +203,9 @@ def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause =
     """
     result = hosts.run(lambda fleet: orders.restart(fleet, accept_pause=accept_pause), wait=wait)
     warnings = output.open_hosts(hosts.inventory, result)
-    return Answer(result, [*result["notes"], f"restarted: {', '.join(result['done'])}", _table(result), *warnings])
+    return CommandResult(
+        result, [*result["notes"], f"restarted: {', '.join(result['done'])}", _table(result), *warnings]
+    )
 
 
 @fleet_command()
@@ -211,7 +215,7 @@ def upgrade(
     wheelhouse: Wheelhouse = None,
     wait: Wait = WAIT_SECONDS,
     accept_pause: AcceptPause = False,
-) -> Answer:
+) -> CommandResult:
     """Install another release, then restart the nodes one at a time, the leader last. Jobs keep running.
 
     If a node does not come back, it is rolled back to its previous release and the upgrade stops.
@@ -223,7 +227,7 @@ def upgrade(
         if result["done"]
         else f"all have {result['release']}"
     )
-    return Answer(result, [*result["notes"], done, _table(result), *output.open_hosts(hosts.inventory, result)])
+    return CommandResult(result, [*result["notes"], done, _table(result), *output.open_hosts(hosts.inventory, result)])
 
 
 @fleet_command()
@@ -238,7 +242,7 @@ def down(
     accept_pause: Annotated[
         bool, flag("--accept-pause", "Proceed even if the queue becomes unavailable because most of its replicas stop.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Stop the nodes and disable their start at boot. Data, the queue and releases are kept for the next `up`."""
     if keep_jobs and (drain or kill_jobs):
         raise Usage(f"--keep-jobs and {'--drain' if drain else '--kill-jobs'} exclude each other", "give one of them")
@@ -246,7 +250,7 @@ def down(
     result = hosts.run(lambda fleet: orders.down(fleet, **jobs, accept_pause=accept_pause, drain_seconds=drain_seconds))
     left = result["jobs_running"]
     notes = [f"{orders.jobs_are(left)} still running without a node, until: p2pctl fleet up"] if left else []
-    return Answer(result, [f"stopped: {', '.join(result['stopped']) or 'none was running'}", *notes])
+    return CommandResult(result, [f"stopped: {', '.join(result['stopped']) or 'none was running'}", *notes])
 
 
 @fleet_command(without=("limit", "skip"))
@@ -266,7 +270,7 @@ def remove(
     erase: Annotated[
         bool, flag("--erase", "Also delete stored files, job folders and logs, if the hand-over is complete.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Remove hosts from the cluster permanently, including hosts that are already gone.
 
     A running node first moves its files and its replica of the queue to other nodes. If it is not safe to stop within
@@ -288,7 +292,9 @@ def remove(
     remains = result["not_erased"] or any(
         installation["command"] or installation["linked"] for installation in result["files"].values()
     )
-    return Answer(result, [*lines, f"now take out of {known.path}: {where}", voters], 1 if erase and remains else 0)
+    return CommandResult(
+        result, [*lines, f"now take out of {known.path}: {where}", voters], 1 if erase and remains else 0
+    )
 
 
 @fleet_command(context_settings={"ignore_unknown_options": True})
@@ -296,7 +302,7 @@ def run(
     hosts: Hosts,
     command: Annotated[list[str], argument("CMD…", "Command to run, after --. A single word is run by the shell.")],
     seconds: Annotated[float, typer.Option("--seconds", min=1, help="Time limit for the command.")] = 600.0,
-) -> Answer:
+) -> CommandResult:
     """Run a command on every host, and prefix each output line with the host's name. Exits with 1 if any run fails."""
     shell_command = command[0] if len(command) == 1 else shlex.join(command)
     lines: list[tuple[str, str]] = []
@@ -312,20 +318,20 @@ def run(
     if hosts.call.as_json:
         result["output"] = [{"host": name, "line": text} for name, text in lines]
     bad = [f"{name.ljust(width)}  exit code {code}" for name, code in sorted(result["exit_codes"].items()) if code]
-    return Answer(result, [*bad, *result["failed"].values()], 1 if bad or result["failed"] else 0)
+    return CommandResult(result, [*bad, *result["failed"].values()], 1 if bad or result["failed"] else 0)
 
 
 @fleet_command()
 def logs(
     hosts: Hosts,
     lines: Annotated[int, typer.Option("--lines", "-n", min=1, max=5_000, help="Number of lines per node.")] = 20,
-) -> Answer:
+) -> CommandResult:
     """Show the end of each node's log, from the systemd journal or logs/p2p.log."""
     result = hosts.run(lambda fleet: orders.log(fleet, lines))
     shown = [
         f"{name}  {terminal.plain(line)}" for name, text in sorted(result["logs"].items()) for line in text.splitlines()
     ]
-    return Answer(result, [*shown, *result["failed"].values()], 1 if result["failed"] else 0)
+    return CommandResult(result, [*shown, *result["failed"].values()], 1 if result["failed"] else 0)
 
 
 @fleet_command()
@@ -337,7 +343,7 @@ def tunnel(
 
     If the host or its node fails, the tunnel moves to another of the chosen hosts and keeps the local port.
     """
-    hosts.run(lambda fleet: Tunnel(fleet).run(port), quiet=True)
+    hosts.run(lambda fleet: SshTunnel(fleet).run(port), quiet=True)
 
 
 command(app, "invite")(invites.invite)

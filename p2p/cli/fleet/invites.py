@@ -14,7 +14,7 @@ import yaml
 
 from coordination.wording import clock
 from p2p.cli import transfers, units
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option
 from p2p.cli.client import ignoring
 from p2p.cli.fleet.output import KEPT, linked_folders, remaining_profile
 from p2p.cli.output import terminal
@@ -47,7 +47,7 @@ def invite(
         bool | None,
         flag("--trusted/--untrusted", "Whether the machine gets the cluster token, or only a worker's credential."),
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Print a command that makes a machine a node, without SSH. The command works once, and must be kept secret.
 
     The machine needs curl, Python 3.11 or newer, and access to a node's port, also from behind NAT. It is untrusted by
@@ -82,13 +82,13 @@ def invite(
     for note in [*([] if trusted else invitation.untrusted_notes(inventory, plan)), *_notes(issued)]:
         terminal.err(terminal.plain(note))
     line = invitation.line(issued, plan, ca)
-    return Answer({**issued, "release": what.release, "command": line}, [line])
+    return CommandResult({**issued, "release": what.release, "command": line}, [line])
 
 
 def leave(
     call: Call,
     force: Annotated[bool, flag("--force", "Proceed even if the node has not left. May lose files.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Stop this machine's node and jobs, and delete its credentials and its copy of the queue.
 
     Run it on a machine that joined with an invite, as p2p-fleet/current/bin/p2pctl, after `p2pctl nodes remove`.
@@ -106,11 +106,11 @@ def leave(
             f"{KEPT}. If `p2pctl files missing` on an admin's machine lists nothing, delete them:",
             f"  {left['command']}",
         ]
-    return Answer({**left, "dir": str(folder)}, [*lines, *linked_folders(left["node"], left)])
+    return CommandResult({**left, "dir": str(folder)}, [*lines, *linked_folders(left["node"], left)])
 
 
 @listing(app)
-def invites(call: Call) -> Answer:
+def invites(call: Call) -> CommandResult:
     """List and revoke the invites for new machines."""
     response = _invites(call)
     rows = [
@@ -125,16 +125,18 @@ def invites(call: Call) -> Answer:
         for one in response["invites"]
     ]
     table = Table(("NODE", "STATE", "BY", "EXPIRES", "USED FROM", "TRUSTED"), rows)
-    return Answer(response, [table if rows else "there are no invites; create one with: p2pctl fleet invite NAME"])
+    return CommandResult(
+        response, [table if rows else "there are no invites; create one with: p2pctl fleet invite NAME"]
+    )
 
 
 @command(app, "revoke")
-def revoke(call: Call, name: Name) -> Answer:
+def revoke(call: Call, name: Name) -> CommandResult:
     """Revoke a node's unused invite."""
     if not name:
         raise Usage("NAME is empty")
     response = call.client().delete(f"/invites/{quote(name, safe='')}")
-    return Answer(response, [f"the invite for {name} is revoked"])
+    return CommandResult(response, [f"the invite for {name} is revoked"])
 
 
 def _invites(call: Call) -> JsonObject:

@@ -16,7 +16,7 @@ from coordination.jobs.received import AnyRecord, as_record, get_record, job_pat
 from coordination.jobs.values import stop_signals
 from p2p.cli import follow, owner_options
 from p2p.cli.access import confinement
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids, id_to_read
@@ -118,7 +118,7 @@ def job(
     call: Call,
     id: Id,
     spec: Annotated[bool, flag("--spec", "Print the job as a file for `p2pctl submit --file`.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Show the requirements, state and history of a job or array.
 
     The history lists every state change with its time, node and reason.
@@ -131,7 +131,7 @@ def job(
     if slow := _slow_nodes(client, record):
         shown = shown | {"warnings": [*record["warnings"], *slow]}
     trouble, numbered = _node_trouble(client, record), numbering(client.get, record)
-    return Answer(record, show_jobs.job(shown, time.time(), trouble, numbered))
+    return CommandResult(record, show_jobs.job(shown, time.time(), trouble, numbered))
 
 
 def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
@@ -142,14 +142,14 @@ def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
     return [node["says"] for node in client.read("/work_queue/slow_nodes")["nodes"] if node["node"] in nodes]
 
 
-def _as_file(client: Client, id: str) -> Answer:
+def _as_file(client: Client, id: str) -> CommandResult:
     from p2p.cli import job_specs
 
     specs = job_specs.with_components(client, job_specs.read(client, id))
     body, warnings = job_specs.of_components(specs) if "component" in specs[0].body else job_specs.for_file(specs[0])
     for warning in warnings:
         say(warning)
-    return Answer(body, [*(f"# {terminal.plain(warning)}" for warning in warnings), *job_specs.as_yaml(body)])
+    return CommandResult(body, [*(f"# {terminal.plain(warning)}" for warning in warnings), *job_specs.as_yaml(body)])
 
 
 def _member_errors(client: Client, record: AnyRecord) -> str:
@@ -168,7 +168,7 @@ def _member_errors(client: Client, record: AnyRecord) -> str:
 
 
 @command(app, "why")
-def why(call: Call, id: Id) -> Answer:
+def why(call: Call, id: Id) -> CommandResult:
     """Explain a job's state: why it is queued, where it runs or why it failed.
 
     For a pending job, this shows how many nodes fail each requirement and which comes closest. For a running job, it
@@ -211,7 +211,7 @@ def why(call: Call, id: Id) -> Answer:
         lines += [plain(f"  it is confined, but on {record['worker']} it can still:")] * bool(gaps)
         lines += [plain(f"    {gap}") for gap in gaps]
     lines += details.stack_hint.result()
-    return Answer(data, lines)
+    return CommandResult(data, lines)
 
 
 class _Details:
@@ -236,7 +236,7 @@ def stack(
     call: Call,
     id: Id,
     member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
-) -> Answer:
+) -> CommandResult:
     """Show the Python stack trace of a running job, and save it with the attempt. The job keeps running.
 
     For a finished job, show the saved trace, like `p2pctl logs ID --stack`. A trace is saved before a job is terminated
@@ -250,7 +250,7 @@ def stack(
         if error.status != processes.RUNS_NOT:
             raise
         found = client.get(path)
-    return Answer(found, processes.stack(found))
+    return CommandResult(found, processes.stack(found))
 
 
 def _node_trouble(client: Client, record: AnyRecord) -> str:
@@ -276,7 +276,7 @@ def cancel(
     user: User = None,
     mine: Mine = False,
     yes: queue.Yes = False,
-) -> Answer:
+) -> CommandResult:
     """Cancel jobs, arrays or their runs. Running jobs get SIGTERM, then SIGKILL after the grace period.
 
     With --signal, the program's whole process group gets that signal instead of SIGTERM, as from a terminal.
@@ -330,7 +330,7 @@ def retry(
     mine: Mine = False,
     max_age: queue.MaxAge = None,
     limit: queue.Limit = None,
-) -> Answer:
+) -> CommandResult:
     """Requeue failed or cancelled jobs with a full set of attempts. Also accepts a completed job whose outputs are
     lost.
 
@@ -360,7 +360,7 @@ def release(
             "With --stuck, only jobs in progress for at least this many seconds (default: 3600).",
         ),
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Stop running jobs and requeue them. This does not use up an attempt."""
     if not queue.is_bulk("--stuck", stuck, ids, threshold=threshold):
         return _for_each(call, ids or [], "release", _because(reason))
@@ -369,7 +369,7 @@ def release(
     return queue.release_stuck(call, queue.HOUR if threshold is None else threshold)
 
 
-def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer:
+def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> CommandResult:
     """Resolve all ids, then send the request for each job in turn. Stop at the first error, and add to its message the
     jobs that were already changed."""
     client = call.client()
@@ -389,7 +389,7 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
         say("a retry uses the files that were uploaded at first; to include later edits, run or submit the job again")
     data: Any = {"jobs": done}
     numbered = numbering(client.get, *done)
-    return Answer(data, [plain(numbered(_state(record))) for record in done])
+    return CommandResult(data, [plain(numbered(_state(record))) for record in done])
 
 
 def _state(record: AnyRecord) -> str:

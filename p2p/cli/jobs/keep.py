@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.received import as_record
-from p2p.cli.call import Answer, Call, command, flag
+from p2p.cli.call import Call, CommandResult, command, flag
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output.terminal import plain
@@ -18,7 +18,7 @@ app = typer.Typer()
 
 
 @command(app, "keep")
-def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the pins.")] = False) -> Answer:
+def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the pins.")] = False) -> CommandResult:
     """Pin jobs, so that their records, files and logs are never deleted automatically.
 
     The pin of an array covers all its runs. A job can be pinned before it finishes.
@@ -41,4 +41,4 @@ def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the 
             lines.append(plain(f"{id} is pinned, but its files were {deletion(record['files_deleted'])}"))
         else:
             lines.append(plain(f"{id} is {verb}"))
-    return Answer({"ids": done, "pinned": not undo}, lines)
+    return CommandResult({"ids": done, "pinned": not undo}, lines)

@@ -11,16 +11,18 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.wording import count, few, last_line
 from p2p.cli.client import Client
-from p2p.cli.follow import Contact, Output, Part, Say, Sink, Source, get_with_retries, job_record
+from p2p.cli.follow import Contact, JobLogStream, JobOutput, LogSelection, Say, Sink, get_with_retries, job_record
 from p2p.cli.jobs.pages import pages
 from p2p.system.errors import CliError
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0
 _CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
-SinksOf = Callable[[int, int], Mapping[Source, Sink]]  # (the index of a member, the width of the longest) -> its sinks
+SinksOf = Callable[
+    [int, int], Mapping[JobLogStream, Sink]
+]  # (the index of a member, the width of the longest) -> its sinks
 
 
-def show(client: Client, array: AnyRecord, part: Part, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
+def show(client: Client, array: AnyRecord, part: LogSelection, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
     """Write each member's output in index order, or with `follow`, as each member finishes. If a log is unavailable,
     write the others, without retrying, before raising an error."""
     contact, shown = Contact(say), set[int]()
@@ -33,7 +35,7 @@ def show(client: Client, array: AnyRecord, part: Part, sinks_of: SinksOf, say: S
                 continue
             shown.add(index)
             try:
-                Output(client, member, sinks_of(index, width), say, part).copy(0.0 if missing else None)
+                JobOutput(client, member, sinks_of(index, width), say, part).copy(0.0 if missing else None)
             except CliError as error:
                 if not any(error.sentence == earlier.sentence for earlier in missing.values()):
                     say(f"{member}: {error.sentence}")
@@ -52,8 +54,8 @@ def last_lines(client: Client, job: str, say: Say) -> dict[str, str]:
     """The last line of a job's stdout and stderr, where immediately available."""
     found = {name: bytearray() for name in ("stdout", "stderr")}
     with suppress(CliError):
-        sinks = {Source(name): text.extend for name, text in found.items()}
-        Output(client, job, sinks, say, Part(tail=1)).copy(patience=0.0)
+        sinks = {JobLogStream(name): text.extend for name, text in found.items()}
+        JobOutput(client, job, sinks, say, LogSelection(tail=1)).copy(patience=0.0)
     return {name: line for name, text in found.items() if (line := last_line(text.decode(errors="replace")))}
 
 

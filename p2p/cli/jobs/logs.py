@@ -16,16 +16,16 @@ from coordination import causes
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
-from p2p.cli.call import Answer, Call, command, flag, option
+from p2p.cli.call import Call, CommandResult, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.follow import (
     Closed,
     Contact,
+    JobLogStream,
+    JobOutput,
     LaterJobs,
-    Output,
-    Part,
+    LogSelection,
     Sink,
-    Source,
     WaitNotice,
     WarningNotice,
     get_with_retries,
@@ -48,7 +48,7 @@ STREAMS = ("stdout", "stderr", "both")
 MOST_MEMBERS = 64  # gang members shown together: each takes two connections
 
 
-class Interrupted(CliError):
+class WaitInterrupted(CliError):
     """The user pressed Ctrl-C while waiting for a job. The job keeps running."""
 
     code = 130
@@ -78,7 +78,7 @@ def logs(
         bool, flag("--stack", "Print the saved Python stack trace instead; see `p2pctl jobs stack`.")
     ] = False,
     raw: Annotated[bool, flag("--raw", "Pass control characters through to the terminal unfiltered.")] = False,
-) -> Answer | None:
+) -> CommandResult | None:
     """Print a job's stdout to stdout and its stderr to stderr.
 
     Works through any node, while the job runs and afterwards. Output to a pipe or file is unchanged. On a terminal,
@@ -100,8 +100,8 @@ def logs(
     client = call.client()
     if stack:
         kept = client.get(processes.stack_path(full_id(client, id), rank=member, attempt=attempt))
-        return Answer(kept, processes.stack(kept))
-    part = Part(attempt=attempt, tail=tail, offset=offset, limit=limit, rank=member, node=node)
+        return CommandResult(kept, processes.stack(kept))
+    part = LogSelection(attempt=attempt, tail=tail, offset=offset, limit=limit, rank=member, node=node)
     client.open_ahead(max(connections_to_read(id), 2 if stream == "both" else 1))
     id = id_to_read(client, id, partial(get_with_retries, client, contact=Contact(say)) if follow else client.get)
     # An offset in one log means nothing in another's.
@@ -113,11 +113,11 @@ def logs(
     def note(text: str) -> None:
         say(numbered(text))
 
-    def wanted(found: dict[Source, Sink]) -> dict[Source, Sink]:
+    def wanted(found: dict[JobLogStream, Sink]) -> dict[JobLogStream, Sink]:
         found = {source: sink for source, sink in found.items() if stream in (source.stream, "both")}
         return found if pattern is None else matching(found, pattern)
 
-    def of_member(index: int, width: int) -> dict[Source, Sink]:
+    def of_member(index: int, width: int) -> dict[JobLogStream, Sink]:
         return wanted(documents((), index=index) if call.as_json else of_array_member(index, width, raw=raw))
 
     try:
@@ -126,7 +126,7 @@ def logs(
             return None
         ranks = _ranks(record, part, follow=follow)
         found = documents(ranks) if call.as_json else of_members(ranks, raw=raw) if ranks else both(raw=raw)
-        output = Output(client, id, wanted(found), note, part)
+        output = JobOutput(client, id, wanted(found), note, part)
         if follow:
             if (ended := output.follow(strict=True, record=record))["state"] == "failed" and attempt is None:
                 say(outcome.sentence(ended))
@@ -167,7 +167,7 @@ def _record(client: Client, id: str, *, follow: bool) -> AnyRecord:
         return {}
 
 
-def _ranks(record: AnyRecord, part: Part, *, follow: bool) -> list[int]:
+def _ranks(record: AnyRecord, part: LogSelection, *, follow: bool) -> list[int]:
     """The gang members whose logs are interleaved. Empty for a single log, and for an earlier attempt, whose nodes are
     unknown. Raises Usage."""
     count = record.get("nodes", 1)
@@ -186,7 +186,7 @@ def wait_for(
     within: Annotated[
         str | None, option("--within", "TIME", "Maximum time to wait (5m, 1h30m) before exiting with 124.")
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Wait for jobs or arrays to finish, and return the job's exit code.
 
     The exit code is 0 if the job completed, its own code if it failed with one, and 128 + N if signal N killed it (143
@@ -203,7 +203,7 @@ def wait_for(
     return until_over(client, known, given)
 
 
-def until_over(client: Client, ids: Sequence[str], within: float | None = None) -> Answer:
+def until_over(client: Client, ids: Sequence[str], within: float | None = None) -> CommandResult:
     """Wait at most `within` seconds for all jobs to finish. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
     contact, resumed = Contact(say), WarningNotice(say)
@@ -244,16 +244,18 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         others = f" (also for {len(failed) - 1:,} more)" if failed[1:] else ""
         say(f"to see the errors of the failed runs: p2pctl why {failed[0]}{others}")
     code, shown = next((code for code in codes if code), 0), list(map(numbering(client.get, *records), lines))
-    return Answer({"jobs": records, "unfinished": late, "exit_code": code}, shown, code)
+    return CommandResult({"jobs": records, "unfinished": late, "exit_code": code}, shown, code)
 
 
-def _interrupted(ids: Sequence[str]) -> Interrupted:
+def _interrupted(ids: Sequence[str]) -> WaitInterrupted:
     some = " ".join(ids[:3]) + (" …" if len(ids) > 3 else "")
     goes = "the job continues" if len(ids) == 1 else "the jobs continue"
-    return Interrupted(f"interrupted; {goes}", f"to cancel: p2pctl cancel {some}; to wait again: p2pctl wait {some}")
+    return WaitInterrupted(
+        f"interrupted; {goes}", f"to cancel: p2pctl cancel {some}; to wait again: p2pctl wait {some}"
+    )
 
 
-def sinks_of(record: AnyRecord) -> dict[Source, Sink]:
+def sinks_of(record: AnyRecord) -> dict[JobLogStream, Sink]:
     """The destinations of a job's output, or of each gang member's, while the command waits."""
     count = 1 if record.get("slurm") else record.get("nodes", 1)  # srun collects all output on the first node
     if count > MOST_MEMBERS:
@@ -262,18 +264,18 @@ def sinks_of(record: AnyRecord) -> dict[Source, Sink]:
     return both(ignore_closed=True) if count == 1 else of_members(ranks, ignore_closed=True)
 
 
-def show_to_the_end(client: Client, id: str, within: float | None = None) -> Answer:
+def show_to_the_end(client: Client, id: str, within: float | None = None) -> CommandResult:
     """Stream a job's output for at most `within` seconds, then report its result. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
     try:
         record = job_record(client, id, Contact(say), until)
-        output = Output(client, id, sinks_of(record), say, Part())
+        output = JobOutput(client, id, sinks_of(record), say, LogSelection())
         record = output.follow(strict=False, until=until, record=record)
     except KeyboardInterrupt:
         raise _interrupted([id]) from None
     if not outcome.is_over(record):
         say(f"{id} is still {record['state']}")
-        return Answer({"jobs": [record], "exit_code": outcome.TOO_LATE}, (), outcome.TOO_LATE)
+        return CommandResult({"jobs": [record], "exit_code": outcome.TOO_LATE}, (), outcome.TOO_LATE)
     if record["state"] != "completed" or record.get("stopped_early"):
         say(outcome.sentence(record))
     for choice in outcome.choices(record):
@@ -282,4 +284,4 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
         say(line)
     for files in show_jobs.files_left(record):
         say(f"{id} has left {files}")
-    return Answer({"jobs": [record], "exit_code": outcome.exit_code(record)}, (), outcome.exit_code(record))
+    return CommandResult({"jobs": [record], "exit_code": outcome.exit_code(record)}, (), outcome.exit_code(record))

@@ -13,7 +13,7 @@ import typer
 
 from coordination.wording import count
 from p2p.cli import owner_options
-from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, command, flag, option
 from p2p.cli.complete import a_group, a_job, a_kind, a_node
 from p2p.cli.ids import full_id
 from p2p.cli.output import failures as show_failures
@@ -50,10 +50,10 @@ def is_bulk(flag: str, given: bool, ids: list[str] | None, **options: object) ->
 
 
 @command(app, "stats")
-def stats(call: Call) -> Answer:
+def stats(call: Call) -> CommandResult:
     """Show the number of queued, running and finished jobs by kind (job template), and the health of the queue."""
     response = call.client().get("/work_queue_status")
-    return Answer(response, show_queue.stats(response))
+    return CommandResult(response, show_queue.stats(response))
 
 
 @command(app, "stuck")
@@ -62,7 +62,7 @@ def stuck(
     threshold: Annotated[
         float | None, option("--threshold", "SECONDS", "Only jobs in progress for at least this many seconds.")
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """List jobs in progress that show no activity, with the reason for each."""
     query = f"?threshold_seconds={threshold:g}" if threshold is not None else ""
     client = call.client()
@@ -71,7 +71,7 @@ def stuck(
     if not call.as_json:
         with suppress(CliError):  # the list of stuck jobs is complete without it
             shown += show_queue.may_be_hung(client.get("/jobs?state=running&limit=1000"))
-    return Answer(response, shown)
+    return CommandResult(response, shown)
 
 
 @command(app, "failures")
@@ -81,7 +81,7 @@ def failures(
         str | None, option("--node", "NODE", "List the attempts that failed on this node in the last day.", a_node)
     ] = None,
     limit: Annotated[int, option("--limit", "N", "Maximum number of rows.")] = 20,
-) -> Answer:
+) -> CommandResult:
     """List the most recent failed jobs with their errors, and count failed attempts by node.
 
     The counts include attempts of jobs that succeeded later. With --node, list the failed attempts of that node.
@@ -89,14 +89,14 @@ def failures(
     client = call.client()
     if node is not None:
         found = client.read(f"/work_queue/failed_attempts?{urlencode({'node': node, 'limit': limit})}")
-        return Answer(found, show_failures.of_node(node, found, time.time()))
+        return CommandResult(found, show_failures.of_node(node, found, time.time()))
     response = client.read(f"/work_queue/failures?limit={limit}")
     try:
         attempts = client.read("/work_queue/failed_attempts?limit=1")
     except Failed:  # the leader runs an earlier release
         attempts = {"nodes": [], "whole": True}
     shown = [*show_queue.failures(response, time.time()), *show_failures.by_node(attempts)]
-    return Answer({**response, "nodes": attempts["nodes"]}, shown)
+    return CommandResult({**response, "nodes": attempts["nodes"]}, shown)
 
 
 @command(app, "retry-failed")
@@ -109,14 +109,14 @@ def retry_failed(
     mine: Mine = False,
     max_age: MaxAge = None,
     limit: Limit = None,
-) -> Answer:
+) -> CommandResult:
     """Requeue failed jobs with a full set of attempts, and print how many were requeued."""
     client = call.client()
     array = full_id(client, array, changes=True) if array is not None else None
     wanted = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age, "limit": limit}
     body = {name: value for name, value in wanted.items() if value is not None}
     response = client.post("/work_queue/retry_failed", body | owner_options.as_fields(user, mine))
-    return Answer(response, [f"{count(response['retried'], 'job')}{_whose(response)} requeued"])
+    return CommandResult(response, [f"{count(response['retried'], 'job')}{_whose(response)} requeued"])
 
 
 @command(app, "release-stuck")
@@ -125,10 +125,10 @@ def release_stuck(
     threshold: Annotated[
         float, option("--threshold", "SECONDS", "Only jobs in progress for at least this many seconds.")
     ] = HOUR,
-) -> Answer:
+) -> CommandResult:
     """Requeue jobs in progress that show no activity. This does not use up an attempt."""
     response = call.client().post("/work_queue/release_stuck", {"threshold_seconds": threshold})
-    return Answer(
+    return CommandResult(
         response,
         [f"{count(response['released'], 'stuck job')} put back into the queue", *map(terminal.plain, response["ids"])],
     )
@@ -140,27 +140,27 @@ def purge_failed(
     max_age: Annotated[
         float, option("--max-age", "HOURS", "Only jobs that failed more than this many hours ago.")
     ] = 24.0,
-) -> Answer:
+) -> CommandResult:
     """Permanently delete the records of old failed jobs."""
     response = call.client().post("/work_queue/purge_failed", {"max_age_hours": max_age})
     pinned = f"; {count(response['pinned'], 'pinned job')} kept" if response.get("pinned") else ""
-    return Answer(response, [f"{count(response['purged'], 'failed job')} forgotten{pinned}"])
+    return CommandResult(response, [f"{count(response['purged'], 'failed job')} forgotten{pinned}"])
 
 
 @command(app, "clear-inactive-workers")
 def clear_inactive_workers(
     call: Call,
     threshold: Annotated[float, option("--threshold", "SECONDS", "Seconds without a heartbeat.")] = 300.0,
-) -> Answer:
+) -> CommandResult:
     """Remove workers that have stopped sending heartbeats, and requeue their jobs."""
     response = call.client().post("/work_queue/clear_inactive_workers", {"threshold_seconds": threshold})
-    return Answer(response, [f"{count(response['cleared'], 'silent worker')} forgotten"])
+    return CommandResult(response, [f"{count(response['cleared'], 'silent worker')} forgotten"])
 
 
 @command(app, "clear")
 def clear(
     call: Call, include_running: IncludeRunning = False, user: User = None, mine: Mine = False, yes: Yes = False
-) -> Answer:
+) -> CommandResult:
     """Cancel all jobs that have not started, after asking for confirmation."""
     client, owner = call.client(), owner_options.as_fields(user, mine)
     if owner and not yes:
@@ -169,7 +169,7 @@ def clear(
     elif not yes:
         confirm(_clear_question(client.get("/work_queue_status"), include_running))
     response = client.post("/work_queue/clear", {"include_running": include_running, **owner})
-    return Answer(response, [f"{count(response['cleared'], 'job')}{_whose(response)} cancelled"])
+    return CommandResult(response, [f"{count(response['cleared'], 'job')}{_whose(response)} cancelled"])
 
 
 def _whose(response: JsonObject) -> str:
@@ -196,20 +196,20 @@ def populate(
     force: Annotated[
         bool, flag("--force", "Run even if automatic filling of the queue is disabled or not due.")
     ] = False,
-) -> Answer:
+) -> CommandResult:
     """Fill the queue to its targets now, and print how many jobs were added.
 
     This does not read jobs.yaml again. After an edit, use `p2pctl jobs apply`.
     """
     response = call.client().post("/populator/populate", {"force": force})
-    return Answer(response, [f"{count(response['added'], 'job')} added"])
+    return CommandResult(response, [f"{count(response['added'], 'job')} added"])
 
 
 @command(app, "populator")
-def populator(call: Call) -> Answer:
+def populator(call: Call) -> CommandResult:
     """Show the status of the populator, which fills the queue: its last run, and why it skips any job template."""
     response = call.client().get("/populator")
-    return Answer(
+    return CommandResult(
         response,
         show_queue.populator(response, time.time()),
         int(not response["is_healthy"] and response["details"]["enabled"]),
@@ -217,7 +217,7 @@ def populator(call: Call) -> Answer:
 
 
 @command(app, "workers")
-def workers(call: Call) -> Answer:
+def workers(call: Call) -> CommandResult:
     """List the nodes that have requested work, with their numbers of running and finished jobs."""
     response = call.client().get("/work_assignment_status")
-    return Answer(response, show_queue.workers(response, time.time()))
+    return CommandResult(response, show_queue.workers(response, time.time()))

@@ -23,7 +23,7 @@ STOPPED, INDEX, INCOMPLETE = "stopped early", "INDEX", " (incomplete)"
 ALWAYS, PARAMETER, FIRST_METRIC, COST, METRIC, SECOND_COLUMN = range(6)
 
 
-class Column(NamedTuple):
+class ResultColumn(NamedTuple):
     """`subject` names what the column shows, in the list of hidden columns."""
 
     head: str
@@ -58,7 +58,9 @@ def table(results: Json, room: int, *, all_metrics: bool) -> list[str | Table]:
     return [Table(head, rows), "", *(wrapper.fill(plain(text)) for text in summary)]
 
 
-def _fitted(columns: Sequence[Column], runs: Sequence[Json], room: int) -> tuple[dict[Column, list[str]], int]:
+def _fitted(
+    columns: Sequence[ResultColumn], runs: Sequence[Json], room: int
+) -> tuple[dict[ResultColumn, list[str]], int]:
     """The cells of the most important columns that fit, and the space that is left."""
     cells = {}
     for column in sorted(columns, key=lambda column: column.rank):
@@ -72,15 +74,15 @@ def _fitted(columns: Sequence[Column], runs: Sequence[Json], room: int) -> tuple
     return cells, room
 
 
-def _columns(results: Json, *, all_metrics: bool) -> Iterator[Column]:
+def _columns(results: Json, *, all_metrics: bool) -> Iterator[ResultColumn]:
     sort, runs = results["sort"] or {}, results["runs"]
 
     def rank(kind: str, name: str, otherwise: int) -> int:
         return ALWAYS if (sort.get("kind"), sort.get("name")) == (kind, name) else otherwise
 
     if len({run["name"] for run in runs}) > 1 and not all(map(_is_named_by_params, runs)):
-        yield Column("NAME", "name", rank("field", "name", COST), lambda run: run["name"] or NOTHING)
-    yield Column("STATE", "state", ALWAYS, lambda run: STOPPED if run["stopped_early"] else run["state"])
+        yield ResultColumn("NAME", "name", rank("field", "name", COST), lambda run: run["name"] or NOTHING)
+    yield ResultColumn("STATE", "state", ALWAYS, lambda run: STOPPED if run["stopped_early"] else run["state"])
     for name in results["params"]:
         if name not in results["common_params"]:
             yield _param_column(name, rank("param", name, PARAMETER))
@@ -88,21 +90,23 @@ def _columns(results: Json, *, all_metrics: bool) -> Iterator[Column]:
         usual = ALWAYS if all_metrics else METRIC if number else FIRST_METRIC
         second = ALWAYS if all_metrics else SECOND_COLUMN
         yield from _metric_columns(metric, rank("metric", metric["name"], usual), second, results)
-    yield Column("DURATION", "duration", rank("field", "duration", COST), _duration)
+    yield ResultColumn("DURATION", "duration", rank("field", "duration", COST), _duration)
     if results["gpu_hours"]:
-        yield Column("GPU HOURS", "GPU hours", rank("field", "gpu_hours", COST), lambda run: _hours(run["gpu_hours"]))
+        yield ResultColumn(
+            "GPU HOURS", "GPU hours", rank("field", "gpu_hours", COST), lambda run: _hours(run["gpu_hours"])
+        )
 
 
 def _is_named_by_params(run: Json) -> bool:
     return any(f"{name}=" in (run["name"] or "") for name in run["params"])
 
 
-def _param_column(name: str, rank: int) -> Column:
+def _param_column(name: str, rank: int) -> ResultColumn:
     head = both_ends(plain(name), WIDEST_CELL)
-    return Column(head, name, rank, lambda run: str(run["params"].get(name, NOTHING)))
+    return ResultColumn(head, name, rank, lambda run: str(run["params"].get(name, NOTHING)))
 
 
-def _metric_columns(metric: Json, rank: int, second: int, results: Json) -> Iterator[Column]:
+def _metric_columns(metric: Json, rank: int, second: int, results: Json) -> Iterator[ResultColumn]:
     """The best and the last value, or one column if no run has reported different values. `second` is the rank of the
     less important of two columns."""
     name = metric["name"]
@@ -112,13 +116,13 @@ def _metric_columns(metric: Json, rank: int, second: int, results: Json) -> Iter
         return lambda run: _metric_cell(run["metrics"][name], part) if name in run["metrics"] else NOTHING
 
     if not metric["changes"]:
-        yield Column(f"last {short}" if name in results["params"] else short, name, rank, cell("last"))
+        yield ResultColumn(f"last {short}" if name in results["params"] else short, name, rank, cell("last"))
         return
     sort, best = results["sort"] or {}, WORDS[metric["best"]]
     by_last = (sort.get("name"), sort.get("value")) == (name, "last")
     subject = f"{best} {name}" if by_last else name
-    yield Column(f"{best} {short}", subject, second if by_last else rank, cell(metric["best"]))
-    yield Column(f"last {short}", f"last {name}", rank if by_last else second, cell("last"))
+    yield ResultColumn(f"{best} {short}", subject, second if by_last else rank, cell(metric["best"]))
+    yield ResultColumn(f"last {short}", f"last {name}", rank if by_last else second, cell("last"))
 
 
 def _metric_cell(summary: Json, part: str) -> str:

@@ -23,19 +23,19 @@ from p2p.cli.client import Client
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.ledger import Ledger, started_ns
+from p2p.cli.ledger import ProjectLedger, started_ns
 from p2p.cli.run import earlier_runs
-from p2p.cli.run.job_changes import JobChanges, start_of
+from p2p.cli.run.job_changes import ProjectChanges, start_of
 from p2p.cli.run.merge import Merge, Shortcut
 from p2p.cli.run.merging import moved_versions
 from p2p.cli.run.merging.apply import Merged
-from p2p.cli.run.merging.steps import Run
+from p2p.cli.run.merging.steps import RunToMerge
 from p2p.cli.run.run_folders import RUNS, folder_of
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.fetch_record import final_result, request_bodies
-from p2p.transfer.fetching.landing import STAGING, Landed, Wanted
-from p2p.transfer.fetching.results import Choice, Left, conflicts, deletion, left_by
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.landing import STAGING, Landed, WantedTrees
+from p2p.transfer.fetching.results import AttemptChoice, AttemptDownload, conflicts, deletion, left_by
+from p2p.transfer.fetching.selection import PathSelection
 from p2p.transfer.fetching.staging import Begin, locked
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import Entry
@@ -58,7 +58,7 @@ class Destination:
         verbose: bool = False,
     ) -> None:
         self._contact = contact
-        self._client, self._job, self._say, self._ledger = client, job, say, Ledger(top)
+        self._client, self._job, self._say, self._ledger = client, job, say, ProjectLedger(top)
         self._is_verbose, self._number = verbose, str(array_number_of(job))
         self._start = start_of(as_record(job_specs.read(client, job["id"]).body) if "counts" in job else job)
         if "counts" in job and not (top / self._start).is_dir():  # it has a placeholder
@@ -68,7 +68,7 @@ class Destination:
 
     def bring(self, record: AnyRecord) -> None:
         """Brings back the files of a job or of a member. Raises CliError."""
-        left = left_by(record, self._ledger.top, Choice())
+        left = left_by(record, self._ledger.top, AttemptChoice())
         is_member = "." in record["id"]
         if record.get("stopping_on"):
             self._say(f"{record['id']} is still stopping; for its last files: p2pctl run --attach {self._number}")
@@ -87,40 +87,40 @@ class Destination:
         if merged.failed:
             causes = ", ".join(sorted(set(merged.failed.values())))
             raise CliError(f"cannot write {self._named(merged.failed)}: {causes}")
-        if final := final_result(record, left, Selection(), with_project=True):
+        if final := final_result(record, left, PathSelection(), with_project=True):
             for body in request_bodies([final], self._client.address):
                 self._client.connection.notify("/retention/fetched", body)  # or else they count as never fetched
 
     def stage(self, expected: AnyRecord, address: Address, begin: Begin, shortcuts: Iterable[Shortcut]) -> None:
         """Downloads what `bring` would need for this record, and merges nothing. Raises as `Merge.download` does."""
-        if self._job.get("output_paths") and (left := left_by(expected, self._ledger.top, Choice())):
+        if self._job.get("output_paths") and (left := left_by(expected, self._ledger.top, AttemptChoice())):
             with self._ledger.updated():
-                merge = Merge(JobChanges(expected, left, address), self._ledger, self._run_of(expected, left))
+                merge = Merge(ProjectChanges(expected, left, address), self._ledger, self._run_of(expected, left))
                 merge.download(address, begin, shortcuts)
 
-    def _run_of(self, record: AnyRecord, left: Left) -> Run:
+    def _run_of(self, record: AnyRecord, left: AttemptDownload) -> RunToMerge:
         index = record["id"].partition(".")[2]
         folder, command = posixpath.join(self._number, index).rstrip("/"), shlex.join(self._job["command"])
         result, submitted_ns = f"{left.job} {left.attempt}", round(record["created_at"] * 1e9)
         started = started_ns(record["id"], self._ledger.top)
-        return Run(result, self._number, command, submitted_ns, self._start, folder, bool(index), started)
+        return RunToMerge(result, self._number, command, submitted_ns, self._start, folder, bool(index), started)
 
-    def _merge(self, record: AnyRecord, left: Left) -> tuple[JobChanges, Merged]:
+    def _merge(self, record: AnyRecord, left: AttemptDownload) -> tuple[ProjectChanges, Merged]:
         run = self._run_of(record, left)
-        downloaded: list[tuple[JobChanges, Merge]] = []
+        downloaded: list[tuple[ProjectChanges, Merge]] = []
 
-        def download_once(address: Address, begin: Begin) -> tuple[JobChanges, Merge]:
+        def download_once(address: Address, begin: Begin) -> tuple[ProjectChanges, Merge]:
             with transfers.errors():
-                changes = JobChanges(record, left, address)
+                changes = ProjectChanges(record, left, address)
                 merge = Merge(changes, self._ledger, run)
                 merge.download(address, begin)
             return changes, merge
 
-        def download(address: Address, wanted: Wanted, begin: Begin) -> Landed:
+        def download(address: Address, wanted: WantedTrees, begin: Begin) -> Landed:
             downloaded.append(self._contact.across_outages(partial(download_once, address, begin)))
             return Landed(wanted.into, 0, 0, is_new=False)
 
-        transfers.fetch(self._client, Wanted({}, self._ledger.top), download)
+        transfers.fetch(self._client, WantedTrees({}, self._ledger.top), download)
         changes, merge = downloaded[0]
         if changes.attempt_folders and not run.is_apart:
             self._ledger.attempt_folders[self._number] = changes.attempt_folders
@@ -131,7 +131,9 @@ class Destination:
             changes.originals.save()
         return changes, merge.apply()
 
-    def _report(self, record: AnyRecord, left: Left, changes: JobChanges, merged: Merged) -> Iterator[str]:
+    def _report(
+        self, record: AnyRecord, left: AttemptDownload, changes: ProjectChanges, merged: Merged
+    ) -> Iterator[str]:
         yield from self._arrivals(changes, merged)
         yield from self._deletions(changes, merged)
         if not any((merged.arrived, merged.kept, merged.deleted, merged.not_deleted, merged.touched, merged.failed)):
@@ -156,7 +158,7 @@ class Destination:
             yield "these are the files of the job's last snapshot; what it wrote after that was not stored"
         yield from self._warnings(changes)
 
-    def _moves(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
+    def _moves(self, changes: ProjectChanges, merged: Merged) -> Iterator[str]:
         for folder, paths in _by_folder(merged.moved_untouched, _first_folder).items():
             why = "because the job has written its own version (yours was not uploaded)"
             yield f"moved your {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
@@ -177,7 +179,7 @@ class Destination:
         folders = {_first_folder(merged.moved_uploads[path]) for path in paths if path in merged.moved_uploads}
         return " and ".join(shown(self._ledger.earlier / folder) for folder in sorted(folders))
 
-    def _other_runs(self, changes: JobChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
+    def _other_runs(self, changes: ProjectChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
         withheld = earlier_runs.withheld(self._ledger, self._job["command"], changes.uploaded, self._number)
         if not has_completed and (withheld := [*withheld, *(merged.moved.keys() - changes.uploaded.keys())]):
             yield f"the job was not given {self._named(withheld)} of an earlier run; if it needs them, add --continue"
@@ -185,7 +187,7 @@ class Destination:
             withheld = withheld if self._is_verbose else _by_outermost(withheld, changes)
             yield f"still here from an earlier run, and not given to this job (see --continue): {self._named(withheld)}"
 
-    def _arrivals(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
+    def _arrivals(self, changes: ProjectChanges, merged: Merged) -> Iterator[str]:
         if merged.arrived:
             known = changes.uploaded | {path: new.entry for path, new in changes.written.items()}
             entries = {path: known[path] for path in merged.arrived}
@@ -201,7 +203,7 @@ class Destination:
         if merged.touched and (self._is_verbose or not merged.arrived):
             yield f"the job changed the time or permissions of {self._named(merged.touched)}"
 
-    def _deletions(self, changes: JobChanges, merged: Merged) -> Iterator[str]:
+    def _deletions(self, changes: ProjectChanges, merged: Merged) -> Iterator[str]:
         def named(paths: Collection[str]) -> str:
             marked = {path + "/" if path in changes.uploaded_folders else path for path in paths}
             outermost = (path for path in marked if marked.isdisjoint(f"{up}/" for up in folders_above([path[:-1]])))
@@ -217,7 +219,7 @@ class Destination:
             why = why if changes.is_complete else "its outputs are incomplete"
             yield f"kept {named(merged.not_deleted)}, which the job deleted, because {why}"
 
-    def _warnings(self, changes: JobChanges) -> Iterator[str]:
+    def _warnings(self, changes: ProjectChanges) -> Iterator[str]:
         if changes.conflicts:
             yield f"warning: {conflicts(changes.conflicts)}"
         yield from (f"warning: {warning}" for warning in changes.warnings)
@@ -230,8 +232,8 @@ class Destination:
     def _stored_by(self, number: str) -> list[Entry]:
         with suppress(CliError, OSError), transfers.errors():
             record = as_record(self._client.get(f"/jobs/{full_id(self._client, number)}"))
-            if "counts" not in record and (left := left_by(record, self._ledger.top, Choice())):
-                changes = JobChanges(record, left, self._client.address())
+            if "counts" not in record and (left := left_by(record, self._ledger.top, AttemptChoice())):
+                changes = ProjectChanges(record, left, self._client.address())
                 return [*changes.uploaded.values(), *(new.entry for new in changes.written.values())]
         return []
 
@@ -277,7 +279,7 @@ def _has_final_snapshot(record: AnyRecord) -> bool:
     return snapshot is not None and snapshot["final"]
 
 
-def _why_nothing(record: AnyRecord, left: Left | None, number: str) -> str:
+def _why_nothing(record: AnyRecord, left: AttemptDownload | None, number: str) -> str:
     if deleted := record.get("files_deleted"):
         return f"no files came back: the job's files were {deletion(deleted)}"
     if record.get("output_paths"):
@@ -286,12 +288,12 @@ def _why_nothing(record: AnyRecord, left: Left | None, number: str) -> str:
     return f"no files came back: the job has no outputs (--output PATH){stored}"
 
 
-def _kept_part(record: AnyRecord, changes: JobChanges) -> str:
+def _kept_part(record: AnyRecord, changes: ProjectChanges) -> str:
     outputs = record.get("output_paths") or []
     return "the project" if "." in outputs and (changes.is_described or not changes.start) else first_of(outputs)
 
 
-def _by_outermost(paths: Iterable[str], changes: JobChanges) -> list[str]:
+def _by_outermost(paths: Iterable[str], changes: ProjectChanges) -> list[str]:
     """A folder stands for its contents if the job has neither got nor written anything in it."""
     used = changes.folders | changes.uploaded_folders
     return list({min((f"{up}/" for up in folders_above([path]) - used), key=len, default=path) for path in paths})

@@ -18,12 +18,12 @@ import typer
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli import follow, ledger, local_node, short_help
-from p2p.cli.call import Answer, Call, Shown, command, flag, option, with_options
+from p2p.cli.call import Call, CommandResult, Shown, command, flag, option, with_options
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.jobs.logs import Interrupted
+from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
@@ -100,7 +100,7 @@ def run(
     continue_: Continue = None,
     verbose: Verbose = False,
     **options: Any,
-) -> Answer:
+) -> CommandResult:
     """Run a command on the cluster as if in your shell, and bring back the files that it writes.
 
     The project (the git checkout, or else the current folder) is uploaded, and its packages are installed. The job gets
@@ -131,7 +131,7 @@ def run(
     if detach:
         _warn_if_it_fits_nowhere(client, response["id"])
         say(_how_to_attach(call, number))
-        return Answer(response, [response["id"]])
+        return CommandResult(response, [response["id"]])
     return _attach(call, client, response["id"], top, opening, within, number)
 
 
@@ -143,7 +143,7 @@ def _warn_if_it_fits_nowhere(client: Client, id: str) -> None:
 
 def _attach(
     call: Call, client: Client, id: str, top: Path, opening: Opening, within: float | None, number: int | None = None
-) -> Answer:
+) -> CommandResult:
     until, short = None if within is None else time.monotonic() + within, number or id
     shown: Shown = ()
     closing_lines: list[str] = []
@@ -186,7 +186,7 @@ def _attach(
                 for line in show_timeline.losses(record.get("timeline")) if record["state"] == "completed" else ():
                     say(line)
     except KeyboardInterrupt:
-        raise Interrupted(f"detached from job {short}", _how_to_attach(call, short)) from None
+        raise WaitInterrupted(f"detached from job {short}", _how_to_attach(call, short)) from None
     except CliError as error:
         error.hint = _how_to_attach(call, short)
         raise
@@ -202,7 +202,7 @@ def _attach(
             ledger.forget_start(id)
     else:
         say(f"job {short} is still {record['state']}; {_how_to_attach(call, short)}")
-    return Answer({"jobs": [record], "exit_code": code}, shown, code)
+    return CommandResult({"jobs": [record], "exit_code": code}, shown, code)
 
 
 def _name_other_files(call: Call, record: AnyRecord, job: int | str) -> None:

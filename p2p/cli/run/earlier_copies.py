@@ -18,12 +18,12 @@ from coordination.jobs.values.components import MAX_CONTINUED
 from p2p.cli import follow, job_specs, transfers
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client, ignoring
-from p2p.cli.ledger import Ledger
+from p2p.cli.ledger import ProjectLedger
 from p2p.cli.output.terminal import say
-from p2p.cli.run.job_changes import JobChanges
+from p2p.cli.run.job_changes import ProjectChanges
 from p2p.transfer.download import fetch_tree
 from p2p.transfer.fetching.job_changes import members_of
-from p2p.transfer.fetching.results import Choice, left_by
+from p2p.transfer.fetching.results import AttemptChoice, left_by
 from p2p.transfer.sending.earlier_run import EarlierRun
 from p2p.transfer.tree import Entry
 
@@ -44,7 +44,7 @@ class EarlierCopies:
     @cached_property
     def run(self) -> tuple[str, str] | None:
         """Its number and its id."""
-        ledger = Ledger(self.top)
+        ledger = ProjectLedger(self.top)
         files = ledger.files | ledger.changed
         jobs = {brought.job for path, brought in files.items() if os.path.lexists(self.top / path)}
         return next((run for run in reversed(ledger.with_components.items()) if run[0] in jobs), None)
@@ -89,7 +89,7 @@ class EarlierCopies:
         copies = members_of(self._client.get, component["id"]) if "counts" in component else [component]
         for listed in copies:
             copy = self._stopped(listed["id"])
-            left = left_by(copy, self.top, Choice())
+            left = left_by(copy, self.top, AttemptChoice())
             parts = left.parts if left is not None else ()
             roots = {part.rank: part.project["root"] for part in parts if part.project}
             if roots:
@@ -107,12 +107,12 @@ class EarlierCopies:
         """The project as this first component has left it."""
         record = self._record(id)
         assert record is not None
-        left = None if "counts" in record else left_by(record, self.top, Choice())
+        left = None if "counts" in record else left_by(record, self.top, AttemptChoice())
         with transfers.errors():
             if left is None:
                 root = job_specs.read(self._client, id).body.get("working_dir")
                 return list(fetch_tree(root, [self._client.address()]).entries) if root else []
-            changes = JobChanges(record, left, self._client.address())
+            changes = ProjectChanges(record, left, self._client.address())
         entries = changes.uploaded | {path: new.entry for path, new in changes.written.items()}
         deleted = set(changes.deleted) if changes.is_complete else set()
         kept = {changes.originals.original(path): entry for path, entry in entries.items() if path not in deleted}

@@ -24,12 +24,12 @@ from itertools import chain, islice, takewhile, zip_longest
 from coordination.job_warnings import first_of
 from coordination.jobs.values.environment_files import LOCKS
 from coordination.jobs.values.output_paths import contains
-from p2p.cli.ledger import FOLDER, Brought, Ledger
+from p2p.cli.ledger import FOLDER, Brought, ProjectLedger
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.run_folders import folder_of
 from p2p.system.errors import Usage
 from p2p.transfer.fetching.landing import STAGING
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.selection import PathSelection
 from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import OWN, Chosen, folders_above
@@ -46,7 +46,7 @@ _SEPARATORS = re.compile(r"""[\s;&|<>()'"]+""")
 
 
 @dataclass
-class Followed:
+class FollowedFolders:
     """The followed `folders` of a job, relative to where its first component starts. That component follows those that
     are `received`. Revising its upload fills `withheld`, with paths from the top of the project."""
 
@@ -115,19 +115,19 @@ def _is_new_use(now: set[str], earlier: set[str]) -> bool:
 
 def revise(
     chosen: Chosen,
-    ledger: Ledger,
+    ledger: ProjectLedger,
     command: Sequence[str],
     place: str,
     *,
     continues: bool | None,
     is_fresh: bool = False,
     verbose: bool = False,
-    followed: Followed | None = None,
+    followed: FollowedFolders | None = None,
     is_first: bool = True,
 ) -> Iterator[str]:
     """Changes the upload for a job that starts at `place`, and yields the lines for the user. With `is_fresh`, naming
     one of the program's own files does not bring the others. `is_first` is false for a job's further components."""
-    followed = followed or Followed()
+    followed = followed or FollowedFolders()
     lacking = set[str]() if is_first or continues else followed.withheld
     has_chosen = continues is not None
     continues = bool(continues)
@@ -185,7 +185,7 @@ def revise(
         yield f"uploading {_files(ledger, sent, verbose=verbose)} (to leave them out, list them in {OWN})"
 
 
-def about_grid(chosen: Chosen, ledger: Ledger, command: Sequence[str]) -> str | None:
+def about_grid(chosen: Chosen, ledger: ProjectLedger, command: Sequence[str]) -> str | None:
     """The output of a grid is not printed, so nothing else shows that all its runs resume from one checkpoint."""
     is_own = cache(lambda earlier: is_same_program(shlex.split(earlier), command))
     sent = [path for path in ledger.files if os.fsencode(path) in chosen.sizes and not _is_lock(path)]
@@ -195,7 +195,7 @@ def about_grid(chosen: Chosen, ledger: Ledger, command: Sequence[str]) -> str | 
     return f"each run starts with {_files(ledger, own, verbose=False)} (--no-continue, if they must not resume)"
 
 
-def manifest(chosen: Chosen, ledger: Ledger) -> ProjectManifest:
+def manifest(chosen: Chosen, ledger: ProjectLedger) -> ProjectManifest:
     """The manifest of the revised upload, without its times. The files of an earlier run may name its folder."""
     known = ledger.files | ledger.changed
     sent = sorted((path for path in known if os.fsencode(path) in chosen.sizes), key=lambda path: -known[path].mtime_ns)
@@ -205,7 +205,7 @@ def manifest(chosen: Chosen, ledger: Ledger) -> ProjectManifest:
     return ProjectManifest({}, list(paths)[:MOST_FOLDERS], brought=[*map(os.fsencode, sent)])
 
 
-def withheld(ledger: Ledger, command: Sequence[str], uploaded: Collection[str], job: str) -> list[str]:
+def withheld(ledger: ProjectLedger, command: Sequence[str], uploaded: Collection[str], job: str) -> list[str]:
     """The files of other runs of this program that are in the project, and that the job was not given."""
     is_own = cache(lambda earlier: is_same_program(shlex.split(earlier), command))
     return [
@@ -215,7 +215,7 @@ def withheld(ledger: Ledger, command: Sequence[str], uploaded: Collection[str], 
     ]
 
 
-def _present(ledger: Ledger) -> dict[str, Brought]:
+def _present(ledger: ProjectLedger) -> dict[str, Brought]:
     """A folder counts only while it is empty, and nothing counts that the user has moved behind a link."""
     is_folder = cache(LocalProject(ledger.top).is_folder)
 
@@ -236,23 +236,23 @@ def _is_lock(path: str) -> bool:
     return posixpath.basename(path) in LOCKS.values()
 
 
-def _files(ledger: Ledger, paths: list[str], *, verbose: bool) -> str:
+def _files(ledger: ProjectLedger, paths: list[str], *, verbose: bool) -> str:
     jobs = sorted({ledger.files[path].job for path in paths}, key=lambda job: (len(job), job))
     named = ", ".join(sorted(paths)) if verbose else first_of(sorted(paths))
     return f"the files of job{'s' * (len(jobs) > 1)} {first_of(jobs)}: {named}"
 
 
-def not_excluded(ledger: Ledger) -> Selection:
+def not_excluded(ledger: ProjectLedger) -> PathSelection:
     with suppress(OSError, ValueError):
-        return Selection(exclude=(ledger.top / OWN).read_text(encoding="utf-8").splitlines())
-    return Selection()
+        return PathSelection(exclude=(ledger.top / OWN).read_text(encoding="utf-8").splitlines())
+    return PathSelection()
 
 
-def _created_folders(ledger: Ledger, paths: Sequence[str]) -> set[str]:
+def _created_folders(ledger: ProjectLedger, paths: Sequence[str]) -> set[str]:
     return {above for path in paths for above in folders_above([path]) if len(above) > len(ledger.files[path].folder)}
 
 
-def _remove(chosen: Chosen, ledger: Ledger, paths: list[str], place: str) -> None:
+def _remove(chosen: Chosen, ledger: ProjectLedger, paths: list[str], place: str) -> None:
     """The folders that a job created go too, because a program may take an empty one for a checkpoint. The job still
     needs the `place` where it starts."""
     staging = os.fsencode(STAGING)
@@ -268,7 +268,7 @@ def _remove(chosen: Chosen, ledger: Ledger, paths: list[str], place: str) -> Non
     chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
 
 
-def _add(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
+def _add(chosen: Chosen, ledger: ProjectLedger, paths: list[str]) -> None:
     for path in paths:
         status = (ledger.top / path).lstat()
         is_file = stat.S_ISREG(status.st_mode)
@@ -278,7 +278,7 @@ def _add(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
         chosen.sizes.pop(os.fsencode(folder), None)
 
 
-def _forget_omissions(chosen: Chosen, ledger: Ledger, paths: list[str]) -> None:
+def _forget_omissions(chosen: Chosen, ledger: ProjectLedger, paths: list[str]) -> None:
     """The upload would otherwise report these files as ignored. It still reports the user's own files among them."""
     if not paths:
         return

@@ -31,7 +31,7 @@ class EarlyDownload:
     def __init__(self, client: Client, into: Destination) -> None:
         self._client, self._into = client, into
         self._thread: threading.Thread | None = None
-        self._sources: list[transfers.Source] = []
+        self._sources: list[transfers.DownloadSource] = []
         self._attempt, self._members = 0, list[StoringMember]()
 
     def update(self, record: AnyRecord) -> None:
@@ -45,7 +45,7 @@ class EarlyDownload:
             if member["outputs"] and member["outputs"]["size"] >= LEAST_BYTES
         ]
         if members and members != self._members:
-            self._sources = [transfers.Source(self._client.address())]
+            self._sources = [transfers.DownloadSource(self._client.address())]
             self._thread = threading.Thread(target=self._download, args=(record, members), daemon=True, name="early")
             self._thread.start()
         self._attempt, self._members = record["attempt"], members
@@ -70,7 +70,7 @@ class EarlyDownload:
 
         outputs = [*record.get("outputs", ()), *(member["outputs"] for member in members if member["outputs"])]
         expected: AnyRecord = {**record, "state": "completed", "outputs": outputs}
-        ignored = suppress(CliError, CoordinationError, OSError, transfers.Stopped)
+        ignored = suppress(CliError, CoordinationError, OSError, transfers.TransferInterrupted)
         with ignored, transfers.errors(), counting("fetching", quiet=self._client.quiet) as bar:
             self._into.stage(expected, cluster.address, begin, list(self._shortcuts(record, members, cluster.address)))
 
@@ -84,7 +84,7 @@ class EarlyDownload:
                 target = connection.target.at(f"{connection.node.scheme}://{address}")
                 if target.nodes[0] in connection.nodes:  # see `add_other_nodes`
                     direct = Connection(target, policy=connection.policy, pool=connection.pool)
-                    self._sources.append(transfers.Source(direct.address()))
+                    self._sources.append(transfers.DownloadSource(direct.address()))
                     yield member["outputs"]["root"], self._sources[-1].address
         for saved in snapshot["members"] if (snapshot := record.get("snapshot")) else ():
             if saved["outputs"]:

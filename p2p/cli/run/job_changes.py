@@ -22,23 +22,23 @@ from coordination.jobs.received import AnyRecord
 from coordination.jobs.records import FileTree
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import is_in_place
-from p2p.cli.ledger import Ledger
-from p2p.cli.run.original_names import Link, Originals
+from p2p.cli.ledger import ProjectLedger
+from p2p.cli.run.original_names import Originals, SkippedLink
 from p2p.system import portable
 from p2p.system.background import Background
 from p2p.transfer import project_manifest
 from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.download import fetch_tree
-from p2p.transfer.fetching.layout import Conflict, lay_out, parents
+from p2p.transfer.fetching.layout import RankConflict, lay_out, parents
 from p2p.transfer.fetching.local_names import as_text
-from p2p.transfer.fetching.results import Left, Part
+from p2p.transfer.fetching.results import AttemptDownload, RankTree
 from p2p.transfer.fetching.staging import Staging
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import BadTree, Entry, Tree, check_entry, shown, tree_of
 
 
-class Written(NamedTuple):
+class WrittenEntry(NamedTuple):
     """A file, link or empty folder that is not as it was uploaded. `tree` has its content."""
 
     entry: Entry
@@ -77,13 +77,13 @@ def is_same(entry: Entry | None, other: Entry | None) -> bool:
     return stat.S_IFMT(entry.mode) == stat.S_IFMT(other.mode) and entry.content == other.content
 
 
-class JobChanges:
+class ProjectChanges:
     """`written` has new contents and permissions, and `times` the new modification times of all else. `deleted` are
     uploaded paths, of which a folder follows its contents. `from_output_dir` are those of `written` that the job wrote
     outside the project. The caller saves `originals` if the files go into the project, which is at `left.into`.
     Blocks. Raises Unavailable, BadTree and OSError."""
 
-    def __init__(self, record: AnyRecord, left: Left, address: Address) -> None:
+    def __init__(self, record: AnyRecord, left: AttemptDownload, address: Address) -> None:
         self.start, self._address = start_of(record), address
         root = record.get("working_dir")
         uploaded = self._request_tree(root) if root else None
@@ -104,9 +104,9 @@ class JobChanges:
         self.umasks = {USUAL_UMASK, *(manifest.umask for manifest in manifests)}
         self.attempt_folders = [os.fsdecode(path) for manifest in manifests[:1] for path in manifest.paths]
         self.skipped = {as_text(path) for manifest in manifests for path in manifest.skipped}
-        self.conflicts: list[Conflict] = []  # between the members of a gang
+        self.conflicts: list[RankConflict] = []  # between the members of a gang
         self.warnings = _about_volumes(manifests)
-        self.written: dict[str, Written] = {}
+        self.written: dict[str, WrittenEntry] = {}
         self.from_output_dir: set[str] = set()
         self._gone = {path for manifest in manifests for path in manifest.deleted} & self._given.keys() - {b""}
         self.originals = Originals(left.into)
@@ -153,7 +153,7 @@ class JobChanges:
     def _request_tree(self, root: str) -> Background[Tree]:
         return Background(partial(fetch_tree, root, [self._address]))
 
-    def _read(self, part: Part) -> _Member:
+    def _read(self, part: RankTree) -> _Member:
         outputs = self._request_tree(part.root)
         if not part.project:
             return _Member(outputs.result(), outputs.result(), None)
@@ -221,8 +221,8 @@ class JobChanges:
         return self._local(raw) in self._ledger.files or as_text(raw) in self.originals.links
 
     @cached_property
-    def _ledger(self) -> Ledger:
-        return Ledger(self._top)
+    def _ledger(self) -> ProjectLedger:
+        return ProjectLedger(self._top)
 
     def _above_start(self, member: _Member) -> list[_Found]:
         if member.manifest is None:
@@ -252,7 +252,9 @@ class JobChanges:
         self.conflicts += layout.conflicts
         for path, placed in layout.placed.items():
             file = origins[placed.rank, placed.entry.path]
-            self.written[os.fsdecode(prefix + path)] = Written(file.entry, file.tree, self._time_of(placed.rank, file))
+            self.written[os.fsdecode(prefix + path)] = WrittenEntry(
+                file.entry, file.tree, self._time_of(placed.rank, file)
+            )
             if file.is_from_output_dir:
                 self.from_output_dir.add(os.fsdecode(prefix + path))
 
@@ -271,7 +273,7 @@ class JobChanges:
         self._skipped_links.append(file.entry)
         time_ns = self._time_of(rank, file) or time.time_ns()
         command = list(self._record.get("command") or ())
-        self.originals.links[as_text(file.path)] = Link(as_text(file.entry.content), time_ns, command)
+        self.originals.links[as_text(file.path)] = SkippedLink(as_text(file.entry.content), time_ns, command)
 
     def _time_of(self, rank: int, file: _Found) -> int | None:
         manifest = self._members[rank].manifest

@@ -14,14 +14,14 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination.http.link import Address
-from p2p.cli.ledger import Ledger
-from p2p.cli.run.job_changes import JobChanges, Written
+from p2p.cli.ledger import ProjectLedger
+from p2p.cli.run.job_changes import ProjectChanges, WrittenEntry
 from p2p.cli.run.local_project import LocalProject
-from p2p.cli.run.merging.apply import Applier, Downloaded, Merged
+from p2p.cli.run.merging.apply import Downloaded, MergeApplier, Merged
 from p2p.cli.run.merging.databases import has_header, members
-from p2p.cli.run.merging.observe import Observation, Observer
+from p2p.cli.run.merging.observe import Observation, ProjectObserver
 from p2p.cli.run.merging.plan import as_created, has_new_content, plan
-from p2p.cli.run.merging.steps import Plan, Run, WriteApart
+from p2p.cli.run.merging.steps import MergePlan, RunToMerge, WriteApart
 from p2p.cli.run.run_folders import RunFolders
 from p2p.transfer.content import CHUNK_BYTES, digests_to_copy
 from p2p.transfer.download import Unavailable, fetch_tree
@@ -33,9 +33,9 @@ Shortcut = tuple[str, Address]  # the root of a tree that may have some of the j
 
 
 class Merge:
-    """Call `download`, then `apply`, within `Ledger.updated`."""
+    """Call `download`, then `apply`, within `ProjectLedger.updated`."""
 
-    def __init__(self, changes: JobChanges, ledger: Ledger, run: Run) -> None:
+    def __init__(self, changes: ProjectChanges, ledger: ProjectLedger, run: RunToMerge) -> None:
         self._changes = changes
         self._ledger = ledger
         self._run = run
@@ -62,7 +62,7 @@ class Merge:
         """Observes the project again, because a download can take hours. Raises OSError."""
         seen = self._observe()
         databases = {path for path in seen.possible_databases if self._is_database(path, seen)}
-        applier = Applier(self._changes, self._ledger, self._run, seen, Downloaded(self._wanted, self._take))
+        applier = MergeApplier(self._changes, self._ledger, self._run, seen, Downloaded(self._wanted, self._take))
         merged = applier.apply(self._plan(seen, databases))
         if not merged.failed:
             if self._changes.is_complete and self._changes.deleted and not self._run.is_apart:
@@ -73,14 +73,14 @@ class Merge:
     def _observe(self) -> Observation:
         if self._run.is_apart:
             return Observation(time.time_ns())
-        return Observer(self._changes, self._ledger, self._local, self._run.started_ns).observe()
+        return ProjectObserver(self._changes, self._ledger, self._local, self._run.started_ns).observe()
 
-    def _plan(self, seen: Observation, databases: Collection[str]) -> Plan:
+    def _plan(self, seen: Observation, databases: Collection[str]) -> MergePlan:
         if self._run.is_apart:
-            return Plan([WriteApart([as_created(self._changes, path, new)]) for path, new in self._wanted.items()])
+            return MergePlan([WriteApart([as_created(self._changes, path, new)]) for path, new in self._wanted.items()])
         return plan(self._changes, seen, self._run, databases, is_repeated=self._run.result in self._ledger.results)
 
-    def _needed_files(self) -> dict[str, Written]:
+    def _needed_files(self) -> dict[str, WrittenEntry]:
         """Only the download shows which of the job's files are databases, so it covers both cases."""
         if self._run.is_apart:
             return self._missing_in_own_folder()
@@ -90,7 +90,7 @@ class Merge:
             needed |= self._plan(seen, seen.possible_databases).downloads()
         return needed
 
-    def _missing_in_own_folder(self) -> dict[str, Written]:
+    def _missing_in_own_folder(self) -> dict[str, WrittenEntry]:
         folders = RunFolders(self._top, self._changes.start, self._run.start)
         return {
             path: new

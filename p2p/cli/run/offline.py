@@ -16,7 +16,7 @@ from coordination.leader.files.lost import reports_loss
 from p2p.cli import follow
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 
 NOTICE_SECONDS = 5.0  # a shorter interruption is not mentioned
 PAUSE_SECONDS = 1.0
@@ -46,7 +46,7 @@ class PatientContact(follow.Contact):
         self._is_offline = False
 
     def failed(self, error: CliError) -> None:
-        if not isinstance(error, Unreachable):
+        if not isinstance(error, TargetUnreachable):
             if self._is_offline:
                 self.answered()  # the time offline does not count against this request
             super().failed(error)
@@ -75,7 +75,7 @@ class PatientContact(follow.Contact):
         while True:
             try:
                 return call()
-            except Unreachable as error:
+            except TargetUnreachable as error:
                 if reports_loss(str(error)):
                     raise
                 if self.await_cluster() or deadline is None:
@@ -84,10 +84,10 @@ class PatientContact(follow.Contact):
                     raise
             time.sleep(follow.AGAIN_SECONDS)
 
-    def _probe(self) -> Unreachable | None:
+    def _probe(self) -> TargetUnreachable | None:
         try:
             self._client.get("/health")
-        except Unreachable as error:
+        except TargetUnreachable as error:
             return error
         except Failed:
             pass  # an unhealthy node is reachable

@@ -14,7 +14,7 @@ from p2p.system.disk import write_atomically
 from p2p.transfer.fetching.local_names import Names, as_bytes, as_text
 
 
-class Link(NamedTuple):
+class SkippedLink(NamedTuple):
     target: str
     mtime_ns: int
     command: list[str]  # of the job that created it
@@ -26,11 +26,11 @@ class Originals:
     def __init__(self, top: Path) -> None:
         self._file = memory_of(top) / "originals.json"
         self.names: dict[str, str] = {}
-        self.links: dict[str, Link] = {}
+        self.links: dict[str, SkippedLink] = {}
         with suppress(FileNotFoundError, ValueError):
             stored = json.loads(self._file.read_bytes())
             self.names = stored["names"]
-            self.links = {path: Link(*row) for path, row in stored["links"].items()}
+            self.links = {path: SkippedLink(*row) for path, row in stored["links"].items()}
 
     def original(self, path: str, unchanged: Collection[str] = ()) -> str:
         """A local path as a job sees it. The `unchanged` files and folders keep their local names."""
@@ -55,7 +55,7 @@ class Originals:
                 self.names[path] = as_text(name)
 
     def save(self) -> None:
-        """Call it within `Ledger.updated`."""
+        """Call it within `ProjectLedger.updated`."""
         if self.names or self.links:
             write_atomically(self._file, json.dumps({"names": self.names, "links": self.links}).encode())
         else:

@@ -8,9 +8,9 @@ import shlex
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from coordination.job_warnings import first_of
-from p2p.cli.ledger import Ledger
+from p2p.cli.ledger import ProjectLedger
 from p2p.cli.run import earlier_runs
-from p2p.cli.run.original_names import Link, Originals
+from p2p.cli.run.original_names import Originals, SkippedLink
 from p2p.transfer.fetching.local_names import as_bytes
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.sending.renaming import Renaming
@@ -27,7 +27,7 @@ def restore_originals(
     originals = Originals(working.top)
     if not (originals.names or originals.links):
         return
-    ledger = Ledger(working.top)
+    ledger = ProjectLedger(working.top)
     with ledger.updated():
         originals = Originals(working.top)
         _forget_deleted(originals, ledger)
@@ -54,7 +54,7 @@ def _named(paths: Collection[str]) -> str:
     return first_of(sorted(map(repr, paths)))
 
 
-def _forget_deleted(originals: Originals, ledger: Ledger) -> None:
+def _forget_deleted(originals: Originals, ledger: ProjectLedger) -> None:
     """The user cannot delete a link, so it goes with its target."""
     brought = {*ledger.files, *ledger.changed}
     brought |= folders_above(brought)
@@ -83,8 +83,8 @@ def _unchanged(originals: Originals, sent: set[str], text: str) -> set[str]:
 
 
 def _links(
-    originals: Originals, ledger: Ledger, paths: Mapping[str, str], command: Sequence[str], *, continues: bool
-) -> dict[str, Link]:
+    originals: Originals, ledger: ProjectLedger, paths: Mapping[str, str], command: Sequence[str], *, continues: bool
+) -> dict[str, SkippedLink]:
     """The links whose targets are among the uploaded `paths`. A program that starts afresh does not get its own."""
     sent = set(paths.values())
     commands = {brought.command for brought in ledger.files.values()}
@@ -102,7 +102,7 @@ def _links(
     return links
 
 
-def _resolved(path: str, links: Mapping[str, Link]) -> str:
+def _resolved(path: str, links: Mapping[str, SkippedLink]) -> str:
     for _ in range(MOST_HOPS):
         link = min(links.keys() & {path, *folders_above([path])}, default=None)
         if link is None:

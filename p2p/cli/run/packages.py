@@ -9,25 +9,25 @@ from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.jobs.values import project_tools
-from coordination.jobs.values.environment_files import EXPORTS, LOCKS, Format
-from coordination.jobs.values.project_tools import PYPROJECT, Files, PyProject, Toml, run_option
+from coordination.jobs.values.environment_files import EXPORTS, LOCKS, EnvironmentFormat
+from coordination.jobs.values.project_tools import PYPROJECT, ProjectFileReader, PyProject, Toml, run_option
 from p2p.system.errors import Usage
 
 _OTHER_LOCKS = ("poetry.lock", "pylock.toml", "conda-lock.yml", "requirements.lock")
 _CONDA_FILES = ("environment.yml", "environment.yaml", "conda.yaml", "spec-file.txt")
 _LISTS = ("requirements.txt", *_CONDA_FILES, "pixi.toml", "requirements.in")
-_TOOLS = {Format.POETRY: "Poetry", Format.PIXI: "pixi", Format.CONDA: "conda"}
+_TOOLS = {EnvironmentFormat.POETRY: "Poetry", EnvironmentFormat.PIXI: "pixi", EnvironmentFormat.CONDA: "conda"}
 _INSTALLS = re.compile(r"\bpip3? (install|sync)\b.* (-[re]|--requirement|\.)|\buv sync\b|\benv create\b")
 _HAS_CONTENT = re.compile(r"^\s*[^#\s]", re.MULTILINE)
 
 
-class Choice(NamedTuple):
+class PackagesChoice(NamedTuple):
     path: str
     line: str  # for the user
     for_more: str  # the setup that installs its optional parts, or ""
 
 
-def choose(files: Files, start: str, command: Sequence[str]) -> Choice | None:
+def choose(files: ProjectFileReader, start: str, command: Sequence[str]) -> PackagesChoice | None:
     """The best file of the nearest folder that has one, from `start` up. Raises Usage."""
     for folder in project_tools.folders_up(start):
         project = PyProject(files, folder)
@@ -38,11 +38,11 @@ def choose(files: Files, start: str, command: Sequence[str]) -> Choice | None:
             raise Usage(f"the packages of {project.path(names[0])} cannot be installed", hint)
         if names:
             line = _describe(project, names[0], names[1:], command)
-            return Choice(project.path(names[0]), line, _for_more(project, names[0]))
+            return PackagesChoice(project.path(names[0]), line, _for_more(project, names[0]))
     return None
 
 
-def beside_setup(files: Files, start: str, command: Sequence[str], setup: str) -> str | None:
+def beside_setup(files: ProjectFileReader, start: str, command: Sequence[str], setup: str) -> str | None:
     """The line for a job whose setup takes the place of an environment, unless it evidently installs that itself."""
     with suppress(Usage):
         if (choice := choose(files, start, command)) and not _INSTALLS.search(setup):
@@ -55,12 +55,12 @@ def _candidates(project: PyProject) -> Iterator[str]:
     tool = project.tool
     if not project.is_valid:
         yield PYPROJECT  # the installer reports the mistake
-    if project.has(LOCKS[tool]) and (tool is not Format.PROJECT or project.has_dependencies):
+    if project.has(LOCKS[tool]) and (tool is not EnvironmentFormat.PROJECT or project.has_dependencies):
         yield PYPROJECT
     if project.has("pixi.lock"):
         yield "pixi.toml"
     yield from _OTHER_LOCKS
-    if tool is not Format.PROJECT or project.has_own_dependencies:
+    if tool is not EnvironmentFormat.PROJECT or project.has_own_dependencies:
         yield PYPROJECT
     texts = {name: project.files.text(project.path(name)) for name in _LISTS}
     yield from (name for name in _CONDA_FILES if "requirements.txt" in texts[name])  # it installs that too
@@ -77,7 +77,7 @@ def _candidates(project: PyProject) -> Iterator[str]:
 
 def _suits(project: PyProject, name: str, command: Sequence[str]) -> bool:
     """A command of Poetry or pixi needs the environment of that tool."""
-    wanted = {"poetry": Format.POETRY, "pixi": Format.PIXI}.get(command[0])
+    wanted = {"poetry": EnvironmentFormat.POETRY, "pixi": EnvironmentFormat.PIXI}.get(command[0])
     if wanted is None:
         return True
     if name in EXPORTS or run_option(command, "--manifest-path", "-m") is not None:
@@ -92,7 +92,7 @@ def _describe(project: PyProject, name: str, others: Sequence[str], command: Seq
     line = f"packages from {' and '.join(map(project.path, used))}"
     line += f", with {_TOOLS[tool]}" if tool in _TOOLS else ""
     text = project.files.text(project.path(name))
-    read = [*used, *([PYPROJECT] if tool is Format.POETRY else [])]
+    read = [*used, *([PYPROJECT] if tool is EnvironmentFormat.POETRY else [])]
     unused = [file for file in others if file not in read and file not in text]
     line += f", not from {first_of(unused)}" if unused else ""
     optional = [] if command[0] == "pixi" else _optional(project, tool)  # that command chooses its environment
@@ -102,7 +102,7 @@ def _describe(project: PyProject, name: str, others: Sequence[str], command: Seq
 def _for_more(project: PyProject, name: str) -> str:
     """Only Poetry's commands need one, since those of uv and pixi select the parts themselves."""
     tool = project_tools.tool_of(project.files, project.path(name))
-    parts = _optional(project, tool) if tool is Format.POETRY and not project.folder else []
+    parts = _optional(project, tool) if tool is EnvironmentFormat.POETRY and not project.folder else []
     options = {kind: name for kind, _, name in (part.partition(" ") for part in reversed(parts))}
     flags = [
         f"{flag} {options[kind]}" for kind, flag in (("extra", "--extras"), ("group", "--with")) if kind in options
@@ -110,12 +110,12 @@ def _for_more(project: PyProject, name: str) -> str:
     return " ".join(["poetry install", *flags]) if flags else ""
 
 
-def _optional(project: PyProject, tool: Format) -> list[str]:
+def _optional(project: PyProject, tool: EnvironmentFormat) -> list[str]:
     """The parts of a project that its tool installs only on request."""
-    if tool is Format.PIXI:
+    if tool is EnvironmentFormat.PIXI:
         named = Toml(project.files.text(project.path("pixi.toml"))).table("environments")
         return [f"environment {name}" for name in named or project.table("tool.pixi.environments") if name != "default"]
-    if tool not in (Format.PROJECT, Format.POETRY):
+    if tool not in (EnvironmentFormat.PROJECT, EnvironmentFormat.POETRY):
         return []
     extras = project.table("project.optional-dependencies") | project.table("tool.poetry.extras")
     groups = project.table("tool.poetry.group").items()

@@ -18,7 +18,7 @@ from coordination.errors import CoordinationError
 from coordination.http.logs import LogStream
 from coordination.jobs.received import AnyRecord
 from p2p.cli.client import Client
-from p2p.cli.follow import BRIEF_SECONDS, Contact, Say, Sink, Source, Unwanted, job_record
+from p2p.cli.follow import BRIEF_SECONDS, Contact, JobLogStream, Say, Sink, Unwanted, job_record
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import terminal
 from p2p.cli.run.replayed_output import WithoutReplay
@@ -27,7 +27,7 @@ from p2p.system.errors import CliError
 from p2p.system.portable import is_broken_pipe
 
 COMPARED_BYTES = 1 << 16  # of the start of a log, to notice that the program has overwritten it
-Logs = Mapping[Source, Mapping[int, LogStream]]
+Logs = Mapping[JobLogStream, Mapping[int, LogStream]]
 _OVERWRITTEN = "the program overwrote it, as `> /dev/stdout` does (`>> /dev/stdout` appends)"
 
 
@@ -50,19 +50,21 @@ def is_piped() -> bool:
 class RedirectedOutput:
     """Provides the `sinks` for the stdout among `sources`. The lines of a gang's members are interleaved."""
 
-    def __init__(self, client: Client, record: AnyRecord, sources: Collection[Source], say: Say, p2pctl: str) -> None:
+    def __init__(
+        self, client: Client, record: AnyRecord, sources: Collection[JobLogStream], say: Say, p2pctl: str
+    ) -> None:
         self._client, self._say, self._p2pctl, self._job = client, say, p2pctl, short_id(record)
         self._lock = threading.Lock()
         self._write_log = terminal.log_writer(sys.stdout.fileno())
         self._failure: OSError | None = None
-        self._starts: dict[Source, bytes] = {}  # of the newest attempt that has written something
+        self._starts: dict[JobLogStream, bytes] = {}  # of the newest attempt that has written something
         self._id = record["id"]
         is_single_pipe = record.get("piped_logs") and record.get("nodes", 1) == 1
         self._replay = WithoutReplay(self._write, self._got_log_files) if is_single_pipe else None
         self.sinks = {source: self._sink(source) for source in sources if source.stream == "stdout"}
         sys.stdout.flush()
 
-    def _sink(self, source: Source) -> Sink:
+    def _sink(self, source: JobLogStream) -> Sink:
         write = (self._replay or self._write) if source.rank is None else WholeLines(self._write)
         start = b""
 
@@ -137,7 +139,7 @@ class RedirectedOutput:
                 return [difference]
         return faults
 
-    def _compare(self, record: AnyRecord, source: Source, copied: LogStream) -> str:
+    def _compare(self, record: AnyRecord, source: JobLogStream, copied: LogStream) -> str:
         """How the finished log differs from what was copied. A log that cannot be read again is assumed to be equal."""
         final = LogStream(
             self._client.connection, record["id"], lambda notice: None, stream=source.stream, rank=source.rank,

@@ -23,10 +23,10 @@ from p2p.cli import job_specs, state_folder, transfers
 from p2p.cli.client import Client
 from p2p.cli.ledger import memory_of
 from p2p.cli.run.earlier_runs import is_same_program
-from p2p.cli.run.job_changes import JobChanges, start_of
+from p2p.cli.run.job_changes import ProjectChanges, start_of
 from p2p.system.disk import write_atomically
 from p2p.system.errors import CliError
-from p2p.transfer.fetching.results import Choice, left_by
+from p2p.transfer.fetching.results import AttemptChoice, left_by
 from p2p.transfer.fetching.staging import Staging
 from p2p.transfer.tree import Entry, Tree
 
@@ -78,19 +78,19 @@ class SharedRows:
 
     def add(self, member: AnyRecord) -> None:
         """Appends the lines of a finished run, once. Raises CliError."""
-        if not self._named or not (left := left_by(member, self._top, Choice())):
+        if not self._named or not (left := left_by(member, self._top, AttemptChoice())):
             return
         paths = {posixpath.normpath(posixpath.join(start_of(member), path)) for path in self._named}
         try:
             with transfers.errors(), state_folder.exclusive(memory_of(self._top)):
-                changes = JobChanges(member, left, self._client.address())
+                changes = ProjectChanges(member, left, self._client.address())
                 for path in sorted(paths & changes.written.keys()):
                     if changes.written[path].entry.is_file:
                         self._collect(changes, path, f"{left.job} {left.attempt}")
         except OSError as error:
             raise CliError(f"cannot collect the lines of the runs: {error}") from None
 
-    def _collect(self, changes: JobChanges, path: str, attempt: str) -> None:
+    def _collect(self, changes: ProjectChanges, path: str, attempt: str) -> None:
         file = self._top / path
         memory = collected(self._top)
         attempts = memory.get(path, []) if file.exists() else []
@@ -114,7 +114,7 @@ class SharedRows:
         memory[path] = [*attempts, attempt][-MAX_REMEMBERED_RUNS:]
         write_atomically(memory_of(self._top) / _MEMORY, json.dumps(memory).encode())
 
-    def _new_lines(self, changes: JobChanges, path: str) -> bytes | None:
+    def _new_lines(self, changes: ProjectChanges, path: str) -> bytes | None:
         """None unless the run's version is the uploaded one with more lines of text."""
         old = changes.uploaded.get(path)
         new = changes.written[path]

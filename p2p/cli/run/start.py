@@ -68,7 +68,7 @@ def start(call: Call, options: Options, *, verbose: bool, p2pctl: str, prints_ou
         opening.decision(note)
     client = local_node.connect(call, CONNECTIONS)
     earlier = EarlierCopies(client, top)
-    followed = earlier_runs.Followed([path for part in (job, *others) for path in part.follows], job.follows)
+    followed = earlier_runs.FollowedFolders([path for part in (job, *others) for path in part.follows], job.follows)
     body, *bodies = (part.body(client, opening, p2pctl, earlier, followed) for part in (job, *others))
     if not options["stdin"] and portable.has_input(sys.stdin):
         say("the program does not get this command's standard input (--stdin passes it)")
@@ -107,7 +107,12 @@ class _Job:
             self.top = project.around_here() if given is None else working_folder.find(given).resolve()
 
     def body(
-        self, client: Client, opening: Opening, p2pctl: str, earlier: EarlierCopies, followed: earlier_runs.Followed
+        self,
+        client: Client,
+        opening: Opening,
+        p2pctl: str,
+        earlier: EarlierCopies,
+        followed: earlier_runs.FollowedFolders,
     ) -> JsonObject:
         """Fills in the defaults, and uploads the project."""
         flags, options, role = self.flags, self.options, {"component": self._component} if self._component else {}
@@ -213,7 +218,7 @@ class _Upload:
             opening.decision("uploading the project (--working-dir DIR, or none; .p2pignore leaves files out)")
         with working_folder.flag_in_errors():
             working = WorkingFolder(top, summarize=opening.detail, warn=opening.problem)
-        brought = ledger.Ledger(top)
+        brought = ledger.ProjectLedger(top)
         paths = LocalPaths(
             working,
             self._place,
@@ -276,7 +281,7 @@ class _Upload:
             flags[flag] = flags[flag] and list(map(paths.revised, flags[flag]))
         return command
 
-    def _request_ignored_files(self, paths: LocalPaths, command: list[str], brought: ledger.Ledger) -> None:
+    def _request_ignored_files(self, paths: LocalPaths, command: list[str], brought: ledger.ProjectLedger) -> None:
         """A search path such as ``PYTHONPATH=$PWD`` needs only the uploaded code."""
         flags = self._flags
         variables = [word for word in flags["env"] if word.partition("=")[0] not in _SEARCH_PATHS]

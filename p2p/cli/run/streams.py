@@ -25,7 +25,7 @@ _WANTED_INPUT = re.compile(r"\bBdbQuit\b|EOFError: EOF when reading a line")
 OnRecord = Callable[[AnyRecord], None]
 
 
-class Followed(NamedTuple):
+class FollowedJob(NamedTuple):
     record: AnyRecord
     closing_lines: list[str]  # to print last, where people look
     exit_code: int
@@ -55,17 +55,19 @@ def follow_job(
     on_record: OnRecord = lambda record: None,
     finish: Callable[[AnyRecord], AnyRecord] = lambda record: record,
     contact: follow.Contact | None = None,
-) -> Followed:
+) -> FollowedJob:
     """Returns when the job has finished, or at `until`. With `quiet`, its output is not printed. `p2pctl` is how
     suggested commands start. `finish` gets the record of the finished job while the output is checked, and returns the
     final one."""
     sinks = {} if quiet else sinks_of(record)
     redirected = RedirectedOutput(client, record, sinks, say, p2pctl) if sinks and is_redirected() else None
     exact = redirected.sinks if redirected else {}
-    output = follow.Output(client, record["id"], sinks | exact, say, follow.Part(), exact=exact, contact=contact)
+    output = follow.JobOutput(
+        client, record["id"], sinks | exact, say, follow.LogSelection(), exact=exact, contact=contact
+    )
     record = output.follow(strict=False, until=until, record=record, notice=_Steps(say, on_record))
     if not outcome.is_over(record):
-        return Followed(record, [], outcome.TOO_LATE)
+        return FollowedJob(record, [], outcome.TOO_LATE)
     sentence = outcome.sentence(outcome.without_listed_exit_code(record))
     for line in (sentence, *outcome.choices(record), *output.warnings.final_lines(record)):
         say(line)
@@ -77,7 +79,7 @@ def follow_job(
         warnings, errors = review.result()
         lines += warnings + errors
         code = code or (Failed.code if errors else 0)
-    return Followed(record, lines, code)
+    return FollowedJob(record, lines, code)
 
 
 def _input_hint(record: AnyRecord, p2pctl: str) -> list[str]:

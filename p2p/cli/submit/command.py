@@ -17,7 +17,7 @@ from coordination.http.connection import new_key
 from coordination.jobs.received import as_submitted
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import short_help, units
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.ids import dependency
@@ -486,7 +486,7 @@ def submit(
     within: Annotated[
         str | None, option("--within", "TIME", "Maximum time for --wait (5m, 1h30m) before exiting with 124.")
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Submit a job, a job array or a file of jobs, and print the ids.
 
     The job's kind (a template in config/jobs.yaml, chosen with --kind) can override the defaults shown here. As in
@@ -552,7 +552,7 @@ def submit(
         terminal.err("\n".join(named))
         named = []
     if not wait:
-        return Answer(response, named or ids)
+        return CommandResult(response, named or ids)
     return wait_for(call, client, ids, response, seconds, has_array=has_array)
 
 
@@ -730,7 +730,7 @@ def wait_for(
     within: float | None,
     *,
     has_array: bool,
-) -> Answer:
+) -> CommandResult:
     from p2p.cli.jobs.logs import show_to_the_end, until_over
 
     many = len(ids) > 1 or has_array or "count" in response

@@ -13,7 +13,7 @@ from typing import Any
 from coordination.jobs.values import components
 from coordination.jobs.values.indexes import parse
 from p2p.cli.output.terminal import say
-from p2p.cli.submit.job_keys import FREE, OF_COMPONENT, BadKey, Settings, key_of, normalized
+from p2p.cli.submit.job_keys import FREE, OF_COMPONENT, BadKey, JobSettings, key_of, normalized
 from p2p.cli.submit.submission import OF_WHOLE_JOB, with_component_names
 
 KEY = "components"
@@ -22,13 +22,13 @@ _MISTAKEN = {"port": "ports", "replicas": "count", "follows": "follow"}
 _EXAMPLE = "such as learner: {command: python learn.py}"
 
 
-def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> list[Settings]:
+def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> list[JobSettings]:
     """The components of job `number` of a file, as it is written. Raises BadKey with a path from the top of the job."""
     listed = written[KEY]
     if not isinstance(listed, dict) or not (names := [name for name in listed if not name.startswith(FREE)]):
         raise BadKey(KEY, f"must map names to jobs, {_EXAMPLE}")
     top = _read({key: value for key, value in written.items() if key != KEY}, beside, names)
-    found: list[Settings] = []
+    found: list[JobSettings] = []
     for name in names:
         settings = deepcopy(top)
         if found:
@@ -51,8 +51,8 @@ def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> li
     return found
 
 
-def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Settings:
-    settings = Settings()
+def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> JobSettings:
+    settings = JobSettings()
     try:
         settings.read(written, beside)
         fields = settings.fields = normalized(settings.fields)
@@ -67,7 +67,7 @@ def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Set
     return settings
 
 
-def _add_own_keys(settings: Settings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
+def _add_own_keys(settings: JobSettings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
     for key in written.keys() & _MISTAKEN:
         raise BadKey(key, f"did you mean `{_MISTAKEN[key]}`?")
     own = _read({key: value for key, value in written.items() if key not in OF_COMPONENT}, beside, names)
@@ -82,7 +82,7 @@ def _add_own_keys(settings: Settings, written: Mapping[str, Any], beside: Path, 
     settings.of_run |= own.of_run
 
 
-def _add_role(settings: Settings, name: str, written: Mapping[str, Any], *, of: str | None) -> None:
+def _add_role(settings: JobSettings, name: str, written: Mapping[str, Any], *, of: str | None) -> None:
     """Sets the fields `component` and `array`."""
     role = {key: written[key] for key in OF_COMPONENT if written.get(key) is not None}
     count = role.pop("count", None)
@@ -103,7 +103,7 @@ def _add_role(settings: Settings, name: str, written: Mapping[str, Any], *, of: 
         settings.fields["array"] = f"0-{min(copies, components.MAX_COPIES + 1) - 1}"
 
 
-def complete(parts: Sequence[Settings], beside: Path) -> None:
+def complete(parts: Sequence[JobSettings], beside: Path) -> None:
     """Names the components, and gives the file's folder to those that have a command but no place to run it."""
     homeless = []
     for settings, fields in zip(parts, with_component_names([component.fields for component in parts]), strict=True):

@@ -11,7 +11,7 @@ from typing import Any
 from coordination.job_warnings import first_of
 from coordination.jobs.values.image_paths import own_cwd
 from coordination.jobs.values.output_paths import contains
-from p2p.cli.ledger import FOLDER, Ledger
+from p2p.cli.ledger import FOLDER, ProjectLedger
 from p2p.transfer.sending.choose import OWN
 from p2p.transfer.sending.working_dir import WorkingDir
 
@@ -39,7 +39,7 @@ def _followed_by(job: Mapping[str, Any]) -> list[str]:
 def _brought_into(folder: Path) -> Iterator[str]:
     """The unchanged files of runs with components. The top of their project may be above the folder."""
     for top in (folder, *folder.parents):
-        ledger = Ledger(top)
+        ledger = ProjectLedger(top)
         for path, brought in ledger.files.items():
             is_candidate = brought.job in ledger.with_components and brought.size != FOLDER
             if is_candidate and (top / path).is_relative_to(folder) and ledger.is_unchanged(path):

@@ -49,7 +49,7 @@ class BadKey(Exception):
 
 
 @dataclass(slots=True)
-class Settings:
+class JobSettings:
     """One job: its `fields`, its `modifiers`, and the key or flag that set each field whose name differs."""
 
     fields: Body = field(default_factory=dict)

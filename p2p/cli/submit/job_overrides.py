@@ -8,7 +8,7 @@ from typing import Any
 
 from p2p.cli.submit import submission, working_folder
 from p2p.cli.submit.flag_fields import field_of
-from p2p.cli.submit.job_keys import MODIFIERS, BadKey, Body, Settings, key_of, normalized
+from p2p.cli.submit.job_keys import MODIFIERS, BadKey, Body, JobSettings, key_of, normalized
 from p2p.system.errors import Usage
 
 
@@ -36,7 +36,7 @@ class Overrides:
                 sentence = f"{self._spelled[name]}: cannot apply to all {len(jobs):,} jobs of the file"
                 raise Usage(sentence, "set it for each job in the file")
 
-    def apply(self, job: Settings) -> None:
+    def apply(self, job: JobSettings) -> None:
         """Raises BadKey and Usage."""
         if not self._changes and not self._modifiers:
             return

@@ -27,7 +27,7 @@ from coordination.jobs.values.components import MAX_COMPONENTS
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import components, file_or_flag, job_keys, steps
-from p2p.cli.submit.job_keys import FREE, BadKey, Settings, arguments_of
+from p2p.cli.submit.job_keys import FREE, BadKey, JobSettings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
 from p2p.cli.submit.submission import folder_of, is_other_component, post_jobs, report_reuse
 from p2p.system.errors import CliError, Failed, Usage
@@ -319,10 +319,10 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
     """The jobs with the fields of ``POST /jobs``, after the overrides. Raises Unreadable and Usage."""
     if overrides is not None:
         overrides.check_shared_by([job.body for job in jobs])
-    settings: list[Settings] = []
+    settings: list[JobSettings] = []
     found: list[FileJob] = []
     parts: list[FileJob] = []
-    whole: list[Settings] = []  # without the components after the first
+    whole: list[JobSettings] = []  # without the components after the first
     has_components = any(components.KEY in job.body for job in jobs)
     for number, job in enumerate(jobs):
         if has_components:
@@ -347,9 +347,11 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
     return found
 
 
-def settings_of(job: FileJob, number: int, of: int, beside: Path, overrides: Overrides | None = None) -> list[Settings]:
+def settings_of(
+    job: FileJob, number: int, of: int, beside: Path, overrides: Overrides | None = None
+) -> list[JobSettings]:
     """The settings of job `number` out of `of`, or those of each of its components. Raises Unreadable and Usage."""
-    found = [top := Settings()]
+    found = [top := JobSettings()]
     try:
         if components.KEY in job.body:
             found = components.settings_of(job.body, beside, number)
@@ -363,7 +365,7 @@ def settings_of(job: FileJob, number: int, of: int, beside: Path, overrides: Ove
     return found
 
 
-def as_component(job: FileJob, settings: Settings) -> FileJob:
+def as_component(job: FileJob, settings: JobSettings) -> FileJob:
     """One component of the job, whose errors have the line of its own key, or else of the one that it inherits."""
     name = settings.fields["component"]["name"]
 

@@ -11,14 +11,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from coordination.jobs.values.environment_files import Format
+from coordination.jobs.values.environment_files import EnvironmentFormat
 from coordination.jobs.values.project_tools import folders_up, tool_of
 from p2p.cli.client import Client
 from p2p.cli.submit.local_files import LocalFiles
 from p2p.system.errors import CliError
 from p2p.system.packages import doubts, fingerprints, pip_config, requirement_files, uv_config
 from p2p.system.packages.pip_config import FILE_VARIABLE, SOURCES
-from p2p.system.packages.requirement_files import Line
+from p2p.system.packages.requirement_files import RequirementLine
 from p2p.transfer.sending.working_dir import WorkingDir
 
 MOST_NAMED = 3  # lines of a file
@@ -49,9 +49,9 @@ class PackageNotices:
             kind = tool_of(self._sent, file) if file else None
         except ValueError:
             return  # the cluster rejects it
-        if kind in (Format.REQUIREMENTS, Format.SETUPTOOLS):
+        if kind in (EnvironmentFormat.REQUIREMENTS, EnvironmentFormat.SETUPTOOLS):
             yield from self._of_requirements(file)
-        elif kind is Format.PROJECT or "uv" in (self._job.get("command") or ())[:1]:
+        elif kind is EnvironmentFormat.PROJECT or "uv" in (self._job.get("command") or ())[:1]:
             yield from self._of_uv_project(file)
 
     def _of_requirements(self, file: str) -> Iterator[str]:
@@ -79,7 +79,7 @@ class PackageNotices:
             yield from self._of_uv_settings(folder, used)
         yield from self._of_python(file)
 
-    def _doubt(self, line: Line, folder: str, has_index: bool) -> str | None:
+    def _doubt(self, line: RequirementLine, folder: str, has_index: bool) -> str | None:
         path = line.path
         if path is None or ";" in line.value:
             return doubts.about(line, [*self._own, *self._secrets], has_index=has_index)

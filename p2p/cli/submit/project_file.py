@@ -18,7 +18,7 @@ from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
 from p2p.system.errors import Usage
 
 if TYPE_CHECKING:
-    from p2p.cli.submit.job_keys import Settings
+    from p2p.cli.submit.job_keys import JobSettings
     from p2p.cli.submit.jobs_file import FileJob
 
 NAME = "p2p.yaml"
@@ -124,7 +124,7 @@ def _read(path: Path, note: Callable[[str], None]) -> dict[str, Any]:
     return first | {"others": others}
 
 
-def _of_job(job: FileJob, settings: Settings, path: Path) -> dict[str, Any]:
+def _of_job(job: FileJob, settings: JobSettings, path: Path) -> dict[str, Any]:
     from p2p.cli.submit import job_keys, jobs_file
 
     try:

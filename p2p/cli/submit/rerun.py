@@ -16,7 +16,7 @@ from coordination.jobs.received import as_record, as_submitted
 from coordination.jobs.values import choices, images
 from coordination.jobs.values.file_names import CALLS, temporary_name
 from p2p.cli import job_specs
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, with_options
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, with_options
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.job_numbers import array_number_of
@@ -44,7 +44,7 @@ class _Command(typer.core.TyperCommand):
 
 @command(app, "rerun", cls=_Command)
 @with_options(parameter for parameter in submitting.parameters() if parameter.name != "file")
-def rerun(call: Call, id: Id, **options: Any) -> Answer:
+def rerun(call: Call, id: Id, **options: Any) -> CommandResult:
     """Submit a job again with the same code and input versions, and print the new id. Options change the new job.
 
     An option that is not given keeps its value from the earlier job, so the defaults shown here do not apply.
@@ -82,7 +82,7 @@ def rerun(call: Call, id: Id, **options: Any) -> Answer:
         ids = [f"{ids[0]}.{body.get('array', 1)}"]
         response = as_submitted({"id": ids[0], "created": response["created"]})
     if not options["wait"]:
-        return Answer(response, ids)
+        return CommandResult(response, ids)
     return submitting.wait_for(call, client, ids, response, seconds, has_array="count" in response)
 
 

@@ -22,7 +22,7 @@ from p2p.cli.submit import local_files
 from p2p.system.errors import Usage
 from p2p.system.portable import with_slashes
 from p2p.transfer.sending import earlier_outputs
-from p2p.transfer.sending.not_sent import NotSent
+from p2p.transfer.sending.not_sent import UnsentFiles
 from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import BadTree
 
@@ -98,7 +98,7 @@ class WorkingFolder(WorkingDir):
             raise Usage(str(error)) from None
 
     @property
-    def not_sent(self) -> NotSent:
+    def not_sent(self) -> UnsentFiles:
         return self._not_sent
 
     def check_environment(self, name: str) -> None:

@@ -8,11 +8,11 @@ from dataclasses import asdict
 from pathlib import Path
 
 from coordination.wording import size_of
-from p2p.cli.call import Answer, Call, print_answer, print_error
+from p2p.cli.call import Call, CommandResult, print_answer, print_error
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.cli.sync_models import models
-from p2p.cli.sync_models.models import Model, Share
+from p2p.cli.sync_models.models import Model, NodeModels
 from p2p.system.errors import CliError
 
 NONE = "there are no models: p2pctl files put FOLDER models/NAME --kind model --tag promoted"
@@ -61,7 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
 
 
-def _carry_out(call: Call, asked: argparse.Namespace) -> Answer:
+def _carry_out(call: Call, asked: argparse.Namespace) -> CommandResult:
     client = call.client()
     if asked.list:
         return _listed([version for versions in models.versions_of(client, asked.names) for version in versions])
@@ -73,11 +73,11 @@ def _carry_out(call: Call, asked: argparse.Namespace) -> Answer:
     nodes = models.nodes_of(client, [node for node in asked.nodes.split(",") if node])
     chosen = models.promoted(client, asked.names)
     if not chosen:
-        return Answer({"models": [], "nodes": {}}, [NONE])
+        return CommandResult({"models": [], "nodes": {}}, [NONE])
     if asked.verify:
         copies = sum(node in nodes for model in chosen for node in model.nodes)
         if asked.dry_run:
-            return Answer({"copies": copies}, [f"{copies} copies of {len(chosen)} models would be read"])
+            return CommandResult({"copies": copies}, [f"{copies} copies of {len(chosen)} models would be read"])
         with terminal.progress("reading", copies) as bar:
             shares = models.verify(client, chosen, nodes, bar)
     else:
@@ -89,7 +89,7 @@ def _carry_out(call: Call, asked: argparse.Namespace) -> Answer:
     return _shared(chosen, shares)
 
 
-def _shared(chosen: Sequence[Model], shares: dict[str, Share]) -> Answer:
+def _shared(chosen: Sequence[Model], shares: dict[str, NodeModels]) -> CommandResult:
     """A table of each node's models, and a line for each missing model."""
     rows = [
         (
@@ -107,13 +107,15 @@ def _shared(chosen: Sequence[Model], shares: dict[str, Share]) -> Answer:
         "models": [model.label for model in chosen],
         "nodes": {node: asdict(share) for node, share in shares.items()},
     }
-    return Answer(data, [named, Table(("NODE", "STATE", "HAS", "TOOK", "SECONDS"), rows), *lacking], int(bool(lacking)))
+    return CommandResult(
+        data, [named, Table(("NODE", "STATE", "HAS", "TOOK", "SECONDS"), rows), *lacking], int(bool(lacking))
+    )
 
 
-def _listed(found: Sequence[Model]) -> Answer:
+def _listed(found: Sequence[Model]) -> CommandResult:
     data = [{**version._asdict(), "nodes": sorted(version.nodes)} for version in found]
     if not found:
-        return Answer(data, [NONE])
+        return CommandResult(data, [NONE])
     rows = [
         (
             version.label,
@@ -123,11 +125,11 @@ def _listed(found: Sequence[Model]) -> Answer:
         )
         for version in found
     ]
-    return Answer(data, [Table(("MODEL", "SIZE", "TAGS", "ON"), rows, wide=("MODEL", "ON"))])
+    return CommandResult(data, [Table(("MODEL", "SIZE", "TAGS", "ON"), rows, wide=("MODEL", "ON"))])
 
 
-def _pruned(old: Sequence[Model], *, dry: bool) -> Answer:
+def _pruned(old: Sequence[Model], *, dry: bool) -> CommandResult:
     size = size_of(sum({version.root: version.size for version in old}.values()))
     end = f"{len(old)} old versions, {size}, {'would be' if dry else 'are'} dropped; nodes free the space in time"
     lines = [f"{version.label}  {size_of(version.size)}" for version in old]
-    return Answer([version.label for version in old], [*lines, end] if old else ["there are no old versions"])
+    return CommandResult([version.label for version in old], [*lines, end] if old else ["there are no old versions"])

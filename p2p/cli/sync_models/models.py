@@ -45,7 +45,7 @@ class Model(NamedTuple):
 
 
 @dataclass
-class Share:
+class NodeModels:
     """A node's models, the bytes that it downloaded (`took`), and why each missing model is missing (`lacks`)."""
 
     state: str
@@ -111,9 +111,9 @@ def _again(client: Client, model: Model) -> Model:
 
 def distribute(
     client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar, *, dry: bool
-) -> dict[str, Share]:
+) -> dict[str, NodeModels]:
     """Make every node download every model, and return each node's result. With `dry`, send no requests."""
-    shares, done = {node: Share(state) for node, state in nodes.items()}, 0
+    shares, done = {node: NodeModels(state) for node, state in nodes.items()}, 0
     for model in models:
         for node, why in _spread(client, model, shares, bar, dry=dry):
             if why:
@@ -126,7 +126,7 @@ def distribute(
 
 
 def _spread(
-    client: Client, model: Model, shares: dict[str, Share], bar: Bar, *, dry: bool
+    client: Client, model: Model, shares: dict[str, NodeModels], bar: Bar, *, dry: bool
 ) -> Iterator[tuple[str, str]]:
     """Each node, and why it lacks the model, if it does."""
     having, left = set(model.nodes), []
@@ -154,7 +154,7 @@ def _spread(
                 yield node, why
 
 
-def _take(client: Client, model: Model, node: str, share: Share, bar: Bar) -> str:
+def _take(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
     """Make a node download a model. Return the error, or ""."""
     began, all_of_it = time.monotonic(), 0
 
@@ -179,9 +179,9 @@ def _until(client: Client, path: str, is_done: Callable[[JsonObject], bool]) -> 
     return ask_until(lambda: client.post(path, {}), is_done, patience=PATIENCE_SECONDS)
 
 
-def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar) -> dict[str, Share]:
-    """Make every node check its copies and download corrupt data again. `Share.took` counts those bytes."""
-    shares, done = {node: Share(state) for node, state in nodes.items()}, 0
+def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar) -> dict[str, NodeModels]:
+    """Make every node check its copies and download corrupt data again. `NodeModels.took` counts those bytes."""
+    shares, done = {node: NodeModels(state) for node, state in nodes.items()}, 0
 
     def read(node: str) -> None:
         nonlocal done
@@ -204,7 +204,7 @@ def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: 
     return shares
 
 
-def _read(client: Client, model: Model, node: str, share: Share, bar: Bar) -> str:
+def _read(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
     """Make a node check and repair its copy. Return the error, or ""."""
     try:
         path = f"/trees/{model.root}/verify?node={quote(node, safe='')}"

@@ -22,7 +22,7 @@ from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import CONNECT_SECONDS, Fetcher
-from p2p.cli.top.view import View
+from p2p.cli.top.view import TopView
 from p2p.system import portable
 from p2p.system.errors import CliError
 
@@ -58,8 +58,8 @@ def once(fetcher: Fetcher, console: Console) -> int:
     """Print one snapshot. Raises CliError."""
     with terminal.busy(f"asking {fetcher.state.address}"):
         state = fetcher.once()
-    style = draw.ASCII if console.options.ascii_only else draw.Style()
-    for line in draw.page(View(), state, console.width, style):
+    style = draw.ASCII if console.options.ascii_only else draw.BarStyle()
+    for line in draw.page(TopView(), state, console.width, style):
         console.print(line, no_wrap=True, crop=True, end="\n")
     return 0
 

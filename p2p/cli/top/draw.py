@@ -19,9 +19,9 @@ from coordination.wording import count, few, span
 from p2p.cli.output.arrays import CELLS, MARKS, Members
 from p2p.cli.output.terminal import is_terminal
 from p2p.cli.owner_options import names_others
-from p2p.cli.top.fetch import WHICH, State
+from p2p.cli.top.fetch import WHICH, TopState
 from p2p.cli.top.picture import UNHEARD, JobRow, NodeRow, Picture
-from p2p.cli.top.view import JOBS, NODES, View
+from p2p.cli.top.view import JOBS, NODES, TopView
 
 BLOCKS, SPARKS = " ▏▎▍▌▋▊▉█", "▁▂▃▄▅▆▇█"
 PLAIN_BLOCKS, PLAIN_SPARKS = " #", ".:-=+*#@"
@@ -51,7 +51,7 @@ HELP = (
 )
 
 
-class Style(NamedTuple):
+class BarStyle(NamedTuple):
     """The characters for bars and graphs."""
 
     blocks: str = BLOCKS
@@ -59,10 +59,10 @@ class Style(NamedTuple):
     dot: str = "·"
 
 
-ASCII = Style(PLAIN_BLOCKS, PLAIN_SPARKS, ".")
+ASCII = BarStyle(PLAIN_BLOCKS, PLAIN_SPARKS, ".")
 
 
-class Column(NamedTuple):
+class TopColumn(NamedTuple):
     title: str
     width: int
     rank: int
@@ -72,7 +72,7 @@ class Column(NamedTuple):
     names: bool = False  # shortened so that no two rows read the same
 
 
-def bar(share: float | None, width: int, style: Style, text: str = "", *, harmless: bool = False) -> Text:
+def bar(share: float | None, width: int, style: BarStyle, text: str = "", *, harmless: bool = False) -> Text:
     """A bar such as ``███▌···· 44%``; a dash if the share is unknown. It is red when nearly full, unless `harmless`."""
     if share is None:
         return Text("-".rjust(width), QUIET)
@@ -88,7 +88,7 @@ def bar(share: float | None, width: int, style: Style, text: str = "", *, harmle
     return Text.assemble((shown, colour), (style.dot * (room - len(shown)), QUIET), text.rjust(width - room))
 
 
-def spark(values: Sequence[int], width: int, style: Style) -> Text:
+def spark(values: Sequence[int], width: int, style: BarStyle) -> Text:
     """A small graph of the newest values."""
     newest = list(values)[-width:]
     most = max(newest, default=0)
@@ -137,41 +137,41 @@ def _gpus(row: NodeRow) -> Text:
     return Text.assemble((f"{sick} sick ", BAD), text) if sick else Text(text)
 
 
-def node_columns(style: Style, *, gpus: bool = True) -> list[Column]:
+def node_columns(style: BarStyle, *, gpus: bool = True) -> list[TopColumn]:
     """The columns from left to right. Those about GPUs are there only if the cluster has any."""
     columns = [
-        Column("NODE", 12, 1, lambda r, w: Text(r.node, "bold" if r.role == "leader" else ""), flex=28, names=True),
-        Column("ROLE", 8, 8, lambda r, w: Text(r.role, "bold" if r.role == "leader" else QUIET)),
-        Column("STATE", 8, 2, lambda r, w: _state(r.state, r.mark, r.last_seen)),
-        Column("JOBS", 4, 3, lambda r, w: Text(str(r.jobs) if r.state == "alive" else "-"), right=True),
-        Column("CPU", 10, 4, lambda r, w: bar(_cpu(r), w, style, harmless=True), flex=18),
-        Column("MEMORY", 11, 9, lambda r, w: bar(_memory(r), w, style), flex=16),
-        Column("GPUS", 11, 5, lambda r, w: _gpus(r), flex=18),
-        Column("BUSY", 10, 6, lambda r, w: bar(_share(r.gpu_utilization(), 100), w, style, harmless=True), flex=18),
-        Column("GPU MEMORY", 11, 7, lambda r, w: bar(_share(r.gpu_used_mb(), r.gpu_memory_mb), w, style), flex=18),
-        Column("!", 2, 10, lambda r, w: Text(str(r.alerts), BAD) if r.alerts else Text("")),
-        Column("HEARD", 6, 11, lambda r, w: Text(_short(r.last_seen), QUIET), right=True),
-        Column("VERSION", 8, 12, lambda r, w: Text(r.version, QUIET)),
+        TopColumn("NODE", 12, 1, lambda r, w: Text(r.node, "bold" if r.role == "leader" else ""), flex=28, names=True),
+        TopColumn("ROLE", 8, 8, lambda r, w: Text(r.role, "bold" if r.role == "leader" else QUIET)),
+        TopColumn("STATE", 8, 2, lambda r, w: _state(r.state, r.mark, r.last_seen)),
+        TopColumn("JOBS", 4, 3, lambda r, w: Text(str(r.jobs) if r.state == "alive" else "-"), right=True),
+        TopColumn("CPU", 10, 4, lambda r, w: bar(_cpu(r), w, style, harmless=True), flex=18),
+        TopColumn("MEMORY", 11, 9, lambda r, w: bar(_memory(r), w, style), flex=16),
+        TopColumn("GPUS", 11, 5, lambda r, w: _gpus(r), flex=18),
+        TopColumn("BUSY", 10, 6, lambda r, w: bar(_share(r.gpu_utilization(), 100), w, style, harmless=True), flex=18),
+        TopColumn("GPU MEMORY", 11, 7, lambda r, w: bar(_share(r.gpu_used_mb(), r.gpu_memory_mb), w, style), flex=18),
+        TopColumn("!", 2, 10, lambda r, w: Text(str(r.alerts), BAD) if r.alerts else Text("")),
+        TopColumn("HEARD", 6, 11, lambda r, w: Text(_short(r.last_seen), QUIET), right=True),
+        TopColumn("VERSION", 8, 12, lambda r, w: Text(r.version, QUIET)),
     ]  # fmt: skip
     return columns if gpus else [column for column in columns if column.title not in OF_GPUS]
 
 
-def job_columns(style: Style, jobs: Sequence[JobRow] = ()) -> list[Column]:
+def job_columns(style: BarStyle, jobs: Sequence[JobRow] = ()) -> list[TopColumn]:
     """The column USER appears if some of `jobs` belong to other users."""
-    user = Column("USER", 8, 6, lambda r, w: Text(r.user or "-"), flex=16, names=True)
-    job = Column("JOB", 21, 6, lambda r, w: Text(r.id, QUIET), flex=26, names=True)
+    user = TopColumn("USER", 8, 6, lambda r, w: Text(r.user or "-"), flex=16, names=True)
+    job = TopColumn("JOB", 21, 6, lambda r, w: Text(r.id, QUIET), flex=26, names=True)
     if jobs and all(row.short_id for row in jobs) and is_terminal(sys.stdout):
-        job = Column("JOB", max(3, *(len(row.short_id) for row in jobs)), 2, lambda r, w: Text(r.short_id, QUIET))
+        job = TopColumn("JOB", max(3, *(len(row.short_id) for row in jobs)), 2, lambda r, w: Text(r.short_id, QUIET))
     return [
         job,
-        Column("NAME", 22, 1, lambda r, w: Text(r.name), flex=48, names=True),
+        TopColumn("NAME", 22, 1, lambda r, w: Text(r.name), flex=48, names=True),
         *([user] if names_others(row.user for row in jobs) else []),
-        Column("KIND", 10, 8, lambda r, w: Text(r.kind, QUIET)),
-        Column("STATE", 8, 2, lambda r, w: _job_state(r)),
-        Column("NODE", 10, 4, lambda r, w: Text(r.node or "-"), flex=24, names=True),
-        Column("TRY", 4, 7, lambda r, w: Text(_attempt(r, w)), right=True),
-        Column("FOR", 6, 3, lambda r, w: Text(_short(r.seconds)), right=True),
-        Column("PROGRESS", 24, 5, lambda r, w: _progress(r, w, style), flex=60),
+        TopColumn("KIND", 10, 8, lambda r, w: Text(r.kind, QUIET)),
+        TopColumn("STATE", 8, 2, lambda r, w: _job_state(r)),
+        TopColumn("NODE", 10, 4, lambda r, w: Text(r.node or "-"), flex=24, names=True),
+        TopColumn("TRY", 4, 7, lambda r, w: Text(_attempt(r, w)), right=True),
+        TopColumn("FOR", 6, 3, lambda r, w: Text(_short(r.seconds)), right=True),
+        TopColumn("PROGRESS", 24, 5, lambda r, w: _progress(r, w, style), flex=60),
     ]
 
 
@@ -185,7 +185,7 @@ def _attempt(row: JobRow, width: int) -> str:
     return "" if row.members is not None else both if len(both) <= width else str(row.attempt)
 
 
-def _progress(row: JobRow, width: int, style: Style) -> Text:
+def _progress(row: JobRow, width: int, style: BarStyle) -> Text:
     why = row.why or (row.warning and f"warning: {row.warning}")
     colour = DOUBTFUL if row.state in ("pending", "waiting") or not row.why else BAD
     if row.members is not None:
@@ -224,9 +224,9 @@ def _short(seconds: float | None) -> str:
     return f"{whole // 86_400}d"
 
 
-def fitting(columns: Sequence[Column], width: int) -> list[tuple[Column, int]]:
+def fitting(columns: Sequence[TopColumn], width: int) -> list[tuple[TopColumn, int]]:
     """The columns that fit, and the width of each."""
-    kept: list[Column] = []
+    kept: list[TopColumn] = []
     for column in sorted(columns, key=lambda column: column.rank):
         if sum(c.width + 1 for c in kept) + column.width > width:
             break
@@ -252,7 +252,7 @@ def _fit(text: Text, width: int, *, right: bool = False) -> Text:
     return text
 
 
-def table(columns: Sequence[Column], rows: Sequence[Any], width: int, chosen: int | None) -> list[Text]:
+def table(columns: Sequence[TopColumn], rows: Sequence[Any], width: int, chosen: int | None) -> list[Text]:
     """The headings and the rows; the row number `chosen` is highlighted."""
     kept = fitting([_as_wide_as_needed(column, rows) for column in columns], width)
     lines = [_line([_fit(Text(column.title, HEAD), size, right=column.right) for column, size in kept], width)]
@@ -265,7 +265,7 @@ def table(columns: Sequence[Column], rows: Sequence[Any], width: int, chosen: in
     return lines
 
 
-def _as_wide_as_needed(column: Column, rows: Sequence[Any]) -> Column:
+def _as_wide_as_needed(column: TopColumn, rows: Sequence[Any]) -> TopColumn:
     """Shrink a name column to its longest value, which leaves more space for the other columns."""
     if not column.names:
         return column
@@ -273,7 +273,7 @@ def _as_wide_as_needed(column: Column, rows: Sequence[Any]) -> Column:
     return column._replace(flex=max(column.width, min(column.flex, longest)))
 
 
-def _cells(column: Column, size: int, rows: Sequence[Any]) -> list[Text]:
+def _cells(column: TopColumn, size: int, rows: Sequence[Any]) -> list[Text]:
     """The cells of a column, each exactly `size` wide."""
     cells = [column.cell(row, size) for row in rows]
     if column.names and any(cell.cell_len > size for cell in cells):
@@ -298,10 +298,12 @@ def _line(cells: Sequence[Text], width: int) -> Text:
 # -- the screen --------------------------------------------------------------------------------------------------------
 
 
-def frame(view: View, state: State, width: int, height: int, *, now: float, style: Style | None = None) -> list[Text]:
+def frame(
+    view: TopView, state: TopState, width: int, height: int, *, now: float, style: BarStyle | None = None
+) -> list[Text]:
     """Exactly `height` lines, each exactly `width` wide. `now` is monotonic seconds. Also sets how many rows a page of
     the view has."""
-    style = style or Style()
+    style = style or BarStyle()
     top = header(view, state, width, now, style, max(min(height // 10, MOST_TROUBLES), 1))
     bottom = [_bottom(view, state, width)]
     room = max(height - len(top) - len(bottom), 0)
@@ -332,7 +334,9 @@ def _in_ascii(line: Text) -> Text:
     return line
 
 
-def header(view: View, state: State, width: int, now: float, style: Style, most: int = MOST_TROUBLES) -> list[Text]:
+def header(
+    view: TopView, state: TopState, width: int, now: float, style: BarStyle, most: int = MOST_TROUBLES
+) -> list[Text]:
     """The leader, the queue, and the problems on at most `most` lines, the worst first."""
     lines = [_title(view, state, width, now)]
     if state.picture is None:
@@ -351,7 +355,7 @@ def header(view: View, state: State, width: int, now: float, style: Style, most:
     return [_fit(line, width) for line in lines]
 
 
-def _title(view: View, state: State, width: int, now: float) -> Text:
+def _title(view: TopView, state: TopState, width: int, now: float) -> Text:
     found = state.picture
     left = " p2pctl"
     if found is not None:
@@ -390,7 +394,7 @@ def _queue(found: Picture) -> Text:
     return line
 
 
-def _activity(found: Picture, width: int, style: Style) -> Text:
+def _activity(found: Picture, width: int, style: BarStyle) -> Text:
     line = Text.assemble((" ends  ", HEAD))
     room = max(min(60, width - 52), 10)
     line.append_text(spark(found.ends, room, style))
@@ -409,7 +413,7 @@ def _activity(found: Picture, width: int, style: Style) -> Text:
     return line
 
 
-def troubles(found: Picture, state: State) -> list[tuple[str, str]]:
+def troubles(found: Picture, state: TopState) -> list[tuple[str, str]]:
     """(message, style) for each problem, the worst first. The header lists them because their rows may be off
     screen."""
     wrong: list[tuple[str, str]] = []
@@ -458,7 +462,7 @@ def _alerts(found: Picture) -> list[tuple[str, str]]:
     return [(f"{where}{first.name}: {first.message}{more}", BAD if first.severity == "critical" else DOUBTFUL)]
 
 
-def _panes(view: View, found: Picture, room: int, width: int, style: Style) -> list[Text]:
+def _panes(view: TopView, found: Picture, room: int, width: int, style: BarStyle) -> list[Text]:
     """Both panes if a few rows of each fit, otherwise the pane that has the focus."""
     nodes, jobs = view.nodes(found), view.jobs(found)
     node_room, job_room = _shares(len(nodes), len(jobs), room, view.focus)
@@ -498,10 +502,10 @@ def _shares(nodes: int, jobs: int, room: int, focus: str) -> tuple[int, int]:
 
 
 def _pane(
-    view: View,
+    view: TopView,
     pane: str,
     title: str,
-    columns: Sequence[Column],
+    columns: Sequence[TopColumn],
     rows: Sequence[Any],
     room: int,
     width: int,
@@ -518,14 +522,14 @@ def _pane(
     return [line, *table(columns, rows[first : first + shown], width, marked)][:room]
 
 
-def visible_nodes(view: View, found: Picture, height: int) -> list[str]:
+def visible_nodes(view: TopView, found: Picture, height: int) -> list[str]:
     """The nodes that are on the screen, approximately. Their current usage is fetched."""
     ids = view.ids(NODES, found)
     first = max(0, min(view.row(NODES, found) - height // 2, len(ids) - height))
     return ids[first : first + height]
 
 
-def _detail(view: View, state: State, room: int, width: int) -> list[Text]:
+def _detail(view: TopView, state: TopState, room: int, width: int) -> list[Text]:
     assert view.looking is not None
     kind, id = view.looking
     detail = state.detail
@@ -536,7 +540,7 @@ def _detail(view: View, state: State, room: int, width: int) -> list[Text]:
     return [title, *(Text(line) for line in lines[view.scrolled : view.scrolled + room - 1])]
 
 
-def _bottom(view: View, state: State, width: int) -> Text:
+def _bottom(view: TopView, state: TopState, width: int) -> Text:
     if view.confirming:
         rows = state.picture.jobs if state.picture is not None else ()
         sizes = [row.members.size for row in rows if row.id == view.confirming and row.members is not None]
@@ -549,9 +553,9 @@ def _bottom(view: View, state: State, width: int) -> Text:
     return _fit(Text(f" {KEYS}", QUIET), width)
 
 
-def page(view: View, state: State, width: int, style: Style | None = None) -> list[Text]:
+def page(view: TopView, state: TopState, width: int, style: BarStyle | None = None) -> list[Text]:
     """The whole picture as lines, as many as it needs, for a pipe."""
-    style = style or Style()
+    style = style or BarStyle()
     found = state.picture
     if found is None:
         return []

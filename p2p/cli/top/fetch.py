@@ -17,7 +17,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from coordination.http.endpoint import NETWORK_ERRORS
-from coordination.http.pool import Pool
+from coordination.http.pool import ConnectionPool
 from coordination.http.target import Target
 from coordination.jobs.received import AnyRecord, as_record, get_record
 from p2p.cli.call import JsonObject, usage_errors
@@ -30,7 +30,7 @@ from p2p.cli.output.terminal import Table
 from p2p.cli.parallel import at_once
 from p2p.cli.top import picture
 from p2p.cli.top.picture import Picture, Sample
-from p2p.system.errors import CliError, Failed, Unknown, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable, Unknown
 
 CONNECT_SECONDS = 1.5
 ANSWER_SECONDS = 3.0
@@ -63,7 +63,7 @@ class Detail:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class State:
+class TopState:
     """The newest data. `trouble` is why the last refresh failed; empty if it did not."""
 
     picture: Picture | None = None
@@ -88,9 +88,9 @@ class Fetcher:
         self.changed: Callable[[], None] = lambda: None
         given = Client(self._target).connection.nodes
         self._addresses, self._scheme = [node.url for node in given], given[0].scheme
-        self._pool = Pool()
+        self._pool = ConnectionPool()
         self._lock = threading.Lock()
-        self._state = State(address=self._addresses[0])
+        self._state = TopState(address=self._addresses[0])
         self._wake, self._wake_samples = threading.Event(), threading.Event()
         self._stopped = False
         self._to_cancel: list[str] = []
@@ -103,7 +103,7 @@ class Fetcher:
         self.looked_at: tuple[str, str] | None = None
 
     @property
-    def state(self) -> State:
+    def state(self) -> TopState:
         with self._lock:
             return self._state
 
@@ -137,12 +137,12 @@ class Fetcher:
         with self._lock:
             self._state = replace(self._state, message="")
 
-    def once(self) -> State:
+    def once(self) -> TopState:
         """Fetch one snapshot with usage samples. Raises Unreachable or Failed if no node responds."""
         self.refresh()
         if self.state.picture is None:
             hint = OTHER_CONTEXT if self._target.context else "set --url or P2P_URL to a node that runs"
-            raise Unreachable(self.state.trouble or "no node responds", hint)
+            raise TargetUnreachable(self.state.trouble or "no node responds", hint)
         found = self.state.picture
         self.visible = tuple(row.node for row in found.nodes[:MAX_SAMPLED])
         self.sample()

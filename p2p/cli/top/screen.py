@@ -22,7 +22,7 @@ from rich.text import Text
 
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import Fetcher
-from p2p.cli.top.view import Action, View
+from p2p.cli.top.view import Action, TopView
 
 TICK_SECONDS = 1.0  # maximum time between redraws, for ages and the clock
 ESCAPE_SECONDS = 0.05  # a byte that comes later after an escape is a separate key
@@ -36,7 +36,7 @@ _SEQUENCES = {
 }  # fmt: skip
 
 
-class Ended(SystemExit):
+class TerminatedBySignal(SystemExit):
     """A signal terminated the program."""
 
 
@@ -77,13 +77,13 @@ class Screen:
     """One run of `top` on a terminal."""
 
     def __init__(self, fetcher: Fetcher, console: Console) -> None:
-        self._fetcher, self._console, self._view = fetcher, console, View()
+        self._fetcher, self._console, self._view = fetcher, console, TopView()
         self._in = sys.stdin.fileno()
         self._read_end, self._write_end = os.pipe()
         for end in (self._read_end, self._write_end):
             os.set_blocking(end, False)
         self._modes: list[Any] = termios.tcgetattr(self._in)
-        self._style = draw.ASCII if console.options.ascii_only else draw.Style()
+        self._style = draw.ASCII if console.options.ascii_only else draw.BarStyle()
         self._typed = b""
         self._stop_asked = False
         self._seen: object = None
@@ -140,7 +140,7 @@ class Screen:
                 signal.signal(number, handler)
 
     def _on_end(self, number: int, frame: FrameType | None) -> None:
-        raise Ended(128 + number)
+        raise TerminatedBySignal(128 + number)
 
     def _on_resize(self, number: int, frame: FrameType | None) -> None:
         self.changed()
@@ -190,7 +190,7 @@ class Screen:
             return []
         typed = os.read(self._in, MAX_KEYS)
         if not typed:
-            raise Ended(0)  # the terminal is gone
+            raise TerminatedBySignal(0)  # the terminal is gone
         pressed, rest = keys(self._typed + typed)
         if rest and not select.select([self._in], [], [], ESCAPE_SECONDS)[0]:
             pressed, rest = [*pressed, "esc"], b""

@@ -53,7 +53,7 @@ JOB_ORDERS: dict[str, Callable[[JobRow], Any] | None] = {
 
 
 @dataclass(slots=True)
-class View:
+class TopView:
     focus: str = NODES
     chosen: dict[str, str] = field(default_factory=dict)  # pane -> id
     at: dict[str, int] = field(default_factory=lambda: {NODES: 0, JOBS: 0})  # where that row was

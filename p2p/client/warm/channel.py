@@ -28,7 +28,7 @@ class NotSent(Broken):
     """The connection was already closed, so the message did not arrive."""
 
 
-class Channel:
+class WorkerChannel:
     """One thread receives, and any thread may send. Raises Broken, and the errors of `Connection.stream`."""
 
     def __init__(self, connection: Connection, ports: dict[str, Any], port: int, secret: bytes) -> None:

@@ -10,16 +10,16 @@ from typing import Any
 
 from p2p.client.calls import LARGE_BYTES, PackedCall
 from p2p.client.warm import wire
-from p2p.client.warm.channel import Broken, Channel
+from p2p.client.warm.channel import Broken, WorkerChannel
 
 PING_SECONDS = 5.0
 
 
-class Session:
+class WorkerSession:
     """One thread uses it, but any thread may call `tell`. The methods raise Broken."""
 
     def __init__(self) -> None:
-        self._channel: Channel | None = None
+        self._channel: WorkerChannel | None = None
         self._batch = self._received = 0
         self._large: dict[bytes, int] = {}  # the numbers of the pickles that the worker has kept
         self._numbers = count()
@@ -29,7 +29,7 @@ class Session:
     def is_connected(self) -> bool:
         return self._channel is not None
 
-    def resume(self, channel: Channel) -> bool:
+    def resume(self, channel: WorkerChannel) -> bool:
         """Continues on a new connection. Returns whether the worker has received the last batch."""
         self._channel = channel
         self.send(wire.HELLO, self._batch, self._received)
@@ -92,7 +92,7 @@ class Session:
             return True
         return False
 
-    def _connected(self) -> Channel:
+    def _connected(self) -> WorkerChannel:
         if (channel := self._channel) is None:
             raise Broken("there is no connection")
         return channel

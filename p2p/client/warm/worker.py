@@ -25,7 +25,7 @@ from p2p.client.run_calls import NO_MODULE, RAISED
 from p2p.client.warm import wire
 from p2p.client.warm.backlog import Backlog
 from p2p.client.warm.channel import Broken, NotSent
-from p2p.client.warm.session import PING_SECONDS, Session
+from p2p.client.warm.session import PING_SECONDS, WorkerSession
 from p2p.client.warm.worker_job import EXIT_SECONDS, Unsupported, WorkerJob
 from p2p.transfer.sending.omitted import covers
 
@@ -45,7 +45,7 @@ class Worker:
         self._client, self._fields, self._options = client, fields, options
         self._initializer, self._backlog = initializer, backlog
         self.job: WorkerJob | None = None
-        self.session = Session()
+        self.session = WorkerSession()
         self.calls: deque[PoolCall[Any]] = deque()  # of the current batch, without an outcome
         self.created_at = time.monotonic()
         self.is_ready = False  # its initializer has returned in the current attempt
@@ -68,7 +68,7 @@ class Worker:
         job = self.job = WorkerJob(self._client, self._fields, self._options, self._is_wanted)
         try:
             while self._run_attempt(job):
-                self.is_ready, self._last, self.session = False, None, Session()
+                self.is_ready, self._last, self.session = False, None, WorkerSession()
         finally:
             self.is_leaving = True
             self.session.disconnect()

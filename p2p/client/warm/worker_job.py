@@ -24,7 +24,7 @@ from p2p.client.fields import Fields
 from p2p.client.pool_call import Options
 from p2p.client.protocol import JobClient, Record
 from p2p.client.warm import wire
-from p2p.client.warm.channel import SILENCE_SECONDS, Broken, Channel
+from p2p.client.warm.channel import SILENCE_SECONDS, Broken, WorkerChannel
 from p2p.client.watcher import GONE
 
 log = logging.getLogger("p2p.client")
@@ -102,7 +102,7 @@ class WorkerJob:
                 if not has_warned and (has_warned := time.monotonic() - failing_since > LOST_SECONDS):
                     log.warning("cannot reach the worker %s, retrying: %s", self.id, error)
 
-    def connect(self, attempt: int) -> Channel | None:
+    def connect(self, attempt: int) -> WorkerChannel | None:
         """Returns None if the attempt does not listen yet, or cannot be reached now. Raises Unsupported."""
         try:
             ports = self._connection.get(f"/jobs/{self.id}/ports")
@@ -116,7 +116,7 @@ class WorkerJob:
             return None
         for port in ports["ports"] if ports["attempt"] == attempt else ():
             with suppress(Broken, CoordinationError):
-                return Channel(self._connection, ports, port["port"], self._secret)
+                return WorkerChannel(self._connection, ports, port["port"], self._secret)
         return None
 
     def cancel(self) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from p2p.cluster.transport.link import Link
+from p2p.cluster.transport.link import PeerLink
 from p2p.cluster.transport.outbox import Outbox
 from p2p.system.tasks import wait_for_event
 
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Timing:
+class DialTiming:
     """Link timeouts and intervals. Tests shorten them."""
 
     second_attempt_seconds: float = 0.3
@@ -45,13 +45,13 @@ class Dialer:
     are dropped if the attempt fails.
     """
 
-    def __init__(self, attempt: Callable[[Dialer], Awaitable[float]], outbox: Outbox, timing: Timing) -> None:
+    def __init__(self, attempt: Callable[[Dialer], Awaitable[float]], outbox: Outbox, timing: DialTiming) -> None:
         self._attempt = attempt
         self._timing = timing
         self._now = asyncio.get_running_loop().time
         self._hurry = asyncio.Event()
         self.outbox = outbox
-        self.link: Link | None = None  # the open one
+        self.link: PeerLink | None = None  # the open one
         self.task: asyncio.Task[None] | None = None
         self.held = False
         self.wanted_at = self._now()

@@ -29,7 +29,7 @@ from typing import Any
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from coordination.links import FAR_SECONDS
-from p2p.cluster.lock_out import REMOVED, LockOut
+from p2p.cluster.lock_out import REMOVED, RemovedNodeGuard
 from p2p.cluster.membership import events
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.core import MembershipCore
@@ -105,7 +105,7 @@ class Gossip:
         meta: Meta | None = None,
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
-        lock_out: LockOut | None = None,
+        lock_out: RemovedNodeGuard | None = None,
         adopt: bool = True,
         figures: MembershipConfig | None = None,
         draw: Draw | None = None,
@@ -124,7 +124,7 @@ class Gossip:
         self.refusals: dict[str, JoinRefused] = {}  # by address: the newest refusal of a join
         self.unreachable: dict[str, str] = {}  # by address: why there was no response
         self.rejection = ""  # why peers reject this node's credentials; empty once a peer responds
-        self._lock_out = lock_out or LockOut()
+        self._lock_out = lock_out or RemovedNodeGuard()
         self.network = Network(node)
         self._config = figures or MembershipConfig()
         self._unix_ms = unix_ms

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple, cast
 import aiohttp
 
 from coordination.http.endpoint import bearer
-from p2p.cluster.lock_out import LockOut
+from p2p.cluster.lock_out import RemovedNodeGuard
 from p2p.cluster.membership.config import MAX_MESSAGE_BYTES
 from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.slow_peers import Connector, Patience
-from p2p.cluster.transport.gossip_timing import TimedResponse, Timing
+from p2p.cluster.transport.gossip_timing import GossipTiming, TimedResponse
 from p2p.system.tasks import cancel_all
 from p2p.system.tls import describe_error
 
@@ -51,15 +51,15 @@ class ExchangeFailed(Exception):
         self.status, self.refused, self.problem = status, refused, problem or {}
 
 
-class Response(NamedTuple):
+class GossipResponse(NamedTuple):
     body: bytes
-    timing: Timing
+    timing: GossipTiming
 
 
 class Poster:
     """Every request carries the cluster's token, which is never logged."""
 
-    def __init__(self, *, node: str, token: str | None, tls: ssl.SSLContext | None, lock_out: LockOut) -> None:
+    def __init__(self, *, node: str, token: str | None, tls: ssl.SSLContext | None, lock_out: RemovedNodeGuard) -> None:
         self._lock_out = lock_out
         self._headers = {"Content-Type": CONTENT_TYPE, ASKER: node, **bearer(token)}
         self._scheme = "https" if tls else "http"
@@ -96,7 +96,7 @@ class Poster:
 
     async def post(
         self, address: str, body: bytes, seconds: float, *, hedge_seconds: float | None, on_late: Callable[[], None]
-    ) -> Response:
+    ) -> GossipResponse:
         """Adds a second connection after `hedge_seconds`, if given. Raises ExchangeFailed.
 
         After `seconds` it calls `on_late`, and two requests for each address keep waiting. Otherwise a link whose delay
@@ -117,7 +117,7 @@ class Poster:
         finally:
             await cancel_all({exchange})
 
-    async def _wait_longer(self, address: str, exchange: asyncio.Task[Response]) -> None:
+    async def _wait_longer(self, address: str, exchange: asyncio.Task[GossipResponse]) -> None:
         if self._late.count(address) >= MOST_LATE or len(self._late) >= MAX_CONNECTIONS // 4:
             return
         self._late.append(address)
@@ -136,7 +136,7 @@ class Poster:
 
     async def _request(
         self, method: str, address: str, path: str, query: Mapping[str, str], body: bytes | None
-    ) -> Response:
+    ) -> GossipResponse:
         try:
             return await self._once(method, address, path, query, body)
         except (aiohttp.ServerDisconnectedError, ConnectionResetError):
@@ -150,14 +150,14 @@ class Poster:
 
     async def _once(
         self, method: str, address: str, path: str, query: Mapping[str, str], body: bytes | None
-    ) -> Response:
+    ) -> GossipResponse:
         assert self._session is not None, "the poster was not opened"
         url = f"{self._scheme}://{address}{path}"
         async with self._session.request(method, url, params=query, data=body, allow_redirects=False) as answer:
             if answer.status != 200:
                 problem = _problem(await _read(answer)) if answer.status in (401, 403) else None
                 raise ExchangeFailed(f"HTTP {answer.status}", answer.status, problem=problem)
-            return Response(await _read(answer), cast(TimedResponse, answer).timing)
+            return GossipResponse(await _read(answer), cast(TimedResponse, answer).timing)
 
 
 def _failed(error: Exception) -> ExchangeFailed:
@@ -181,11 +181,11 @@ async def _read(answer: aiohttp.ClientResponse) -> bytes:
     return bytes(received)
 
 
-async def _hedged(attempt: Callable[[], Coroutine[Any, Any, Response]], after_seconds: float) -> Response:
+async def _hedged(attempt: Callable[[], Coroutine[Any, Any, GossipResponse]], after_seconds: float) -> GossipResponse:
     """The first response of two attempts. The second starts only if the first is slow."""
     tasks = {asyncio.create_task(attempt())}
     try:
-        waiting: set[asyncio.Task[Response]]
+        waiting: set[asyncio.Task[GossipResponse]]
         done, waiting = await asyncio.wait(tasks, timeout=after_seconds)
         if not done:
             second = asyncio.create_task(attempt())

@@ -18,7 +18,7 @@ LATE_ACK_SECONDS = 0.15  # the most that a busy peer's delayed acknowledgements 
 _TCP_INFO = struct.Struct("68xII")  # Linux's tcpi_rtt and tcpi_rttvar, in microseconds
 
 
-class Timing(NamedTuple):
+class GossipTiming(NamedTuple):
     round_trip_seconds: float
     delay_seconds: float  # an upper estimate
 
@@ -26,7 +26,7 @@ class Timing(NamedTuple):
 class TimedResponse(aiohttp.ClientResponse):
     """Its `timing` leaves out the handshakes of a new connection."""
 
-    timing: Timing
+    timing: GossipTiming
 
     async def start(self, connection: Connection) -> aiohttp.ClientResponse:
         tcp = connection.transport.get_extra_info("socket") if connection.transport else None
@@ -36,14 +36,14 @@ class TimedResponse(aiohttp.ClientResponse):
         return response
 
 
-def _network_part(seconds: float, tcp: Any) -> Timing:
+def _network_part(seconds: float, tcp: Any) -> GossipTiming:
     try:
         mean_us, deviation_us = _TCP_INFO.unpack(tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size))
     except (AttributeError, OSError, ValueError, struct.error):  # another system, or a closed connection
-        return Timing(seconds, seconds)
+        return GossipTiming(seconds, seconds)
     if not mean_us:
-        return Timing(seconds, seconds)
+        return GossipTiming(seconds, seconds)
     delay_seconds = min(seconds, (mean_us + 4 * deviation_us) / 1e6)
     if delay_seconds > LATE_ACK_SECONDS:  # the mean of a connection that is seldom used would take a minute to follow
-        return Timing(delay_seconds, delay_seconds)
-    return Timing(min(seconds, mean_us / 1e6), delay_seconds)
+        return GossipTiming(delay_seconds, delay_seconds)
+    return GossipTiming(min(seconds, mean_us / 1e6), delay_seconds)

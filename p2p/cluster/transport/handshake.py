@@ -19,22 +19,22 @@ from yarl import URL
 from coordination.http.endpoint import bearer
 from p2p.cluster.slow_peers import Connector, Patience
 from p2p.cluster.transport import MAX_FRAME_BYTES
-from p2p.cluster.transport.dialer import Timing, race
+from p2p.cluster.transport.dialer import DialTiming, race
 from p2p.cluster.transport.hello import (
     DONE,
     REFUSED,
     STOPPING,
     UNPROVEN,
     WIRE_VERSION,
-    Hello,
     HelloRefused,
+    LinkHello,
     check,
     close_reason,
     decode,
     encode,
     refusal,
 )
-from p2p.cluster.transport.link import Link, Socket, sever
+from p2p.cluster.transport.link import PeerLink, Socket, sever
 from p2p.cluster.transport.rate_limited_log import RateLimitedLog
 from p2p.system.ids import VoterId
 
@@ -59,9 +59,9 @@ class Handshake:
         boot: str,
         token: str | None,
         tls: ssl.SSLContext | None,
-        timing: Timing,
-        rivals: Callable[[VoterId, str], list[Link]],
-        displace: Callable[[Link], None],
+        timing: DialTiming,
+        rivals: Callable[[VoterId, str], list[PeerLink]],
+        displace: Callable[[PeerLink], None],
         on_clone: Callable[[VoterId], None],
     ) -> None:
         self.cluster, self.voter, self._boot = cluster, voter, boot
@@ -101,8 +101,8 @@ class Handshake:
         if self._session is not None:
             self._session.headers.update(bearer(token))
 
-    def hello(self, to: str) -> Hello:
-        return Hello(WIRE_VERSION, self.cluster, self.voter, to, self._boot, time.time_ns() // 1_000_000)
+    def hello(self, to: str) -> LinkHello:
+        return LinkHello(WIRE_VERSION, self.cluster, self.voter, to, self._boot, time.time_ns() // 1_000_000)
 
     def log_limited(self, key: object, text: str, *values: object, level: int = logging.INFO) -> None:
         self._limited_log.log(level, str(key), text, *values)
@@ -136,7 +136,7 @@ class Handshake:
             max_msg_size=MAX_FRAME_BYTES + 1,
         )
 
-    async def greet(self, ws: Socket, target: str, channel: str, address: str, far_seconds: float) -> Hello | None:
+    async def greet(self, ws: Socket, target: str, channel: str, address: str, far_seconds: float) -> LinkHello | None:
         """Exchanges hellos on an outgoing connection. Returns the peer's, or None after closing the connection."""
         ours, extra = self.hello(target), self._patience.extra_seconds(address)
         try:
@@ -172,7 +172,7 @@ class Handshake:
 
     async def accept(
         self, ws: Socket, *, channel: str, known: bool, remote: str, only: str | None = None
-    ) -> Hello | None:
+    ) -> LinkHello | None:
         """Receives and checks the hello on an incoming connection, which must name the node `only` if that is given.
         Returns None after closing the connection."""
         connection = ws.get_extra_info("socket")
@@ -202,7 +202,7 @@ class Handshake:
 
     # -- both ------------------------------------------------------------------------------------------------------
 
-    async def _admit(self, peer: Hello, ours: Hello, is_alive: Callable[[], Awaitable[bool]]) -> None:
+    async def _admit(self, peer: LinkHello, ours: LinkHello, is_alive: Callable[[], Awaitable[bool]]) -> None:
         """Raises HelloRefused, or ConnectionError if the peer has gone meanwhile."""
         check(peer, ours)
         try:
@@ -215,7 +215,7 @@ class Handshake:
         if peer.node in self.removed:
             raise HelloRefused("removed", f"{peer.node} was removed from the cluster")
 
-    async def _ensure_only_one(self, peer: Hello, is_alive: Callable[[], Awaitable[bool]]) -> None:
+    async def _ensure_only_one(self, peer: LinkHello, is_alive: Callable[[], Awaitable[bool]]) -> None:
         """Displaces the links of the peer's previous process. Nothing is awaited after the last check.
 
         A new boot id while old links are open means a restart or a clone. Only a pong *after* the hello proves that
@@ -241,7 +241,7 @@ async def _always_alive() -> bool:
     return True
 
 
-async def receive_hello(ws: Socket) -> Hello:
+async def receive_hello(ws: Socket) -> LinkHello:
     """Waits for the peer's hello, replying to pings meanwhile. Raises HelloRefused or ConnectionError."""
     while True:
         message = await ws.receive()

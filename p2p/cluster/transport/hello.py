@@ -23,7 +23,7 @@ DONE = 1000
 STOPPING = 1001
 
 
-class Hello(NamedTuple):
+class LinkHello(NamedTuple):
     """`to` is a voter id, or a node id if the sender does not know the disk yet. `boot` is new with every start."""
 
     version: int
@@ -46,7 +46,7 @@ class HelloRefused(TransportError):
         self.kind = kind
 
 
-def encode(hello: Hello) -> bytes:
+def encode(hello: LinkHello) -> bytes:
     frame: bytes = msgpack.packb(
         {
             "v": hello.version,
@@ -60,11 +60,13 @@ def encode(hello: Hello) -> bytes:
     return frame
 
 
-def decode(frame: bytes) -> Hello:
+def decode(frame: bytes) -> LinkHello:
     """Ignores unknown fields, which a newer version may send. Raises HelloRefused."""
     try:
         fields = msgpack.unpackb(frame)
-        hello = Hello(fields["v"], fields["cluster"], fields["from"], fields["to"], fields["boot"], fields["time_ms"])
+        hello = LinkHello(
+            fields["v"], fields["cluster"], fields["from"], fields["to"], fields["boot"], fields["time_ms"]
+        )
     except (ValueError, TypeError, KeyError, msgpack.exceptions.UnpackException) as error:
         raise HelloRefused("hello", f"this is not a hello: {type(error).__name__}") from error
     names = (hello.cluster, hello.sender, hello.to, hello.boot)
@@ -75,7 +77,7 @@ def decode(frame: bytes) -> Hello:
     return hello
 
 
-def check(hello: Hello, ours: Hello) -> None:
+def check(hello: LinkHello, ours: LinkHello) -> None:
     """Checks a peer's `hello` against `ours`. Raises HelloRefused."""
     if hello.version < OLDEST_WIRE_VERSION:
         raise HelloRefused("version", f"you speak version {hello.version}, the oldest here is {OLDEST_WIRE_VERSION}")

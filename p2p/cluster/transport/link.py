@@ -22,7 +22,7 @@ import aiohttp
 from aiohttp import WSMsgType, web
 
 from p2p.cluster.transport import TransportError, ignore
-from p2p.cluster.transport.hello import DONE, Hello
+from p2p.cluster.transport.hello import DONE, LinkHello
 from p2p.cluster.transport.outbox import Outbox
 from p2p.system.ids import NodeId, VoterId
 
@@ -34,7 +34,7 @@ _LENGTH = struct.Struct(">I")
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class LinkEnd:
     """How a link ended. `code` is that of the close frame; None: the link broke."""
 
     code: int | None
@@ -46,7 +46,7 @@ class End:
         return self.code != DONE
 
 
-class Link:
+class PeerLink:
     """`deliver` gets every payload, in order, on the event loop. `run` returns when the link has ended."""
 
     def __init__(
@@ -54,10 +54,10 @@ class Link:
         ws: Socket,
         *,
         channel: str,
-        peer: Hello,
+        peer: LinkHello,
         dialed: bool,
         outbox: Outbox,
-        deliver: Callable[[Link, bytes], None],
+        deliver: Callable[[PeerLink, bytes], None],
         close_seconds: float,
     ) -> None:
         self._ws = ws
@@ -78,7 +78,7 @@ class Link:
         self._control_frames: deque[tuple[WSMsgType, bytes]] = deque()
         self._awaited_pongs: dict[bytes, asyncio.Future[bool]] = {}
         self._idle: asyncio.Future[None] | None = None  # the writer waits on it
-        self._ending: End | None = None
+        self._ending: LinkEnd | None = None
 
     def send(self, payload: bytes) -> bool:
         """Returns False if the outbox is full and this payload was dropped."""
@@ -90,7 +90,7 @@ class Link:
     def shut(self, code: int, reason: str) -> None:
         """Closes when the queue has been sent, but within `close_seconds`. `run` returns then."""
         if self._ending is None:
-            self._ending = End(code, reason)
+            self._ending = LinkEnd(code, reason)
             self._wake()
             asyncio.get_running_loop().call_later(self._close_seconds, self.sever)
 
@@ -134,7 +134,7 @@ class Link:
         """Seconds since a payload was sent or received."""
         return self._now() - max(self.sent_at, self.heard_at)
 
-    async def run(self, greeting: bytes | None = None) -> End:
+    async def run(self, greeting: bytes | None = None) -> LinkEnd:
         """Sends the greeting, then reads until the link ends. Always closes the socket."""
         writer = asyncio.create_task(self._write(greeting))
         try:
@@ -157,7 +157,7 @@ class Link:
                     pong.set_result(False)
         return self._ending or end
 
-    async def _read(self) -> End:
+    async def _read(self) -> LinkEnd:
         receive, now = self._ws.receive, self._now
         while True:
             message = await receive()
@@ -166,7 +166,7 @@ class Link:
                 try:
                     payloads = unpack_frame(message.data)
                 except BadFrame as error:
-                    return End(None, str(error))
+                    return LinkEnd(None, str(error))
                 self.received += len(payloads)
                 for payload in payloads:
                     self._deliver(self, payload)
@@ -213,12 +213,12 @@ class Link:
             idle.set_result(None)
 
 
-def _end_of(message: Any) -> End:
+def _end_of(message: Any) -> LinkEnd:
     if message.type is WSMsgType.CLOSE:
-        return End(message.data, str(message.extra or "closed by the peer"))
+        return LinkEnd(message.data, str(message.extra or "closed by the peer"))
     if message.type is WSMsgType.TEXT:
-        return End(None, "a text frame, which no version sends")
-    return End(None, str(message.data) if message.data else "the connection broke")
+        return LinkEnd(None, "a text frame, which no version sends")
+    return LinkEnd(None, str(message.data) if message.data else "the connection broke")
 
 
 def sever(connection: Any) -> None:

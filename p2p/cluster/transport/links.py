@@ -14,10 +14,10 @@ import aiohttp
 from aiohttp import web
 
 from p2p.cluster.transport import Channel, OnLink, OnReceive, check_size, ignore
-from p2p.cluster.transport.dialer import Dialer, Timing
+from p2p.cluster.transport.dialer import Dialer, DialTiming
 from p2p.cluster.transport.handshake import Handshake
-from p2p.cluster.transport.hello import DONE, REFUSED, STOPPING, Hello, encode
-from p2p.cluster.transport.link import End, Link, Socket
+from p2p.cluster.transport.hello import DONE, REFUSED, STOPPING, LinkHello, encode
+from p2p.cluster.transport.link import LinkEnd, PeerLink, Socket
 from p2p.cluster.transport.link_table import LinkTable
 from p2p.cluster.transport.outbox import LIMITS, Outbox
 from p2p.system.ids import NodeId, VoterId, node_of
@@ -32,11 +32,11 @@ RAFT: tuple[str, ...] = ("control", "log")
 class Consumer(Protocol):
     """The receiver for a channel other than Raft's."""
 
-    def link_message(self, link: Link, payload: bytes) -> None: ...
-    def link_down(self, link: Link) -> None: ...
+    def link_message(self, link: PeerLink, payload: bytes) -> None: ...
+    def link_down(self, link: PeerLink) -> None: ...
 
 
-class Links:
+class PeerLinks:
     """All links of the node `voter`, whose process has the nonce `boot`.
 
     There are no links while `cluster` is empty (see `adopt`). `resolve` returns a node's current address or None, and
@@ -57,7 +57,7 @@ class Links:
         is_far: Callable[[NodeId], bool] = lambda node: False,
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
-        timing: Timing | None = None,
+        timing: DialTiming | None = None,
     ) -> None:
         self.on_receive: OnReceive = ignore
         self.on_link: OnLink = ignore
@@ -66,7 +66,7 @@ class Links:
         self._voter = voter
         self._resolve = resolve
         self._is_far = is_far
-        self._timing = timing or Timing()
+        self._timing = timing or DialTiming()
         self._table = LinkTable()
         self._handshake = Handshake(
             cluster=cluster,
@@ -100,7 +100,7 @@ class Links:
             self.hold(nodes, channels=(channel,))
 
     async def stop(self) -> None:
-        """Sends what is queued, within `Timing.close_seconds`, and closes everything. Idempotent."""
+        """Sends what is queued, within `DialTiming.close_seconds`, and closes everything. Idempotent."""
         self._running = False
         for link in self._table.links:
             link.shut(STOPPING, "this node is stopping")
@@ -168,7 +168,7 @@ class Links:
         """Adds a channel with its receiver. To be called before `start`."""
         self._consumers[channel] = consumer
 
-    def newest(self, node: NodeId, channel: str) -> Link | None:
+    def newest(self, node: NodeId, channel: str) -> PeerLink | None:
         return self._table.newest(node, channel)
 
     def peers(self) -> list[dict[str, Any]]:
@@ -297,10 +297,10 @@ class Links:
     def _far_seconds(self, node: NodeId) -> float:
         return self._timing.far_extra_seconds if self._is_far(node) else 0.0
 
-    def _link(self, ws: Socket, channel: str, peer: Hello, *, dialed: bool, outbox: Outbox) -> Link:
+    def _link(self, ws: Socket, channel: str, peer: LinkHello, *, dialed: bool, outbox: Outbox) -> PeerLink:
         """Opens the link. Nothing is awaited between the last check of its peer and this."""
         consumer = self._consumers.get(channel)
-        link = Link(
+        link = PeerLink(
             ws,
             channel=channel,
             peer=peer,
@@ -317,8 +317,8 @@ class Links:
             link.shut(STOPPING, "this node is stopping")
         return link
 
-    async def _live(self, link: Link, greeting: bytes | None = None) -> None:
-        end = End(None, "it was cancelled")
+    async def _live(self, link: PeerLink, greeting: bytes | None = None) -> None:
+        end = LinkEnd(None, "it was cancelled")
         try:
             end = await link.run(greeting)
         except Exception:
@@ -326,7 +326,7 @@ class Links:
         finally:
             self._forget(link, end)
 
-    def _forget(self, link: Link, end: End) -> None:
+    def _forget(self, link: PeerLink, end: LinkEnd) -> None:
         if link not in self._table:
             return  # it was displaced by a newer process of its voter
         self.counts.update(sent=link.sent, received=link.received, frames=link.frames_sent)
@@ -347,14 +347,14 @@ class Links:
         if news:
             self.on_link(link.node, False)
 
-    def _deliver(self, link: Link, payload: bytes) -> None:
+    def _deliver(self, link: PeerLink, payload: bytes) -> None:
         self.on_receive(link.voter, payload)
 
     def _met_clone(self, voter: VoterId) -> None:
         self.on_clone(voter)
 
-    def _displace(self, link: Link) -> None:
-        self._forget(link, End(None, "its voter has been restarted"))
+    def _displace(self, link: PeerLink) -> None:
+        self._forget(link, LinkEnd(None, "its voter has been restarted"))
         link.disown()
 
     async def _sweep(self) -> None:

@@ -17,7 +17,7 @@ FRAME_OVERHEAD = 4
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class OutboxLimits:
     """The limits of one queue. An empty queue accepts one payload of any size."""
 
     count: int
@@ -26,10 +26,10 @@ class Limits:
 
 
 LIMITS = {
-    "control": Limits(count=1024, bytes=8 * MiB, drop="oldest"),
-    "log": Limits(count=4096, bytes=40 * MiB, drop="newest"),
+    "control": OutboxLimits(count=1024, bytes=8 * MiB, drop="oldest"),
+    "log": OutboxLimits(count=4096, bytes=40 * MiB, drop="newest"),
     # The credit of a tunnel's streams is well below this; a payload that does not fit ends the link, see `tunnel`.
-    "tunnel": Limits(count=1_048_576, bytes=256 * MiB, drop="newest"),
+    "tunnel": OutboxLimits(count=1_048_576, bytes=256 * MiB, drop="newest"),
 }
 
 
@@ -38,7 +38,7 @@ class Outbox:
 
     __slots__ = ("_limits", "_queue", "bytes", "dropped")
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: OutboxLimits) -> None:
         self._limits = limits
         self._queue: deque[bytes] = deque()
         self.bytes = 0

@@ -59,10 +59,10 @@ def reset_error(kind: object, text: object) -> TunnelError:
     return _KINDS.get(str(kind), TunnelFailed)(str(text)[:500])
 
 
-class Stream:
+class TunnelStream:
     """One end of a stream. `write` sends a frame and never blocks. `done` is called once, when this end is finished."""
 
-    def __init__(self, number: int, write: Callable[[list[Any]], None], done: Callable[[Stream], None]) -> None:
+    def __init__(self, number: int, write: Callable[[list[Any]], None], done: Callable[[TunnelStream], None]) -> None:
         self.number = number
         self._write, self._done = write, done
         self._send_credit, self._receive_credit, self._freed = WINDOW, WINDOW, 0

@@ -25,8 +25,8 @@ from yarl import URL
 from coordination.http.endpoint import bearer
 from p2p.cluster.transport.headers import Headers, of_answer, of_request, of_untrusted_answer
 from p2p.cluster.transport.hello import REFUSED
-from p2p.cluster.transport.link import Link
-from p2p.cluster.transport.links import Links
+from p2p.cluster.transport.link import PeerLink
+from p2p.cluster.transport.links import PeerLinks
 from p2p.cluster.transport.streams import (
     CREDIT,
     DATA,
@@ -35,12 +35,12 @@ from p2p.cluster.transport.streams import (
     OPEN,
     RESET,
     NoTunnel,
-    Stream,
     TunnelBusy,
     TunnelError,
     TunnelFailed,
     TunnelLost,
     TunnelMisused,
+    TunnelStream,
     TunnelTimeout,
     reset_error,
 )
@@ -63,7 +63,7 @@ _PATH = re.compile(r"/[!-~]*")
 class TunnelResponse:
     """A streaming response. Use ``async with``: until it is read or closed, the request keeps running remotely."""
 
-    def __init__(self, stream: Stream, status: int, headers: Headers, *, most_bytes: float = math.inf) -> None:
+    def __init__(self, stream: TunnelStream, status: int, headers: Headers, *, most_bytes: float = math.inf) -> None:
         self.status, self._most_bytes = status, most_bytes
         self.headers = headers  # from the node's server, without hop-by-hop ones
         self.chunks: AsyncIterator[bytes] = stream.chunks()  # raises TunnelError if the response is truncated
@@ -90,37 +90,37 @@ class TunnelResponse:
 class _Side:
     """The streams of one link. The side that dialled the link gives its requests odd numbers, the other even ones."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: PeerLink) -> None:
         self.link = link
-        self.streams: dict[int, Stream] = {}
+        self.streams: dict[int, TunnelStream] = {}
         self.serving: dict[int, asyncio.Task[None]] = {}
         self.opened = 0  # outgoing requests in progress
         self.accepted = 0  # incoming requests in progress
         self._numbers = itertools.count(1 if link.dialed else 2, 2)
 
-    def open(self) -> Stream:
+    def open(self) -> TunnelStream:
         """Raises TunnelBusy."""
         if self.opened >= MAX_STREAMS:
             raise TunnelBusy(f"{MAX_STREAMS} requests to node {self.link.node} are in progress")
         self.opened += 1
         return self._add(next(self._numbers), self._closed)
 
-    def accept(self, number: int) -> Stream:
+    def accept(self, number: int) -> TunnelStream:
         """Raises TunnelMisused."""
         if number in self.streams or number % 2 == self.link.dialed:
             raise TunnelMisused(f"stream {number} is not the peer's to open")
         self.accepted += 1
         return self._add(number, self._served)
 
-    def _add(self, number: int, done: Callable[[Stream], None]) -> Stream:
-        stream = self.streams[number] = Stream(number, self.write, done)
+    def _add(self, number: int, done: Callable[[TunnelStream], None]) -> TunnelStream:
+        stream = self.streams[number] = TunnelStream(number, self.write, done)
         return stream
 
-    def _closed(self, stream: Stream) -> None:
+    def _closed(self, stream: TunnelStream) -> None:
         self.opened -= 1
         self.streams.pop(stream.number, None)
 
-    def _served(self, stream: Stream) -> None:
+    def _served(self, stream: TunnelStream) -> None:
         self.accepted -= 1
         self.streams.pop(stream.number, None)
 
@@ -134,15 +134,15 @@ class Tunnel:
     """Both ends of all tunnels. Incoming requests go to `base_url` with `token`, or are rejected if it is None."""
 
     def __init__(
-        self, links: Links, *, base_url: str | None, token: str | None = None, tls: ssl.SSLContext | None = None
+        self, links: PeerLinks, *, base_url: str | None, token: str | None = None, tls: ssl.SSLContext | None = None
     ) -> None:
         self._links, self._tls = links, tls
         self._base_url = base_url.rstrip("/") if base_url is not None else None
         self._token = token
-        self._sides: dict[Link, _Side] = {}
+        self._sides: dict[PeerLink, _Side] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         self._session: aiohttp.ClientSession | None = None
-        self.on_connect: dict[str, Callable[[str, Stream], Awaitable[None]]] = {}  # by the start of the path
+        self.on_connect: dict[str, Callable[[str, TunnelStream], Awaitable[None]]] = {}  # by the start of the path
         self.is_opening: Callable[[NodeId], bool] = lambda node: False  # whether a missing tunnel is worth a wait
         links.carry(CHANNEL, self)
 
@@ -219,7 +219,7 @@ class Tunnel:
             if not stream.answered:
                 stream.close("cancelled", "the caller stopped waiting")
 
-    async def connect(self, node: NodeId, path: str, *, timeout: float) -> Stream | None:
+    async def connect(self, node: NodeId, path: str, *, timeout: float) -> TunnelStream | None:
         """Opens a two-way stream, which the caller must end. Returns None if the node's release has no such streams.
         Raises TunnelError."""
         response = await self.open(node, CONNECT, path, timeout=timeout)
@@ -230,7 +230,7 @@ class Tunnel:
 
     # -- from the link ---------------------------------------------------------------------------------------------
 
-    def link_message(self, link: Link, payload: bytes) -> None:
+    def link_message(self, link: PeerLink, payload: bytes) -> None:
         side = self._side(link)
         try:
             kind, number, *rest = msgpack.unpackb(payload)
@@ -239,7 +239,7 @@ class Tunnel:
             log.warning("closing the tunnel with %s: %s", link.voter, error)
             link.shut(REFUSED, f"tunnel: {error}"[:100])
 
-    def link_down(self, link: Link) -> None:
+    def link_down(self, link: PeerLink) -> None:
         if link in self._sides:
             self._lose(self._sides[link], f"the tunnel with node {link.node} broke")
 
@@ -286,7 +286,7 @@ class Tunnel:
             task = side.serving[number] = spawn(self._tasks, serving)
             task.add_done_callback(lambda _: side.serving.pop(number, None))
 
-    async def _serve_stream(self, side: _Side, stream: Stream, path: str) -> None:
+    async def _serve_stream(self, side: _Side, stream: TunnelStream, path: str) -> None:
         try:
             if serve := next((handler for prefix, handler in self.on_connect.items() if path.startswith(prefix)), None):
                 side.write([HEAD, stream.number, CONNECTED, []])
@@ -296,7 +296,7 @@ class Tunnel:
             stream.close("failed", "this node is starting or stopping")
 
     async def _perform(
-        self, side: _Side, stream: Stream, method: str, path: str, headers: list[tuple[str, str]], length: int
+        self, side: _Side, stream: TunnelStream, method: str, path: str, headers: list[tuple[str, str]], length: int
     ) -> None:
         """Replays a tunnelled request to this node's own port, and sends the response back."""
         assert self._session is not None
@@ -325,7 +325,7 @@ class Tunnel:
 
     # -- both ------------------------------------------------------------------------------------------------------
 
-    def _side(self, link: Link) -> _Side:
+    def _side(self, link: PeerLink) -> _Side:
         side = self._sides.get(link)
         if side is None:
             side = self._sides[link] = _Side(link)
@@ -339,7 +339,7 @@ class Tunnel:
             task.cancel()
 
 
-def _from_untrusted(stream: Stream, method: str, status: int, headers: Headers) -> TunnelResponse:
+def _from_untrusted(stream: TunnelStream, method: str, status: int, headers: Headers) -> TunnelResponse:
     """Raises TunnelFailed for a redirect, a demand for a token, and any status that has no body. Bytes that followed
     such a status, or the response to HEAD, would be read as the next response on the connection that relays them."""
     is_usual = status in (200, 201, 202, 206) or (400 <= status < 600 and status not in (401, 407))
@@ -357,7 +357,7 @@ async def _no_chunks() -> AsyncIterator[bytes]:
         yield chunk
 
 
-async def _pump(stream: Stream, body: bytes) -> None:
+async def _pump(stream: TunnelStream, body: bytes) -> None:
     """Sends a request's body as fast as the other end reads it."""
     with suppress(TunnelError):  # the caller gets the error while it waits for the response
         await stream.send(body)

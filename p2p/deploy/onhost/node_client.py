@@ -19,7 +19,7 @@ NO_RESPONSE = "it does not respond"
 ALL_AT_ONCE = "TLS must be switched on all nodes together: p2pctl fleet down --keep-jobs, then p2pctl fleet up"
 
 
-class TlsError(OSError):
+class TlsConnectionError(OSError):
     """A TLS connection failed. `speaks_http` means that the node serves plain HTTP despite its settings."""
 
     def __init__(self, sentence: str, *, speaks_http: bool) -> None:
@@ -49,11 +49,13 @@ def request(
         response = connection.getresponse()
         return response.status, json.loads(response.read() or b"null")
     except ssl.SSLCertVerificationError as error:
-        raise TlsError(f"its certificate is rejected: {error.verify_message}", speaks_http=False) from None
+        raise TlsConnectionError(f"its certificate is rejected: {error.verify_message}", speaks_http=False) from None
     except ssl.SSLError as error:
         plain = error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST")
         mixed = f"it serves http, but is configured for https; {ALL_AT_ONCE}"
-        raise TlsError(mixed if plain else f"the TLS handshake failed: {error.reason}", speaks_http=plain) from None
+        raise TlsConnectionError(
+            mixed if plain else f"the TLS handshake failed: {error.reason}", speaks_http=plain
+        ) from None
     except (http.client.HTTPException, ValueError) as error:
         raise OSError(f"invalid response: {error or type(error).__name__}") from None
     finally:
@@ -81,7 +83,7 @@ def readiness(host: LocalHost) -> JsonObject:
     """``{"ready": bool, "reason": why not}``."""
     try:
         status, body = request(host, "GET", "/ready", seconds=5.0)
-    except TlsError as error:
+    except TlsConnectionError as error:
         return {"ready": False, "reason": str(error)}
     except OSError:
         return {"ready": False, "reason": NO_RESPONSE}
@@ -96,7 +98,7 @@ def actual_scheme(host: LocalHost, ready: JsonObject) -> str:
         return configured
     try:
         status, _ = request(host, "GET", "/health", seconds=5.0)
-    except TlsError as error:
+    except TlsConnectionError as error:
         return "http" if error.speaks_http else configured
     except OSError:
         return configured

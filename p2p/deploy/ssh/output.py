@@ -1,7 +1,7 @@
 """Reads the output of a remote command, and separates it from the output of the login shell.
 
-Start-up files and exit traps may print anything on either stream, with or without a final newline. A `Frame` prints a
-random marker before and after the command.
+Start-up files and exit traps may print anything on either stream, with or without a final newline. `OutputMarkers`
+prints a random marker before and after the command.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ LINE_LIMIT = 1 << 20  # bytes per response line; a list of many nodes is long
 OnLine = Callable[[str], object]
 
 
-class Stream(Protocol):
+class ReadableStream(Protocol):
     async def read(self, n: int, /) -> bytes: ...
 
 
-class Frame:
+class OutputMarkers:
     """The markers of one command. Each stream has its own, because a start-up file may join the two."""
 
     def __init__(self) -> None:
@@ -39,7 +39,7 @@ class Marker:
     def __init__(self) -> None:
         self.text, self.started = f"p2p-{secrets.token_hex(8)}", False
 
-    async def inside(self, stream: Stream) -> AsyncIterator[bytes]:
+    async def inside(self, stream: ReadableStream) -> AsyncIterator[bytes]:
         """Yields the command's output. If the command never starts, yields the shell's output, which may say why."""
         marker, pending = f"{self.text}\n".encode(), b""
         while marker not in pending:
@@ -61,7 +61,7 @@ class Marker:
             pass
 
 
-async def read(stream: Stream, on_line: OnLine | None, marker: Marker | None) -> str:
+async def read(stream: ReadableStream, on_line: OnLine | None, marker: Marker | None) -> str:
     """Reads to the end. Returns the last LINE_LIMIT bytes, or nothing if `on_line` gets the lines."""
     kept, rest = bytearray(), b""
     async for chunk in _chunks(stream) if marker is None else marker.inside(stream):
@@ -81,7 +81,7 @@ async def read(stream: Stream, on_line: OnLine | None, marker: Marker | None) ->
     return kept.decode(errors="replace")
 
 
-async def _chunks(stream: Stream) -> AsyncIterator[bytes]:
+async def _chunks(stream: ReadableStream) -> AsyncIterator[bytes]:
     while chunk := await stream.read(CHUNK):
         yield chunk
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 import shlex
 
 from p2p.deploy.inventory import HostPlan
-from p2p.deploy.service import Machine
+from p2p.deploy.service import ProbedMachine
 from p2p.deploy.ssh.output import last_lines
-from p2p.deploy.ssh.remote import Broken, Remote
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.deploy.ssh.remote import Remote, SshBroken
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.15", "python")
 PROBE_SECONDS = 20.0  # after login; a slower host is considered hung
@@ -57,15 +57,15 @@ def may_get_python(plan: HostPlan) -> bool:
     return not plan.python and not plan.reuse_packages
 
 
-async def machine_of(plan: HostPlan, remote: Remote) -> Machine:
+async def machine_of(plan: HostPlan, remote: Remote) -> ProbedMachine:
     names = [shlex.quote(plan.python)] if plan.python else [*PYTHONS, f"{python_folder(plan)}/cpython-*/bin/python3"]
     script = _SCRIPT.replace("@", " ".join(names))
     try:
         done = await remote.run("sh -s", stdin=script.encode(), seconds=PROBE_SECONDS)
-    except Broken:
+    except SshBroken:
         raise
-    except Unreachable as error:
-        raise Unreachable(
+    except TargetUnreachable as error:
+        raise TargetUnreachable(
             f"{plan.name}: the login succeeds, but commands hang: {str(error).removeprefix(f'{plan.name}: ')}",
             "its disk or home directory may be hung, or a start-up file such as ~/.bashrc may wait for something: "
             "check it with ssh, or restart the machine",
@@ -87,7 +87,7 @@ async def machine_of(plan: HostPlan, remote: Remote) -> Machine:
     if "python" not in report and "bare" not in report:
         raise _python_error(plan, report)
     systemd = report.get("systemd", "").partition("~")[0].split(".")[0]
-    return Machine(
+    return ProbedMachine(
         home=report["home"],
         user=report["user"],
         uid=int(report["uid"]),

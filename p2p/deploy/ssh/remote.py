@@ -19,9 +19,9 @@ from typing import Any, Self, cast
 
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.ssh.openssh import USERS_KNOWN, SshTarget, asyncssh
-from p2p.deploy.ssh.output import CHUNK, Frame, OnLine, last_lines, read
+from p2p.deploy.ssh.output import CHUNK, OnLine, OutputMarkers, last_lines, read
 from p2p.deploy.ssh.program import REASON_LINES, SshFailed, SshProcess, SshProgram
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 from p2p.system.tasks import cancel_all
 
 CONNECT_SECONDS = 15.0
@@ -33,7 +33,7 @@ Connection = asyncssh.SSHClientConnection | SshProgram
 Process = asyncssh.SSHClientProcess[bytes] | SshProcess
 
 
-class Broken(Unreachable):
+class SshBroken(TargetUnreachable):
     """The connection failed after the login."""
 
 
@@ -112,7 +112,7 @@ class Remote:
         terminates the command unless it `finishes`. With `in_login_shell`, it runs as ``ssh HOST COMMAND`` would, and
         the output includes that of the start-up files.
         """
-        frame = None if in_login_shell else Frame()
+        frame = None if in_login_shell else OutputMarkers()
         try:
             async with asyncio.timeout(seconds):
                 process = await self._start(command if frame is None else frame.around(command))
@@ -137,7 +137,7 @@ class Remote:
 
     async def converse(self, command: str, first: bytes) -> Conversation:
         """Starts a long-lived command that reads `first` and then serves requests until the connection closes."""
-        frame = Frame()
+        frame = OutputMarkers()
         try:
             async with asyncio.timeout(COMMAND_SECONDS):
                 process = await self._start(frame.around(command))
@@ -159,20 +159,20 @@ class Remote:
         )
         return cast("asyncssh.SSHClientProcess[bytes]", started)  # some versions annotate it as str
 
-    def timed_out(self, seconds: float | None) -> Unreachable:
+    def timed_out(self, seconds: float | None) -> TargetUnreachable:
         sentence = f"{self.plan.name}: no response within {seconds or 0:g} s"
-        return Unreachable(sentence, "check whether the host is overloaded, then try again")
+        return TargetUnreachable(sentence, "check whether the host is overloaded, then try again")
 
-    def broken(self, error: Exception | None = None) -> Broken:
+    def broken(self, error: Exception | None = None) -> SshBroken:
         why = f": {_text_of(error)}" if error is not None else ""
         if "Session open refused" in why or (
             isinstance(error, asyncssh.ChannelOpenError) and not self.connection.is_closed()
         ):
-            return Broken(
+            return SshBroken(
                 f"{self.plan.name}: its ssh server rejects another session{why}",
                 "close other sessions of a shared connection, or raise MaxSessions in the host's sshd_config",
             )
-        return Broken(f"{self.plan.name}: the connection broke{why}", "repeat the command")
+        return SshBroken(f"{self.plan.name}: the connection broke{why}", "repeat the command")
 
     async def put(self, path: str, content: bytes | Path, *, mode: int = 0o600, seconds: float = 600.0) -> None:
         """Writes a file atomically. Other users can never read it unless `mode` allows."""
@@ -214,7 +214,7 @@ class Remote:
         except OSError as failure:  # includes the timeout, and a machine without ssh
             if is_shared:
                 why = str(failure) or f"no response within {CONNECT_SECONDS:g} s"
-                explained = Unreachable(
+                explained = TargetUnreachable(
                     f"{plan.name}: your shared ssh connection (ControlMaster) runs no command: {why}",
                     "close some of its sessions, or close it with `ssh -O exit` and log in again",
                 )
@@ -375,10 +375,10 @@ class Remote:
             case FileNotFoundError() if self._lacks_key(error):
                 return Failed(f"{who}: there is no key {plan.key}", "correct `key`")
             case TimeoutError():
-                return Unreachable(
+                return TargetUnreachable(
                     f"{who}: no response within {CONNECT_SECONDS:g} s", "is it on, and its ssh port open?"
                 )
-        return Unreachable(
+        return TargetUnreachable(
             f"{who}: cannot be reached by ssh: {_text_of(error)}", "is it on? correct `address` and `port`"
         )
 
@@ -386,7 +386,7 @@ class Remote:
 class Conversation:
     """A process on the host that serves requests sequentially (`Remote.converse`)."""
 
-    def __init__(self, remote: Remote, process: Process, frame: Frame) -> None:
+    def __init__(self, remote: Remote, process: Process, frame: OutputMarkers) -> None:
         self._remote, self._process, self._frame = remote, process, frame
         self._lines: asyncio.Queue[str | None] = asyncio.Queue()  # None marks the end
         self._errors = asyncio.create_task(read(process.stderr, None, frame.stderr))

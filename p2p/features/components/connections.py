@@ -27,7 +27,7 @@ def set_up(local: socket.socket) -> None:
     local.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
-class Connection:
+class ForwardedConnection:
     """One end. The caller closes the stream and the socket. All methods may raise `BROKEN`."""
 
     def __init__(self, stream: ByteStream, local: socket.socket) -> None:

@@ -15,7 +15,7 @@ from coordination.errors import Refused
 from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, UNKNOWN, NeededPort
 from p2p.api.server import byte_streams
 from p2p.api.server.byte_streams import BROKEN, ByteStream
-from p2p.features.components.connections import Connection, set_up
+from p2p.features.components.connections import ForwardedConnection, set_up
 from p2p.system.tasks import cancel_all, spawn
 
 log = logging.getLogger(__name__)
@@ -85,7 +85,7 @@ class Forward:
             while True:
                 stream, is_accepted = None, False
                 try:
-                    connection = Connection(stream := await self._connect(target), local)
+                    connection = ForwardedConnection(stream := await self._connect(target), local)
                     await connection.wait_for_accept()
                     is_accepted = True
                     await connection.carry()

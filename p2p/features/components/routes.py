@@ -21,8 +21,8 @@ from p2p.api.server import byte_streams, node_streams
 from p2p.api.server.byte_streams import BROKEN, ByteStream, OverTunnel, OverWebSocket
 from p2p.api.server.context import Context, context
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
-from p2p.cluster.transport.streams import Stream
-from p2p.features.components.connections import Connection, set_up
+from p2p.cluster.transport.streams import TunnelStream
+from p2p.features.components.connections import ForwardedConnection, set_up
 from p2p.node.parts import NodeParts
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 
@@ -66,7 +66,7 @@ async def connect(request: web.Request) -> web.StreamResponse:
     return response
 
 
-async def serve_tunnel(node_context: Context, path: str, stream: Stream) -> None:
+async def serve_tunnel(node_context: Context, path: str, stream: TunnelStream) -> None:
     await _serve(node_context, path, OverTunnel(stream))
 
 
@@ -83,7 +83,7 @@ async def _serve(node_context: Context, path: str, stream: ByteStream) -> None:
                         await asyncio.get_running_loop().sock_connect(local, (host, int(port)))
                 except OSError:
                     continue
-                connection = Connection(stream, local)
+                connection = ForwardedConnection(stream, local)
                 await connection.accept()
                 await connection.carry()
                 return

@@ -11,24 +11,24 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.jobs.values.image_paths import DOCKER, PLAIN, below
-from p2p.features.containers.config import Config
-from p2p.features.containers.engines import Mount
+from p2p.features.containers.config import ImageConfig
+from p2p.features.containers.engines import ContainerMount
 from p2p.features.containers.in_image import activate
-from p2p.features.containers.in_image.activate import Activation
+from p2p.features.containers.in_image.activate import ImageActivation
 from p2p.features.containers.node_python import COMMANDS, NodePython
 from p2p.worker.confinement.site import TMP
 from p2p.worker.machine.job_environment import CALLS, ENGINE, INTERACTIVE
 
 
-class Applied(NamedTuple):
+class AppliedImage(NamedTuple):
     """What a job gets from its image besides the files and ``ENV``. `directories.ImageDirectories` decides it."""
 
     mode: str = PLAIN
-    config: Config = Config()
+    config: ImageConfig = ImageConfig()
     folder: str = ""  # the job's, which has the copies, also for its setup
     home: str = ""  # of the image's user, if the job gets it
-    mounts: Sequence[Mount] = ()  # of private copies and inputs
-    setup_mounts: Sequence[Mount] = ()
+    mounts: Sequence[ContainerMount] = ()  # of private copies and inputs
+    setup_mounts: Sequence[ContainerMount] = ()
     packages: str = ""  # see `packages.installed`
 
     @property
@@ -73,7 +73,7 @@ class Applied(NamedTuple):
         return self._activated(command, python, self.config.workdir, is_setup=True, user_base=user_base)
 
     def _activated(self, command: Sequence[str], python: NodePython, folder: str, **more: Any) -> list[str]:
-        order = Activation(self.entrypoint, folder, [*python.interpreter], COMMANDS, **more)
+        order = ImageActivation(self.entrypoint, folder, [*python.interpreter], COMMANDS, **more)
         return [*python.command(activate.__name__), json.dumps(order), *command]
 
 

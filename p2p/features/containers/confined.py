@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.features.containers.engines import APPTAINER, Engine, Mount
+from p2p.features.containers.engines import APPTAINER, ContainerMount, Engine
 from p2p.features.containers.node_python import HOST, NodePython
 from p2p.runner.confinement import landlock
 from p2p.runner.confinement.policy import Policy
@@ -32,9 +32,9 @@ _HARMLESS = {"LD_PRELOAD": "", "LD_AUDIT": "", "GCONV_PATH": "", "LC_ALL": "C", 
 
 class Confined(NamedTuple):
     python: NodePython  # that runs the init
-    mounts: list[Mount]
+    mounts: list[ContainerMount]
     options: list[str]  # of the engine
-    plan: dict[str, Any]  # fields of the keeper's `Plan`
+    plan: dict[str, Any]  # fields of the keeper's `ContainerPlan`
 
 
 def write_loader(python: NodePython, commands: Path) -> None:
@@ -51,23 +51,27 @@ def of(
     python: NodePython,
     commands: Path,
     of_image: Mapping[str, str],
-    mounts: Sequence[Mount],
+    mounts: Sequence[ContainerMount],
 ) -> Confined:
     """`of_image` are the image's variables, and `mounts` the container's other mounts."""
     assert job.confinement is not None, "a node without it starts no confined job"
     site, top = job.confinement.site, f"/.p2p-{secrets.token_hex(8)}"
-    own = [Mount(str(commands), f"{top}/bin", writable=False)]
+    own = [ContainerMount(str(commands), f"{top}/bin", writable=False)]
     policy = Policy(abi=site.host.abi, write=["/", job.directory], sockets=SERVICES)
     policy["has_own_root"] = site.host.abi < landlock.TRUNCATION
     plan: dict[str, Any] = {"confinement": policy, "proof": own[0].target}
     if engine.name == APPTAINER:  # it shows the host's /dev and /sys
-        own += [Mount(job.confinement.temporary, TMP)] * all(mount.target != TMP for mount in mounts)
-        own += [Mount(file, file, writable=False) for file in ("/etc/hosts", "/etc/localtime") if os.path.exists(file)]  # noqa: PTH110
+        own += [ContainerMount(job.confinement.temporary, TMP)] * all(mount.target != TMP for mount in mounts)
+        own += [
+            ContainerMount(file, file, writable=False)
+            for file in ("/etc/hosts", "/etc/localtime")
+            if os.path.exists(file)
+        ]  # noqa: PTH110
         policy["has_own_root"] &= bool(os.getuid()) or job.user is not None  # root could write to all of /sys
         policy["read"], policy["devices"] = ["/"], [*site.paths.devices, *["/proc"] * bool(job.gpus)]
         policy["write"] = ["/dev/shm", *(mount.target for mount in (*mounts, *own) if mount.writable)]  # noqa: S108
         return Confined(python, own, ["--userns", "--no-mount", "tmp,hostfs,bind-paths"], plan)
-    own += [Mount(folder, f"{top}/host{folder}", writable=False) for folder in python.folders]
+    own += [ContainerMount(folder, f"{top}/host{folder}", writable=False) for folder in python.folders]
     masked = dict.fromkeys(filter(_LOADS_CODE.fullmatch, of_image), "") | _HARMLESS
     plan["unmasked"] = {name: of_image.get(name) for name in masked}
     shared_memory = os.statvfs("/dev/shm")  # noqa: S108
@@ -83,10 +87,12 @@ def of(
 def for_node(engine: Engine, python: NodePython, commands: Path, of_image: Mapping[str, str]) -> Confined:
     """For a container in which the node only looks at an image. Nothing confines it, so no code of the image runs."""
     top = f"/.p2p-{secrets.token_hex(8)}"
-    own = [Mount(str(commands), f"{top}/bin", writable=False)]
-    own += [Mount(folder, f"{top}/host{folder}", writable=False) for folder in python.folders]
+    own = [ContainerMount(str(commands), f"{top}/bin", writable=False)]
+    own += [ContainerMount(folder, f"{top}/host{folder}", writable=False) for folder in python.folders]
     if engine.name == APPTAINER:  # these scripts also set the image's variables
-        return Confined(_moved(python, top), [*own, Mount(str(commands / EMPTY), _SCRIPTS, writable=False)], [], {})
+        return Confined(
+            _moved(python, top), [*own, ContainerMount(str(commands / EMPTY), _SCRIPTS, writable=False)], [], {}
+        )
     masked = dict.fromkeys(filter(_LOADS_CODE.fullmatch, of_image), "") | _HARMLESS
     return Confined(_moved(python, top), own, [f"--env={name}={value}" for name, value in masked.items()], {})
 

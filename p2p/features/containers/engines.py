@@ -40,11 +40,11 @@ CDI_KIND = "nvidia.com/gpu"
 _DEVICE_NAME = re.compile(r"""["']?\bname["']?\s*:\s*["']?([\w:./-]+)""")  # in YAML and in JSON
 
 
-class Unusable(Exception):
+class UnusableEngine(Exception):
     """An engine is installed, but cannot run this node's jobs. The message is for the operator."""
 
 
-class Mount(NamedTuple):
+class ContainerMount(NamedTuple):
     source: str
     target: str
     writable: bool = True
@@ -55,13 +55,13 @@ class Mount(NamedTuple):
         return ",".join('"' + one.replace('"', '""') + '"' if {*one} & {*',"\n'} else one for one in fields)
 
 
-class Container(NamedTuple):
+class ContainerSpec(NamedTuple):
     """What one container gets."""
 
     name: str
     job: str
     image: str  # its id
-    mounts: Sequence[Mount]
+    mounts: Sequence[ContainerMount]
     user: JobUser | None  # None: the node's
     gpu_options: Sequence[str] = ()
     memory_mb: int = 0
@@ -118,7 +118,7 @@ class Engine(NamedTuple):
     limits_memory: bool = False
     rootless: bool = False
 
-    def run_command(self, container: Container, command: Sequence[str]) -> list[str]:
+    def run_command(self, container: ContainerSpec, command: Sequence[str]) -> list[str]:
         """Runs `command` in the foreground in place of the image's entry point, and then removes the container."""
         options = [word for mount in container.mounts for word in ("--mount", mount.option())]
         options += container.gpu_options
@@ -200,25 +200,25 @@ def find(choice: str, user: JobUser | None) -> tuple[Engine | None, list[str]]:
             if program is not None:
                 return _PROBES[name](program, env, user), problems
             if choice != "auto":
-                raise Unusable("it is not in the node's PATH")
-        except Unusable as error:
+                raise UnusableEngine("it is not in the node's PATH")
+        except UnusableEngine as error:
             problems.append(f"{name}: {error}")
     return None, problems
 
 
 def _docker(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
     if "podman" in ask([program, "--version"], env).lower():
-        raise Unusable("it is another name for Podman")
+        raise UnusableEngine("it is another name for Podman")
     # The daemon is named explicitly, because a pull with credentials uses a configuration without contexts.
     host = env.get("DOCKER_HOST") or ask([program, "context", "inspect", "--format={{.Endpoints.docker.Host}}"], env)
     if not host.startswith("unix://"):
-        raise Unusable("its daemon is not on a local socket, so it cannot mount the folders of jobs")
+        raise UnusableEngine("its daemon is not on a local socket, so it cannot mount the folders of jobs")
     env = {name: value for name, value in env.items() if name != "DOCKER_CONTEXT"} | {"DOCKER_HOST": host}
     info = _json([program, "info", "--format={{json .}}"], env)
     if info.get("ServerErrors"):
-        raise Unusable(info["ServerErrors"][0])
+        raise UnusableEngine(info["ServerErrors"][0])
     if any("rootless" in option for option in info.get("SecurityOptions") or ()):
-        raise Unusable("rootless Docker cannot share the host's network; use Podman")
+        raise UnusableEngine("rootless Docker cannot share the host's network; use Podman")
     option = "--gpus" if shutil.which("nvidia-container-runtime-hook") else ""
     access = GpuAccess(cdi_names(info.get("CDISpecDirs") or ()), option)
     return Engine(DOCKER, program, env, access, limits_memory=bool(info.get("MemoryLimit")))
@@ -233,7 +233,7 @@ def _podman(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
 
 def _apptainer(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
     if user is not None:
-        raise Unusable("it cannot run jobs as another user (work.job_user)")
+        raise UnusableEngine("it cannot run jobs as another user (work.job_user)")
     ask([program, "--version"], env)
     return Engine(APPTAINER, program, env, GpuAccess(option="--nv"))
 
@@ -245,7 +245,7 @@ def _json(command: list[str], env: Mapping[str, str]) -> dict[str, Any]:
     try:
         return dict(json.loads(ask(command, env)))
     except (ValueError, TypeError):
-        raise Unusable(f"the output of `{command[1]}` is not a JSON object") from None
+        raise UnusableEngine(f"the output of `{command[1]}` is not a JSON object") from None
 
 
 def ask(command: list[str], env: Mapping[str, str]) -> str:
@@ -255,8 +255,8 @@ def ask(command: list[str], env: Mapping[str, str]) -> str:
             command, env=env, cwd="/", stdin=subprocess.DEVNULL, capture_output=True, check=False, timeout=PROBE_SECONDS
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        raise Unusable(str(error)) from None
+        raise UnusableEngine(str(error)) from None
     if done.returncode:
         last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise Unusable(last_line or f"`{command[1]}` failed with exit code {done.returncode}")
+        raise UnusableEngine(last_line or f"`{command[1]}` failed with exit code {done.returncode}")
     return done.stdout.decode(errors="replace").strip()

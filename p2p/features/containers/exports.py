@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.features.containers import confined
-from p2p.features.containers.engines import Container, Mount
+from p2p.features.containers.engines import ContainerMount, ContainerSpec
 from p2p.features.containers.in_image import export
-from p2p.features.containers.in_image.export import Found, Request
+from p2p.features.containers.in_image.export import ExportRequest, ImageDirectory
 from p2p.features.containers.launch import Image
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.runner.linux.processes import boot_id
@@ -37,7 +37,7 @@ UNUSED_SECONDS = 3 * 86_400.0
 ERROR_BYTES = 500
 
 
-class Exported(NamedTuple):
+class ExportedDirectory(NamedTuple):
     path: str  # in the image; empty if it has no such directory
     files: Path | None  # on the node, if the directory was exported
 
@@ -50,14 +50,14 @@ class Exports:
         self._keeps_owners = user is None and not for_confined and os.geteuid() == 0
         self._drafts, self._user = storage / DRAFTS, user
         self._boot = boot_id()
-        self._work = SharedWork[Exported]()
+        self._work = SharedWork[ExportedDirectory]()
 
-    async def get(self, image: Image, request: Request) -> Exported:
+    async def get(self, image: Image, request: ExportRequest) -> ExportedDirectory:
         """Raises OSError."""
         key = hashlib.sha256(json.dumps([image.id, request, self._boot]).encode()).hexdigest()[:32]
         return await self._work.result(key, partial(self._get, image, request, self._folder / key))
 
-    async def _get(self, image: Image, request: Request, entry: Path) -> Exported:
+    async def _get(self, image: Image, request: ExportRequest, entry: Path) -> ExportedDirectory:
         if (known := await in_thread(self._reuse, entry)) is not None:
             return known
         draft = await in_thread(self._make_draft)
@@ -67,7 +67,7 @@ class Exports:
         finally:
             await in_thread(delete, draft)
 
-    def _reuse(self, entry: Path) -> Exported | None:
+    def _reuse(self, entry: Path) -> ExportedDirectory | None:
         """Jobs have hard links to the files of environments, and may have written to one."""
         with acting(self._user):
             with suppress(OSError, ValueError, TypeError):
@@ -94,7 +94,7 @@ class Exports:
         (draft / "archive").touch()
         return draft
 
-    def _unpack(self, archive: Path, entry: Path) -> Exported:
+    def _unpack(self, archive: Path, entry: Path) -> ExportedDirectory:
         draft = self._folder / secrets.token_hex(8)
         with archive.open("rb") as file, acting(self._user):
             try:
@@ -114,11 +114,14 @@ class Exports:
                 delete(draft)
 
 
-async def _export(image: Image, request: Request, draft: Path) -> None:
+async def _export(image: Image, request: ExportRequest, draft: Path) -> None:
     runtime, engine, log = image.runtime, image.runtime.engine, draft / "log"
     python, mounts, options, _ = confined.for_node(engine, runtime.python, runtime.commands, image.applied.config.env)
-    mounts, options = [*mounts, Mount(str(draft / "archive"), export.ARCHIVE)], [*options, *engine.gpus.options((), ())]
-    container = Container(f"p2p-export-{draft.name}", "", image.source, mounts, None, options, as_root=True)
+    mounts, options = (
+        [*mounts, ContainerMount(str(draft / "archive"), export.ARCHIVE)],
+        [*options, *engine.gpus.options((), ())],
+    )
+    container = ContainerSpec(f"p2p-export-{draft.name}", "", image.source, mounts, None, options, as_root=True)
     command = engine.run_command(container, [*python.command(export.__name__), json.dumps(request)])
     if await side_process.run(command, env=engine.env, cwd=Path("/"), log=log, seconds=None):
         said = (await in_thread(read_end, log, ERROR_BYTES)).strip().rpartition("\n")[2]
@@ -150,11 +153,11 @@ def _write(archive: tarfile.TarFile, member: tarfile.TarInfo, path: Path, *, kee
     os.utime(path, (moment := min(member.mtime, time.time() - 1), moment), follow_symlinks=False)
 
 
-def _described(entry: Path) -> Exported:
-    found = Found(*json.loads((entry / FOUND).read_bytes()))
+def _described(entry: Path) -> ExportedDirectory:
+    found = ImageDirectory(*json.loads((entry / FOUND).read_bytes()))
     if found.path and (not str(found.path).startswith("/") or ".." in found.path.split("/")):
         raise ValueError(f"{found.path!r} is not a path of the image")
-    return Exported(found.path, entry / FILES if found.is_exported else None)
+    return ExportedDirectory(found.path, entry / FILES if found.is_exported else None)
 
 
 def _discard(entry: Path) -> None:

@@ -16,7 +16,7 @@ from coordination.jobs.values.image_paths import follows_docker
 from p2p.features.containers import confined, engines, host_mounts, node_python, pulls
 from p2p.features.containers.launch import Image, Runtime
 from p2p.features.containers.pinning import Pinning
-from p2p.features.containers.pulls import Client, Pulled, PullFailed
+from p2p.features.containers.pulls import ImagePuller, Pulled, PullFailed
 from p2p.runner.containers import record
 from p2p.system.job_user import JobUser
 from p2p.system.tasks import in_thread
@@ -102,11 +102,11 @@ class Images(AttemptHook):
             client = self._client(job, job.spec.image)
             await self._give(job, await self._pinning.image(job, client), client.runtime)
 
-    def _client(self, job: LocalJob, reference: str) -> Client:
+    def _client(self, job: LocalJob, reference: str) -> ImagePuller:
         if self.runtime is None:
             raise PullFailed(f"its image {reference} cannot be pulled: this node has no container engine")
         given = {**job.spec.env, **(job.secrets.values if job.secrets else {})}
-        return Client(self.runtime, reference, images.login_of(given), job.confined_user or None)
+        return ImagePuller(self.runtime, reference, images.login_of(given), job.confined_user or None)
 
     async def _give(self, job: LocalJob, pulled: Pulled, runtime: Runtime) -> None:
         cwd = None if follows_docker(job.spec.image_mode) else job.chosen_cwd()

@@ -13,8 +13,8 @@ from coordination.jobs.values.image_paths import below
 from coordination.jobs.values.output_paths import outermost
 from coordination.queue.commands import SETUP_FAILED
 from coordination.wording import size_of
-from p2p.features.containers.applied import Applied
-from p2p.features.containers.engines import Mount
+from p2p.features.containers.applied import AppliedImage
+from p2p.features.containers.engines import ContainerMount
 from p2p.runner.containers.unkept import SYSTEM
 from p2p.system.job_user import acting
 from p2p.system.syscalls import copy_range
@@ -76,13 +76,17 @@ def copy_home(job: LocalJob, source: Path, target: Path) -> None:
     job.act(_Seeder(job).seed, source, target, PACKAGES_AND_CACHES, reads=source)
 
 
-def make(job: LocalJob, sources: Mapping[str, Path | None], applied: Applied, shared: Sequence[str]) -> list[Mount]:
+def make(
+    job: LocalJob, sources: Mapping[str, Path | None], applied: AppliedImage, shared: Sequence[str]
+) -> list[ContainerMount]:
     """`sources` are the cached directories, by their path in the image. Raises Unfit and OSError."""
     job.make_folder()
     return job.act(_make, job, sources, applied, shared)
 
 
-def _make(job: LocalJob, sources: Mapping[str, Path | None], applied: Applied, shared: Sequence[str]) -> list[Mount]:
+def _make(
+    job: LocalJob, sources: Mapping[str, Path | None], applied: AppliedImage, shared: Sequence[str]
+) -> list[ContainerMount]:
     start, seeder, manifest = job.spec.image_start, _Seeder(job), dict[bytes, tuple[int, int]]()
     mounts = {mount.target: mount.source for mount in applied.mounts}
     job.work.mkdir(exist_ok=True)
@@ -109,7 +113,7 @@ def _make(job: LocalJob, sources: Mapping[str, Path | None], applied: Applied, s
         copied = f"{size_of(seeder.copied_bytes)} were copied from {', '.join(sources)} for this job"
         note = f"{copied} (to avoid that, move large files in the image out of there)"
         job.outcome.image_note = ". ".join(filter(None, [job.outcome.image_note, note]))
-    return [Mount(source, target) for target, source in mounts.items()]
+    return [ContainerMount(source, target) for target, source in mounts.items()]
 
 
 def _as_directories(points: Sequence[Path], work: Path) -> dict[bytes, tuple[int, int]]:

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 from coordination.jobs.values.image_paths import PLAIN
 from coordination.jobs.values.images import PASSWORD
 from p2p.features.containers import confined, node_python
-from p2p.features.containers.applied import Applied
-from p2p.features.containers.engines import APPTAINER, Container, Engine, Mount
+from p2p.features.containers.applied import AppliedImage
+from p2p.features.containers.engines import APPTAINER, ContainerMount, ContainerSpec, Engine
 from p2p.features.containers.node_python import NodePython
 from p2p.runner.containers import hub_home, init, keeper, mount_points, record
-from p2p.runner.containers.keeper import Plan
+from p2p.runner.containers.keeper import ContainerPlan
 from p2p.startup import import_path
 from p2p.worker.agent.inputs import hub_caches
 from p2p.worker.attempt.local_job import LocalJob
@@ -42,9 +42,9 @@ class Runtime(NamedTuple):
     commands: Path  # mounted at `node_python.COMMANDS`
     records: Path
 
-    def mounts(self) -> list[Mount]:
-        own = [Mount(folder, node_python.HOST + folder, writable=False) for folder in self.python.folders]
-        return [*own, Mount(str(self.commands), node_python.COMMANDS, writable=False)]
+    def mounts(self) -> list[ContainerMount]:
+        own = [ContainerMount(folder, node_python.HOST + folder, writable=False) for folder in self.python.folders]
+        return [*own, ContainerMount(str(self.commands), node_python.COMMANDS, writable=False)]
 
 
 class Image(NamedTuple):
@@ -53,16 +53,19 @@ class Image(NamedTuple):
     id: str  # changes whenever its content does
     source: str  # the image's reference in the engine's command
     runtime: Runtime
-    of_host: tuple[Mount, ...] = ()  # see `host_mounts`
-    applied: Applied = Applied()
+    of_host: tuple[ContainerMount, ...] = ()  # see `host_mounts`
+    applied: AppliedImage = AppliedImage()
 
     @property
     def shared(self) -> tuple[str, ...]:
         return tuple(mount.target for mount in self.of_host)
 
-    def mounts(self, job: LocalJob, copies: Sequence[Mount]) -> list[Mount]:
-        own = sorted({Mount(job.directory, job.directory), *self.of_host}, key=lambda mount: mount.target)
-        views = (Mount(job.directory, path) for path in (job.launch.view.paths if job.launch.view is not None else ()))
+    def mounts(self, job: LocalJob, copies: Sequence[ContainerMount]) -> list[ContainerMount]:
+        own = sorted({ContainerMount(job.directory, job.directory), *self.of_host}, key=lambda mount: mount.target)
+        views = (
+            ContainerMount(job.directory, path)
+            for path in (job.launch.view.paths if job.launch.view is not None else ())
+        )
         return [*self.runtime.mounts(), *own, *views, *copies]
 
     def places_in_folder(self, job: LocalJob) -> list[str]:
@@ -92,7 +95,7 @@ class Image(NamedTuple):
 
     def main_process(
         self, job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str, limit_mb: int
-    ) -> Launch:
+    ) -> ContainerLaunch:
         folder, applied, start = job.directory, self.applied, job.spec.image_start
         if start not in ("", "/"):
             cwd = program_folder(job.spec) or start
@@ -121,7 +124,7 @@ def image_of(job: LocalJob) -> Image | None:
     return job.launch.container if isinstance(job.launch.container, Image) else None
 
 
-class Launch(NamedTuple):
+class ContainerLaunch(NamedTuple):
     argv: list[str]
     env: dict[str, str]
     container: str  # its name
@@ -150,10 +153,10 @@ def _launch(
     command: Sequence[str],
     env: Mapping[str, str],
     cwd: str,
-    copies: Sequence[Mount],
+    copies: Sequence[ContainerMount],
     more: Mapping[str, Any],
     **settings: Any,
-) -> Launch:
+) -> ContainerLaunch:
     image = image_of(job)
     assert image is not None, "the image is pulled first"
     runtime, engine = image.runtime, image.runtime.engine
@@ -162,19 +165,19 @@ def _launch(
     mounts = image.mounts(job, copies)
     if ca := env.get("P2P_TLS_CA"):
         env = {**env, "P2P_TLS_CA": CA_FILE} if copies else env  # or its mount point could be among the job's files
-        mounts.append(Mount(ca, env["P2P_TLS_CA"], writable=False))
+        mounts.append(ContainerMount(ca, env["P2P_TLS_CA"], writable=False))
     if hub_home.VARIABLE in env:  # the path is computed, because a job can influence its variables
         models = str(hub_caches.cache_of_user(runtime.commands.parent, job).parent)
-        mounts.append(Mount(models, models))
+        mounts.append(ContainerMount(models, models))
     python, of_image = runtime.python, image.applied.config.env
     if job.spec.confined:
         python, added, options, fields = confined.of(job, engine, python, runtime.commands, of_image, mounts)
         mounts, settings, more = [*mounts, *added], {**settings, "confining": options}, {**more, **fields}
     mounts = sorted(mounts, key=lambda mount: mount.target.count("/"))  # Apptainer does not sort them
-    container = Container(
+    container = ContainerSpec(
         name, job.id, image.source, mounts, job.user, engine.gpus.options(job.gpus, indexes), **settings
     )
-    plan = Plan(
+    plan = ContainerPlan(
         record=f"{runtime.records}/{name}{record.SUFFIX}",
         run=engine.run_command(container, [*python.command(init.__name__), name]),
         remove=engine.remove_command(name),
@@ -191,7 +194,7 @@ def _launch(
     # The job's own P2P_ variables keep their names, because the runner recognizes the keeper by them.
     carried = {one if one.startswith("P2P_") else keeper.PREFIX + one: inside[one] for one in inside if one != PASSWORD}
     argv = [*import_path.isolated_command(keeper.__name__), json.dumps(plan._asdict()), *command]
-    return Launch(argv, {**engine.env, **carried}, name)
+    return ContainerLaunch(argv, {**engine.env, **carried}, name)
 
 
 def _renumbered(env: Mapping[str, str], indexes: Sequence[str]) -> dict[str, str]:

@@ -14,7 +14,7 @@ from typing import Any
 from coordination.errors import Refused
 from coordination.jobs.values import images
 from coordination.jobs.values.images import Pin
-from p2p.features.containers.pulls import Client, Pulled, PullFailed
+from p2p.features.containers.pulls import ImagePuller, Pulled, PullFailed
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.worker.agent.job_secrets import Retrying
 from p2p.worker.attempt.local_job import LocalJob
@@ -31,14 +31,14 @@ class Pinning:
     def __init__(self, node: str, ask: AskLeader, until_answered: Retrying) -> None:
         self._node, self._ask, self._until_answered = node, ask, until_answered
         self._pulls = SharedWork[Pulled]()
-        self._pulling: dict[str, Client] = {}  # by the key of `_pulls`
+        self._pulling: dict[str, ImagePuller] = {}  # by the key of `_pulls`
         self._of_arrays: dict[str, tuple[Pin | None, Pulled]] = {}  # what the last member was to use, and has used
 
-    async def likely_image(self, job: LocalJob, client: Client) -> Pulled:
+    async def likely_image(self, job: LocalJob, client: ImagePuller) -> Pulled:
         """For a prefetch, which decides nothing."""
         return await self._get(job, client, await self._pin(job, client))
 
-    async def image(self, job: LocalJob, client: Client) -> Pulled:
+    async def image(self, job: LocalJob, client: ImagePuller) -> Pulled:
         pin, array = await self._pin(job, client), job.spec.array["id"] if job.spec.array else ""
         known = self._of_arrays.get(array) if job.attempt == 1 else None  # it may have been deleted from the engine
         pulled = known[1] if known and known[0] == pin else await self._get(job, client, pin)
@@ -58,7 +58,7 @@ class Pinning:
         return pin.is_same(pulled.pin(self._node))
 
     async def _pin(
-        self, job: LocalJob, client: Client, pulled: Pulled | None = None, *, replaces: bool = False
+        self, job: LocalJob, client: ImagePuller, pulled: Pulled | None = None, *, replaces: bool = False
     ) -> Pin | None:
         async def ask() -> Pin | None:
             try:
@@ -71,7 +71,7 @@ class Pinning:
         pin: Pin | None = None if images.is_pinned(client.reference) else await self._until_answered(ask)
         return pin
 
-    async def _get(self, job: LocalJob, client: Client, pin: Pin | None) -> Pulled:
+    async def _get(self, job: LocalJob, client: ImagePuller, pin: Pin | None) -> Pulled:
         """The image `pin`, or else what the tag names now."""
         if pin is None:
             return await self._shared(job, client, "", client.pull)
@@ -90,7 +90,7 @@ class Pinning:
         return pulled
 
     async def _shared(
-        self, job: LocalJob, client: Client, digest: str, pull: Callable[[], Coroutine[Any, Any, Pulled]]
+        self, job: LocalJob, client: ImagePuller, digest: str, pull: Callable[[], Coroutine[Any, Any, Pulled]]
     ) -> Pulled:
         """Jobs that need the same pull wait for one, and each shows its progress."""
         key = f"{client.reference} {digest} {hash(client.login)} {job.confined_user}"

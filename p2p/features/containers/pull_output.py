@@ -39,7 +39,7 @@ def cause_of(message: str) -> str:
     return next((cause for cause, pattern in _CAUSES.items() if re.search(pattern, words, re.IGNORECASE)), "")
 
 
-class Output:
+class PullOutput:
     """The output of one command."""
 
     def __init__(self) -> None:

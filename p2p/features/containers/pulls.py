@@ -21,9 +21,9 @@ from typing import NamedTuple
 from coordination.jobs.values import images
 from coordination.jobs.values.images import Login, Pin
 from p2p.features.containers import confined, private_images, pull_output
-from p2p.features.containers.engines import APPTAINER, DOCKER, PODMAN, Container
+from p2p.features.containers.engines import APPTAINER, DOCKER, PODMAN, ContainerSpec
 from p2p.features.containers.launch import Runtime
-from p2p.features.containers.pull_output import Output
+from p2p.features.containers.pull_output import PullOutput
 from p2p.runner.masking import Mask
 from p2p.worker import side_process
 from p2p.worker.hooks import CannotStart
@@ -57,7 +57,7 @@ class Pulled(NamedTuple):
         return Pin(self.digest, f"sha256:{self.id.removeprefix('sha256:')}", node, self.is_own, self.problem)
 
 
-class Client:
+class ImagePuller:
     """Gets the image `reference` of one job. `member` is the owner of a confined job, which gets none of the node's
     logins (`private_images`). The methods raise PullFailed."""
 
@@ -65,7 +65,7 @@ class Client:
         self.runtime, self._engine, self.reference, self.login = runtime, runtime.engine, reference, login
         self._full, self.member = images.qualified(reference), member
         self._private = runtime.commands.with_name(private_images.FOLDER)
-        self.output = Output()  # of the present command
+        self.output = PullOutput()  # of the present command
 
     async def pull(self, known: Pin | None = None) -> Pulled:
         """What the reference names now, or else the node's own copy. `known` may save asking for its digest."""
@@ -191,7 +191,7 @@ class Client:
         python, mounts, _, _ = confined.for_node(self._engine, self.runtime.python, self.runtime.commands, {})
         names = ("APPTAINER_DOCKER_USERNAME", "APPTAINER_DOCKER_PASSWORD")
         show = [*python.interpreter, "-I", "-S", "-c", "import os; print('file=' + os.environ['APPTAINER_CONTAINER'])"]
-        command = self._engine.run_command(Container("", "", f"docker://{reference}", mounts, None), show)
+        command = self._engine.run_command(ContainerSpec("", "", f"docker://{reference}", mounts, None), show)
         command[command.index("--silent")] = "--debug"
         no_logins = {"APPTAINER_AUTH_FILE": str(self.runtime.commands / NO_LOGINS)} if self.member else {}
         lines = await self._execute(command, no_logins | dict(zip(names, self.login or (), strict=False)))
@@ -213,7 +213,7 @@ class Client:
 
     async def _execute(self, command: Sequence[str], more: Mapping[str, str]) -> list[str]:
         """Returns the lines of the output. The command gets a terminal, because engines show progress only there."""
-        output = self.output = Output()
+        output = self.output = PullOutput()
         loop, (ours, theirs) = asyncio.get_running_loop(), _terminal()
         loop.add_reader(ours, _read, ours, output)
         try:
@@ -254,7 +254,7 @@ def _terminal() -> tuple[int, int]:
     return ours, theirs
 
 
-def _read(handle: int, output: Output) -> bool:
+def _read(handle: int, output: PullOutput) -> bool:
     """Returns whether there was more."""
     try:
         data = os.read(handle, 1 << 16)

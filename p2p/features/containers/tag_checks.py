@@ -21,7 +21,7 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.features.containers.launch import Runtime
-from p2p.features.containers.pulls import Client, PullFailed
+from p2p.features.containers.pulls import ImagePuller, PullFailed
 
 PATH = "/peer/image_tag"
 RESPONSE_SECONDS = 1.0  # of a query's time, for stopping the engine and sending the response
@@ -51,13 +51,15 @@ class TagChecker:
     async def check_here(self, query: TagQuery) -> TagStatus:
         if (runtime := self._runtime()) is None:
             return TagStatus(problem=f"node {self._context.settings.node_id} has no container engine")
-        return await check(Client(runtime, query.reference, query.login), query.pin, query.seconds - RESPONSE_SECONDS)
+        return await check(
+            ImagePuller(runtime, query.reference, query.login), query.pin, query.seconds - RESPONSE_SECONDS
+        )
 
 
 CHECKER = web.AppKey("tag_checker", TagChecker)
 
 
-async def check(client: Client, pin: Pin, seconds: float) -> TagStatus:
+async def check(client: ImagePuller, pin: Pin, seconds: float) -> TagStatus:
     """A new image is not downloaded to its end. That a node with the old one downloads anything shows enough."""
     old = None
     try:

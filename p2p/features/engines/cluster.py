@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 
-class Cluster(Protocol):
+class ClusterEngine(Protocol):
     """An engine whose processes form a cluster for a driver. Rank 0 creates the `welcome`, which members need to
     join."""
 

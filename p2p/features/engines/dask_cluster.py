@@ -13,8 +13,8 @@ import json
 from typing import Any
 
 from p2p.features.engines import credentials
-from p2p.features.engines.driver import Driver
-from p2p.features.engines.job import Member
+from p2p.features.engines.driver import DriverCommand
+from p2p.features.engines.job import EngineMember
 
 HTTP_ADDRESS = "127.0.0.1:0"  # Dask's HTTP servers have no authentication
 _TLS_SETTINGS = (
@@ -32,7 +32,7 @@ with Client(sys.argv[1], timeout=60) as client:
 class DaskCluster:
     title, module, package = "Dask", "distributed", "dask[distributed]"
 
-    def __init__(self, member: Member, driver: Driver) -> None:
+    def __init__(self, member: EngineMember, driver: DriverCommand) -> None:
         self._member, self._python, self._modules = member, driver.python, driver.module_path
         self._file = member.folder / "dask-scheduler.json"
         self._pem = member.folder / "dask-tls.pem"

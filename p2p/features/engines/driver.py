@@ -17,7 +17,7 @@ _SCRIPT = re.compile(r"^# /// script\s*$", re.MULTILINE)  # PEP 723: inline scri
 _OPTION_WITH_VALUE = re.compile(r"^ +(?:(-\w), )?(--[\w-]+) <", re.MULTILINE)  # as in "  -p, --python <PYTHON>"
 
 
-class Driver(NamedTuple):
+class DriverCommand(NamedTuple):
     """A user's command, split into its interpreter and its program."""
 
     python: list[str]  # starts the Python of its environment; arguments may follow
@@ -31,16 +31,16 @@ class Driver(NamedTuple):
         return os.pathsep.join(filter(None, [str(Path(script).absolute().parent), os.environ.get("PYTHONPATH")]))
 
 
-def taken_apart(command: Sequence[str]) -> Driver:
+def taken_apart(command: Sequence[str]) -> DriverCommand:
     """Splits ``python …``, ``/path/python …`` or ``uv run …``. Any other program is assumed to use the job's
     ``python``."""
     if Path(command[0]).name == "uv" and command[1:2] == ["run"]:
         return _of_uv(command[0], list(command[2:]))
     is_python = _PYTHON.fullmatch(Path(command[0]).name) is not None
-    return Driver([command[0]] if is_python else ["python"], list(command))
+    return DriverCommand([command[0]] if is_python else ["python"], list(command))
 
 
-def _of_uv(uv: str, words: list[str]) -> Driver:
+def _of_uv(uv: str, words: list[str]) -> DriverCommand:
     at, with_value = 0, _options_with_value(uv)
     while at < len(words) and words[at].startswith("-"):
         at += 2 if words[at] in with_value else 1
@@ -53,7 +53,7 @@ def _of_uv(uv: str, words: list[str]) -> Driver:
     elif as_script or (program and program[0].endswith(".py")):
         options += _needs_of(program[0])
         program = ["python", *program]
-    return Driver([uv, "run", *options, "python"], program)
+    return DriverCommand([uv, "run", *options, "python"], program)
 
 
 def _options_with_value(uv: str) -> set[str]:

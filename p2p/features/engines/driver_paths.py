@@ -21,11 +21,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from p2p.features.engines.job import Member
+from p2p.features.engines.job import EngineMember
 from p2p.features.engines.worker_site import sitecustomize
 
 
-def describe(member: Member) -> dict[str, str]:
+def describe(member: EngineMember) -> dict[str, str]:
     """The paths of rank 0, for the other members. The marker file identifies the folder, which its path does not."""
     marker = f"engine-{secrets.token_hex(8)}"
     (member.folder / marker).touch()
@@ -33,7 +33,9 @@ def describe(member: Member) -> dict[str, str]:
 
 
 @contextmanager
-def redirected(member: Member, driver: Mapping[str, Any] | None, env: Mapping[str, str]) -> Iterator[dict[str, str]]:
+def redirected(
+    member: EngineMember, driver: Mapping[str, Any] | None, env: Mapping[str, str]
+) -> Iterator[dict[str, str]]:
     """Yields the worker's environment `env` with the translation added. `driver` is the result of `describe`, or None
     if rank 0 runs an older release. Fails the member if its tasks created a directory of the driver after all."""
     if driver is None:

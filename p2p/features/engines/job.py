@@ -12,7 +12,7 @@ KEY_VARIABLE = "P2P_GANG_KEY"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
+class EngineMember:
     """One member of a gang. A single-node job has only rank 0, and no port."""
 
     job: str
@@ -39,10 +39,10 @@ class Member:
             return self.address == "localhost"
 
 
-def member_of(environment: Mapping[str, str]) -> Member:
+def member_of(environment: Mapping[str, str]) -> EngineMember:
     """Reads the member from its environment. Engines need whole cores, so it gets at least one."""
     size = int(environment.get("WORLD_SIZE", "1"))
-    return Member(
+    return EngineMember(
         job=environment["P2P_JOB_ID"],
         attempt=environment["P2P_ATTEMPT"],
         node=environment["P2P_NODE_ID"],

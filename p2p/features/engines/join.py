@@ -6,8 +6,8 @@ import signal
 import sys
 
 from p2p.features.engines import driver_paths
-from p2p.features.engines.cluster import Cluster
-from p2p.features.engines.job import Member
+from p2p.features.engines.cluster import ClusterEngine
+from p2p.features.engines.job import EngineMember
 from p2p.features.engines.meeting import is_over, knock
 from p2p.features.engines.processes import Processes
 from p2p.system.exit_codes import as_shell
@@ -15,7 +15,7 @@ from p2p.system.exit_codes import as_shell
 END_SECONDS = 10.0  # how long to wait for the queue to stop this member after rank 0 is gone
 
 
-def join(member: Member, cluster: Cluster) -> int:
+def join(member: EngineMember, cluster: ClusterEngine) -> int:
     """Returns the exit code. It is 0 once the driver has exited, because the driver's own code reports its outcome."""
     connection, welcome = knock(member)
     signals: list[int] = []

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from p2p.features.engines import driver_paths
-from p2p.features.engines.cluster import Cluster
-from p2p.features.engines.job import Member
+from p2p.features.engines.cluster import ClusterEngine
+from p2p.features.engines.job import EngineMember
 from p2p.features.engines.meeting import Door
 from p2p.features.engines.processes import Processes
 from p2p.system.exit_codes import NOT_FOUND, as_shell
@@ -22,7 +22,7 @@ from p2p.system.syscalls import ProcessHandle
 LOOK_SECONDS = 0.05
 
 
-class Failed(Exception):
+class EngineStartFailed(Exception):
     """The engine did not start. `code` is the exit code of the process that failed."""
 
     def __init__(self, title: str, code: int) -> None:
@@ -34,7 +34,7 @@ class DriverEnded(Exception):
     """The main process has exited because the job was stopped."""
 
 
-def lead(member: Member, cluster: Cluster, command: Sequence[str]) -> int:
+def lead(member: EngineMember, cluster: ClusterEngine, command: Sequence[str]) -> int:
     """Executes the driver once all members have joined. Returns an exit code only if that fails."""
     reading, writing = os.pipe()
     driver = ProcessHandle(os.getpid())
@@ -57,7 +57,7 @@ def lead(member: Member, cluster: Cluster, command: Sequence[str]) -> int:
         return NOT_FOUND
 
 
-def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int) -> NoReturn:
+def _guard(member: EngineMember, cluster: ClusterEngine, driver: ProcessHandle, writing: int) -> NoReturn:
     """The guardian's main function. It stops the engine on all nodes when the driver exits."""
     signal.signal(signal.SIGTERM, lambda *_: None)  # the driver may need the engine to save its work
     try:
@@ -71,9 +71,9 @@ def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int
                     processes.stop_workers(worker, door.dismiss())
             except DriverEnded:
                 pass
-    except (Failed, OSError) as error:
+    except (EngineStartFailed, OSError) as error:
         print(f"p2p-engine: {error}", file=sys.stderr, flush=True)
-        _say(writing, {"exit": error.code if isinstance(error, Failed) else 1})
+        _say(writing, {"exit": error.code if isinstance(error, EngineStartFailed) else 1})
     except Exception:
         traceback.print_exc()  # a bug; the main process gets no reply and exits with 1
     finally:
@@ -82,7 +82,7 @@ def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int
 
 
 def _start(
-    member: Member, cluster: Cluster, door: Door, processes: Processes, driver: ProcessHandle
+    member: EngineMember, cluster: ClusterEngine, door: Door, processes: Processes, driver: ProcessHandle
 ) -> tuple[dict[str, Any], subprocess.Popen[bytes] | None]:
     """Starts the engine. Once all members have joined, returns the welcome, and the worker unless the head is one."""
 
@@ -91,7 +91,7 @@ def _start(
         if ended == driver:
             raise DriverEnded
         if isinstance(ended, subprocess.Popen) and (ended is not expected or ended.returncode != 0):
-            raise Failed(cluster.title, as_shell(ended.returncode))
+            raise EngineStartFailed(cluster.title, as_shell(ended.returncode))
 
     processes.start(cluster.head(door.host), cluster.environment({}))
     while (welcome := cluster.welcome()) is None:
@@ -106,7 +106,7 @@ def _start(
     return welcome, worker
 
 
-def _watch(cluster: Cluster, processes: Processes, driver: ProcessHandle) -> None:
+def _watch(cluster: ClusterEngine, processes: Processes, driver: ProcessHandle) -> None:
     """Returns when the driver has exited. Terminates the driver if a part of the engine fails."""
     failed = processes.watch(driver)
     if failed is not None:

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from p2p.features.engines.dask_cluster import DaskCluster
-from p2p.features.engines.driver import Driver, lacks, taken_apart
-from p2p.features.engines.job import KEY_VARIABLE, Member, member_of
+from p2p.features.engines.driver import DriverCommand, lacks, taken_apart
+from p2p.features.engines.job import KEY_VARIABLE, EngineMember, member_of
 from p2p.features.engines.join import join
 from p2p.features.engines.lead import lead
 from p2p.features.engines.ray_cluster import RayCluster
@@ -65,7 +65,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _torchrun(member: Member, command: Sequence[str], asked: int | None) -> int:
+def _torchrun(member: EngineMember, command: Sequence[str], asked: int | None) -> int:
     """Executes torchrun, which has no driver and so replaces this program on every rank. Returns only if that fails."""
     driver = taken_apart(command)
     if (lacking := lacks(driver.python, TORCH, TORCH)) is not None:
@@ -84,7 +84,7 @@ def _refuse(lacking: tuple[int, str]) -> int:
     return code
 
 
-def torchrun_command(member: Member, driver: Driver, per_node: int) -> list[str]:
+def torchrun_command(member: EngineMember, driver: DriverCommand, per_node: int) -> list[str]:
     """`per_node`: how many processes each node starts."""
     if member.size == 1:
         meet = ["--standalone", "--local-addr", member.address]
@@ -98,7 +98,7 @@ def torchrun_command(member: Member, driver: Driver, per_node: int) -> list[str]
     return [*start, *meet, *processes, "--no-python", *driver.program]
 
 
-def torchrun_environment(member: Member, per_node: int) -> dict[str, str]:
+def torchrun_environment(member: EngineMember, per_node: int) -> dict[str, str]:
     """Defaults for its processes: share the job's cores and, on a single node, communicate over loopback. For a gang,
     the node has already chosen the interface."""
     threads = {"OMP_NUM_THREADS": str(max(member.cpus // per_node, 1))}

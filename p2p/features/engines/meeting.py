@@ -17,7 +17,7 @@ from ipaddress import ip_address
 from typing import Any, Self
 
 from p2p.features.engines.credentials import meeting_context
-from p2p.features.engines.job import Member
+from p2p.features.engines.job import EngineMember
 
 EVERYWHERE = "0.0.0.0"  # noqa: S104 - only where rank 0 is known by an address that its machine does not have
 OVER = b"over\n"
@@ -29,7 +29,7 @@ AGAIN_SECONDS = 0.2
 class Door:
     """The listener of rank 0. `host` is the address at which its engine should listen."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: EngineMember) -> None:
         self._greeting = _greeting(member)
         self._inside: list[socket.socket] = []
         self._dismissed = False
@@ -76,7 +76,7 @@ class Door:
         return False
 
 
-def listen(member: Member) -> socket.socket:
+def listen(member: EngineMember) -> socket.socket:
     """Listen at the address of rank 0. Listen on all addresses if that is not one of this machine (a cloud's public
     address), or is the host's own name, which Debian and Ubuntu resolve to 127.0.1.1."""
     for host in (member.address, EVERYWHERE):
@@ -87,7 +87,7 @@ def listen(member: Member) -> socket.socket:
     raise ConnectionError(f"rank 0 cannot listen at port {member.port}")
 
 
-def knock(member: Member) -> tuple[socket.socket, dict[str, Any]]:
+def knock(member: EngineMember) -> tuple[socket.socket, dict[str, Any]]:
     """Connects to rank 0 and returns the welcome. Retries forever: the queue stops this process if rank 0 never
     starts."""
     tls = meeting_context(member.key, server=False) if member.key else None
@@ -120,7 +120,7 @@ def is_over(connection: socket.socket) -> bool:
         return False
 
 
-def _greeting(member: Member) -> bytes:
+def _greeting(member: EngineMember) -> bytes:
     return json.dumps([member.job, member.attempt]).encode() + b"\n"
 
 

@@ -10,8 +10,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from p2p.features.engines.driver import Driver
-from p2p.features.engines.job import Member
+from p2p.features.engines.driver import DriverCommand
+from p2p.features.engines.job import EngineMember
 
 # The paths of sockets must be short, and those of jobs are not. A confined job may have only its own part of /tmp.
 LINKS = Path(os.environ.get("P2P_TMP_DIR", "/tmp"))  # noqa: S108
@@ -31,7 +31,7 @@ while sum(node["Alive"] for node in ray.nodes()) < int(sys.argv[2]):
 class RayCluster:
     title, module, package = "Ray", "ray", "ray"
 
-    def __init__(self, member: Member, driver: Driver) -> None:
+    def __init__(self, member: EngineMember, driver: DriverCommand) -> None:
         self._member, self._python, self._modules = member, driver.python, driver.module_path
         self._folder = member.folder / "ray"
         self._link = LINKS / f"p2p-ray-{secrets.token_hex(4)}"  # a short path to that folder

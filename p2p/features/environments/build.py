@@ -59,7 +59,7 @@ class Built(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Site:
+class BuildSite:
     """What the builds of a node share."""
 
     files: NodeFiles
@@ -72,7 +72,9 @@ class Build:
     """One run of `recipe` below `folder`, whose output goes to the file `scratch.LOG` there. `target` is the job's
     `gpu_target`."""
 
-    def __init__(self, site: Site, recipe: Recipe, project: Project, job: LocalJob, folder: Path, target: str) -> None:
+    def __init__(
+        self, site: BuildSite, recipe: Recipe, project: Project, job: LocalJob, folder: Path, target: str
+    ) -> None:
         self._site, self._files, self._recipe, self._project = site, site.files, recipe, project
         self._scratch = Scratch(job, folder)
         self.job = self._scratch.job
@@ -160,11 +162,11 @@ class Build:
                 f"failed with exit code {code}", has_exited=True, blames_inputs=has_inputs and not used_inputs
             )
 
-    def _changes(self, before: capture.Stamps) -> capture.Changes:
+    def _changes(self, before: capture.Stamps) -> capture.BuildChanges:
         self.job.act(outside_links.remove, self._work, self._links)  # each job gets them after its other files
         return self.job.act(capture.changes, self._work, before)
 
-    async def _compile(self, env: Mapping[str, str], changed: capture.Changes) -> bool:
+    async def _compile(self, env: Mapping[str, str], changed: capture.BuildChanges) -> bool:
         """Makes the bytecode that cannot be left to `late_bytecode`, and returns whether there was any. An environment
         works without it, so a failure is left to the log."""
         found = [await self._files.run(self._compiler, top, changed) for top in changed.environments]
@@ -176,7 +178,7 @@ class Build:
                 await self._scratch.execute(command, env, seconds=self.job.spec.timeout_seconds)
         return bool(steps)
 
-    def _compiler(self, top: bytes, changed: capture.Changes) -> tuple[list[str], int] | None:
+    def _compiler(self, top: bytes, changed: capture.BuildChanges) -> tuple[list[str], int] | None:
         """The command for one environment, and its number of modules. Only a Python that is outside the environment
         can run without a copy of it."""
         python = self._work / os.fsdecode(top) / "bin/python"
@@ -208,7 +210,7 @@ class Build:
         folders = [path[:-1] for path in paths if path.endswith(b"/") and self._recipe.tool is not Tool.SHELL]
         return self._project.own_reads(Reads({*paths, *changed}, folders))
 
-    def _finish(self, env: Mapping[str, str], changed: capture.Changes) -> tuple[Installation, Built]:
+    def _finish(self, env: Mapping[str, str], changed: capture.BuildChanges) -> tuple[Installation, Built]:
         self.phase = lambda: "listing its files"
         if not self.job.is_restricted and not self._own_caches:
             capture.unlink_from_others(self._work, changed)
@@ -224,7 +226,7 @@ class Build:
         self.phase = installation.phase
         return installation, built
 
-    def _built(self, env: Mapping[str, str], changed: capture.Changes) -> Built:
+    def _built(self, env: Mapping[str, str], changed: capture.BuildChanges) -> Built:
         work = self._work
         is_uv = self._recipe.tool is Tool.UV
         written = (path for path, status in changed.written.items() if not stat.S_ISDIR(status.st_mode))

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.features.environments import locks
-from p2p.features.environments.result import MANIFEST, WARNINGS, Manifest, Result
+from p2p.features.environments.result import MANIFEST, WARNINGS, BuildManifest, BuildResult
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import DIGEST_BYTES, count_chunks
 from p2p.transfer.sending.scan import all_files, leads_out, scan
@@ -24,7 +24,7 @@ _ARCHIVES = (b".pyc", b".zip", b".whl", b".egg", b".jar", b".tar", b".npz", b".p
 Stamps = Mapping[bytes, tuple[int, int]]
 
 
-class Changes(NamedTuple):
+class BuildChanges(NamedTuple):
     written: dict[bytes, os.stat_result]
     deleted: list[bytes]
 
@@ -45,7 +45,7 @@ def stamps(work: Path) -> Stamps:
     return {path: (status.st_ino, status.st_ctime_ns) for path, status in _look(work).items()}
 
 
-def changes(work: Path, before: Stamps) -> Changes:
+def changes(work: Path, before: Stamps) -> BuildChanges:
     """Sockets, pipes and the devices with which an overlay marks deleted files are left out."""
     now = _look(work)
     written = {
@@ -55,10 +55,10 @@ def changes(work: Path, before: Stamps) -> Changes:
         and stat.S_IFMT(status.st_mode) in (stat.S_IFREG, stat.S_IFLNK, stat.S_IFDIR)
     }
     deleted = [path for path in before if path not in now and not (work / os.fsdecode(path)).is_dir()]
-    return Changes(written, sorted(deleted))
+    return BuildChanges(written, sorted(deleted))
 
 
-def unlink_from_others(work: Path, changed: Changes) -> None:
+def unlink_from_others(work: Path, changed: BuildChanges) -> None:
     """Replaces hard links with copies, so that the store shares no file with anything else."""
     for path, status in changed.written.items():
         if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
@@ -68,7 +68,7 @@ def unlink_from_others(work: Path, changed: Changes) -> None:
             changed.written[path] = file.lstat()
 
 
-def describe(work: Path, changed: Changes, variables: Mapping[str, str]) -> Result:
+def describe(work: Path, changed: BuildChanges, variables: Mapping[str, str]) -> BuildResult:
     """Writes the manifest, and lists it with the changed files. Updates `changed`. Raises BadTree."""
     top = os.fsencode(work)
     links = {
@@ -79,13 +79,13 @@ def describe(work: Path, changed: Changes, variables: Mapping[str, str]) -> Resu
     files = (path for path, status in changed.written.items() if stat.S_ISREG(status.st_mode) and status.st_size)
     relocated = [path for path in files if path.endswith(_MARKS[0]) or _mentions(top + b"/" + path, top)]
     deleted = _with_deleted_folders(work, changed.deleted)
-    manifest = Manifest(top, changed.environments, deleted, links, sorted(relocated), dict(variables))
+    manifest = BuildManifest(top, changed.environments, deleted, links, sorted(relocated), dict(variables))
     write_new(work / os.fsdecode(MANIFEST), manifest.packed())
     changed.written[MANIFEST] = (work / os.fsdecode(MANIFEST)).lstat()
     tree = _listing(work, {path: status for path, status in changed.written.items() if path not in links})
     _make_links_relative(work, tree, changed)
     warnings = last_bytes(work / os.fsdecode(WARNINGS), _SMALL_BYTES) if WARNINGS in changed.written else b""
-    return Result.of(tree, manifest, warnings)
+    return BuildResult.of(tree, manifest, warnings)
 
 
 def _listing(work: Path, written: Mapping[bytes, os.stat_result]) -> Tree:
@@ -103,7 +103,7 @@ def _listing(work: Path, written: Mapping[bytes, os.stat_result]) -> Tree:
     return tree_of([*unhashed.values(), *scan(work, written.keys() - unhashed.keys()).tree.entries])
 
 
-def _make_links_relative(work: Path, tree: Tree, changed: Changes) -> None:
+def _make_links_relative(work: Path, tree: Tree, changed: BuildChanges) -> None:
     """Gives links the targets that they have in the tree, so that they work at any path of the directory."""
     for entry in tree.entries:
         if not entry.is_link:

@@ -16,7 +16,7 @@ import yaml
 
 from coordination.job_warnings import first_of
 from coordination.jobs.values import project_tools
-from coordination.jobs.values.project_tools import CONDA_LOCK, CONDA_PLATFORM, EXPLICIT, Files
+from coordination.jobs.values.project_tools import CONDA_LOCK, CONDA_PLATFORM, EXPLICIT, ProjectFileReader
 from p2p.features.environments import activation
 from p2p.features.environments.result import warn
 from p2p.worker.machine.job_environment import VENV
@@ -46,16 +46,16 @@ _OTHER_PREFIX = re.compile(r"^prefix:\s*[\"']?([A-Za-z]:|/Users/|/opt/homebrew/)
 _LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 
 
-class Unusable(Exception):
+class UnusableCondaFile(Exception):
     """The message completes the name of the file."""
 
 
-class Installation(NamedTuple):
+class CondaScript(NamedTuple):
     script: str
     files: dict[str, str]  # see `Recipe.files`
 
 
-def installation(files: Files, path: str) -> Installation:
+def installation(files: ProjectFileReader, path: str) -> CondaScript:
     """Raises Unusable."""
     text = files.text(path)
     if CONDA_LOCK.search(text):
@@ -70,14 +70,14 @@ def installation(files: Files, path: str) -> Installation:
         written["condarc.yml"] = yaml.safe_dump(chosen)
         script += 'export CONDARC="${CONDARC:-$P2P_BUILD_DIR/condarc.yml}"\n'
     script += f"{steps.script}\n{warn_if_empty(VENV, f'{path} lists no packages, so the job has none')}\n"
-    return Installation(script + activation.recording(f'"$conda" run {_PREFIX}'), written)
+    return CondaScript(script + activation.recording(f'"$conda" run {_PREFIX}'), written)
 
 
 def warn_if_empty(prefix: str, text: str) -> str:
     return f'ls "{prefix}"/conda-meta/*.json > /dev/null 2>&1 || {warn(text)}'
 
 
-def _of_specs(path: str, text: str) -> Installation:
+def _of_specs(path: str, text: str) -> CondaScript:
     """The copy is beside the original, because the paths in its pip section are relative to the file."""
     copy = shlex.quote("./" + posixpath.join(posixpath.dirname(path), ".p2p-environment.yml"))
 
@@ -86,14 +86,14 @@ def _of_specs(path: str, text: str) -> Installation:
 
     portable, dropped = _without_other_system(text)
     if portable == text:
-        return Installation(f"{create('exact.yml')} || exit\nrm {copy}", {"exact.yml": text})
+        return CondaScript(f"{create('exact.yml')} || exit\nrm {copy}", {"exact.yml": text})
     warning = (
         f"{path} was exported on Windows or macOS, so the job has other builds of the same versions"
         f"{f', and lacks {first_of(dropped)}' if dropped else ''}. To choose the builds, export it on Linux"
     )
     again = f"{warn(warning)} && rm -rf {VENV} && {create('portable.yml')}"
     script = f"{create('exact.yml')} || {{ {again}; }} || exit\nrm {copy}"
-    return Installation(script, {"exact.yml": text, "portable.yml": portable})
+    return CondaScript(script, {"exact.yml": text, "portable.yml": portable})
 
 
 def _without_other_system(text: str) -> tuple[str, list[str]]:
@@ -115,27 +115,29 @@ def _as_yaml(text: str) -> str:
     return yaml.safe_dump({"dependencies": [*specs, *([{"pip": from_pip}] if from_pip else [])]})
 
 
-def _of_urls(text: str) -> Installation:
+def _of_urls(text: str) -> CondaScript:
     """The installers accept the packages of any platform here. conda-lock lists pip's packages in comments."""
     if others := set(CONDA_PLATFORM.findall(text)) - {PLATFORM}:
-        raise Unusable(f"has packages for {min(others)}, and this node is {PLATFORM}; write it for that platform")
+        raise UnusableCondaFile(
+            f"has packages for {min(others)}, and this node is {PLATFORM}; write it for that platform"
+        )
     script = f'install create --yes {_PREFIX} --file "$P2P_BUILD_DIR/urls.txt"'
     if from_pip := re.findall(r"^# pip (\S+ @ .*)", text, re.MULTILINE):
         script += f'\ninstall run {_PREFIX} python -m pip install --no-deps -r "$P2P_BUILD_DIR/pip.txt"'
-    return Installation(script, {"urls.txt": text, "pip.txt": "\n".join(from_pip)})
+    return CondaScript(script, {"urls.txt": text, "pip.txt": "\n".join(from_pip)})
 
 
 @lru_cache(4)  # parsing takes up to a second, and every job needs the result
-def _of_lock(path: str, text: str) -> Installation:
+def _of_lock(path: str, text: str) -> CondaScript:
     """conda would create an empty environment from this file, and so would mamba if it lacks the platform."""
     try:
         packages = [one for one in _load(text)["package"] if one["platform"] == PLATFORM]
         lines = [_url_line(one) for one in packages if one.get("category", "main") == "main"]
         others = sorted({str(one.get("category", "main")) for one in packages} - {"main"})
     except (KeyError, TypeError, AttributeError):
-        raise Unusable("is not a lock file of conda-lock") from None
+        raise UnusableCondaFile("is not a lock file of conda-lock") from None
     if not lines:
-        raise Unusable(f"has no packages for this node's platform; run `conda-lock --platform {PLATFORM}`")
+        raise UnusableCondaFile(f"has no packages for this node's platform; run `conda-lock --platform {PLATFORM}`")
     steps = _of_urls("\n".join(["@EXPLICIT", *dict.fromkeys(lines), ""]))
     if not others:
         return steps

@@ -14,14 +14,14 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.features.environments.result import Result
+from p2p.features.environments.result import BuildResult
 from p2p.worker.folders import job_moves
 
 _CACHE = b"__pycache__/"
 _OWN_NAME = re.compile(rb"(.+)\.[a-z]+-?\d+(\.opt-\d)?\.pyc")  # pytest and others add a tag to code that they rewrite
 
 
-def move(result: Result, earlier: Path, work: Path) -> None:
+def move(result: BuildResult, earlier: Path, work: Path) -> None:
     """Moves it from the working directory `earlier` to `work`. Python compiles whatever cannot be moved."""
     modules: dict[bytes, set[bytes]] = {}  # by directory
     for _, entries in result.uncompiled.values():

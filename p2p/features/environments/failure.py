@@ -46,12 +46,12 @@ _VAGUE = re.compile(
 _BOILERPLATE = re.compile(r"Build failures usually|See above for|ResolutionImpossible|/issues/new|os error")
 
 
-class Output(NamedTuple):
+class BuildOutput(NamedTuple):
     cause: str  # on one line; empty if none was recognized
     tail: str
 
     @classmethod
-    def read(cls, log: Path) -> Output:
+    def read(cls, log: Path) -> BuildOutput:
         """Blocks."""
         try:
             kept = (stream := Stream(str(log))).look()

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from p2p.features.environments import capture
-from p2p.features.environments.result import Result
+from p2p.features.environments.result import BuildResult
 from p2p.filestore.freeing.keeper import size_text
 from p2p.filestore.storing.flush import sync_file_system
 from p2p.filestore.storing.store import BadPart, Missing, Store
@@ -34,7 +34,7 @@ FLUSHED_BYTES = 16 << 20
 class Installation:
     """`job` is the build's, with its directory in `FOLDER`. `result` is from `capture.describe`."""
 
-    def __init__(self, store: Store, job: LocalJob, changed: capture.Changes, result: Result) -> None:
+    def __init__(self, store: Store, job: LocalJob, changed: capture.BuildChanges, result: BuildResult) -> None:
         self._store = store
         self._written = changed.written
         self._top = os.fsencode(job.work) + b"/"

@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.features.environments import modules
-from p2p.features.environments.build import Site
+from p2p.features.environments.build import BuildSite
 from p2p.features.environments.project import digest
-from p2p.features.environments.result import Prepared, Result
+from p2p.features.environments.result import BuildResult, Prepared
 from p2p.features.environments.scratch import LOG, Scratch, shared_variables
 from p2p.filestore.storing.store import Missing
 from p2p.filestore.storing.unpack import fill
@@ -69,7 +69,7 @@ class _Getting:
 class LateBytecode:
     """Compiles below `folder`, in the directories whose names it has in `busy`. Use on the event loop."""
 
-    def __init__(self, site: Site, cache: TreeCache, folder: Path, busy: set[str]) -> None:
+    def __init__(self, site: BuildSite, cache: TreeCache, folder: Path, busy: set[str]) -> None:
         self._site, self._files, self._cache, self._folder, self._busy = site, site.files, cache, folder, busy
         self._getting: dict[str, _Getting] = {}  # by key
         self._failed_at: dict[str, float] = {}  # by key; monotonic
@@ -101,7 +101,7 @@ class LateBytecode:
             getting.task = asyncio.create_task(self._get(own, getting, job, prepared), name=f"bytecode-{key[:12]}")
         return getting
 
-    def start_without(self, job: LocalJob, result: Result) -> LocalJob | None:
+    def start_without(self, job: LocalJob, result: BuildResult) -> LocalJob | None:
         """Notes that a job starts before the tree is ready. Returns the latest such job that has finished."""
         if not result.uncompiled:
             return None
@@ -111,7 +111,7 @@ class LateBytecode:
                 return earlier
         return None
 
-    def _forget_jobs(self, result: Result) -> None:
+    def _forget_jobs(self, result: BuildResult) -> None:
         others = [started for started in self._started_without if started.built_in != result.manifest.built_in]
         self._started_without = deque(others, maxlen=REMEMBERED_JOBS)
 
@@ -160,7 +160,7 @@ class LateBytecode:
             await self._files.run(delete, folder)
             self._busy.discard(folder.name)
 
-    def _lay_out(self, scratch: Scratch, result: Result) -> dict[str, str]:
+    def _lay_out(self, scratch: Scratch, result: BuildResult) -> dict[str, str]:
         """The sources come from the store, since a job may have patched its own. Returns the compiler's variables."""
         store, job = self._files.store, scratch.job
         scratch.make_folder()
@@ -175,5 +175,5 @@ class LateBytecode:
         return scanned.tree
 
 
-def _key(job: LocalJob, result: Result) -> str:
+def _key(job: LocalJob, result: BuildResult) -> str:
     return digest("bytecode", result.tree.root, *filter(None, [job.confined_user]))

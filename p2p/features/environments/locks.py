@@ -10,18 +10,18 @@ import os
 
 from coordination.jobs.values.environment_files import LOCKS
 from p2p.features.environments.project import Project
-from p2p.features.environments.result import Result
+from p2p.features.environments.result import BuildResult
 from p2p.transfer.tree import Entry, Tree
 
 _NAMES = frozenset(map(os.fsencode, LOCKS.values()))
 
 
-def missing_from(project: Project, result: Result) -> list[Entry]:
+def missing_from(project: Project, result: BuildResult) -> list[Entry]:
     """The result's lock files that the project lacks, or has in another version."""
     return [lock for lock in _of(result) if project.entries.get(lock.path) != lock]
 
 
-def without_uploaded(project: Project, result: Result) -> Result:
+def without_uploaded(project: Project, result: BuildResult) -> BuildResult:
     """The result without the lock files that the project has, so that those keep their modification times."""
     if not (uploaded := {lock for lock in _of(result) if project.entries.get(lock.path) == lock}):
         return result
@@ -33,5 +33,5 @@ def is_lock(path: bytes) -> bool:
     return path.rpartition(b"/")[2] in _NAMES
 
 
-def _of(result: Result) -> list[Entry]:
+def _of(result: BuildResult) -> list[Entry]:
     return [entry for entry in result.private.entries if entry.is_file and is_lock(entry.path)]

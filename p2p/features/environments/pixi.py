@@ -6,7 +6,7 @@ import posixpath
 import shlex
 from collections.abc import Mapping, Sequence
 
-from coordination.jobs.values.project_tools import PYPROJECT, Files, run_option
+from coordination.jobs.values.project_tools import PYPROJECT, ProjectFileReader, run_option
 from p2p.features.environments import activation
 from p2p.features.environments.conda import warn_if_empty
 from p2p.features.environments.result import warn
@@ -16,7 +16,7 @@ _VARIABLE = "PIXI_ENVIRONMENT_NAME"
 _START = 'command -v pixi > /dev/null || { echo "this node has no pixi in its PATH" >&2; exit 127; }'
 
 
-def script(files: Files, folder: str, command: Sequence[str], env: Mapping[str, str]) -> str:
+def script(files: ProjectFileReader, folder: str, command: Sequence[str], env: Mapping[str, str]) -> str:
     """The environment is the one that the job's ``pixi run`` or its variables select."""
     run = command if list(command[:2]) == ["pixi", "run"] else ()
     manifest, lock = (posixpath.join(folder, name) for name in ("pixi.toml", "pixi.lock"))

@@ -20,7 +20,7 @@ from pathlib import Path
 from p2p.features.environments import activation
 from p2p.features.environments.host import Python
 from p2p.features.environments.installation import Installation
-from p2p.features.environments.result import INTERPRETER, Prepared, Result
+from p2p.features.environments.result import INTERPRETER, BuildResult, Prepared
 from p2p.filestore.storing.store import Store
 from p2p.filestore.storing.unpack import Write
 from p2p.transfer.durable import delete
@@ -103,7 +103,7 @@ class EnvironmentPlacer:
         lower = self._store.shared_folder(prepared.result.tree).resolve()
         return [lower] if prepared.bytecode is None else [lower, self._store.shared_folder(prepared.bytecode).resolve()]
 
-    def _can_overlay(self, job: LocalJob, result: Result) -> bool:
+    def _can_overlay(self, job: LocalJob, result: BuildResult) -> bool:
         mode = mount_rules.mode_of(job)
         tops = [os.fsdecode(top) for top in result.manifest.environments]
         is_wanted = mode == "overlay" or (mode == "auto" and result.shared.size >= MOUNTED_BYTES)
@@ -159,7 +159,7 @@ def _overlaps(job: LocalJob, tops: list[str]) -> bool:
 
 
 def _write_private_files(
-    write: Write, result: Result, work: Path, python: Python | None, stop: threading.Event
+    write: Write, result: BuildResult, work: Path, python: Python | None, stop: threading.Event
 ) -> None:
     """Writes everything but `result.shared`. `python` replaces the interpreter of the virtual environments.
 

@@ -13,7 +13,7 @@ from enum import Enum, auto
 from coordination.jobs.features import programs
 from coordination.jobs.lane import runs_uv
 from coordination.jobs.values import environment_warnings, project_tools
-from coordination.jobs.values.environment_files import Format
+from coordination.jobs.values.environment_files import EnvironmentFormat
 from coordination.jobs.values.project_tools import PYPROJECT, PyProject
 from p2p.features.environments import activation, conda, pixi, poetry, uv_run
 from p2p.features.environments.activation import PREVIOUS, WORK
@@ -100,26 +100,26 @@ def _of_file(path: str, job: ClaimedSpec, project: Project) -> Recipe:
     kind, folder = project_tools.tool_of(project, path), posixpath.dirname(path)
     base = Recipe(label=f"environment {path}", tool=Tool.UV, script="", defined_by=[os.fsencode(path)])
     for_uv = [*base.defined_by, *project.named(_UV_FILES)]
-    if kind is Format.POETRY and runs_uv(job.command) and path.endswith(PYPROJECT):
-        kind = Format.PROJECT  # the command would replace Poetry's packages
-    elif kind is Format.PROJECT and _runs_poetry(job) and path.endswith(PYPROJECT):
-        kind = Format.POETRY
-    if kind in (Format.REQUIREMENTS, Format.SETUPTOOLS):
+    if kind is EnvironmentFormat.POETRY and runs_uv(job.command) and path.endswith(PYPROJECT):
+        kind = EnvironmentFormat.PROJECT  # the command would replace Poetry's packages
+    elif kind is EnvironmentFormat.PROJECT and _runs_poetry(job) and path.endswith(PYPROJECT):
+        kind = EnvironmentFormat.POETRY
+    if kind in (EnvironmentFormat.REQUIREMENTS, EnvironmentFormat.SETUPTOOLS):
         script, read = requirements.script(path, job, project)
         return replace(base, script=script, defined_by=[*for_uv, *read], variables=_venv_variables())
-    if kind is Format.PYLOCK:
+    if kind is EnvironmentFormat.PYLOCK:
         script, variables = _PYLOCK.format(shlex.quote(f"./{posixpath.basename(path)}")), _venv_variables(folder)
         return replace(base, script=script, cwd=folder, defined_by=for_uv, follows_pip=True, variables=variables)
-    if kind is Format.POETRY:
+    if kind is EnvironmentFormat.POETRY:
         return _of_poetry(path, project)
-    if kind is Format.CONDA:
+    if kind is EnvironmentFormat.CONDA:
         try:
             script, files = conda.installation(project, path)
-        except conda.Unusable as error:
+        except conda.UnusableCondaFile as error:
             raise NoRecipe(f"its environment file {path} {error}") from None
         defined_by = [*base.defined_by, *project.named([conda.CONDARC])]
         return replace(base, tool=Tool.CONDA, script=script, files=files, defined_by=defined_by)
-    if kind is Format.PIXI:
+    if kind is EnvironmentFormat.PIXI:
         script = pixi.script(project, folder, job.command, job.env)
         return replace(base, tool=Tool.CONDA, script=script, defined_by=project.named(pixi.FILES))
     recipe = replace(base, script=activation.recording("uv run --"), cwd=folder, defined_by=for_uv)

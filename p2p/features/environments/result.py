@@ -25,7 +25,7 @@ def warn(text: str) -> str:
     return f"printf '%s\\n' {shlex.quote(text)} | tee -a \"$P2P_BUILD_DIR/work/{WARNINGS.decode()}\" >&2"
 
 
-class Manifest(NamedTuple):
+class BuildManifest(NamedTuple):
     """Paths are relative to the job's directory."""
 
     built_in: bytes  # the absolute path of the build's directory
@@ -39,11 +39,11 @@ class Manifest(NamedTuple):
         return bytes(msgpack.packb(self, unicode_errors="surrogateescape"))
 
 
-class Result(NamedTuple):
+class BuildResult(NamedTuple):
     """A decoded result, divided by how its files reach a job."""
 
     tree: Tree
-    manifest: Manifest
+    manifest: BuildManifest
     shared: Tree  # the files of environments
     private: Tree  # the others
     relocated: list[Entry]  # in neither of the two
@@ -51,7 +51,7 @@ class Result(NamedTuple):
     uncompiled: dict[bytes, tuple[str, list[Entry]]]  # by environment: its Python, and the sources for `late_bytecode`
 
     @classmethod
-    def load(cls, store: Store, root: str) -> Result:
+    def load(cls, store: Store, root: str) -> BuildResult:
         """Blocks. Raises Missing."""
         tree = store.tree(root)
         stored = next(entry for entry in tree.entries if entry.path == MANIFEST)
@@ -59,12 +59,12 @@ class Result(NamedTuple):
             store.lose([stored.object])
             raise Missing("the manifest of an environment is damaged on this disk")
         raw = store.read_object(stored.object, stored.size)
-        manifest = Manifest(*msgpack.unpackb(raw, unicode_errors="surrogateescape"))
+        manifest = BuildManifest(*msgpack.unpackb(raw, unicode_errors="surrogateescape"))
         texts = (store.read_object(entry.object, entry.size) for entry in tree.entries if entry.path == WARNINGS)
         return cls.of(tree, manifest, b"".join(texts))
 
     @classmethod
-    def of(cls, tree: Tree, manifest: Manifest, warnings: bytes) -> Result:
+    def of(cls, tree: Tree, manifest: BuildManifest, warnings: bytes) -> BuildResult:
         tops, moved = tuple(top + b"/" for top in manifest.environments), set(manifest.relocated)
         plain = [one for one in tree.entries if one.path not in moved and one.path not in (MANIFEST, WARNINGS)]
         # The parts are never encoded. Their `raw` only gives each a root of its own, by which a job's copy passes to
@@ -78,7 +78,7 @@ class Result(NamedTuple):
         return cls(tree, manifest, shared, private, relocated, lines, _uncompiled(shared, manifest))
 
 
-def _uncompiled(shared: Tree, manifest: Manifest) -> dict[bytes, tuple[str, list[Entry]]]:
+def _uncompiled(shared: Tree, manifest: BuildManifest) -> dict[bytes, tuple[str, list[Entry]]]:
     files, found = {entry.path: entry for entry in shared.entries if entry.is_file}, {}
     links = ((INTERPRETER.fullmatch(path), to) for path, to in manifest.links.items())
     for top, python in {link[1]: os.fsdecode(to) for link, to in links if link and to.startswith(b"/")}.items():
@@ -90,7 +90,7 @@ def _uncompiled(shared: Tree, manifest: Manifest) -> dict[bytes, tuple[str, list
 class Prepared(NamedTuple):
     """A result, and how one job is to use it."""
 
-    result: Result
+    result: BuildResult
     python: Python | None  # for its virtual environment
     command: list[str] | None  # replaces the job's
     bytecode: Tree | None = None  # see `late_bytecode`

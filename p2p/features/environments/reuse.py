@@ -28,7 +28,7 @@ _PINNED_PATCH = re.compile(r"^(?:requires-python\s*=.*|[a-z-]*@?)\d+\.\d+\.\d+",
 _NEEDS_QUOTES = re.compile(r"[^\w/.+-]")
 
 
-class Reuse:
+class EnvironmentReuse:
     """For one job and one recipe. Creating it blocks. `base` identifies what the recipe builds upon, `target` is the
     job's `gpu_target`, and `find_python` is `Pythons.find` for the job."""
 

@@ -26,13 +26,13 @@ from typing import Any, NamedTuple
 from config.settings import WorkerSettings
 from coordination.jobs.lane import environment_tag
 from coordination.queue.commands import SETUP_FAILED
-from p2p.features.environments.build import Build, BuildFailed, Built, Site
-from p2p.features.environments.failure import Output
+from p2p.features.environments.build import Build, BuildFailed, BuildSite, Built
+from p2p.features.environments.failure import BuildOutput
 from p2p.features.environments.installation import FOLDER, Installation
 from p2p.features.environments.late_bytecode import DELAY_SECONDS
 from p2p.features.environments.project import Project
 from p2p.features.environments.recipes import Recipe, Tool
-from p2p.features.environments.reuse import Reuse
+from p2p.features.environments.reuse import EnvironmentReuse
 from p2p.features.environments.scratch import LOG
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.storing.job_storage import BUILD_CACHES
@@ -58,18 +58,18 @@ _WITHOUT_INPUTS = b"[p2p: the setup failed without reading an input; running it 
 
 
 class SetupFailed(CannotStart):
-    def __init__(self, message: str, output: Output | None = None) -> None:
+    def __init__(self, message: str, output: BuildOutput | None = None) -> None:
         super().__init__(message, SETUP_FAILED)
         self.output = output
 
 
-class Order(NamedTuple):
+class BuildOrder(NamedTuple):
     """`base` and `inputs` put files into the directory of a build, which they get as a job (see `Build.run`)."""
 
     job: LocalJob
     recipe: Recipe
     project: Project
-    reuse: Reuse
+    reuse: EnvironmentReuse
     base: Callable[[LocalJob], None] = lambda build: None
     inputs: Callable[[LocalJob], None] | None = None
     on_built: Callable[[Cached], Awaitable[None]] | None = None  # before the result is cached
@@ -98,7 +98,7 @@ class Unstored:
         self.readers.add(job.key)
         self.is_placed.clear()
 
-    def suits(self, reuse: Reuse) -> bool:
+    def suits(self, reuse: EnvironmentReuse) -> bool:
         """Blocks."""
         return reuse.accepts(self.entries[reuse.key]) and self.installation.is_unchanged()
 
@@ -116,7 +116,7 @@ class _Run:
     unstored: Unstored | None = None  # once the waiting jobs have it
     root: str = ""  # of its result
     failure: str = ""
-    output: Output | None = None  # after a failure
+    output: BuildOutput | None = None  # after a failure
     failed_at: float = 0.0  # monotonic
 
     @property
@@ -124,19 +124,21 @@ class _Run:
         return bool(self.unstored or self.root or self.failure)
 
 
-class Runs:
+class BuildRuns:
     """Runs builds below `folder`. Use on the event loop."""
 
-    def __init__(self, site: Site, cache: TreeCache, folder: Path, settings: WorkerSettings) -> None:
+    def __init__(self, site: BuildSite, cache: TreeCache, folder: Path, settings: WorkerSettings) -> None:
         self._site, self._files, self._cache, self._folder, self._settings = site, site.files, cache, folder, settings
         self._work = SharedWork[Cached | Unstored]()
-        self._runs: dict[Key, dict[str, _Run]] = {}  # of the jobs that are being prepared, by `Reuse.identity`
+        self._runs: dict[
+            Key, dict[str, _Run]
+        ] = {}  # of the jobs that are being prepared, by `EnvironmentReuse.identity`
         self._failures: dict[str, _Run] = {}
         self._installed: dict[str, _Run] = {}  # whose files later jobs may use, by `Installation.name`
         self._tasks: set[asyncio.Task[Any]] = set()
         self.busy: set[str] = set()  # names of folders
 
-    async def result(self, order: Order) -> Cached | Unstored:
+    async def result(self, order: BuildOrder) -> Cached | Unstored:
         """A cached tree is among the `roots` until `release`. Raises SetupFailed."""
         if (unstored := await self._find_unstored(order)) is not None:
             return unstored
@@ -146,7 +148,7 @@ class Runs:
                 return found
             found.leave(order.job)
 
-    async def _find_unstored(self, order: Order) -> Unstored | None:
+    async def _find_unstored(self, order: BuildOrder) -> Unstored | None:
         if not order.may_start_early or order.job.is_restricted:
             return None
         for name, run in list(self._installed.items()):
@@ -159,7 +161,7 @@ class Runs:
                 return unstored
         return None
 
-    async def _join(self, order: Order) -> Cached | Unstored:
+    async def _join(self, order: BuildOrder) -> Cached | Unstored:
         identity, log = order.reuse.identity, _LiveLog(order.job, self._settings.log_cap_mb << 20)
         self._failures = {
             key: run for key, run in self._failures.items() if time.monotonic() - run.failed_at < REMEMBERED_SECONDS
@@ -196,7 +198,7 @@ class Runs:
             job.doing = ": ".join(filter(None, [run.doing or "getting its environment", phase]))
             await self._files.run(log.copy_from, run.folder / LOG)
 
-    async def _get_early(self, order: Order, run: _Run) -> Cached | Unstored:
+    async def _get_early(self, order: BuildOrder, run: _Run) -> Cached | Unstored:
         """Waits for `_get`, or leaves it running in the background once it has an `Unstored` result."""
         if run.doing:  # it was cancelled just before this job joined, and its files may still be there
             run.folder = self._folder / secrets.token_hex(6)
@@ -216,7 +218,7 @@ class Runs:
         run.unstored.readers.update(waiting[:1] if order.job.spec.confined else waiting)
         return run.unstored
 
-    async def _get(self, order: Order, run: _Run, early: asyncio.Future[Unstored]) -> Cached:
+    async def _get(self, order: BuildOrder, run: _Run, early: asyncio.Future[Unstored]) -> Cached:
         def on_wait(what: str) -> None:
             run.doing = what
 
@@ -224,7 +226,10 @@ class Runs:
             make = partial(self._make, order, run, early)
             cached = await self._cache.get(order.wanted._replace(on_wait=on_wait), make)
         except BuildFailed as error:
-            output, is_setup = await self._files.run(Output.read, run.folder / LOG), order.recipe.tool is Tool.SHELL
+            output, is_setup = (
+                await self._files.run(BuildOutput.read, run.folder / LOG),
+                order.recipe.tool is Tool.SHELL,
+            )
             line = f": {(order.job.spec.setup or '')[:MOST_SHOWN]}" if is_setup else ""
             what = f"its {order.recipe.label} {error}{line}"
             run.output = output if error.has_exited else None
@@ -234,7 +239,7 @@ class Runs:
         run.root = cached.root
         return cached
 
-    async def _make(self, order: Order, run: _Run, early: asyncio.Future[Unstored]) -> Cached:
+    async def _make(self, order: BuildOrder, run: _Run, early: asyncio.Future[Unstored]) -> Cached:
         self.busy.add(run.folder.name)
         try:
             installation, built = await self._install(order, run)
@@ -263,7 +268,7 @@ class Runs:
         return cached
 
     async def _hand_over(
-        self, order: Order, installation: Installation, built: Built, early: asyncio.Future[Unstored]
+        self, order: BuildOrder, installation: Installation, built: Built, early: asyncio.Future[Unstored]
     ) -> None:
         storing = asyncio.current_task()
         assert storing is not None
@@ -272,7 +277,7 @@ class Runs:
         if order.job.nodes == 1:  # the other members of a gang are waiting for the stored result
             await wait_for_event(unstored.is_placed, HEAD_START_SECONDS)
 
-    async def _install(self, order: Order, run: _Run) -> tuple[Installation, Built]:
+    async def _install(self, order: BuildOrder, run: _Run) -> tuple[Installation, Built]:
         run.doing = "running its setup" if order.recipe.tool is Tool.SHELL else f"building its {order.recipe.label}"
         capper = asyncio.create_task(self._cap_log(run.folder / LOG), name="setup-log-cap")
         try:
@@ -289,7 +294,7 @@ class Runs:
         finally:
             await cancel_all([capper])
 
-    async def _build(self, order: Order, run: _Run) -> tuple[Installation, Built]:
+    async def _build(self, order: BuildOrder, run: _Run) -> tuple[Installation, Built]:
         build = run.build = Build(self._site, order.recipe, order.project, order.job, run.folder, order.reuse.target)
         limit_mb = memory_limit_mb(order.job.shape, self._settings) if self._settings.memory_policy == "kill" else 0
         return await build.run(

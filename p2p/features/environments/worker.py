@@ -18,15 +18,15 @@ from coordination import job_warnings
 from coordination.scheduling.fit import GpuOffer
 from coordination.wording import last_line
 from p2p.features.environments import earlier_bytecode, gpu_target, installers, locks, recipes
-from p2p.features.environments.build import Built, Site
+from p2p.features.environments.build import BuildSite, Built
 from p2p.features.environments.host import Pythons
 from p2p.features.environments.late_bytecode import LateBytecode
 from p2p.features.environments.placer import EnvironmentPlacer
 from p2p.features.environments.project import Project
 from p2p.features.environments.recipes import NoRecipe, Tool
-from p2p.features.environments.result import Prepared, Result
-from p2p.features.environments.reuse import Reuse, built_of
-from p2p.features.environments.runs import Order, Runs, SetupFailed, Unstored
+from p2p.features.environments.result import BuildResult, Prepared
+from p2p.features.environments.reuse import EnvironmentReuse, built_of
+from p2p.features.environments.runs import BuildOrder, BuildRuns, SetupFailed, Unstored
 from p2p.filestore.freeing.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
@@ -53,7 +53,7 @@ _CHOSEN_CACHE = (
 
 
 class _Obtained(NamedTuple):
-    order: Order
+    order: BuildOrder
     prepared: Prepared
     unstored: Unstored | None = None
 
@@ -77,13 +77,13 @@ class JobSetup(Setup):
         self._gpus = gpus
         self._placer = EnvironmentPlacer(files.store, work.copies, environment)
         self._place_inputs = partial(work.place_inputs, stop=threading.Event())
-        self._site = Site(files, installers.BuildCaches(folder), Pythons(folder / PYTHONS), environment)
-        self._runs = Runs(self._site, work.cache, folder, settings)
+        self._site = BuildSite(files, installers.BuildCaches(folder), Pythons(folder / PYTHONS), environment)
+        self._runs = BuildRuns(self._site, work.cache, folder, settings)
         self.bytecode = LateBytecode(self._site, work.cache, folder, self._runs.busy)
         self._bytecode_roots: dict[Key, str] = {}  # of the jobs that are being prepared
         self._early_roots: dict[Key, tuple[LocalJob, str]] = {}  # of the jobs that have mounted an `Unstored` result
         self.storing: set[asyncio.Task[None]] = set()
-        self._load = lru_cache(DECODED_RESULTS)(partial(Result.load, files.store))
+        self._load = lru_cache(DECODED_RESULTS)(partial(BuildResult.load, files.store))
 
     async def install(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         """After SetupFailed, the output is in the job's stderr."""
@@ -114,7 +114,7 @@ class JobSetup(Setup):
         if "UV_CACHE_DIR" in of_setup:
             job.launch.variables.setdefault("UV_CACHE_DIR", of_setup["UV_CACHE_DIR"])
 
-    async def _environment(self, order: Order) -> _Obtained | None:
+    async def _environment(self, order: BuildOrder) -> _Obtained | None:
         """The key of a setup contains the root of its environment, so that must be stored first."""
         order = order._replace(
             on_built=partial(self._cache_with_locks, order), may_start_early=not order.job.spec.setup
@@ -135,20 +135,20 @@ class JobSetup(Setup):
         result = locks.without_uploaded(order.project, found.prepared.result)
         return found._replace(prepared=found.prepared._replace(result=result))
 
-    async def _cache_with_locks(self, order: Order, cached: Cached) -> None:
+    async def _cache_with_locks(self, order: BuildOrder, cached: Cached) -> None:
         """Caches a new result also for the project with the lock files that its build has written."""
         result = await self._files.run(self._load, cached.root)
         if (later := await self._files.run(self._order_with_locks, order, result)) is not None:
             await self._cache.add(later.wanted, await self._files.run(later.reuse.adopted, cached))
 
-    async def _offer_with_locks(self, order: Order, unstored: Unstored) -> None:
+    async def _offer_with_locks(self, order: BuildOrder, unstored: Unstored) -> None:
         """As `_cache_with_locks`. A recipe that reads its lock file fails here, so its jobs wait for the store."""
         with suppress(OSError, Missing):
             later = await self._files.run(self._order_with_locks, order, unstored.installation.result)
             if later is not None:
                 unstored.entries[later.reuse.key] = await self._files.run(later.reuse.cached, "", unstored.built)
 
-    def _order_with_locks(self, order: Order, result: Result) -> Order | None:
+    def _order_with_locks(self, order: BuildOrder, result: BuildResult) -> BuildOrder | None:
         new_locks = locks.missing_from(order.project, result)
         if not new_locks or result.warnings:  # one about an outdated lock file would not be true of that project
             return None
@@ -157,24 +157,24 @@ class JobSetup(Setup):
         except (NoRecipe, BadTree):
             return None
 
-    async def _obtain(self, order: Order) -> _Obtained:
+    async def _obtain(self, order: BuildOrder) -> _Obtained:
         found = await self._runs.result(order)
         if isinstance(found, Cached):
             return _Obtained(order, await self._files.run(self._prepared, order, found))
         prepared = await self._files.run(self._for_job, order, found.installation.result, found.built)
         return _Obtained(order, prepared, found)
 
-    def _prepared(self, order: Order, cached: Cached) -> Prepared:
+    def _prepared(self, order: BuildOrder, cached: Cached) -> Prepared:
         return self._for_job(order, self._load(cached.root), built_of(cached))
 
-    def _for_job(self, order: Order, result: Result, built: Built) -> Prepared:
+    def _for_job(self, order: BuildOrder, result: BuildResult, built: Built) -> Prepared:
         job = order.job
         is_for_gpu = bool(job.gpus) and order.recipe.tool is Tool.UV and built.target != gpu_target.ANY
         if is_for_gpu and self._site.caches.of(job, built.target).has_chosen_uv_cache(self._site.environment(job)):
             result = result._replace(warnings=[*result.warnings, _CHOSEN_CACHE])
         return Prepared(result, order.reuse.python_for(built), order.recipe.command)
 
-    async def _with_bytecode(self, order: Order, prepared: Prepared) -> Prepared:
+    async def _with_bytecode(self, order: BuildOrder, prepared: Prepared) -> Prepared:
         if not (root := await self.bytecode.root_for(order.job, prepared, order.wanted)):
             return prepared
         self._bytecode_roots[order.job.key] = root
@@ -211,7 +211,7 @@ class JobSetup(Setup):
         finally:
             later.cancel()
 
-    async def _after_storing(self, order: Order, unstored: Unstored) -> None:
+    async def _after_storing(self, order: BuildOrder, unstored: Unstored) -> None:
         """Does for a job that has started early what others get before their start."""
         job = order.job
         try:
@@ -268,19 +268,21 @@ class JobSetup(Setup):
         assert job.spec.working_dir is not None, "see `may_have_one`"
         return Project(self._files.store, self._files.store.tree(job.spec.working_dir), inputs)
 
-    def _order_environment(self, job: LocalJob) -> Order | None:
+    def _order_environment(self, job: LocalJob) -> BuildOrder | None:
         project = self._project(job, {})
         _warn(job, recipes.warnings(job.spec, project))
         return self._order_for(job, project)
 
-    def _order_for(self, job: LocalJob, project: Project) -> Order | None:
+    def _order_for(self, job: LocalJob, project: Project) -> BuildOrder | None:
         recipe = recipes.of_environment(job.spec, project)
         if recipe is None:
             return None
         pythons = partial(self._site.pythons.of(job).find, env=self._site.environment(job), job=job)
-        return Order(job, recipe, project, Reuse(job, recipe, project, "", gpu_target.of(job, self._gpus()), pythons))
+        return BuildOrder(
+            job, recipe, project, EnvironmentReuse(job, recipe, project, "", gpu_target.of(job, self._gpus()), pythons)
+        )
 
-    def _order_setup(self, job: LocalJob, inputs: Mapping[str, str], base: Prepared | None) -> Order:
+    def _order_setup(self, job: LocalJob, inputs: Mapping[str, str], base: Prepared | None) -> BuildOrder:
         project = self._project(job, inputs)
         is_active = self._site.environment(job).get("VIRTUAL_ENV") == str(job.work / VENV)
         needs_venv = is_active and base is None and job.launch.container is None
@@ -288,7 +290,9 @@ class JobSetup(Setup):
         if base is not None:
             recipe = replace(recipe, variables=base.result.manifest.variables)
         upon = "" if base is None else f"{base.result.tree.root} {base.python}"
-        order = Order(job, recipe, project, Reuse(job, recipe, project, upon, gpu_target.of(job, self._gpus())))
+        order = BuildOrder(
+            job, recipe, project, EnvironmentReuse(job, recipe, project, upon, gpu_target.of(job, self._gpus()))
+        )
         return order._replace(
             base=partial(self._placer.copy, prepared=base) if base is not None else order.base,
             inputs=partial(self._place_inputs, inputs=inputs) if inputs else None,

@@ -15,7 +15,7 @@ COLOURS = ("36", "33", "35", "32", "34", "31", "96", "93")  # SGR codes (ECMA-48
 LETTERS = "abcdefgh"
 
 
-class Style(NamedTuple):
+class ChartStyle(NamedTuple):
     """Without colours, lines are distinguished by letters."""
 
     coloured: bool = False
@@ -32,7 +32,7 @@ class Drawing(NamedTuple):
     top: float
 
 
-def draw(lines: Sequence[Sequence[Point]], width: int, height: int, style: Style) -> Drawing:
+def draw(lines: Sequence[Sequence[Point]], width: int, height: int, style: ChartStyle) -> Drawing:
     """`lines` have at least one point in all. A later line covers an earlier one where they meet."""
     xs = [x for line in lines for x, _ in line]
     ys = [y for line in lines for _, y in line]

@@ -17,7 +17,7 @@ from coordination.causes import STOPPED_EARLY
 from coordination.jobs.experiments import direction, halving
 from coordination.leader.leases import Notice
 from coordination.queue.commands import Rung
-from p2p.features.experiments.metric_watch import MetricWatch, Series
+from p2p.features.experiments.metric_watch import MetricWatch, WatchedSeries
 from p2p.features.experiments.metrics.series import Point
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -34,7 +34,7 @@ TOGETHER_SECONDS = 5.0  # values at one step that are closer than this are one r
 class _Watched:
     job: LocalJob
     rule: halving.Halving
-    read: Callable[[], Series]
+    read: Callable[[], WatchedSeries]
     answered: int  # the highest rung that the leader has decided; -1 while an earlier attempt may have lost
     lost: bool = False
     stop_by: float | None = None  # monotonic; until then, a save in progress delays its stop

@@ -46,7 +46,7 @@ def _record_start(job: LocalJob, contents: Contents | None) -> None:
 
 
 def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes], best_files.BestFiles | None]:
-    """What `record_start` has noted for the attempt's `Collector`. The history is None if there is none."""
+    """What `record_start` has noted for the attempt's `MetricCollector`. The history is None if there is none."""
     with acting(job.user), suppress(OSError, ValueError, TypeError, AttributeError):
         packed, checksums, best = read_manifest(job.folder / INHERITED)
         versions = {bytes(path): (int(at), int(size), bytes(content)) for path, (at, size, content) in best.items()}

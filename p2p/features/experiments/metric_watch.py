@@ -26,7 +26,7 @@ from coordination.reads.progress import BarProgress
 from p2p.features.experiments import metric_files
 from p2p.features.experiments.log_progress.reader import LogProgress
 from p2p.features.experiments.metrics import history, not_compared
-from p2p.features.experiments.metrics.collector import Collector
+from p2p.features.experiments.metrics.collector import MetricCollector
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.series import Point
@@ -59,7 +59,7 @@ _REPORTS = frozenset({report_file.REPORTS, progress_log.PROGRESS, progress_log.F
 _USUAL = frozenset({"stdout", "stderr", "result.json", STDIN_FILE, OUTPUTS, CHECKPOINTS})  # in an attempt's folder
 
 
-class Series(NamedTuple):
+class WatchedSeries(NamedTuple):
     points: list[Point]
     is_complete: bool  # the attempt has exited, and everything is read
     lacks_earlier: bool = False  # it is a retry without the values of earlier attempts
@@ -69,7 +69,7 @@ class Series(NamedTuple):
 class _Attempt:
     """Use with its lock."""
 
-    new_collector: Callable[[], Collector]  # blocks
+    new_collector: Callable[[], MetricCollector]  # blocks
     lock: threading.Lock = field(default_factory=threading.Lock)
     search_at: float = 0.0  # monotonic
     final_seconds: float | None = None  # spent since the exit
@@ -80,10 +80,10 @@ class _Attempt:
     listed: frozenset[bytes] = frozenset()  # the files with metrics in its last snapshot
     saved_counts: dict[str, int] = field(default_factory=dict)  # of metrics that had no value after the last save then
     log_progress: LogProgress | None = None
-    _collector: Collector | None = None
+    _collector: MetricCollector | None = None
 
     @property
-    def collector(self) -> Collector:
+    def collector(self) -> MetricCollector:
         self._collector = self._collector or self.new_collector()
         return self._collector
 
@@ -125,22 +125,22 @@ class MetricWatch(AttemptHook, MetricReader):
     def record_start(self, job: LocalJob, contents: Contents) -> None:
         metric_files.record_start(job, contents)
 
-    def follow(self, job: LocalJob, name: str) -> Callable[[], Series]:
+    def follow(self, job: LocalJob, name: str) -> Callable[[], WatchedSeries]:
         """Returns a function that reads what is new and returns all values of a metric so far. It blocks, and still
         works after the attempt has been reported."""
         attempt = self._attempt(job)
 
-        def read() -> Series:
+        def read() -> WatchedSeries:
             with attempt.lock:
                 self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
                 lacks_earlier = job.attempt > 1 and not attempt.collector.has_history
-                return Series(attempt.collector.series(name), attempt.collected is not None, lacks_earlier)
+                return WatchedSeries(attempt.collector.series(name), attempt.collected is not None, lacks_earlier)
 
         return read
 
     def _attempt(self, job: LocalJob) -> _Attempt:
         if (attempt := self._attempts.get(job.key)) is None:
-            new = _Attempt(lambda: Collector(job, self._matcher, *metric_files.inherited(job)))
+            new = _Attempt(lambda: MetricCollector(job, self._matcher, *metric_files.inherited(job)))
             attempt = self._attempts.setdefault(job.key, new)
         return attempt
 
@@ -331,7 +331,7 @@ def _has_sources(job: LocalJob, names: Collection[str], *, has_outputs: bool) ->
     return bool(metric_files.find(job) or metric_files.in_shared_directory(job))
 
 
-def _search(job: LocalJob, collector: Collector) -> None:
+def _search(job: LocalJob, collector: MetricCollector) -> None:
     collector.add_files(paths := metric_files.find(job))
     if not paths and not job.spec.metrics and (warning := metric_files.in_shared_directory(job)):
         collector.warn(warning)

@@ -20,7 +20,7 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.address import CONNECTED
 from p2p.runner.client import RunnerClient
 from p2p.runner.containers.channel import address, entrance_address
-from p2p.runner.json_lines import Channel
+from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux.processes import Peer, peer_of, read_stat
 from p2p.runner.protocol import RunnerError
 from p2p.startup import import_path
@@ -120,7 +120,7 @@ def _start_in_container(job: LocalJob, module: str, name: str, stdin: socket.soc
             connection.connect(entrance_address(job.directory))
         except OSError:
             return "its container is stopping, or was started by an earlier release"
-        init = Channel(connection)
+        init = JsonLinesChannel(connection)
         if not _is_init(init.peer, job):
             return "another user's process has taken the address of its container"
         if stdin is not None:

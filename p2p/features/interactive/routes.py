@@ -31,7 +31,7 @@ from p2p.api.server.context import CONTEXT, Context, answer, context
 from p2p.api.server.node_streams import relayed, through_tunnel
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
-from p2p.cluster.transport.streams import Stream
+from p2p.cluster.transport.streams import TunnelStream
 from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.protocol import PROGRAMS
 
@@ -130,7 +130,7 @@ async def _serve_here(app: web.Application, client: ByteStream, path: str) -> No
         await byte_streams.splice(client, OverSocket(connection), app[CONTEXT].stopping)
 
 
-async def serve_tunnel(app: web.Application, path: str, stream: Stream) -> None:
+async def serve_tunnel(app: web.Application, path: str, stream: TunnelStream) -> None:
     """Serves a connection that an anchor relays to this outbound-only node."""
     try:
         await _serve_here(app, OverTunnel(stream), path)

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import typer
 
 from coordination.wording import clock, plain
-from p2p.cli.call import Answer, Call, command, flag, option
+from p2p.cli.call import Call, CommandResult, command, flag, option
 from p2p.cli.output.jobs import delivery
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -22,7 +22,7 @@ def notify(
     email: Annotated[str | None, option("--email", "ADDRESS", "Address to store for your notifications.")] = None,
     no_email: Annotated[bool, flag("--no-email", "Delete the stored address.")] = False,
     user: Annotated[str | None, option("--user", "NAME", "User to act for, as an admin (default: you).")] = None,
-) -> Answer:
+) -> CommandResult:
     """Show or set where your notifications go, and list their delivery.
 
     `p2pctl submit --notify end` requests a notification. The 20 newest are listed.
@@ -43,4 +43,4 @@ def notify(
     ]
     if rows := [[clock(one["at"]), one["job"], one["event"], delivery(one)] for one in response["notifications"]]:
         lines += ["", Table(("WHEN", "JOB", "EVENT", "DELIVERY"), rows, wide=("DELIVERY",))]
-    return Answer(response, lines)
+    return CommandResult(response, lines)

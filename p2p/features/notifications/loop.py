@@ -8,7 +8,7 @@ from contextlib import suppress
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue.commands import NOTIFICATIONS
 from p2p.features.notifications.destinations import Destinations
-from p2p.features.notifications.sender import Sender
+from p2p.features.notifications.sender import NotificationSender
 from p2p.loops.base import Loop
 
 IDLE_SECONDS, AFTER_ERROR_SECONDS = 600.0, 2.0
@@ -20,7 +20,7 @@ class JobNotificationsLoop(Loop):
     def __init__(self, dispatcher: Dispatcher, destinations: Destinations, node: str) -> None:
         super().__init__(IDLE_SECONDS)
         self._dispatcher, self._loop = dispatcher, asyncio.get_running_loop()
-        self._sender = Sender(dispatcher, destinations, node, self.stats)
+        self._sender = NotificationSender(dispatcher, destinations, node, self.stats)
         self.stats.update(sent=0, postponed=0, failed=0)
 
     def on_added(self) -> None:

@@ -18,7 +18,7 @@ from coordination.operations import check_text
 from coordination.reads.notifications import shown
 from coordination.responses import AsOf, says
 from p2p.access import users
-from p2p.access.records import Change
+from p2p.access.records import RecordChange
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, Json, fresh, integer, operation, string
@@ -80,7 +80,9 @@ async def set_address(request: web.Request, body: NewAddress) -> Json[UserNotifi
         raise InvalidInput("user", "is required, because the caller has no name")
     if body.email is not None and (rejection := _destinations(request).rejection(body.email)):
         raise InvalidInput("email", rejection)
-    await context(request).access.change(Change(users.EMAIL, user, {"address": body.email} if body.email else None))
+    await context(request).access.change(
+        RecordChange(users.EMAIL, user, {"address": body.email} if body.email else None)
+    )
     return answer(request, await _report(request, user, USUAL_LIMIT))
 
 

@@ -13,7 +13,7 @@ from aiohttp import web
 from typing_extensions import TypedDict
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.pools.costs import Allocation, Amount, Costs, divide, paid_period, total
+from coordination.pools.costs import Amount, BilledAttempt, Costs, divide, paid_period, total
 from coordination.pools.records import HOUR_MS, Machine
 from coordination.reads.owners import USER
 from coordination.reads.reader import QueueReader
@@ -32,7 +32,7 @@ BY: Query[By] = string(
 )
 DAYS = integer("days", "length of the period, in days before now", least=1, most=30, default=7)
 LIMIT = integer("limit", "maximum number of rows", least=0, most=10_000, default=100)
-Held = Mapping[str, list[Allocation]]
+Held = Mapping[str, list[BilledAttempt]]
 SLICE = 2_000  # jobs per query
 _LAST = (1 << 63) - 1
 _POOL_NODE = "GLOB '*-????????-[1-9]*'"  # a prefilter for `coordination.pools.names`
@@ -143,7 +143,7 @@ async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tup
 
 
 async def _allocations(dispatcher: Dispatcher, machines: Mapping[str, Machine], since_ms: int, now_ms: int) -> Held:
-    def read(after: int, reader: QueueReader) -> tuple[list[Allocation], int | None]:
+    def read(after: int, reader: QueueReader) -> tuple[list[BilledAttempt], int | None]:
         return read_slice(reader, machines, after=after, since_ms=since_ms, now_ms=now_ms)
 
     held, after = defaultdict(list), 0 if machines else None
@@ -190,7 +190,7 @@ def _missing_attempts(claims: Mapping[str, int], held: Held) -> list[str]:
 
 def read_slice(
     reader: QueueReader, nodes: Container[str], *, after: int, since_ms: int, now_ms: int
-) -> tuple[list[Allocation], int | None]:
+) -> tuple[list[BilledAttempt], int | None]:
     """Reads when attempts held the resources of pool nodes, for `coordination.pools.costs`.
 
     There is no index by node, because it would slow down every claim. The jobs are read in slices instead, so that
@@ -202,7 +202,7 @@ def read_slice(
     end = reader.query(_END_OF_SLICE, (after, SLICE - 1))
     last = end[0][0] if end else None
     rows = reader.query(_ALLOCATIONS, {"after": after, "last": last or _LAST, "since": since_ms, "now": now_ms})
-    return [Allocation._make(row) for row in rows if row[0] in nodes], last
+    return [BilledAttempt._make(row) for row in rows if row[0] in nodes], last
 
 
 def count_claims(reader: QueueReader, nodes: Collection[str]) -> dict[str, int]:

@@ -41,14 +41,14 @@ MAX_WRITES = 5  # the leader's loop may change the record at the same time
 
 
 @dataclass
-class Wheel:
+class ServedWheel:
     """The release, which is built at the first request."""
 
     content: bytes = b""
     building: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
-WHEEL = web.AppKey("pool_wheel", Wheel)
+WHEEL = web.AppKey("pool_wheel", ServedWheel)
 
 
 class PoolJoin(StrictModel):

@@ -21,7 +21,7 @@ from p2p.access.cluster_token import digest
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.features.pools import join_line, node_certificate
-from p2p.features.pools.node_certificate import Leader
+from p2p.features.pools.node_certificate import JoinLeader
 from p2p.features.pools.node_options import merged, options_of
 from p2p.features.pools.providers.base import ProviderError
 
@@ -44,7 +44,7 @@ def with_new_token(pool: Pool, machine: Machine) -> tuple[str, Machine]:
     return token, replace(machine, token_digest=digest(token), report_digest=digest(join_script.report_key(token)))
 
 
-async def join_command(pool: Pool, name: str, token: str, cluster: Leader) -> str:
+async def join_command(pool: Pool, name: str, token: str, cluster: JoinLeader) -> str:
     """The line that makes the machine `name` a node. It is one simple command, to which a provider may append options.
 
     `cluster` is the leader's `NodeParts` or `Context`: anything with their attributes `cluster` and `secrets`. Raises

@@ -14,7 +14,7 @@ from p2p.features.pools import cost_routes, join_routes, joining, report_routes,
 from p2p.features.pools.loop import PoolsLoop
 from p2p.features.pools.provider_calls import ProviderCalls
 from p2p.features.pools.store import PoolStore
-from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.parts import MeasuredParts
 from p2p.monitoring.prometheus.renderer import Renderer
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
@@ -32,10 +32,10 @@ def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
     loop = node.loops[PoolsLoop.name]
     assert isinstance(loop, PoolsLoop)
     app[routes.LOOP] = loop
-    app[join_routes.WHEEL] = join_routes.Wheel()
+    app[join_routes.WHEEL] = join_routes.ServedWheel()
 
 
-def _add_metrics(parts: Parts, page: Renderer) -> None:
+def _add_metrics(parts: MeasuredParts, page: Renderer) -> None:
     """From the leader's last report."""
     loop = parts.node.loops.get(PoolsLoop.name)
     if not isinstance(loop, PoolsLoop) or loop.report is None or not parts.node.dispatcher.leads:

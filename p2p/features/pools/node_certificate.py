@@ -23,7 +23,7 @@ MAX_CHARS = 32 << 10
 _FIELD = f"node.{KEY}"
 
 
-class Leader(Protocol):
+class JoinLeader(Protocol):
     """The parts of the leader that joining needs. `NodeParts` and `Context` have them."""
 
     @property
@@ -32,7 +32,7 @@ class Leader(Protocol):
     def secrets(self) -> Secrets: ...
 
 
-async def usable(pool: Pool, leader: Leader) -> str | None:
+async def usable(pool: Pool, leader: JoinLeader) -> str | None:
     """The key and the certificate, or None without TLS. Raises InvalidInput unless the cluster accepts them now."""
     settings, given = leader.cluster.settings, pool.node.get(KEY)
     if settings.tls_ca is None:
@@ -56,14 +56,14 @@ async def usable(pool: Pool, leader: Leader) -> str | None:
     return pem
 
 
-async def sealed(pool: Pool, leader: Leader) -> dict[str, Any]:
+async def sealed(pool: Pool, leader: JoinLeader) -> dict[str, Any]:
     """`Pool.node`, with a new certificate encrypted."""
     if not isinstance(pem := pool.node.get(KEY), str):
         return pool.node
     return {**pool.node, KEY: await leader.secrets.seal(_label(pool), pem)}
 
 
-async def _in_clear(pool: Pool, given: object, leader: Leader) -> str | None:
+async def _in_clear(pool: Pool, given: object, leader: JoinLeader) -> str | None:
     match given:
         case str() if len(given) <= MAX_CHARS and given.isascii():
             return given

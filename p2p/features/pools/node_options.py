@@ -16,7 +16,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel, Text
 from coordination.pools.records import Pool
 from p2p.features.pools import node_certificate
-from p2p.features.pools.node_certificate import Leader
+from p2p.features.pools.node_certificate import JoinLeader
 from p2p.worker.machine.resources import ResourcesFile
 
 # The settings that the join command decides, each with the node option that replaces it, if there is one.
@@ -71,7 +71,7 @@ def options_of(pool: Pool) -> NodeOptions:
         raise InvalidInput("node", str(error)) from None
 
 
-async def check(pool: Pool, cluster: Leader) -> Pool:
+async def check(pool: Pool, cluster: JoinLeader) -> Pool:
     """Returns the pool to store, in which the key of its nodes' certificate is encrypted.
 
     `cluster` is the leader's `Context` or `NodeParts`. Raises InvalidInput if the pool's nodes could not join.

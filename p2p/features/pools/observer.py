@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from coordination.jobs import features
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.departures import Remaining
-from coordination.pools.backlog import Backlog, free_soon
+from coordination.pools.backlog import PoolBacklog, free_soon
 from coordination.pools.facts import NodeFacts, Room, Waiting
 from coordination.pools.records import Pool
 from coordination.pools.template import template
@@ -22,7 +22,7 @@ class Observer:
 
     def __init__(self, dispatcher: Dispatcher, cluster: Cluster) -> None:
         self._dispatcher, self._cluster = dispatcher, cluster
-        self._backlog = Backlog()
+        self._backlog = PoolBacklog()
         self._knows_workers = False
 
     def knows_workers(self) -> bool:

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from coordination.errors import CoordinationError, in_words
-from coordination.pools.facts import Listing, UpResult
+from coordination.pools.facts import ProviderListing, UpResult
 from coordination.pools.records import CALL_SECONDS, Machine, Pool
 from coordination.wording import span
 from p2p.access.secrets import Secrets
@@ -39,7 +39,7 @@ class ProviderCalls:
         self._listed_ms: dict[str, int] = {}
         self.responded = asyncio.Event()
         self.calling: set[str] = set()
-        self.listings: dict[str, Listing] = {}
+        self.listings: dict[str, ProviderListing] = {}
         self.list_errors: dict[str, str] = {}
         self.ups: dict[str, UpResult] = {}
         self.downs: dict[str, int] = {}
@@ -94,7 +94,7 @@ class ProviderCalls:
         began_ms = self._now_ms()
         try:
             async with self._provider(pool, "listing its machines", CALL_SECONDS) as (provider, _):
-                self.listings[pool.name] = Listing(began_ms, await provider.list())
+                self.listings[pool.name] = ProviderListing(began_ms, await provider.list())
             self.list_errors.pop(pool.name, None)
         except ProviderError as error:
             if self.list_errors.get(pool.name) != str(error):

@@ -12,7 +12,7 @@ from coordination.errors import InvalidInput
 from coordination.jobs.field_types import Number, Seconds, SecretName, StrictModel, Whole
 from coordination.jobs.validation import first_problem
 from coordination.pools.names import POOL_NAME
-from coordination.pools.records import Pool, Resources
+from coordination.pools.records import OfferedResources, Pool
 from coordination.pools.resources import PoolResources
 from p2p.features.pools.node_options import merged
 from p2p.features.pools.providers import PROVIDERS
@@ -22,7 +22,7 @@ YEAR_SECONDS = 365 * 86_400
 MaxNodes = Annotated[Whole, Field(ge=0, le=MOST_NODES, description="maximum number of machines at the same time")]
 Money = Annotated[Number, Field(ge=0, le=1e12)]
 Variable = Annotated[str, Field(pattern=f"^{secret_names.NAME.pattern}$")]
-_DEFAULTS = Pool(name="", provider="", resources=Resources(cpus=1), max_nodes=0)
+_DEFAULTS = Pool(name="", provider="", resources=OfferedResources(cpus=1), max_nodes=0)
 
 
 class _Settings(StrictModel):

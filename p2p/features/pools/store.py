@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from dataclasses import asdict, fields
 from typing import Any, NamedTuple
 
-from coordination.pools.records import Losses, Machine, Pool, Resources, State
+from coordination.pools.records import Losses, Machine, OfferedResources, Pool, State
 from p2p.access import untrusted
-from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.records import AccessRecords, Record, RecordChange
 
 POOL, MACHINE, PAST_MACHINE, COUNTER = "pool", "machine", "past_machine", "machine_counter"
 KEPT_MS, MOST_PAST = 30 * 86_400_000, 9_000
@@ -50,14 +50,14 @@ class PoolStore:
         machines: Iterable[Machine] = (),
         dropped_pools: Iterable[str] = (),
         last_number: int | None = None,
-        also: Iterable[Change] = (),
+        also: Iterable[RecordChange] = (),
     ) -> None:
         """Journals all changes or none, and ends the worker's credential of each machine that is given up. Raises
         Refused (409) if one of these records has changed since `before`."""
 
-        def change(kind: str, name: str, body: dict[str, Any] | None) -> Change:
+        def change(kind: str, name: str, body: dict[str, Any] | None) -> RecordChange:
             known = before.records[kind].get(name)
-            return Change(kind, name, body and {**(known or {}), **body}, known)  # keeps a later release's fields
+            return RecordChange(kind, name, body and {**(known or {}), **body}, known)  # keeps a later release's fields
 
         changes = [*also, *(change(POOL, pool.name, asdict(pool)) for pool in pools)]
         changes += [change(POOL, name, None) for name in dropped_pools]
@@ -67,7 +67,7 @@ class PoolStore:
             if machine.state is State.RELEASED:
                 changes.append(change(MACHINE, machine.name, None))
                 if machine.started_ms is not None:
-                    changes.append(Change(PAST_MACHINE, machine.name, asdict(machine)))
+                    changes.append(RecordChange(PAST_MACHINE, machine.name, asdict(machine)))
             else:
                 changes.append(change(MACHINE, machine.name, asdict(machine)))
         if last_number not in (None, before.last_number):
@@ -80,17 +80,17 @@ class PoolStore:
         released = map(machine_from, (await self._access.stored(PAST_MACHINE)).values())
         past = sorted(((machine.released_ms or 0, machine.name) for machine in released), reverse=True)
         old = [name for place, (at_ms, name) in enumerate(past) if place >= MOST_PAST or now_ms - at_ms > KEPT_MS]
-        changes = [Change(PAST_MACHINE, name, None) for name in old]
+        changes = [RecordChange(PAST_MACHINE, name, None) for name in old]
         for name, record in (await self._access.stored(untrusted.KIND)).items():
             if record.get("pool") and "ended_at" in record and now_ms - record["ended_at"] * 1000 > ENDED_MS:
-                changes.append(Change(untrusted.KIND, name, None))
+                changes.append(RecordChange(untrusted.KIND, name, None))
         if changes:
             await self._access.change(*changes)
 
 
 def pool_from(record: Record) -> Pool:
-    resources, losses = _known(Resources, record["resources"]), _known(Losses, record.get("losses", {}))
-    return Pool(**{**_known(Pool, record), "resources": Resources(**resources), "losses": Losses(**losses)})
+    resources, losses = _known(OfferedResources, record["resources"]), _known(Losses, record.get("losses", {}))
+    return Pool(**{**_known(Pool, record), "resources": OfferedResources(**resources), "losses": Losses(**losses)})
 
 
 def machine_from(record: Record) -> Machine:

@@ -188,7 +188,7 @@ def _target(response: JsonObject, port: int | None) -> JobPort:
     return JobPort(response["node"], response["job"], response["attempt"], wanted)
 
 
-class NotStarted(CliError):
+class LocalCommandNotStarted(CliError):
     """The exit code is that of a shell."""
 
     code = 127
@@ -213,7 +213,7 @@ def _run_command(command: Sequence[str], url: str) -> int:
     try:
         process = subprocess.Popen(filled(command, url), env={**os.environ, VARIABLE: url})
     except OSError as error:
-        raise NotStarted(f"cannot start {command[0]}: {error.strerror}") from None
+        raise LocalCommandNotStarted(f"cannot start {command[0]}: {error.strerror}") from None
     for number in early:
         process.send_signal(number)
     # An unlimited wait would never run `pass_on` for a signal that has reached another thread, or arrived just before.

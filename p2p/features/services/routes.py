@@ -16,10 +16,10 @@ from coordination.errors import CoordinationError, Refused
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values import services
-from coordination.jobs.values.services import Probe, Readiness
+from coordination.jobs.values.services import Readiness, ServiceProbe
 from coordination.leader.leases import Lease
 from p2p.api.routes.jobs.ports import local_ports
-from p2p.api.routes.jobs.processes import Running, ask_its_node
+from p2p.api.routes.jobs.processes import AttemptLocation, ask_its_node
 from p2p.api.server.bodies import check_query, query_int
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem, problem_of
@@ -68,7 +68,7 @@ async def probe(node_context: Context, lease: Lease) -> Readiness:
         if lease.worker == node_context.settings.node_id:
             return await probe_here(node_context, lease.job, lease.attempt, lease.probe)
         query = urlencode({name: value for name, value in lease.probe._asdict().items() if value is not None})
-        running = Running(lease.job, lease.attempt, lease.worker)
+        running = AttemptLocation(lease.job, lease.attempt, lease.worker)
         found = await ask_its_node(node_context, running, "ready", f"?{query}", _Probed)
         return Readiness(found["port"], found["problem"])
     except (CoordinationError, Problem) as error:
@@ -82,16 +82,16 @@ async def probe_for_leader(request: web.Request) -> web.Response:
     job, attempt, path = request.match_info["job"], int(request.match_info["attempt"]), request.query.get("path")
     if path is not None and not services.READY_PATH.fullmatch(path):
         raise Problem(400, "is not the path of a URL", field="path")
-    wanted = Probe(query_int(request, "port", least=1, most=65_535), path)
+    wanted = ServiceProbe(query_int(request, "port", least=1, most=65_535), path)
     return answer(request, (await probe_here(context(request), job, attempt, wanted))._asdict())
 
 
-async def probe_here(node_context: Context, job: str, attempt: int, wanted: Probe) -> Readiness:
+async def probe_here(node_context: Context, job: str, attempt: int, wanted: ServiceProbe) -> Readiness:
     """Probes a local attempt. Raises Refused (503)."""
     return await readiness(wanted, await local_ports(node_context, job, attempt))
 
 
-async def readiness(probe: Probe, ports: Sequence[Port]) -> Readiness:
+async def readiness(probe: ServiceProbe, ports: Sequence[Port]) -> Readiness:
     """Probes a service that listens on these ports. It connects to no other port, and follows no redirect."""
     by_number = {one.port: one for one in ports}
     known = ", ".join(map(str, list(by_number)[:MOST_NAMED]))

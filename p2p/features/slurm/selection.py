@@ -29,7 +29,7 @@ _NUMBER = re.compile(r"[1-9][0-9]{0,9}")
 _MEMBERS = re.compile(r"(.+)_\[([^\]]+)\]")
 
 
-class Row(AnyRecord, total=False):
+class SelectedRecord(AnyRecord, total=False):
     """A record, with two more keys if it stands for members that have not started."""
 
     indexes: list[int]
@@ -37,7 +37,7 @@ class Row(AnyRecord, total=False):
 
 
 @dataclass(slots=True)
-class Found:
+class SelectedJobs:
     """Records of jobs and arrays by id. `only` has the selected indexes of arrays that were named."""
 
     jobs: dict[str, AnyRecord] = field(default_factory=dict)
@@ -66,9 +66,9 @@ class Found:
         return sorted(rows, key=own_number_of)
 
 
-def named(client: Client, texts: Collection[str], *, changes: bool = False) -> Found:
+def named(client: Client, texts: Collection[str], *, changes: bool = False) -> SelectedJobs:
     """The jobs, arrays and members with these numbers, ids or names, in any state. Raises CliError."""
-    found = Found()
+    found = SelectedJobs()
     found.add(_numbered(client, {int(text) for text in texts if _NUMBER.fullmatch(text)}))
     known = {str(job["number"]) for job in found.jobs.values()}
     for place in filter(None, (job.get("array") for job in found.jobs.values())):
@@ -88,7 +88,7 @@ def named(client: Client, texts: Collection[str], *, changes: bool = False) -> F
     return found
 
 
-def _add(client: Client, found: Found, id: str, some: set[int] | None) -> bool:
+def _add(client: Client, found: SelectedJobs, id: str, some: set[int] | None) -> bool:
     """Adds a job, or selects members of an array. Returns False if there are no such members."""
     id, _, index = id.partition(".")
     some = {int(index[:20])} if index.isdecimal() else set() if index else some
@@ -138,10 +138,10 @@ def _numbered(client: Client, numbers: set[int]) -> Iterator[AnyRecord]:
             cursor = int(page["cursor"] or 0)
 
 
-def listed(client: Client, states: Sequence[str], users: People, *, since: float = 0) -> Found:
+def listed(client: Client, states: Sequence[str], users: People, *, since: float = 0) -> SelectedJobs:
     """The jobs in these states, without those that finished before `since`. The states are read in the given order, so
     a job that advances meanwhile is not missed. Raises CliError."""
-    found = Found()
+    found = SelectedJobs()
     if "waiting" in states:
         found.add(row for row in _of(client, {"state": "waiting"}, users, pages.FOR_PEOPLE) if "counts" in row)
     for state in states:
@@ -193,7 +193,7 @@ def _of_array(
             yield from records
     for job, some in shared.values():
         is_named = len(some) == 1 and only is not None and len(only) < job["array"]["size"]
-        row = cast(Row, dict(job))
+        row = cast(SelectedRecord, dict(job))
         if array is not None and (at_once := array.get("at_once")):  # its limit of concurrent members
             row["at_once"] = at_once
             row["is_throttled"] = array["counts"].get("claimed", 0) + array["counts"].get("running", 0) >= at_once

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, TypeVar
 from p2p.filestore.backup.bucket import Bucket, BucketError
 from p2p.system.tasks import start_thread
 from p2p.transfer.content import digest_of
-from p2p.transfer.incoming import Incoming
+from p2p.transfer.incoming import IncomingTree
 from p2p.transfer.tree import ROOT, BadTree, Tree, decode
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ class NotOwner(BucketError):
     """The backup belongs to another cluster."""
 
 
-class Manifest(NamedTuple):
+class BackupManifest(NamedTuple):
     """One point in time. `queue` is the root of the tree with the queue's copy (`p2p.filestore.backup.queue_copy`).
     `missing` has the roots that this copy names and that could not be saved."""
 
@@ -68,7 +68,7 @@ def tree_key(root: str) -> str:
     return f"{TREES}/{root}"
 
 
-class Archive:
+class BackupArchive:
     """All methods raise BucketError, and those that read raise BadObject."""
 
     def __init__(self, bucket: Bucket) -> None:
@@ -114,17 +114,17 @@ class Archive:
         matches = filter(None, map(_MANIFEST.fullmatch, self.bucket.keys(MANIFESTS)))
         return sorted((ManifestKey(int(match[1]), int(match[2]), match[0]) for match in matches), reverse=True)
 
-    def manifest(self, key: str) -> Manifest:
+    def manifest(self, key: str) -> BackupManifest:
         try:
             found = json.loads(self._get(key))
             if found.pop("digest") != _digest_of_fields(found):
                 raise BadObject(f"{key} is corrupt")
             self._check_format(found["format"])
-            return Manifest(*(found[field] for field in Manifest._fields))
+            return BackupManifest(*(found[field] for field in BackupManifest._fields))
         except (ValueError, KeyError, TypeError, AttributeError):
             raise BadObject(f"{key} is corrupt") from None
 
-    def publish(self, manifest: Manifest) -> int:
+    def publish(self, manifest: BackupManifest) -> int:
         """Write a manifest as the newest one, and return its number."""
         self.claim(manifest.cluster)
         existing = self.manifests()
@@ -164,7 +164,7 @@ class Archive:
     def chunk(self, digest: bytes) -> bytes:
         return self._verified(chunk_key(digest), digest)
 
-    def fill(self, arrival: Incoming, done: Callable[[int], None] = lambda size: None) -> list[str]:
+    def fill(self, arrival: IncomingTree, done: Callable[[int], None] = lambda size: None) -> list[str]:
         """Write the missing parts of an arriving tree. Return a message for each missing or corrupt object."""
 
         def copy(number: int) -> int | str:

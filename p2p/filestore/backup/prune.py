@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from coordination.http.link import Links
-from p2p.filestore.backup.archive import CHUNKS, TREES, Archive, ManifestKey, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.archive import CHUNKS, TREES, BackupArchive, ManifestKey, chunk_key, in_parallel, tree_key
 from p2p.filestore.backup.bucket import BucketError
 from p2p.filestore.backup.save import named_trees
 from p2p.transfer.content import digests_of
@@ -24,7 +24,7 @@ def expired(manifests: Sequence[ManifestKey], now: float, keep_hours: float) -> 
     return [one for one in manifests if one not in kept]
 
 
-def prune(archive: Archive, cluster: str, old: Collection[ManifestKey], links: Links) -> int:
+def prune(archive: BackupArchive, cluster: str, old: Collection[ManifestKey], links: Links) -> int:
     """Delete the manifests `old` and return the number of deleted objects. Nothing is deleted if something that a kept
     manifest names cannot be read (BadObject). Raises BucketError if another writer is at work or a listing is
     incomplete, and Stopped."""

@@ -20,10 +20,10 @@ import apsw
 
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
-from p2p.filestore.backup.archive import Archive, BadObject, Manifest, in_parallel
+from p2p.filestore.backup.archive import BackupArchive, BackupManifest, BadObject, in_parallel
 from p2p.filestore.backup.save import PARALLEL_TREES, STATE, named_trees
 from p2p.filestore.storing.flush import sync_file_system
-from p2p.filestore.storing.store import Incoming, Store
+from p2p.filestore.storing.store import IncomingTree, Store
 from p2p.raft.effects import Config
 from p2p.raft.journal import snapshot
 from p2p.raft.storage import CHAIN_BYTES
@@ -42,11 +42,11 @@ class CannotRestore(Exception):
 
 
 @dataclass
-class Restored:
+class RestoredBackup:
     """`skipped` says why newer backups were not used. `failed` has a message for each tree that was not restored."""
 
     number: int
-    manifest: Manifest
+    manifest: BackupManifest
     trees: dict[str, str]
     skipped: list[str]
     cluster: str = ""
@@ -62,14 +62,14 @@ def is_usable(folder: Path) -> bool:
 
 
 def restore(
-    archive: Archive,
+    archive: BackupArchive,
     folder: Path,
     node: str,
     *,
     number: int | None = None,
     queue_only: bool = False,
     on_bytes: Callable[[int], None] = lambda size: None,
-) -> Restored:
+) -> RestoredBackup:
     """Restore backup `number`, or the newest whose queue is intact. Raises CannotRestore, BucketError and OSError."""
     work = folder / UNFINISHED
     restored = _restore_queue(archive, work, number)
@@ -94,7 +94,7 @@ def restore(
     return restored
 
 
-def _restore_queue(archive: Archive, work: Path, number: int | None) -> Restored:
+def _restore_queue(archive: BackupArchive, work: Path, number: int | None) -> RestoredBackup:
     keys = archive.manifests()
     if not keys:
         raise CannotRestore(f"there is no backup in {archive.name}")
@@ -114,7 +114,7 @@ def _restore_queue(archive: Archive, work: Path, number: int | None) -> Restored
             (entry,) = (entry for entry in archive.tree(manifest.queue).entries if entry.path == STATE.encode())
             with (work / STATE).open("wb") as file:
                 file.writelines(in_parallel(archive.chunk, digests_of(entry.content)))
-            return Restored(key.number, manifest, named_trees(archive, manifest.queue), skipped)
+            return RestoredBackup(key.number, manifest, named_trees(archive, manifest.queue), skipped)
         except BadObject as error:
             skipped.append(f"backup {key.number} is unusable: {error}")
     raise CannotRestore("; ".join(skipped[:5]))
@@ -137,7 +137,9 @@ def _found_cluster(work: Path, node: NodeId, old: ClusterId) -> ClusterId:
     return cluster
 
 
-def _restore_tree(archive: Archive, store: Store, root: str, salvage: Path, on_bytes: Callable[[int], None]) -> str:
+def _restore_tree(
+    archive: BackupArchive, store: Store, root: str, salvage: Path, on_bytes: Callable[[int], None]
+) -> str:
     """Return what is wrong with the tree, or ""."""
     if store.has(root):
         return ""
@@ -154,7 +156,7 @@ def _restore_tree(archive: Archive, store: Store, root: str, salvage: Path, on_b
     return f"{', '.join(problems)} (needed for {', '.join(lost)}){rest}"
 
 
-def _salvage(store: Store, arrival: Incoming, target: Path) -> list[bytes]:
+def _salvage(store: Store, arrival: IncomingTree, target: Path) -> list[bytes]:
     """Copy the intact files of an incomplete tree to `target`, and return the paths of the others."""
     bad, lost = set(arrival.missing_objects()), []
     for entry in arrival.tree.entries:

@@ -9,10 +9,10 @@ from itertools import compress
 from typing import Protocol
 
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links
-from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.archive import BackupArchive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.transfer.content import digest_of, digests_of
 from p2p.transfer.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
-from p2p.transfer.parts import Part, Parts, batches, ranges
+from p2p.transfer.parts import FileChunk, Parts, batches, ranges
 from p2p.transfer.sending.scan import Scanned
 from p2p.transfer.sparse_body import SPARSE, PartsResponse
 from p2p.transfer.tree import Tree
@@ -23,7 +23,7 @@ BATCH_BYTES = MOST_BATCH_BYTES // 2  # held in memory for each tree
 SMALL_BYTES, SAMPLE = 64 << 10, 16  # see `Saver._probably_new`
 
 
-class Source(Protocol):
+class BackupSource(Protocol):
     """Where trees are read from. Both methods raise Unavailable."""
 
     def tree(self, root: str) -> Tree: ...
@@ -77,7 +77,7 @@ class FolderSource:
     def read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
         return [self._read(parts[number]) for number in numbers]
 
-    def _read(self, part: Part) -> bytes:
+    def _read(self, part: FileChunk) -> bytes:
         path = self._folder.files[part.object]
         if (data := part.read_from(path)) is None:
             raise Unavailable(f"{path} changed while it was read")
@@ -90,7 +90,7 @@ class Saver:
 
     def __init__(
         self,
-        archive: Archive,
+        archive: BackupArchive,
         links: Links,
         *,
         verify: bool = False,
@@ -101,7 +101,7 @@ class Saver:
         self.uploaded_bytes = 0
         self.repaired: list[str] = []  # what was wrong with each object that was replaced
 
-    def save_all(self, source: Source, roots: Iterable[str], saved: set[str]) -> Iterator[tuple[str, str]]:
+    def save_all(self, source: BackupSource, roots: Iterable[str], saved: set[str]) -> Iterator[tuple[str, str]]:
         """Save trees. `saved` has the roots that the backup already lists. Yield the root of each tree that needed
         work, with the reason why it could not be saved, or ""."""
 
@@ -114,7 +114,7 @@ class Saver:
 
         return in_parallel(save, (root for root in roots if self._verify or root not in saved), PARALLEL_TREES)
 
-    def save(self, source: Source, root: str, *, listed: bool = False) -> None:
+    def save(self, source: BackupSource, root: str, *, listed: bool = False) -> None:
         """Save one tree. `listed`: the backup should have all of it already. Raises Unavailable."""
         self._check_stopped()
         tree, problems = None, list[str]()
@@ -151,7 +151,7 @@ class Saver:
         sample = (parts[small[n * len(small) // SAMPLE]] for n in range(SAMPLE))
         return set(small) if all(list(in_parallel(self._problem_with, sample))) else set()
 
-    def _problem_with(self, part: Part) -> str:
+    def _problem_with(self, part: FileChunk) -> str:
         self._check_stopped()
         if not self._verify:
             key = chunk_key(part.digest)
@@ -183,7 +183,7 @@ def _distinct(parts: Parts) -> list[int]:
     return sorted({parts[number].digest: number for number in reversed(numbers)}.values())
 
 
-def named_trees(archive: Archive, queue: str) -> dict[str, str]:
+def named_trees(archive: BackupArchive, queue: str) -> dict[str, str]:
     """Return the description of each tree that a saved copy of the queue names, by root. Raises BadObject."""
     (entry,) = (entry for entry in archive.tree(queue).entries if entry.path == TREE_LIST.encode())
     text = b"".join(map(archive.chunk, digests_of(entry.content))).decode()

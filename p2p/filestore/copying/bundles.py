@@ -18,7 +18,7 @@ import msgpack
 
 from coordination.http.link import Link, LinkBroken
 from coordination.queue.tables.files import Outputs
-from p2p.filestore.storing.store import Held, Store
+from p2p.filestore.storing.store import HeldTree, Store
 from p2p.transfer.incoming import BadPart, Missing
 from p2p.transfer.tree import BadTree, Tree, decode
 
@@ -35,7 +35,7 @@ class Unpacked(NamedTuple):
     new_bytes: int  # of those that were not there before
 
 
-def is_small(tree: Held | Tree | Outputs) -> bool:
+def is_small(tree: HeldTree | Tree | Outputs) -> bool:
     return tree.size <= SMALL_BYTES and tree.files <= SMALL_FILES
 
 

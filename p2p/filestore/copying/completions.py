@@ -24,7 +24,7 @@ LEADER_SECONDS = 5.0
 NO_LEADER_STATUSES = (NOT_NOW, 504)
 
 
-class Completions:
+class CompletionCopies:
     """`ask_leader` is any request to the leader about a tree."""
 
     def __init__(

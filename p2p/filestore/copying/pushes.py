@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from coordination.http.link import LinkBroken, LinkRefused
 from p2p.filestore.copying.bundles import MOST_TREES, SMALL_BYTES
-from p2p.filestore.storing.store import Held
+from p2p.filestore.storing.store import HeldTree
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import digest_of
 
@@ -38,7 +38,7 @@ class Pushed(NamedTuple):
 
 
 class _Waiting(NamedTuple):
-    tree: Held
+    tree: HeldTree
     since: float
     result: asyncio.Future[Pushed]
 
@@ -61,7 +61,7 @@ class Pushes:
         self._paused_until: dict[str, float] = {}
         self._recent: OrderedDict[tuple[str, str], None] = OrderedDict()  # (root, node), the oldest first
 
-    def push(self, tree: Held, node: str) -> asyncio.Future[Pushed]:
+    def push(self, tree: HeldTree, node: str) -> asyncio.Future[Pushed]:
         """Adds a small tree to the node's next bundle. Cancelling the result does not affect other callers."""
         result: asyncio.Future[Pushed] = asyncio.get_running_loop().create_future()
         now = self._now()

@@ -1,8 +1,8 @@
 """Makes the copies that `coordination.scheduling.copies` asks for, fewest copies first. Runs on the event loop.
 
-Each kind of work has a queue of its own with its own `Limits`, so that a job never waits behind a repair, nor a repair
-behind a slow copy to another site. A queue chooses a node only when it starts a copy, from what its `Carrier` knows at
-that moment.
+Each kind of work has a queue of its own with its own `CopyLimits`, so that a job never waits behind a repair, nor a
+repair behind a slow copy to another site. A queue chooses a node only when it starts a copy, from what its `Carrier`
+knows at that moment.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence, S
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
-from coordination.scheduling.copies import LEAVING, Fleet, Need, Verdict, assess
+from coordination.scheduling.copies import LEAVING, CopyNeed, SafetyVerdict, StorageNodes, assess
 from p2p.filestore.copying.bulk_copies import BulkCopies
 from p2p.system.tasks import cancel_all
 
@@ -29,7 +29,7 @@ FULL_NODE_FACTOR = 6  # a node that is short of space is asked again this many t
 Alternatives = Callable[[], Sequence[str]]
 
 
-class Sent(NamedTuple):
+class CopyResult(NamedTuple):
     """`node` may be one of the alternatives. `failure` is empty if it has the tree."""
 
     node: str
@@ -40,7 +40,7 @@ class Carrier(Protocol):
     """Knows where trees are, and transfers them."""
 
     @property
-    def fleet(self) -> Fleet: ...
+    def fleet(self) -> StorageNodes: ...
 
     def holders(self, root: str) -> Set[str]:
         """Includes the nodes for which `send` has succeeded."""
@@ -48,10 +48,10 @@ class Carrier(Protocol):
     def order_among_equals(self, root: str, node: str) -> Any:
         """A sort key for targets that are equally good and equally busy."""
 
-    def send(self, root: str, node: str, alternatives: Alternatives) -> Coroutine[Any, Any, Sent]: ...
+    def send(self, root: str, node: str, alternatives: Alternatives) -> Coroutine[Any, Any, CopyResult]: ...
 
 
-class Limits(NamedTuple):
+class CopyLimits(NamedTuple):
     """The numbers of copies at a time. A node that has rejected a tree is not asked for `retry_seconds`."""
 
     in_all: float = math.inf
@@ -78,7 +78,7 @@ class CopyQueue:
     def __init__(
         self,
         carrier: Carrier,
-        limits: Limits,
+        limits: CopyLimits,
         *,
         send_bundle: Callable[[Sequence[str], str], Awaitable[Set[str]]] | None = None,
         on_progress: Callable[[], None] = lambda: None,
@@ -86,17 +86,17 @@ class CopyQueue:
     ) -> None:
         self._carrier, self._limits, self._on_progress, self._monotonic = carrier, limits, on_progress, monotonic
         self._bulk = BulkCopies(send_bundle, self._after_bundle) if send_bundle is not None else None
-        self._needs: Mapping[str, Need] = {}
+        self._needs: Mapping[str, CopyNeed] = {}
         self._waiting: list[_Waiting] = []  # a heap
-        self._under_way: dict[str, dict[str, asyncio.Task[Sent]]] = {}  # by root and node
+        self._under_way: dict[str, dict[str, asyncio.Task[CopyResult]]] = {}  # by root and node
         self._load = Counter[str]()  # the copies under way, by node
         self._refusals: dict[str, dict[str, _Refusal]] = {}  # by root and node
 
     @classmethod
-    async def make(cls, carrier: Carrier, root: str, need: Need) -> list[str]:
+    async def make(cls, carrier: Carrier, root: str, need: CopyNeed) -> list[str]:
         """Copies one tree until it has what it needs, or every node has rejected it. Returns their reasons."""
         finished = asyncio.Event()
-        queue = cls(carrier, Limits(), on_progress=finished.set)
+        queue = cls(carrier, CopyLimits(), on_progress=finished.set)
         queue.plan({root: need})
         try:
             if queue._under_way:
@@ -105,7 +105,7 @@ class CopyQueue:
             await queue.stop()
         return list(dict.fromkeys(queue.refusals(root).values()))
 
-    def plan(self, needs: Mapping[str, Need]) -> None:
+    def plan(self, needs: Mapping[str, CopyNeed]) -> None:
         """Replaces the trees that are to be copied. Among those with equally many copies, the first go first. The
         copies of other trees are cancelled."""
         self._needs = needs
@@ -160,7 +160,7 @@ class CopyQueue:
     def _targets_for_bundles(self) -> dict[str, str]:
         """Fewest copies first. Most trees of a long backlog have the same holders, and share one verdict. A tree that
         prefers a node is a snapshot, which is too urgent and usually too large for a bundle."""
-        verdicts: dict[tuple[frozenset[str], Need, frozenset[str]], Verdict] = {}
+        verdicts: dict[tuple[frozenset[str], CopyNeed, frozenset[str]], SafetyVerdict] = {}
         targets = {}
         for root, need in sorted(self._needs.items(), key=lambda item: len(self._carrier.holders(item[0]))):
             if need.preferred or root in self._under_way:
@@ -219,7 +219,7 @@ class CopyQueue:
         heapq.heappush(self._waiting, self._entry(root, entry.position))
         return True
 
-    def _after_copy(self, entry: _Waiting, node: str, task: asyncio.Task[Sent]) -> None:
+    def _after_copy(self, entry: _Waiting, node: str, task: asyncio.Task[CopyResult]) -> None:
         root = entry.root
         self._load[node] -= 1
         del self._under_way[root][node]
@@ -233,7 +233,7 @@ class CopyQueue:
         if not self._under_way:
             self._on_progress()
 
-    def _note_result(self, root: str, sent: Sent) -> None:
+    def _note_result(self, root: str, sent: CopyResult) -> None:
         if not sent.failure:
             self._refusals.get(root, {}).pop(sent.node, None)
             return
@@ -242,8 +242,8 @@ class CopyQueue:
         self._refusals.setdefault(root, {})[sent.node] = _Refusal(sent.failure, self._monotonic() + seconds)
 
 
-def _result_of(task: asyncio.Task[Sent], node: str) -> Sent:
+def _result_of(task: asyncio.Task[CopyResult], node: str) -> CopyResult:
     if (error := task.exception()) is None:
         return task.result()
     log.error("the copy to %s has failed", node, exc_info=error)
-    return Sent(node, f"{node}: an unexpected error, {type(error).__name__}: {error}")
+    return CopyResult(node, f"{node}: an unexpected error, {type(error).__name__}: {error}")

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from coordination.http.link import NOT_NOW, LinkBroken, LinkRefused
-from coordination.scheduling.copies import ESTABLISHED, LEAVING, NEW, POOL, SPOT, CopyNode, Fleet
+from coordination.scheduling.copies import ESTABLISHED, LEAVING, NEW, POOL, SPOT, CopyNode, StorageNodes
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
@@ -48,7 +48,7 @@ class CopyTargets:
         self._cluster, self._peers, self._node = cluster, peers, node
         self._free_on: dict[str, tuple[int | None, float]] = {}  # the free space of other nodes, and when it was heard
         self._silent: dict[str, tuple[float, float]] = {}  # when requests to a node began to fail, and last failed
-        self._fleets: dict[int, Fleet] = {}  # by size
+        self._fleets: dict[int, StorageNodes] = {}  # by size
 
     def note_response(self, node: str, response: Mapping[str, Any]) -> None:
         self._silent.pop(node, None)
@@ -62,11 +62,11 @@ class CopyTargets:
             since, last = self._silent.get(node, (now, now))
             self._silent[node] = since if now - last < SILENCE_SECONDS else now, now
 
-    def fleet(self, size_bytes: int = slowness.TYPICAL_BYTES) -> Fleet:
+    def fleet(self, size_bytes: int = slowness.TYPICAL_BYTES) -> StorageNodes:
         """This node and the live others, for a tree of this size. The copies of one turn of the event loop share the
         result, which costs more than adding to a bundle."""
         if size_bytes not in self._fleets:
-            self._fleets[size_bytes] = Fleet(self._nodes(size_bytes))
+            self._fleets[size_bytes] = StorageNodes(self._nodes(size_bytes))
             asyncio.get_running_loop().call_soon(self._fleets.pop, size_bytes)
         return self._fleets[size_bytes]
 
@@ -83,10 +83,10 @@ class CopyTargets:
             )
         return nodes
 
-    def after_departure(self, staying: Collection[str]) -> Fleet:
+    def after_departure(self, staying: Collection[str]) -> StorageNodes:
         """The fleet with its sites, in which all nodes but these are leaving."""
         sites = self._cluster.sites()
-        return Fleet(
+        return StorageNodes(
             {
                 name: node._replace(site=sites.get(name, ""), risk=node.risk if name in staying else LEAVING)
                 for name, node in self.fleet().nodes.items()

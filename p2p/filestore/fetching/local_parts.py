@@ -20,28 +20,28 @@ from itertools import chain, filterfalse
 from pathlib import Path
 
 from p2p.filestore.freeing.keeper import COMING_SECONDS
-from p2p.filestore.storing.store import BadPart, Incoming, Missing, Store
+from p2p.filestore.storing.store import BadPart, IncomingTree, Missing, Store
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.packs import SMALL_BYTES
-from p2p.transfer.parts import Part, Parts
+from p2p.transfer.parts import FileChunk, Parts
 
 LIKELY_TREES = 16  # so many of the most recently used trees are searched, and so many of the nearest in size
 SEARCHED_ENTRIES = 5_000  # besides a number in proportion to the arriving tree
 HOLE_BYTES_PER_ENTRY = 1 << 30  # searching so many digests of zeros costs about as much as one entry
-Source = tuple[Part, Path | None]  # a part here, and the folder of the arrival that has received it
+Source = tuple[FileChunk, Path | None]  # a part here, and the folder of the arrival that has received it
 
 
-def large_missing(arrival: Incoming) -> set[str]:
+def large_missing(arrival: IncomingTree) -> set[str]:
     return {part.object for _, part in _large(arrival.parts, arrival.missing())}
 
 
-def repeated(arrival: Incoming) -> set[int]:
+def repeated(arrival: IncomingTree) -> set[int]:
     """The missing parts that `fill` can copy from another missing one."""
     first: dict[bytes, int] = {}
     return {n for n, part in _large(arrival.parts, arrival.missing()) if first.setdefault(part.digest, n) != n}
 
 
-def admit(store: Store, arrival: Incoming, make_room: Callable[[int], None], waiting: Container[str] = ()) -> None:
+def admit(store: Store, arrival: IncomingTree, make_room: Callable[[int], None], waiting: Container[str] = ()) -> None:
     """Takes over the files of idle arrivals and of the `waiting` roots, and makes room for the rest. Raises OSError."""
     arrival.written_at, since = 0.0, time.time() - COMING_SECONDS  # `make_room` counts only the others
     arrival.skip_stored(large_missing(arrival))
@@ -54,7 +54,7 @@ def admit(store: Store, arrival: Incoming, make_room: Callable[[int], None], wai
     arrival.reserve(make_room, _present_bytes(store, arrival))
 
 
-def _present_bytes(store: Store, arrival: Incoming) -> int:
+def _present_bytes(store: Store, arrival: IncomingTree) -> int:
     """The data of the files that a tree with holes does not lack."""
     if arrival.data_bytes in (None, arrival.tree.size):
         return 0
@@ -62,7 +62,9 @@ def _present_bytes(store: Store, arrival: Incoming) -> int:
     return sum(store.data_bytes(entry) for entry in arrival.tree.entries if entry.size and entry.object not in missing)
 
 
-def fill(store: Store, arrival: Incoming, must_stop: Callable[[], bool], only: Container[bytes] | None = None) -> bool:
+def fill(
+    store: Store, arrival: IncomingTree, must_stop: Callable[[], bool], only: Container[bytes] | None = None
+) -> bool:
     """Takes the missing parts that are here, if their digests are in `only`. Returns False if it stopped early."""
     wanted: dict[bytes, list[int]] = {}
     for number, part in _large(arrival.parts, arrival.missing()):
@@ -77,7 +79,7 @@ def fill(store: Store, arrival: Incoming, must_stop: Callable[[], bool], only: C
     return True
 
 
-def _search(store: Store, arrival: Incoming) -> Iterator[Source]:
+def _search(store: Store, arrival: IncomingTree) -> Iterator[Source]:
     """The parts of likely earlier versions. Unlike an index, this search is limited by the size of the arrival."""
     budget = SEARCHED_ENTRIES + 2 * len(arrival.tree.entries) + arrival.tree.most_data_bytes // SMALL_BYTES
     arrivals, left = store.arrivals(), budget  # before the trees, in case that one of them finishes meanwhile
@@ -97,11 +99,11 @@ def _search(store: Store, arrival: Incoming) -> Iterator[Source]:
             yield from ((part, other.folder) for _, part in _large(other.parts, received))
 
 
-def _large(parts: Parts, numbers: Iterable[int]) -> Iterator[tuple[int, Part]]:
+def _large(parts: Parts, numbers: Iterable[int]) -> Iterator[tuple[int, FileChunk]]:
     return ((number, parts[number]) for number in numbers if parts.lengths[number] > SMALL_BYTES)
 
 
-def _copy(store: Store, source: Source, arrival: Incoming, number: int) -> bool:
+def _copy(store: Store, source: Source, arrival: IncomingTree, number: int) -> bool:
     """Returns False if the source is gone or damaged. A full disk is left for the download to report."""
     (part, folder), data = source, None
     with suppress(OSError, BadPart):

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable, Collection, Iterator
 
 from coordination.space.node_plan import idle_trees
-from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.archive import BackupArchive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.filestore.backup.bucket import BucketError
-from p2p.filestore.storing.store import Held, Missing, Store
-from p2p.transfer.parts import Part, Parts
+from p2p.filestore.storing.store import HeldTree, Missing, Store
+from p2p.transfer.parts import FileChunk, Parts
 
 log = logging.getLogger(__name__)
 
@@ -18,7 +18,9 @@ RESPONSE_SECONDS = 30.0  # arriving files wait meanwhile, and a driver may retry
 ASK_AT_ONCE = 1_000
 
 
-def evictable(store: Store, archive: Archive, archived: Callable[[Collection[str]], set[str]]) -> Iterator[Held]:
+def evictable(
+    store: Store, archive: BackupArchive, archived: Callable[[Collection[str]], set[str]]
+) -> Iterator[HeldTree]:
     """Yield trees, least recently used first. `archived` asks the leader which roots the newest manifest names.
 
     The local copy may be the last one. So each tree is first read back from the archive, and repaired there."""
@@ -38,8 +40,8 @@ def evictable(store: Store, archive: Archive, archived: Callable[[Collection[str
                 yield held
 
 
-def _verify(store: Store, archive: Archive, root: str) -> None:
-    def verify_part(part: Part) -> None:
+def _verify(store: Store, archive: BackupArchive, root: str) -> None:
+    def verify_part(part: FileChunk) -> None:
         try:
             archive.chunk(part.digest)
         except BadObject as error:

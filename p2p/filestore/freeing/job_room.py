@@ -27,7 +27,7 @@ from typing import Protocol
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.space import node_plan
 from coordination.space.amounts import Disk, Space
-from p2p.filestore.freeing.keeper import Keeper, size_text
+from p2p.filestore.freeing.keeper import SpaceKeeper, size_text
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Missing, Store
 from p2p.system import disk_space
@@ -63,7 +63,7 @@ class Tenant(Protocol):
     def give_up(self) -> bool: ...
 
 
-class Finished(Protocol):
+class DeletableFolders(Protocol):
     """The folders of finished attempts that may be deleted (`p2p.worker.agent.disk_guard`)."""
 
     def size(self) -> int: ...
@@ -76,11 +76,15 @@ class JobRoom:
     `finished`, `jobs_since`, and `lenders`, which are the folders of its attempts."""
 
     def __init__(
-        self, store: Store, keeper: Keeper, holders: Callable[[str, Collection[str]], Sequence[Address]], reserve: int
+        self,
+        store: Store,
+        keeper: SpaceKeeper,
+        holders: Callable[[str, Collection[str]], Sequence[Address]],
+        reserve: int,
     ) -> None:
         self._store, self._keeper, self._holders, self._reserve = store, keeper, holders, reserve
         self.tenants: Sequence[Tenant] = ()
-        self.finished: Finished | None = None
+        self.finished: DeletableFolders | None = None
         self.lenders: Collection[str] | None = None
         self.jobs_since = 0.0  # unix seconds; none of the node's attempts began earlier
         self.gave_way_at = -math.inf  # when a loan was last ended for its space

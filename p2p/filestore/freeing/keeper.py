@@ -36,13 +36,13 @@ from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.space import node_plan
 from coordination.space.amounts import NOTHING, Space, StoreSpace, store_space, total
-from coordination.space.node_plan import Step
+from coordination.space.node_plan import DeletionStep
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.filestore.storing.loans import LARGE_BYTES
-from p2p.filestore.storing.store import Held, Store
+from p2p.filestore.storing.store import HeldTree, Store
 from p2p.system import disk_space
 from p2p.transfer import packs
-from p2p.transfer.download import Pace
+from p2p.transfer.download import BandwidthLimit
 from p2p.transfer.holes import LEAST_BYTES
 
 SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long
@@ -72,7 +72,7 @@ class NoRoom(OSError):
         return str(self.strerror)
 
 
-class Keeper:
+class SpaceKeeper:
     """`needed` queries the leader for needed trees, and raises one of `NO_LEADER` without one.
 
     `surplus` queries which of them enough other nodes keep, optionally including named trees. `reserve_bytes` of the
@@ -90,7 +90,7 @@ class Keeper:
         free_disk: Callable[[Space], object] = lambda size: None,
         free_caches: Callable[[Callable[[], Space]], None] = lambda lacking: None,
         surplus: Callable[[Collection[str], bool], set[str]] = lambda roots, named: set(),
-        evictable: Callable[[], Iterable[Held]] = tuple,
+        evictable: Callable[[], Iterable[HeldTree]] = tuple,
         snapshots: SnapshotSpace | None = None,
         now: Callable[[], float] = time.time,
     ) -> None:
@@ -100,10 +100,10 @@ class Keeper:
         self._lock = threading.Lock()  # serializes deletion decisions
         self._swept_at = float("-inf")
         self._rechecked_at = now()
-        self._unasked: list[Held] = []  # the rest of a pass over the expired trees, which starts at the end
+        self._unasked: list[HeldTree] = []  # the rest of a pass over the expired trees, which starts at the end
         self._answers_since: float | None = None  # since when a leader has responded to every query
         self._answered_at = float("-inf")
-        self._pace = Pace(READ_BYTES_PER_SECOND)
+        self._pace = BandwidthLimit(READ_BYTES_PER_SECOND)
         self._reading: Iterator[int] | None = None
         self._to_read = 0.0  # the scrubbing budget in bytes; negative after a large file
         self._place = store.folder / "read"  # names the object that was read last
@@ -207,19 +207,19 @@ class Keeper:
             return "it is not yet known whether others can be deleted"
         return "the others are needed, or were used within the last hour"
 
-    def _carry_out(self, step: Step, wanted: Space) -> None:
+    def _carry_out(self, step: DeletionStep, wanted: Space) -> None:
         match step:
-            case Step.SUPERSEDED_SNAPSHOTS:
+            case DeletionStep.SUPERSEDED_SNAPSHOTS:
                 self._free_superseded(wanted)
-            case Step.INTERRUPTED_TRANSFERS:
+            case DeletionStep.INTERRUPTED_TRANSFERS:
                 self._store.ready.discard()
                 if any(arrival.touched_at < time.time() - COMING_SECONDS for arrival in self._store.arrivals()):
                     self._store.sweep(abandoned_seconds=COMING_SECONDS)
-            case Step.FINISHED_FOLDERS:
+            case DeletionStep.FINISHED_FOLDERS:
                 self._free_disk(wanted + disk_space.measure(self._store.folder).reserve(self._reserve))
-            case Step.UNNEEDED_TREES:
+            case DeletionStep.UNNEEDED_TREES:
                 self._drop_until(wanted, chain(self._unneeded(), self._evictable()))
-            case Step.CACHES:
+            case DeletionStep.CACHES:
                 self._free_caches(lambda: self._lacking(wanted))
 
     def _free_superseded(self, wanted: Space) -> None:
@@ -294,7 +294,7 @@ class Keeper:
             coming.remove(but)
         return sum(coming)
 
-    def _drop_until(self, wanted: Space, trees: Iterable[Held]) -> None:
+    def _drop_until(self, wanted: Space, trees: Iterable[HeldTree]) -> None:
         """Drops these trees in their order until there is this much room."""
         dropped = filter(self._drop, trees)
         while lacking := self._lacking(wanted):
@@ -306,7 +306,7 @@ class Keeper:
                 break
             self._sweep()  # shared objects stay, so this may not have freed enough
 
-    def _unneeded(self) -> Iterator[Held]:
+    def _unneeded(self) -> Iterator[HeldTree]:
         """The trees that may be deleted for space, least recently used first."""
         old = self._unused()
         for at in range(0, max(len(old), 1), ASK_AT_ONCE):  # at least once, to check for a leader
@@ -314,11 +314,11 @@ class Keeper:
             if not self._is_settled():
                 return
 
-    def _unused(self, keep_hours: float = 0.0) -> list[Held]:
+    def _unused(self, keep_hours: float = 0.0) -> list[HeldTree]:
         outside_cache = (held for held in self._store.held() if not self._store.cached.has_root(held.root))
         return node_plan.unused_trees(outside_cache, self._now(), keep_hours)
 
-    def _unneeded_of(self, page: list[Held], *, is_pressed: bool) -> list[Held]:
+    def _unneeded_of(self, page: list[HeldTree], *, is_pressed: bool) -> list[HeldTree]:
         needed = self._ask([held.root for held in page])
         if needed:
             needed = needed - self._surplus(needed, is_pressed)
@@ -339,7 +339,7 @@ class Keeper:
     def _is_settled(self) -> bool:
         return self._answers_since is not None and self._now() - self._answers_since >= SETTLED_SECONDS
 
-    def _drop(self, held: Held) -> bool:
+    def _drop(self, held: HeldTree) -> bool:
         """Drops a tree unless it was used since the leader was queried."""
         is_dropped = self._store.drop(held.root, unused_since=held.used_at)
         self._dropped += is_dropped

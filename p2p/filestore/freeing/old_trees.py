@@ -15,16 +15,16 @@ from typing import Any, Protocol, TypeVar
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from p2p.filestore.freeing.keeper import ASK_AT_ONCE
-from p2p.filestore.storing.store import Held, Store
+from p2p.filestore.storing.store import HeldTree, Store
 
 # A sweep runs after this many deleted bytes and for at most this share of the time.
-# A node that lacks space sweeps immediately (`Keeper.make_room`).
+# A node that lacks space sweeps immediately (`SpaceKeeper.make_room`).
 SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
 DROP_AT_ONCE = 100  # the most roots that a node accepts in a request line
 T = TypeVar("T")
 
 
-class Files(Protocol):
+class OldTreeFiles(Protocol):
     """The part of `NodeFiles` that this module uses."""
 
     store: Store
@@ -37,7 +37,10 @@ class Files(Protocol):
 
 class OldTrees:
     def __init__(
-        self, files: Files, needed: Callable[[Sequence[str]], Awaitable[set[str]]], is_in_use: Callable[[str], bool]
+        self,
+        files: OldTreeFiles,
+        needed: Callable[[Sequence[str]], Awaitable[set[str]]],
+        is_in_use: Callable[[str], bool],
     ) -> None:
         """`needed` queries the leader for the trees that are still needed."""
         self._files, self._needed = files, needed
@@ -111,7 +114,7 @@ class OldTrees:
         return max(before - after, 0), complete
 
 
-def _drop_unused(store: Store, trees: Iterable[Held]) -> list[Held]:
+def _drop_unused(store: Store, trees: Iterable[HeldTree]) -> list[HeldTree]:
     return [held for held in trees if store.drop(held.root, unused_since=held.used_at)]
 
 

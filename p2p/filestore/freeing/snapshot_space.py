@@ -1,4 +1,4 @@
-"""Frees the space of old snapshots for a node that has no room for new files. Blocks. `Keeper` decides when.
+"""Frees the space of old snapshots for a node that has no room for new files. Blocks. `SpaceKeeper` decides when.
 
 Superseded snapshots are normally deleted by the job's node (`old_trees`), but a holder may have been away or busy, and
 a node that restarts forgets them. Spare snapshots are still recorded, so the leader must drop them first.

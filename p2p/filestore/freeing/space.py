@@ -11,23 +11,23 @@ from coordination.errors import Refused, in_words
 from coordination.http.link import Address
 from coordination.space.amounts import Space
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.filestore.backup.archive import Archive
+from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.freeing.cache_limits import CacheLimits
 from p2p.filestore.freeing.eviction import evictable
 from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.freeing.job_use import JobUse
-from p2p.filestore.freeing.keeper import NO_LEADER, Keeper
+from p2p.filestore.freeing.keeper import NO_LEADER, SpaceKeeper
 from p2p.filestore.freeing.package_caches import PackageCaches
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.filestore.leader_files import LeaderFiles
 from p2p.filestore.peer_addresses import PeerAddresses
-from p2p.filestore.storing.store import Held, Store
+from p2p.filestore.storing.store import HeldTree, Store
 
 T = TypeVar("T")
 ANSWER_SECONDS = 20.0
 
 
-class Files(Protocol):
+class SpaceFiles(Protocol):
     """The part of `NodeFiles` that this module uses."""
 
     node: str
@@ -35,7 +35,7 @@ class Files(Protocol):
     settings: FileSettings
     leader: LeaderFiles
     peers: PeerAddresses
-    archive: Archive | None
+    archive: BackupArchive | None
 
     async def run(self, work: Callable[[], T]) -> T: ...
     def addresses(self, nodes: Iterable[str]) -> list[Address]: ...
@@ -45,7 +45,7 @@ class Files(Protocol):
 
 
 class FileSpace:
-    def __init__(self, files: Files, jobs: JobUse, packages: PackageCaches | None, reserve_bytes: int) -> None:
+    def __init__(self, files: SpaceFiles, jobs: JobUse, packages: PackageCaches | None, reserve_bytes: int) -> None:
         """Must be called on the event loop. `reserve_bytes` of the disk are kept free for other uses."""
         self._files = files
         self._jobs = jobs
@@ -59,7 +59,7 @@ class FileSpace:
             packages=packages,
             knows_jobs=jobs.is_known,
         )
-        self.keeper = Keeper(
+        self.keeper = SpaceKeeper(
             files.store,
             files.settings,
             self._needed,
@@ -112,7 +112,7 @@ class FileSpace:
     def _surplus(self, roots: Collection[str], named: bool) -> set[str]:
         return self._from_thread(lambda: self._files.surplus(list(roots), named=named))
 
-    def _evictable(self) -> Iterable[Held]:
+    def _evictable(self) -> Iterable[HeldTree]:
         archive = self._files.archive
         return evictable(self._files.store, archive, self._archived) if archive is not None else ()
 

@@ -11,13 +11,13 @@ from functools import cache, partial
 from typing import Any, NamedTuple
 
 from coordination.leader.files.holders import ARCHIVE
-from coordination.scheduling.copies import Fleet, Gap, Need, assess, need_of_departure
-from p2p.filestore.copying.queue import Alternatives, CopyQueue, Limits, Sent
+from coordination.scheduling.copies import CopyNeed, Gap, StorageNodes, assess, need_of_departure
+from p2p.filestore.copying.queue import Alternatives, CopyLimits, CopyQueue, CopyResult
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.storing.store import Held
+from p2p.filestore.storing.store import HeldTree
 
 PAGE = 1_000
-LIMITS = Limits(in_all=6, retry_seconds=3.0)  # leaves threads and bandwidth for the last snapshots of jobs
+LIMITS = CopyLimits(in_all=6, retry_seconds=3.0)  # leaves threads and bandwidth for the last snapshots of jobs
 REPORT_SECONDS = 3.0  # the leader hears of a new copy within this time; no other node is asked meanwhile
 
 
@@ -32,9 +32,9 @@ class Shortfall(NamedTuple):
 
 
 class _Short(NamedTuple):
-    held: Held
+    held: HeldTree
     holders: Set[str]  # staying nodes that have the tree, according to the leader
-    need: Need
+    need: CopyNeed
 
 
 class Evacuation:
@@ -42,7 +42,7 @@ class Evacuation:
 
     def __init__(self, files: NodeFiles, on_idle: Callable[[], None]) -> None:
         self._files = files
-        self.fleet = Fleet({})
+        self.fleet = StorageNodes({})
         self._short: dict[str, _Short] = {}
         self._given: dict[str, dict[str, float]] = {}  # when, by root and node
         self._queue = CopyQueue(self, LIMITS, send_bundle=self._send_bundle, on_progress=on_idle)
@@ -100,9 +100,9 @@ class Evacuation:
     def order_among_equals(self, root: str, node: str) -> Any:
         return hash((root, node))
 
-    async def send(self, root: str, node: str, alternatives: Alternatives) -> Sent:
+    async def send(self, root: str, node: str, alternatives: Alternatives) -> CopyResult:
         size_bytes = held.data_bytes if (held := self._files.store.find(root)) is not None else 0
-        sent = Sent(*await self._files.outgoing.send(root, size_bytes, node, alternatives))
+        sent = CopyResult(*await self._files.outgoing.send(root, size_bytes, node, alternatives))
         if not sent.failure:
             self._note_given([root], sent.node)
         return sent

@@ -16,7 +16,7 @@ from urllib.parse import quote
 import msgpack
 
 from coordination.http.link import LinkBroken, LinkRefused
-from coordination.scheduling.copies import Fleet, Gap, Need, assess
+from coordination.scheduling.copies import CopyNeed, Gap, StorageNodes, assess
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.system.tasks import cancel_all
@@ -54,10 +54,10 @@ class Handover:
         entries = (one for one in store.cached.by_id().values() if one.is_environment and store.has(one.root))
         return sorted(entries, key=lambda entry: -entry.used_at)[:MOST_ENVIRONMENTS]
 
-    async def _offer(self, entry: CacheEntry, fleet: Fleet) -> None:
+    async def _offer(self, entry: CacheEntry, fleet: StorageNodes) -> None:
         path, why = f"/trees/cache?source={quote(self._files.node, safe='')}", ""
         asked: list[str] = []
-        need = Need(1, Gap.COPIES)
+        need = CopyNeed(1, Gap.COPIES)
         while len(asked) < MOST_ASKED and (targets := assess([self._files.node], need, fleet, asked).targets):
             asked.append(node := targets[0])
             try:

@@ -24,7 +24,7 @@ def allowed_watches() -> int:
     return int(8192 * WATCH_SHARE)
 
 
-class Changes:
+class DirectoryChanges:
     """Beyond `most_watches`, the deepest directories are not watched. Without inotify, none is."""
 
     def __init__(self, most_watches: int) -> None:

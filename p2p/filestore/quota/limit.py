@@ -19,10 +19,10 @@ from pathlib import Path
 from p2p.filestore.freeing.keeper import size_text
 from p2p.filestore.quota import probe
 from p2p.filestore.quota.ballast import Ballast
-from p2p.filestore.quota.changes import Changes, allowed_watches
-from p2p.filestore.quota.meter import Meter, Tally
+from p2p.filestore.quota.changes import DirectoryChanges, allowed_watches
+from p2p.filestore.quota.meter import QuotaMeter, Tally
 from p2p.system import file_systems
-from p2p.system.disk_space import Usage
+from p2p.system.disk_space import DiskUsage
 
 log = logging.getLogger(__name__)
 
@@ -76,12 +76,12 @@ class Quota:
     def capacity(self) -> int | None:
         return self.learned_bytes or self._declared_bytes
 
-    def usage(self, *, learned: bool = True) -> Usage | None:
+    def usage(self, *, learned: bool = True) -> DiskUsage | None:
         capacity = self.capacity if learned else self._declared_bytes
         if capacity is None:
             return None
         used = self._used_bytes()
-        return Usage(capacity, used, max(capacity - used, 0), is_learned=capacity != self._declared_bytes)
+        return DiskUsage(capacity, used, max(capacity - used, 0), is_learned=capacity != self._declared_bytes)
 
     def count_also(self, folders: Iterable[Path]) -> None:
         """Sets the folders outside the node's own to which running jobs write."""
@@ -96,8 +96,8 @@ class Quota:
         meter = self._meter
         return 0 if meter is None else meter.used_bytes(self._roots) + self._unlinked_bytes(self.device)
 
-    def _new_meter(self) -> Meter:
-        return Meter(Tally(self.device, Changes(allowed_watches())))
+    def _new_meter(self) -> QuotaMeter:
+        return QuotaMeter(Tally(self.device, DirectoryChanges(allowed_watches())))
 
     # -- learning ------------------------------------------------------------------------------------------------------
 

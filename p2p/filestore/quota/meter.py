@@ -15,7 +15,7 @@ from concurrent.futures import CancelledError, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from p2p.filestore.quota.changes import Changes
+from p2p.filestore.quota.changes import DirectoryChanges
 
 LARGE_BYTES = 256 << 10  # larger files are counted by inode. To save memory, each link of a smaller one counts its part
 CROWDED_ENTRIES = 200  # larger directories, and the slow pass, are read only while there is credit
@@ -26,7 +26,7 @@ WAIT_SECONDS = 0.5  # a caller then gets the previous figure, so that a slow vol
 PASS_SECONDS = 1.0  # the least time between the starts of two passes
 
 
-class Meter:
+class QuotaMeter:
     """Thread-safe. It reads on a thread of its own, which has the node's permissions. `roots` are real paths."""
 
     def __init__(self, tally: Tally) -> None:
@@ -67,7 +67,7 @@ class _Directory:
 class Tally:
     """Counts the files on one `device`. Not thread-safe."""
 
-    def __init__(self, device: int, changes: Changes) -> None:
+    def __init__(self, device: int, changes: DirectoryChanges) -> None:
         self._device = device
         self._changes = changes
         self.used_bytes = 0  # after the last update

@@ -12,7 +12,7 @@ from p2p.filestore.storing.store import Store
 MOST_AT_ONCE = 100  # entries per report; at most 3 MB
 
 
-class Leader(Protocol):
+class CacheReportReceiver(Protocol):
     @property
     def leaders_seen(self) -> int: ...
 
@@ -21,7 +21,7 @@ class Leader(Protocol):
 
 
 class CacheReports:
-    def __init__(self, store: Store, leader: Leader, node: str) -> None:
+    def __init__(self, store: Store, leader: CacheReportReceiver, node: str) -> None:
         self._store, self._leader, self._node = store, leader, node
         self._lock = asyncio.Lock()
         self.making: set[str] = set()  # keys; a new leader must know of them before it has this node's report

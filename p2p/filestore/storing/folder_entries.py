@@ -24,7 +24,7 @@ from p2p.transfer.tree import Entry
 COPIES_AT_ONCE = 256
 
 
-class Seen(NamedTuple):
+class EntryStat(NamedTuple):
     """An entry's lstat fields. Only the mode is recorded for a folder."""
 
     mode: int
@@ -33,7 +33,7 @@ class Seen(NamedTuple):
     mtime_ns: int = 0
 
 
-class Objects(Protocol):
+class FolderObjects(Protocol):
     """The part of `Store` that shared folders use."""
 
     content: ObjectFiles
@@ -48,8 +48,8 @@ class Objects(Protocol):
 
 
 def create_all(
-    store: Objects, top: bytes, wanted: Mapping[bytes, Entry | None], packed: Mapping[str, bytes]
-) -> dict[bytes, Seen]:
+    store: FolderObjects, top: bytes, wanted: Mapping[bytes, Entry | None], packed: Mapping[str, bytes]
+) -> dict[bytes, EntryStat]:
     """Creates the `wanted` paths after the prefix `top`. `packed` has the path for the copy of each packed object.
     Raises Missing."""
     made = {path: create(store, None, top + path) for path in sorted(path for path in wanted if wanted[path] is None)}
@@ -69,9 +69,9 @@ def create_all(
 
 def _copy(
     content: ObjectFiles, top: bytes, executable: Collection[str], copies: Sequence[tuple[str, bytes, int]]
-) -> dict[bytes, Seen]:
+) -> dict[bytes, EntryStat]:
     """Writes each (id, path, size). It leaves out what it cannot read, for `create` to find that the object is gone."""
-    made: dict[bytes, Seen] = {}
+    made: dict[bytes, EntryStat] = {}
     try:
         found = content.read((id, 0, size) for id, _, size in copies)
     except FileNotFoundError:
@@ -82,7 +82,7 @@ def _copy(
     return made
 
 
-def _write(path: bytes, data: bytes, mode: int) -> Seen:
+def _write(path: bytes, data: bytes, mode: int) -> EntryStat:
     handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
         while data:
@@ -92,18 +92,18 @@ def _write(path: bytes, data: bytes, mode: int) -> Seen:
             os.fchmod(handle, mode)
     finally:
         os.close(handle)
-    return Seen(stat.S_IFREG | mode, status.st_ino, status.st_size, status.st_mtime_ns)
+    return EntryStat(stat.S_IFREG | mode, status.st_ino, status.st_size, status.st_mtime_ns)
 
 
-def create(store: Objects, entry: Entry | None, path: bytes, source: bytes | None = None) -> Seen:
+def create(store: FolderObjects, entry: Entry | None, path: bytes, source: bytes | None = None) -> EntryStat:
     """Creates a file, a link or a folder (None). A file is a hard link to `source`, or to its loose object."""
     if entry is None:
         os.mkdir(path)
         os.chmod(path, 0o755)  # noqa: S103 - an overlay takes its permissions from here
-        return Seen(stat.S_IFDIR | 0o755)
+        return EntryStat(stat.S_IFDIR | 0o755)
     if entry.is_link:
         os.symlink(entry.content, path)
-        return Seen(*stamp(path))
+        return EntryStat(*stamp(path))
     if entry.size:
         _link(store, entry, path, source)
     else:
@@ -112,10 +112,10 @@ def create(store: Objects, entry: Entry | None, path: bytes, source: bytes | Non
     wanted = stat.S_IFREG | (0o755 if (mode | entry.mode) & 0o111 else 0o644)
     if mode != wanted:
         os.chmod(path, stat.S_IMODE(wanted))
-    return Seen(wanted, *others)
+    return EntryStat(wanted, *others)
 
 
-def _link(store: Objects, entry: Entry, path: bytes, source: bytes | None) -> None:
+def _link(store: FolderObjects, entry: Entry, path: bytes, source: bytes | None) -> None:
     try:
         os.link(source or store.content.name(entry.object), path)
     except FileNotFoundError:
@@ -127,19 +127,19 @@ def _link(store: Objects, entry: Entry, path: bytes, source: bytes | None) -> No
         store.copy_object(entry, Path(os.fsdecode(path)))
 
 
-def set_times(top: bytes, made: Mapping[bytes, Seen], times: Times) -> dict[bytes, Seen]:
+def set_times(top: bytes, made: Mapping[bytes, EntryStat], times: Times) -> dict[bytes, EntryStat]:
     """Sets the times of new entries, and returns their changed metadata. Of several links to one object, the first
     decides. An object that has a link elsewhere keeps its time, because a job may be using it."""
     by_inode = defaultdict[int, list[bytes]](list)
     for path, seen in made.items():
         by_inode[seen.inode].append(path)
-    folders, changed = by_inode.pop(0, []), dict[bytes, Seen]()
+    folders, changed = by_inode.pop(0, []), dict[bytes, EntryStat]()
     for paths in by_inode.values():
         first = min(paths)
         with suppress(OSError):
             if first in times and os.lstat(top + first).st_nlink <= len(paths) + 1:  # the store has one link
                 os.utime(top + first, ns=(times[first], times[first]), follow_symlinks=False)
-                changed |= dict.fromkeys(paths, Seen(*stamp(top + first)))
+                changed |= dict.fromkeys(paths, EntryStat(*stamp(top + first)))
     newest = of_folders(times)
     for path in folders:
         if (time_ns := times.get(path, newest.get(path))) is not None:
@@ -148,7 +148,7 @@ def set_times(top: bytes, made: Mapping[bytes, Seen], times: Times) -> dict[byte
 
 
 def stamp(path: bytes) -> tuple[int, int, int, int]:
-    """The fields of `Seen`, also for a folder. All are 0 if the path cannot be reached."""
+    """The fields of `EntryStat`, also for a folder. All are 0 if the path cannot be reached."""
     try:
         status = os.lstat(path)
     except OSError:

@@ -17,7 +17,7 @@ from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_t
 from p2p.transfer.durable import write_behind
 from p2p.transfer.holes import LEAST_BYTES, write_end, write_fully, write_sparse
 from p2p.transfer.incoming import Missing
-from p2p.transfer.packs import Place
+from p2p.transfer.packs import PackLocation
 from p2p.transfer.tree import Entry
 
 _FICLONE = 0x40049409  # ioctl: share the blocks of another file, on btrfs, XFS and others
@@ -31,7 +31,7 @@ class ObjectCopier:
         self._lose = lose
         self._clones = True  # whether this file system can share blocks, as far as is known
 
-    def _open_object(self, id: str) -> tuple[int, Place | None]:
+    def _open_object(self, id: str) -> tuple[int, PackLocation | None]:
         try:
             return self._content.open(id)
         except FileNotFoundError:

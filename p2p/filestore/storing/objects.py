@@ -33,7 +33,7 @@ from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import CHUNK_BYTES, count_chunks, digest_of, read_chunks, read_fully, read_sparse
 from p2p.transfer.durable import delete
 from p2p.transfer.holes import LEAST_BYTES, data_bytes, data_bytes_at, data_ranges
-from p2p.transfer.packs import BadPack, Place, read_index
+from p2p.transfer.packs import BadPack, PackLocation, read_index
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +43,7 @@ _READ = os.O_RDONLY | os.O_CLOEXEC
 
 
 class _Pack(NamedTuple):
-    places: dict[str, Place]
+    places: dict[str, PackLocation]
     added_at: float  # unix seconds
 
 
@@ -58,7 +58,7 @@ class ObjectFiles:
         delete(self._drafts)
         self.loans = Loans(folder / "loans")
         self._packs: dict[str, _Pack] = {}  # by path
-        self._packed: dict[str, Place] = {}  # by id; an object that is deleted leaves this table before its pack
+        self._packed: dict[str, PackLocation] = {}  # by id; an object that is deleted leaves this table before its pack
         self.loosening = threading.RLock()  # no pack is deleted while it is held
         self.copies: dict[str, bytes] = {}  # paths of unflushed copies of packed objects, to become their own files
         self.unreadable: list[Path] = []  # packs whose objects are lost
@@ -77,7 +77,7 @@ class ObjectFiles:
                 log.warning("a pack of small files cannot be read: %s", error)
                 self.unreadable.append(pack)
 
-    def _index(self, pack: str, places: dict[str, Place], added_at: float) -> None:
+    def _index(self, pack: str, places: dict[str, PackLocation], added_at: float) -> None:
         with self._lock:
             self.used_bytes += sum(place.length for id, place in places.items() if id not in self._packed)
             self._packs[pack] = _Pack(places, added_at)
@@ -174,7 +174,7 @@ class ObjectFiles:
 
     # -- reading. These raise FileNotFoundError if an object is gone ---------------------------------------------------
 
-    def open(self, id: str) -> tuple[int, Place | None]:
+    def open(self, id: str) -> tuple[int, PackLocation | None]:
         """A file descriptor that has the object, and its place there if that is a pack."""
         if (place := self._packed.get(id)) is not None:
             with suppress(FileNotFoundError):  # it has just been loosened
@@ -256,14 +256,14 @@ class ObjectFiles:
             with suppress(FileNotFoundError):
                 os.unlink(path)  # a rename onto the same file leaves both names
 
-    def add_packs(self, drafts: Mapping[str, Mapping[str, Place]]) -> None:
+    def add_packs(self, drafts: Mapping[str, Mapping[str, PackLocation]]) -> None:
         """Durably takes over packs that are sealed and flushed. Each is given by its path, with its objects."""
         moved = {draft: f"{self._folder}/{secrets.token_hex(16)}" for draft in drafts}
         for draft, pack in moved.items():
             os.replace(draft, pack)
         sync_all([self._folder] if moved else [], self._folder)
         for draft, pack in moved.items():
-            places = {id: Place(pack, offset, length) for id, (_, offset, length) in drafts[draft].items()}
+            places = {id: PackLocation(pack, offset, length) for id, (_, offset, length) in drafts[draft].items()}
             self._index(pack, places, time.time())
 
     def forget(self, id: str) -> None:
@@ -333,7 +333,7 @@ class ObjectFiles:
             Path(pack).unlink(missing_ok=True)
             return []
 
-    def _write_all(self, places: Mapping[str, Place]) -> list[str]:
+    def _write_all(self, places: Mapping[str, PackLocation]) -> list[str]:
         self._drafts.mkdir(mode=0o700, exist_ok=True)
         try:
             drafts = {id: f"{self._drafts}/{id}" for id in places}

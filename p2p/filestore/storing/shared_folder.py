@@ -26,7 +26,7 @@ from pathlib import Path
 import msgpack
 
 from p2p.filestore.storing.flush import sync_file_system
-from p2p.filestore.storing.folder_entries import Objects, Seen, create, create_all, set_times, stamp
+from p2p.filestore.storing.folder_entries import EntryStat, FolderObjects, create, create_all, set_times, stamp
 from p2p.system.disk import write_atomically
 from p2p.transfer.durable import delete, open_up
 from p2p.transfer.incoming import Missing
@@ -42,7 +42,7 @@ BLOCK_BYTES = 4_096
 class _Watched:
     """The record of a large folder. A directory's mtime shows whether an entry was added, removed or replaced."""
 
-    def __init__(self, folder: Path, made: dict[bytes, Seen]) -> None:
+    def __init__(self, folder: Path, made: dict[bytes, EntryStat]) -> None:
         top = os.fsencode(folder) + b"/"
         self.made = made
         self._folders = {top + path: stamp(top + path) for path, seen in made.items() if stat.S_ISDIR(seen.mode)}
@@ -56,11 +56,11 @@ class _Watched:
 class SharedFolders:
     """The folders under `folder`, each with a ``.made`` file that records its original state."""
 
-    def __init__(self, folder: Path, store: Objects) -> None:
+    def __init__(self, folder: Path, store: FolderObjects) -> None:
         self._folder, self._store = folder, store
         self._lock = threading.RLock()  # several jobs of an array may start together
         self._watched: dict[str, _Watched] = {}  # by root, least recently used first
-        self._unflushed: dict[str, dict[bytes, Seen]] = {}  # the records that are not written yet, by root
+        self._unflushed: dict[str, dict[bytes, EntryStat]] = {}  # the records that are not written yet, by root
 
     def get(self, tree: Tree, times: Times = NO_TIMES) -> Path:
         """Returns the tree's folder, creating or repairing it. Raises Missing if an object is gone or corrupt."""
@@ -82,10 +82,10 @@ class SharedFolders:
         found = {path: seen.mtime_ns for path, seen in made.items() if seen.inode}
         return {b"": found[SINGLE]} if tree.is_single_file and SINGLE in found else found
 
-    def _restore(self, tree: Tree, folder: Path, times: Times) -> dict[bytes, Seen]:
+    def _restore(self, tree: Tree, folder: Path, times: Times) -> dict[bytes, EntryStat]:
         """Compares every entry with the record, and returns the new record."""
         made, now = self._unflushed.get(tree.root) or self._recorded(tree.root), _look(folder)
-        if made.get(b"") != Seen(stat.S_IFDIR | 0o755):
+        if made.get(b"") != EntryStat(stat.S_IFDIR | 0o755):
             made = {}  # older releases made read-only folders
         if now and made == now:
             return made
@@ -114,7 +114,7 @@ class SharedFolders:
         size = sum((content.size(id) or 0) + BLOCK_BYTES for id in packed)
         return not any(id in content.copies for id in packed) and content.has_room(size, len(packed))
 
-    def _record(self, root: str, made: dict[bytes, Seen]) -> None:
+    def _record(self, root: str, made: dict[bytes, EntryStat]) -> None:
         write_atomically(self._folder / f"{root}.made", msgpack.packb(made))
 
     def flush(self) -> None:
@@ -143,14 +143,14 @@ class SharedFolders:
                     self._unflushed.pop(entry.name, None)
                     delete(Path(entry.path))
 
-    def _recorded(self, root: str) -> dict[bytes, Seen]:
+    def _recorded(self, root: str) -> dict[bytes, EntryStat]:
         try:
             rows = msgpack.unpackb((self._folder / f"{root}.made").read_bytes())
-            return {path: Seen(*seen) for path, seen in rows.items()}
+            return {path: EntryStat(*seen) for path, seen in rows.items()}
         except (OSError, ValueError, TypeError, AttributeError):
             return {}  # missing or partly written
 
-    def _create(self, tree: Tree, folder: Path, packed: dict[str, bytes], times: Times) -> dict[bytes, Seen]:
+    def _create(self, tree: Tree, folder: Path, packed: dict[str, bytes], times: Times) -> dict[bytes, EntryStat]:
         draft, content = self._folder / f"{tree.root}.new", self._store.content
         delete(draft)
         with content.loosening if packed else nullcontext():
@@ -168,7 +168,9 @@ class SharedFolders:
             content.copies.update((id, top + path) for id, path in packed.items())
         return made
 
-    def _repair(self, tree: Tree, folder: Path, made: dict[bytes, Seen], now: dict[bytes, Seen]) -> dict[bytes, Seen]:
+    def _repair(
+        self, tree: Tree, folder: Path, made: dict[bytes, EntryStat], now: dict[bytes, EntryStat]
+    ) -> dict[bytes, EntryStat]:
         """Creates missing entries and replaces changed ones."""
         wanted = _wanted(tree)
         if stat.S_ISDIR(now[b""].mode):
@@ -216,11 +218,11 @@ def _at(folder: Path, path: bytes) -> Path:
     return folder / os.fsdecode(path)
 
 
-def _look(folder: Path) -> dict[bytes, Seen]:
+def _look(folder: Path) -> dict[bytes, EntryStat]:
     """The folder's actual entries by path, including itself as b"". Empty if it does not exist."""
     top = os.fsencode(folder)
     try:
-        found = {b"": Seen(os.lstat(top).st_mode)}
+        found = {b"": EntryStat(os.lstat(top).st_mode)}
     except FileNotFoundError:
         return {}
     waiting = [b""] if stat.S_ISDIR(found[b""].mode) else []
@@ -232,7 +234,7 @@ def _look(folder: Path) -> dict[bytes, Seen]:
                 status = entry.stat(follow_symlinks=False)
                 if stat.S_ISDIR(status.st_mode):
                     waiting.append(path)
-                    found[path] = Seen(status.st_mode)
+                    found[path] = EntryStat(status.st_mode)
                 else:
-                    found[path] = Seen(status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns)
+                    found[path] = EntryStat(status.st_mode, status.st_ino, status.st_size, status.st_mtime_ns)
     return found

@@ -52,12 +52,12 @@ from p2p.filestore.storing.sparse_trees import SparseTrees
 from p2p.transfer.content import digest_of, object_id, read_fully
 from p2p.transfer.durable import delete
 from p2p.transfer.holes import LEAST_BYTES
-from p2p.transfer.incoming import BadPart, Incoming, Missing
-from p2p.transfer.parts import Part
+from p2p.transfer.incoming import BadPart, IncomingTree, Missing
+from p2p.transfer.parts import FileChunk
 from p2p.transfer.times import NO_TIMES, Times
 from p2p.transfer.tree import ROOT, BadTree, Entry, Tree, decode
 
-__all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]
+__all__ = ["BadPart", "HeldTree", "IncomingTree", "Missing", "Store"]
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +67,7 @@ MOST_TRIES = 100  # to add a tree; each loss of any object meanwhile costs one
 _AT_ONCE = 200  # objects removed per lock acquisition
 
 
-class Held(NamedTuple):
+class HeldTree(NamedTuple):
     """A complete tree in the store."""
 
     root: str
@@ -105,27 +105,27 @@ class Store:
         self.cached = CacheEntries(folder / "cache")
         self._copier = ObjectCopier(self.content, self.lose)
         self.ready = ReadyCopies(folder / "ready", self._copier.write)
-        self._held: dict[str, Held] = {}
+        self._held: dict[str, HeldTree] = {}
         self._unflushed: set[str] = set()  # those of them whose names are not durable yet
         self._changed: set[str] = set()  # see `take_changes`
         self._decoded = DecodedTrees()
         self._references = References(self, lambda: list(self._held))
         self._adding: dict[object, Collection[str]] = {}  # the objects of the trees that each caller is adding
-        self._arrivals: dict[str, Incoming] = {}
-        self._finishing: dict[str, Incoming] = {}  # former arrivals, while the names of their trees are flushed
+        self._arrivals: dict[str, IncomingTree] = {}
+        self._finishing: dict[str, IncomingTree] = {}  # former arrivals, while the names of their trees are flushed
         self._spared: set[str] | None = None  # objects of trees that have begun to arrive during a sweep
         self._busy: Counter[str] = Counter()  # roots that are being read
         self._leaving: Counter[str] = Counter()  # see `drop_if`
         self._is_measured = False
         self.losses = 0  # how often damaged objects were deleted
         self.lost: set[str] = set()  # trees that were dropped as corrupt
-        self._damaged: set[Incoming] = set()  # their arrivals
+        self._damaged: set[IncomingTree] = set()  # their arrivals
         self._forgotten = self._swept = 0  # trees that were dropped, and how many of them a sweep has seen
         for entry in os.scandir(self._trees):
             root, _, rest = entry.name.partition(".")
             size, _, files = rest.partition(".")
             if ROOT.fullmatch(root) and size.isdigit() and files.isdigit():
-                self._held[root] = Held(root, int(size), int(files), entry.stat().st_mtime)
+                self._held[root] = HeldTree(root, int(size), int(files), entry.stat().st_mtime)
         self._sparse = SparseTrees(folder / "sparse")
         for root, hole_bytes in self._sparse.load(self._held).items():
             self._held[root] = self._held[root]._replace(hole_bytes=hole_bytes)
@@ -140,10 +140,10 @@ class Store:
         """Whether the tree is complete and durable here."""
         return root in self._held and root not in self._unflushed
 
-    def find(self, root: str) -> Held | None:
+    def find(self, root: str) -> HeldTree | None:
         return self._held.get(root)
 
-    def held(self) -> list[Held]:
+    def held(self) -> list[HeldTree]:
         return list(self._held.values())
 
     def roots(self) -> list[str]:
@@ -219,11 +219,11 @@ class Store:
         with self._lock, suppress(OSError, KeyError):
             held = self._held[root]
             now = time.time()
-            self._held[root] = Held(held.root, held.size, held.files, now, held.hole_bytes)
+            self._held[root] = HeldTree(held.root, held.size, held.files, now, held.hole_bytes)
             if now // TOUCH_SECONDS != held.used_at // TOUCH_SECONDS:
                 os.utime(self._file_of(held))
 
-    def _file_of(self, held: Held) -> str:
+    def _file_of(self, held: HeldTree) -> str:
         return f"{self._trees}/{held.root}.{held.size}.{held.files}"
 
     def has_object(self, id: str, size: int) -> bool:
@@ -255,23 +255,23 @@ class Store:
 
     # -- adding trees --------------------------------------------------------------------------------------------------
 
-    def receive(self, tree: Tree) -> Incoming:
+    def receive(self, tree: Tree) -> IncomingTree:
         """Starts or resumes a tree's arrival. Several callers may write its parts concurrently."""
         with self._lock:
             arrival = self._arrivals.get(tree.root)
             if arrival is None:
-                arrival = self._arrivals[tree.root] = Incoming(self, tree, self._incoming / tree.root)
+                arrival = self._arrivals[tree.root] = IncomingTree(self, tree, self._incoming / tree.root)
                 if self._spared is not None:
                     self._spared.update(arrival.sizes)
             arrival.touched_at = time.time()
         arrival.prepare()
         return arrival
 
-    def arriving(self, root: str) -> Incoming | None:
+    def arriving(self, root: str) -> IncomingTree | None:
         """An arrival that succeeds is found here until the store `has` its tree."""
         return self._arrivals.get(root) or self._finishing.get(root)
 
-    def arrivals(self) -> list[Incoming]:
+    def arrivals(self) -> list[IncomingTree]:
         return list(self._arrivals.values())
 
     def add(self, tree: Tree, files: Mapping[str, Content], *, link: bool, keep_writable: bool = False) -> None:
@@ -377,7 +377,7 @@ class Store:
             sizes = tree.object_sizes()
             drafts.add(tree, {id: sizes[id] for id in self.lacking(sizes, tree.root)}, contents)
 
-    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
+    def complete(self, arrival: IncomingTree, objects: Collection[str], losses: int) -> bool:
         """Publishes an arrival, with the `objects` that are files in its folder. Returns as `_publish`."""
         list_path = f"{arrival.folder}/tree"
         os.utime(list_path)
@@ -392,7 +392,7 @@ class Store:
         lists: Mapping[str, Tree],
         files: Mapping[str, str],
         losses: int,
-        arrival: Incoming | None = None,
+        arrival: IncomingTree | None = None,
         *,
         keep_writable: bool = False,
     ) -> bool:
@@ -425,7 +425,7 @@ class Store:
             with suppress(OSError):  # another tree stored it without that permission
                 os.chmod(self.content.name(id), 0o555 | write)  # noqa: S103
 
-    def _name_trees(self, lists: Mapping[str, Tree], losses: int, arrival: Incoming | None) -> bool:
+    def _name_trees(self, lists: Mapping[str, Tree], losses: int, arrival: IncomingTree | None) -> bool:
         hole_bytes = {path: self.hole_bytes(tree) for path, tree in lists.items()}
         with self._lock:
             if self.losses != losses:
@@ -446,7 +446,7 @@ class Store:
 
     def _hold(self, tree: Tree, path: str, hole_bytes: int) -> None:
         earlier = self._held.get(tree.root)
-        held = Held(tree.root, tree.size, tree.files, time.time(), earlier.hole_bytes if earlier else hole_bytes)
+        held = HeldTree(tree.root, tree.size, tree.files, time.time(), earlier.hole_bytes if earlier else hole_bytes)
         os.replace(path, self._file_of(held))
         if earlier is None:
             self._unflushed.add(tree.root)
@@ -462,7 +462,7 @@ class Store:
         """Up to `length` bytes of an object, unverified. Raises OSError."""
         return self.content.read([(id, offset, length)])[0]
 
-    def read_part(self, part: Part) -> bytes | None:
+    def read_part(self, part: FileChunk) -> bytes | None:
         """None if the part is damaged. Raises OSError."""
         data = self.read_object(part.object, part.length, part.offset)
         return data if digest_of(data) == part.digest else None
@@ -692,7 +692,7 @@ class Store:
             sync_all([self._trees], self._trees)  # before any of their objects is deleted
             self.loans.release(roots)
 
-    def _remove_list(self, held: Held) -> None:
+    def _remove_list(self, held: HeldTree) -> None:
         self._sparse.remove(held.root, held.hole_bytes)
         try:
             self._references.note_dropped(held.root, self._throw_away(self._file_of(held)))
@@ -700,7 +700,7 @@ class Store:
             self._references.note_doubt()
             os.unlink(self._file_of(held))
 
-    def withdraw(self, arrival: Incoming, *, untouched_since: float) -> None:
+    def withdraw(self, arrival: IncomingTree, *, untouched_since: float) -> None:
         """Forgets an arrival that was rejected before any data came, so that it keeps no objects of other trees."""
         with self._lock, suppress(FileNotFoundError):
             is_idle = not arrival.is_busy and arrival.touched_at <= untouched_since

@@ -13,10 +13,10 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from coordination.http.link import NOT_NOW, Address, Link, LinkBroken, LinkRefused, Links
-from coordination.scheduling.copies import LEAVING, POOL, Fleet, Gap, Need
+from coordination.scheduling.copies import LEAVING, POOL, CopyNeed, Gap, StorageNodes
 from p2p.cluster.network import Network
 from p2p.filestore.copying.awaited import Copies
-from p2p.filestore.copying.queue import Alternatives, CopyQueue, Sent
+from p2p.filestore.copying.queue import Alternatives, CopyQueue, CopyResult
 from p2p.filestore.copying.targets import CopyTargets
 from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.storing.store import Missing, Store
@@ -33,7 +33,7 @@ ELECTION_SECONDS, PAUSE_SECONDS = 15.0, 0.3
 class _Deposit:
     """The `Carrier` of one tree to its first trusted node. `deposit_on` returns the holders that this node names."""
 
-    def __init__(self, fleet: Fleet, deposit_on: Callable[[str], Awaitable[Copies]]) -> None:
+    def __init__(self, fleet: StorageNodes, deposit_on: Callable[[str], Awaitable[Copies]]) -> None:
         self.fleet, self._deposit_on = fleet, deposit_on
         self.taker = ""
         self.copies = Copies([], 0, [])
@@ -44,13 +44,13 @@ class _Deposit:
     def order_among_equals(self, root: str, node: str) -> Any:
         return hash((root, node))
 
-    async def send(self, root: str, node: str, alternatives: Alternatives) -> Sent:
+    async def send(self, root: str, node: str, alternatives: Alternatives) -> CopyResult:
         try:
             self.copies = await self._deposit_on(node)
         except (LinkBroken, LinkRefused, Missing, OSError) as error:
-            return Sent(node, str(error) if isinstance(error, LinkBroken) else f"{node}: {error}")
+            return CopyResult(node, str(error) if isinstance(error, LinkBroken) else f"{node}: {error}")
         self.taker = node
-        return Sent(node)
+        return CopyResult(node)
 
 
 class Depositor:
@@ -70,8 +70,8 @@ class Depositor:
             # A leaving node can still pass the tree on, so it is the last choice instead of none.
             nodes = self._targets.fleet().nodes
             leaving = frozenset(name for name, node in nodes.items() if node.risk == LEAVING)
-            fleet = Fleet({name: node._replace(risk=min(node.risk, POOL)) for name, node in nodes.items()})
-            need = Need(1, Gap.COPIES, preferred=frozenset({self._last}) - leaving, avoided=leaving)
+            fleet = StorageNodes({name: node._replace(risk=min(node.risk, POOL)) for name, node in nodes.items()})
+            need = CopyNeed(1, Gap.COPIES, preferred=frozenset({self._last}) - leaving, avoided=leaving)
             deposit = _Deposit(fleet, partial(self._deposit_on, root, named, copies))
             refusals = await CopyQueue.make(deposit, root, need)
         if not deposit.taker:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import BaseModel, Field
 
 from config.settings import NodeName
-from p2p.monitoring.drift.values import MAX_VALUES, Outline, Value
+from p2p.monitoring.drift.values import MAX_VALUES, ComparedValue, Outline
 
 
 class FileState(BaseModel):
@@ -17,11 +17,11 @@ class FileState(BaseModel):
     edited_ms: int = 0  # when its meaning last changed; 0: not since the node was installed or upgraded
 
 
-class Report(BaseModel):
+class ConfigurationReport(BaseModel):
     node: NodeName
     code: str  # the report is void once the node runs other code, which may be too old to replace the report
     file: FileState
     read: Outline  # the file as the node last read it
     can_run_example: bool | None = None  # None if its populator is off
     timeouts: dict[str, float] = Field(max_length=MAX_VALUES)  # seconds, by variable
-    settings: dict[str, Value] = Field(max_length=MAX_VALUES)  # empty on a node without a copy of the queue
+    settings: dict[str, ComparedValue] = Field(max_length=MAX_VALUES)  # empty on a node without a copy of the queue

@@ -30,9 +30,9 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import Leader
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.monitoring.drift import differences, values
-from p2p.monitoring.drift.differences import Cause, Comparison, Difference
+from p2p.monitoring.drift.differences import Difference, DriftCause, DriftComparison
 from p2p.monitoring.drift.jobs_file import JobsFile
-from p2p.monitoring.drift.report import FileState, Report
+from p2p.monitoring.drift.report import ConfigurationReport, FileState
 from p2p.monitoring.drift.scopes import TIMEOUT_VARIABLES
 from p2p.monitoring.drift.values import Outline
 from p2p.monitoring.status.node_info import CODE
@@ -64,9 +64,9 @@ class DriftWatch:
         self._values, self._timeouts = values.of_settings(settings, os.environ), timeouts(os.environ)
         self._file, self._file_state = JobsFile(settings.jobs_file, settings.data_dir, CODE), FileState()
         self._reading: asyncio.Future[FileState] | None = None
-        self._sent: tuple[Leader, Report] | None = None
+        self._sent: tuple[Leader, ConfigurationReport] | None = None
         self._sent_at = 0.0
-        self._reports: dict[str, tuple[int, Report]] = {}  # with the term in which each arrived
+        self._reports: dict[str, tuple[int, ConfigurationReport]] = {}  # with the term in which each arrived
         self._outlines: WeakValueDictionary[str, Outline] = WeakValueDictionary()  # equal files are stored once
 
     async def report_to_leader(self) -> None:
@@ -87,7 +87,7 @@ class DriftWatch:
                 return
         self._sent, self._sent_at = (leader, report), time.monotonic()
 
-    def receive(self, report: Report) -> None:
+    def receive(self, report: ConfigurationReport) -> None:
         """Raises Refused if the sender must retry."""
         self._dispatcher.check_leads()
         if report.node not in self._cluster.names():
@@ -105,14 +105,14 @@ class DriftWatch:
         causes, not_compared = await self._compare()
         return {"differences": differences.listed(causes), "not_compared": not_compared}
 
-    async def _compare(self) -> tuple[dict[Cause, list[str]], list[str]]:
+    async def _compare(self) -> tuple[dict[DriftCause, list[str]], list[str]]:
         """Returns the nodes of each difference, and the nodes whose report is missing."""
         own = await self._own_report()
         reports, missing = self._current_reports()
         if self._dispatcher.definitions.unreadable:  # the populator reports that
             return {}, missing
         kinds, applied = self._dispatcher.kinds, self._dispatcher.definitions.applied
-        comparison = Comparison(
+        comparison = DriftComparison(
             leader=own,
             voters={node_of(voter) for voter in self._cluster.view().config.voters},
             kinds=kinds,
@@ -122,7 +122,7 @@ class DriftWatch:
         )
         return await asyncio.to_thread(comparison.causes, [own, *reports]), missing
 
-    def _current_reports(self) -> tuple[list[Report], list[str]]:
+    def _current_reports(self) -> tuple[list[ConfigurationReport], list[str]]:
         """The reports of the other live nodes, and the names of those that have none."""
         term, names = self._cluster.leadership.leader.term, set(self._cluster.names())
         self._reports = {node: kept for node, kept in self._reports.items() if node in names and kept[0] == term}
@@ -138,8 +138,8 @@ class DriftWatch:
                 missing.append(str(member.node))
         return reports, sorted(missing)
 
-    async def _own_report(self) -> Report:
-        return Report(
+    async def _own_report(self) -> ConfigurationReport:
+        return ConfigurationReport(
             node=self._settings.node_id,
             code=CODE,
             file=await self._check_file(),

@@ -20,7 +20,7 @@ from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import WHOLE
 from coordination.wording import span
 from p2p.loops.base import Loop
-from p2p.monitoring.history.troubles import PAUSE, Troubles
+from p2p.monitoring.history.troubles import PAUSE, CurrentTroubles
 
 INTERVAL_SECONDS = 2.0
 BUSY_MS, IDLE_MS = 30_000, 300_000  # between two entries, with and without unfinished jobs
@@ -53,7 +53,7 @@ class FleetHistoryLoop(Loop):
     def __init__(
         self,
         dispatcher: Dispatcher,
-        troubles: Troubles,
+        troubles: CurrentTroubles,
         *,
         follows: Callable[[], bool],
         interval_seconds: float = INTERVAL_SECONDS,

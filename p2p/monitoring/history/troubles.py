@@ -12,7 +12,7 @@ from typing import NamedTuple
 from coordination.alert_catalogue import NO_LEADER, NODE_DEAD, SEVERITIES, SHARED
 from coordination.alerts import AlertBook, StandingAlert
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.monitoring.failing_work import Failure
+from coordination.leader.monitoring.failing_work import WorkFailure
 from coordination.leader.monitoring.takeover import REPORTS_SECONDS
 from coordination.leader.node_maintenance import AUTOMATIC, LEAVING
 from coordination.queue.commands import Trouble
@@ -33,7 +33,7 @@ class NodeAlerts(NamedTuple):
     unreachable: Collection[str] = ()
 
 
-class Troubles:
+class CurrentTroubles:
     """Used only on the leader's event loop."""
 
     def __init__(
@@ -45,7 +45,7 @@ class Troubles:
         pauses: Callable[[], Mapping[str, str] | None],
         ask_nodes: Callable[[], Awaitable[NodeAlerts]],
         absent_seconds: Callable[[str], float | None],
-        failures: Callable[[], Awaitable[Sequence[Failure]]],
+        failures: Callable[[], Awaitable[Sequence[WorkFailure]]],
     ) -> None:
         """`pauses` and `failures` are the `Populator`'s. `absent_seconds` is the time since any node has heard from a
         dead one."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from p2p.cluster.membership.member import State
-from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.parts import MeasuredParts
 from p2p.monitoring.prometheus.renderer import Renderer
 from p2p.raft.journal import snapshot
 from p2p.raft.quorum import majority
@@ -14,7 +14,7 @@ from p2p.system.ids import disk_of, node_of
 STATES = tuple(str(state) for state in State)
 
 
-def add_leadership(parts: Parts, page: Renderer) -> None:
+def add_leadership(parts: MeasuredParts, page: Renderer) -> None:
     view, leader = parts.node.driver.view, parts.node.leadership.leader
     page.add("p2p_is_leader", parts.node.dispatcher.leads)
     page.add("p2p_has_leader", leader.node is not None)
@@ -23,7 +23,7 @@ def add_leadership(parts: Parts, page: Renderer) -> None:
     page.add("p2p_leader_changes_total", parts.node.leadership.changes)
 
 
-def add_journal(parts: Parts, page: Renderer) -> None:
+def add_journal(parts: MeasuredParts, page: Renderer) -> None:
     """Figures that every node has, and those that only a node with a copy has."""
     driver, view, figures = parts.node.driver, parts.node.driver.view, parts.node.driver.figures()
     for what in ("started", "won", "lost"):
@@ -56,7 +56,7 @@ def add_journal(parts: Parts, page: Renderer) -> None:
     page.add_all("p2p_voters", ((state, states[state]) for state in (*STATES, "unknown")))
 
 
-def _state_of(parts: Parts, voter: str) -> str:
+def _state_of(parts: MeasuredParts, voter: str) -> str:
     """The state that gossip gives a voter. A voter is one disk of a node, so a node that came back with another disk is
     no longer that voter."""
     if voter == parts.node.cluster.me:
@@ -66,7 +66,7 @@ def _state_of(parts: Parts, voter: str) -> str:
     return str(member.state) if known and member is not None else "unknown"
 
 
-def add_snapshots(parts: Parts, page: Renderer) -> None:
+def add_snapshots(parts: MeasuredParts, page: Renderer) -> None:
     """Reads files, so it must not run on the event loop."""
     folder = parts.node.settings.data_dir
     for store, name in (("journal", "raft.db"), ("queue", "state.db")):
@@ -79,7 +79,7 @@ def add_snapshots(parts: Parts, page: Renderer) -> None:
         page.add("p2p_journal_snapshot_bytes", about.st_size)
 
 
-def add_links(parts: Parts, page: Renderer) -> None:
+def add_links(parts: MeasuredParts, page: Renderer) -> None:
     links = parts.node.cluster.links
     totals, standing = links.totals(), links.peers()
     by_channel = Counter(link["channel"] for link in standing)
@@ -94,7 +94,7 @@ def add_links(parts: Parts, page: Renderer) -> None:
     page.add_all("p2p_peer_request_failures_total", parts.node.peers.failures.items())
 
 
-def add_gossip(parts: Parts, page: Renderer) -> None:
+def add_gossip(parts: MeasuredParts, page: Renderer) -> None:
     gossip = parts.node.cluster.gossip
     states = Counter(str(member.state) for member in parts.node.cluster.members())
     page.add_all("p2p_members", ((state, states[state]) for state in STATES))

@@ -18,7 +18,7 @@ from prometheus_client.process_collector import ProcessCollector
 
 from coordination.reads.reader import QueueReader
 from p2p.monitoring.prometheus import consensus, machine, work
-from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.parts import MeasuredParts
 from p2p.monitoring.prometheus.renderer import Renderer, prefers_openmetrics, text_of
 from p2p.system.tasks import cancel_all
 
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 QUEUE_SECONDS = 2.0  # a scrape times out after ten
 LOG_AGAIN_SECONDS = 300.0
 
-Part = Callable[[Parts, Renderer], None]
+Part = Callable[[MeasuredParts, Renderer], None]
 
 # By the name under which failures are counted. The parts of the second list read files.
 ON_THE_LOOP: dict[str, Part] = {
@@ -50,7 +50,7 @@ QUEUE, ATTEMPTS = "queue", "attempts"
 class Exposition:
     """`page` must be called on the event loop."""
 
-    def __init__(self, parts: Parts, *of_features: Mapping[str, Part]) -> None:
+    def __init__(self, parts: MeasuredParts, *of_features: Mapping[str, Part]) -> None:
         self._parts = parts
         self._on_the_loop = {name: part for more in (ON_THE_LOOP, *of_features) for name, part in more.items()}
         registry = CollectorRegistry(auto_describe=False)

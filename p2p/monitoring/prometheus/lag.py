@@ -14,7 +14,7 @@ CATCH_UP_SECONDS = 0.5  # by then everything that arrived during a pause has bee
 BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0)
 
 
-class LoopLag:
+class LoopLagMeter:
     """`start` and `stop` must be called on the event loop that is measured."""
 
     def __init__(self) -> None:

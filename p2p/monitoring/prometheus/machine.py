@@ -8,14 +8,14 @@ from coordination.alert_catalogue import SEVERITIES
 from coordination.daemon_types import DaemonState
 from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.monitoring.prometheus.catalogue import NOTICES, TRACES
-from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.parts import MeasuredParts
 from p2p.monitoring.prometheus.renderer import Renderer
 from p2p.system import disk_space
 
 MIB = 1 << 20
 
 
-def add_node(parts: Parts, page: Renderer) -> None:
+def add_node(parts: MeasuredParts, page: Renderer) -> None:
     settings = parts.node.settings
     page.add("p2p_node_info", 1, settings.node_id, parts.node.cluster.cluster, parts.node.version)
     page.add("p2p_ready", parts.node.not_ready() is None)
@@ -31,7 +31,7 @@ def add_node(parts: Parts, page: Renderer) -> None:
     page.add("p2p_event_loop_lag_max_seconds", parts.lag.worst_seconds())
 
 
-def add_gpus(parts: Parts, page: Renderer) -> None:
+def add_gpus(parts: MeasuredParts, page: Renderer) -> None:
     """The newest GPU reading; nothing on a node without GPUs. Figures that NVML does not report are left out."""
     reading = parts.node.node_info.gpu_reading()
     if not reading.sampled or not (reading.gpus or reading.error):
@@ -53,7 +53,7 @@ def add_gpus(parts: Parts, page: Renderer) -> None:
             page.add("p2p_gpu_ecc_uncorrected_errors", gpu.uncorrected, *labels)
 
 
-def add_loops(parts: Parts, page: Renderer) -> None:
+def add_loops(parts: MeasuredParts, page: Renderer) -> None:
     for name, loop in parts.node.loops.items():
         page.add("p2p_loop_turns_total", loop.runs, name)
         page.add("p2p_loop_errors_total", loop.errors, name)
@@ -65,7 +65,7 @@ def add_loops(parts: Parts, page: Renderer) -> None:
             page.add("p2p_daemon_state", daemon.state is state, str(daemon.type), str(state))
 
 
-def add_http(parts: Parts, page: Renderer) -> None:
+def add_http(parts: MeasuredParts, page: Renderer) -> None:
     traffic = parts.traffic
     for labels, n in traffic.requests.items():
         page.add("p2p_http_requests_total", n, *labels)
@@ -75,7 +75,7 @@ def add_http(parts: Parts, page: Renderer) -> None:
     page.add("p2p_event_listeners", traffic.listeners())
 
 
-def add_disk(parts: Parts, page: Renderer) -> None:
+def add_disk(parts: MeasuredParts, page: Renderer) -> None:
     """Calls the file system, so it must not run on the event loop."""
     disk = disk_space.usage(parts.node.settings.data_dir)
     page.add("p2p_disk_free_bytes", disk.free)
@@ -84,7 +84,7 @@ def add_disk(parts: Parts, page: Renderer) -> None:
     page.add("p2p_file_store_limit_bytes", parts.node.settings.files.disk_share * disk.total)
 
 
-def add_files(parts: Parts, page: Renderer) -> None:
+def add_files(parts: MeasuredParts, page: Renderer) -> None:
     files = parts.files
     page.add("p2p_file_trees", files.store.count)
     page.add("p2p_file_store_bytes", files.store.used_bytes)

@@ -13,7 +13,7 @@ from coordination.leader.core import ReadQueue
 from coordination.leader.monitoring.queue_stats import QueueStats
 from p2p.filestore.node_files import NodeFiles
 from p2p.monitoring.prometheus.catalogue import MAX_KINDS, OTHER, REASONS
-from p2p.monitoring.prometheus.lag import LoopLag
+from p2p.monitoring.prometheus.lag import LoopLagMeter
 from p2p.monitoring.prometheus.renderer import KnownLabels
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.raft.storage.disk import DiskLog
@@ -50,7 +50,7 @@ class EventCounts:
 
 
 @dataclass(slots=True, kw_only=True)
-class Parts:
+class MeasuredParts:
     """The parts of the node, for reading only. `node` provides those that ``/status`` also reads."""
 
     node: NodeStatus
@@ -64,7 +64,7 @@ class Parts:
     kinds: KnownLabels = field(default_factory=lambda: KnownLabels(MAX_KINDS))
     counts: EventCounts = field(init=False)
     traffic: Traffic = field(default_factory=Traffic)
-    lag: LoopLag = field(default_factory=LoopLag)
+    lag: LoopLagMeter = field(default_factory=LoopLagMeter)
 
     def votes(self) -> bool:
         """Whether this node is a voter. Only then is its copy of the queue complete."""

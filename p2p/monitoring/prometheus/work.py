@@ -13,7 +13,7 @@ from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.prometheus.catalogue import FORESEEN_REASONS, LAPSES, OTHER
-from p2p.monitoring.prometheus.parts import Parts, reason_of
+from p2p.monitoring.prometheus.parts import MeasuredParts, reason_of
 from p2p.monitoring.prometheus.renderer import Renderer
 from p2p.system.histograms import HistogramSnapshot
 
@@ -21,7 +21,7 @@ EVENTS = ("submitted", "completed", "failed", "cancelled", "retried")
 OLDEST_ROWS = 20_000  # oldest pending jobs that are read to find the oldest of each kind: 20 ms at most
 
 
-def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
+def add_queue(parts: MeasuredParts, reader: QueueReader, page: Renderer) -> None:
     """Runs on the reading thread, and reads one consistent state of the queue."""
     kinds, now = parts.kinds, time.time()
     counts, totals = reader.counts_by_kind(), reader.totals()
@@ -46,7 +46,7 @@ def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
         page.add("p2p_last_completion_timestamp_seconds", last / 1000)
 
 
-def add_attempts(parts: Parts, page: Renderer) -> None:
+def add_attempts(parts: MeasuredParts, page: Renderer) -> None:
     """Counters of the queue's events since this process started."""
     page.add("p2p_array_members_to_come", parts.node.dispatcher.state.array_backlog)
     names = {
@@ -72,7 +72,7 @@ def add_attempts(parts: Parts, page: Renderer) -> None:
             )
 
 
-def add_dispatcher(parts: Parts, page: Renderer) -> None:
+def add_dispatcher(parts: MeasuredParts, page: Renderer) -> None:
     """The leader's gauges, and this node's counters from the times when it led."""
     dispatcher = parts.node.dispatcher
     page.add_all("p2p_claims_answered_total", dispatcher.placement.claims.items())
@@ -98,7 +98,7 @@ def add_dispatcher(parts: Parts, page: Renderer) -> None:
         page.add("p2p_stuck_jobs", health.stuck_jobs)
 
 
-def add_worker(parts: Parts, page: Renderer) -> None:
+def add_worker(parts: MeasuredParts, page: Renderer) -> None:
     worker = parts.node.loops.get(WorkerPullLoop.name)
     if not isinstance(worker, WorkerPullLoop):
         return

@@ -53,7 +53,7 @@ class Resources(TypedDict):
 
 
 class Hardware(NamedTuple):
-    resources: machine.Resources
+    resources: machine.NodeResources
     gpus: GpuSampler
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 
-from p2p.runner.linux.posix_spawn import Process
+from p2p.runner.linux.posix_spawn import PreparedProcess
 
 NAME = "p2p-door"
 _SCRIPT = f': {NAME}; exec 3<&0; while read -r line <&3; do eval "$line" <&3; done &'
@@ -38,7 +38,7 @@ def start(link: int) -> None:
     child that it does not know. Raises OSError."""
     env = {"LD_LIBRARY_PATH": os.environ.get("LD_LIBRARY_PATH", "")}  # the node's Python may need it
     null = os.open(os.devnull, os.O_WRONLY)
-    shell = Process(["sh", "-c", _SCRIPT], env, null, (), "/", stdin=link).begin("/bin/sh")
+    shell = PreparedProcess(["sh", "-c", _SCRIPT], env, null, (), "/", stdin=link).begin("/bin/sh")
     os.close(null)
     if os.waitpid(shell, 0)[1]:
         raise OSError(errno.ECHILD, "/bin/sh has failed")

@@ -18,7 +18,7 @@ from p2p.runner.confinement.policy import Policy
 _CLOSE_ON_EXEC = 1
 
 
-class Link:
+class DoorLink:
     def __init__(self, policy: Policy) -> None:
         self.policy = policy
         self._socket: socket.socket | None = None

@@ -17,9 +17,9 @@ from contextlib import closing, suppress
 from typing import NamedTuple, NoReturn
 
 from p2p.runner.confinement import door, kernel, restriction
-from p2p.runner.confinement.link import Link
+from p2p.runner.confinement.link import DoorLink
 from p2p.runner.linux import processes
-from p2p.runner.linux.posix_spawn import LOG_FLAGS, Process
+from p2p.runner.linux.posix_spawn import LOG_FLAGS, PreparedProcess
 from p2p.system.exit_codes import NOT_RUNNABLE
 
 SPARE_NAME = "p2p-spare"  # in ps
@@ -33,9 +33,9 @@ class NotConfined(Exception):
 
 
 class ConfinedProcess(NamedTuple):
-    """Like `Process`."""
+    """Like `PreparedProcess`."""
 
-    link: Link
+    link: DoorLink
     argv: Sequence[str]
     env: Mapping[str, str]
     null: int
@@ -47,7 +47,9 @@ class ConfinedProcess(NamedTuple):
         """Also raises NotConfined."""
         with self.link.open() as theirs:
             if self.link.policy.get("is_in_command"):
-                process = Process(self.argv, self.env, self.null, self.logs, "/", self.pipes, stdin=theirs.fileno())
+                process = PreparedProcess(
+                    self.argv, self.env, self.null, self.logs, "/", self.pipes, stdin=theirs.fileno()
+                )
                 return process.begin(program)
             policy = dict(self.link.policy)
             order = marshal.dumps((policy, program, [*self.argv], dict(self.env), [*self.logs], self.directory))

@@ -14,14 +14,14 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from p2p.runner.containers.channel import entrance_address
-from p2p.runner.json_lines import Channel
+from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux.processes import host_folder
 
 INIT = "p2p.runner.containers.init"
 REQUEST_SECONDS = 5.0
 
 
-class Entrance:
+class ContainerEntrance:
     """`activated` turns the command's initial variables into those of a new process. For a confined job, each request
     starts with a descriptor, which becomes the standard input of that process."""
 
@@ -45,7 +45,7 @@ class Entrance:
         """Serves one request. The response is the problem, or an empty string."""
         with self._listener.accept()[0] as connection, ExitStack() as held, suppress(OSError):
             connection.settimeout(REQUEST_SECONDS)
-            node = Channel(connection)
+            node = JsonLinesChannel(connection)
             if not node.peer.is_trusted:
                 return
             stdin = subprocess.DEVNULL

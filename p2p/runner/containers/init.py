@@ -25,8 +25,8 @@ from typing import Any
 from p2p.runner.confinement import restriction
 from p2p.runner.containers import entry_points, hub_home, unkept
 from p2p.runner.containers.channel import TERM_MAIN, address, pause_address
-from p2p.runner.containers.entrance import Entrance
-from p2p.runner.json_lines import Channel
+from p2p.runner.containers.entrance import ContainerEntrance
+from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.pauses.server import PauseServer
 from p2p.system.exit_codes import NOT_RUNNABLE, of_failed_start
@@ -41,7 +41,7 @@ _OOM_COUNTERS = ("/sys/fs/cgroup/memory.events", "/sys/fs/cgroup/memory/memory.o
 def main() -> int:
     connection = socket.socket(socket.AF_UNIX)
     connection.connect(address(sys.argv[1]))
-    keeper = Channel(connection)
+    keeper = JsonLinesChannel(connection)
     if not keeper.peer.is_trusted:  # the keeper is gone, and another user has taken its address
         return 1
     streams = socket.recv_fds(connection, 1, 3)[1]
@@ -60,7 +60,7 @@ def main() -> int:
     return 0
 
 
-def _run(keeper: Channel, order: dict[str, Any], env: dict[str, str], streams: list[int]) -> dict[str, Any]:
+def _run(keeper: JsonLinesChannel, order: dict[str, Any], env: dict[str, str], streams: list[int]) -> dict[str, Any]:
     wakeups = processes.listen_for_signals(signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
     command, cwd, kills = order["command"], order["cwd"], _oom_kills()
     since_ns = time.time_ns() - TICK_NS
@@ -73,11 +73,11 @@ def _run(keeper: Channel, order: dict[str, Any], env: dict[str, str], streams: l
         child = subprocess.Popen(command, env=env, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True)
     except OSError as error:
         return _not_started(command[0], error, env["PATH"])
-    child.returncode = 0  # `Job` reaps it
+    child.returncode = 0  # `ContainerProcesses` reaps it
     has_entrypoint = order["has_entrypoint"]
     activated = partial(entry_points.environment_behind, child.pid) if has_entrypoint else dict
-    entrance = Entrance(env, stderr, activated, is_confined=bool(order.get("confinement")))
-    job = Job(child.pid, order["leftover_seconds"], order["stop_signal"])
+    entrance = ContainerEntrance(env, stderr, activated, is_confined=bool(order.get("confinement")))
+    job = ContainerProcesses(child.pid, order["leftover_seconds"], order["stop_signal"])
     with _listening(pause_address(processes.host_folder(env))) as for_pauses:
         keeper.send({"pid": child.pid})
         outcome = job.watch(keeper, wakeups, entrance, for_pauses)
@@ -85,7 +85,7 @@ def _run(keeper: Channel, order: dict[str, Any], env: dict[str, str], streams: l
     return outcome | {"out_of_memory": order["has_memory_limit"] and _oom_kills() > kills}
 
 
-class Job:
+class ContainerProcesses:
     """The processes of the container."""
 
     def __init__(self, main: int, leftover_seconds: float, stop_signal: int) -> None:
@@ -97,7 +97,7 @@ class Job:
         self._pauses = PauseServer()
 
     def watch(
-        self, keeper: Channel, wakeups: int, entrance: Entrance, for_pauses: socket.socket | None
+        self, keeper: JsonLinesChannel, wakeups: int, entrance: ContainerEntrance, for_pauses: socket.socket | None
     ) -> dict[str, Any]:
         """Returns the outcome once no process is left."""
         sources = [wakeups, keeper.socket.fileno(), *([for_pauses.fileno()] if for_pauses else [])]

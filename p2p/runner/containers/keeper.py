@@ -1,8 +1,8 @@
 """The main process of an attempt with an image: has the engine create the container, and stands in for its command.
 
 It passes SIGTERM on to the command, and SIGUSR1 as SIGTERM to the container's other processes. It exits with the
-command's status. Its argument is a `Plan` as JSON. The job's variables arrive with a prefix, so that they affect
-neither this process nor the engine, and the unprefixed variables are the engine's.
+command's status. Its argument is a `ContainerPlan` as JSON. The job's variables arrive with a prefix, so that they
+affect neither this process nor the engine, and the unprefixed variables are the engine's.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from p2p.runner.containers import mount_points
 from p2p.runner.containers import record as records
 from p2p.runner.containers.channel import TERM_MAIN, TERM_OTHERS, address
 from p2p.runner.containers.record import Record
-from p2p.runner.json_lines import Channel
+from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux import processes
 from p2p.system.exit_codes import NOT_RUNNABLE
 
@@ -38,7 +38,7 @@ ENGINE_SECONDS = 60.0  # for the engine to remove the container after its last p
 MOST_OUTPUT_BYTES = 2_000  # of the engine's client, in an error
 
 
-class Plan(NamedTuple):
+class ContainerPlan(NamedTuple):
     record: str  # its name without the suffix is also that of the container and of the socket
     run: list[str]  # the engine's command that runs the init
     remove: list[str]
@@ -66,9 +66,9 @@ class Plan(NamedTuple):
 
 def main() -> int:
     processes.set_name(records.KEEPER_NAME)
-    plan = Plan(**json.loads(sys.argv[1]))
+    plan = ContainerPlan(**json.loads(sys.argv[1]))
     try:
-        code = Keeper(plan).run(sys.argv[2:])
+        code = ContainerKeeper(plan).run(sys.argv[2:])
     except OSError as error:
         sys.stderr.write(f"cannot start the container: {error}\n")
         return NOT_RUNNABLE
@@ -77,8 +77,8 @@ def main() -> int:
     return code
 
 
-class Keeper:
-    def __init__(self, plan: Plan) -> None:
+class ContainerKeeper:
+    def __init__(self, plan: ContainerPlan) -> None:
         self._plan, self._path = plan, Path(plan.record)
         self._engine_env = {name: value for name, value in os.environ.items() if not name.startswith("P2P_")}
         stored = {name: value for name, value in self._engine_env.items() if not name.lower().endswith("_proxy")}
@@ -102,9 +102,9 @@ class Keeper:
                 client = self._start_client(output.fileno())
                 init = self._accept(listener, client)
                 listener.close()
-                if isinstance(init, Channel):
+                if isinstance(init, JsonLinesChannel):
                     mounting.close()
-                outcome = self._attend(init, command, streams) if isinstance(init, Channel) else init
+                outcome = self._attend(init, command, streams) if isinstance(init, JsonLinesChannel) else init
                 with suppress(subprocess.TimeoutExpired):
                     client.wait(ENGINE_SECONDS)
             if "code" not in outcome:
@@ -130,14 +130,14 @@ class Keeper:
             preexec_fn=restriction.mark if self._plan.confinement and not self._plan.remove else None,  # noqa: PLW1509
         )
 
-    def _accept(self, listener: socket.socket, client: subprocess.Popen[bytes]) -> Channel | dict[str, Any]:
+    def _accept(self, listener: socket.socket, client: subprocess.Popen[bytes]) -> JsonLinesChannel | dict[str, Any]:
         """Waits for the init. Returns an outcome instead if the job is stopped or the engine fails."""
         while client.poll() is None:
             ready = select.select([listener.fileno(), self._signals], [], [])[0]
             if self._signals in ready and {signal.SIGTERM, *_CHOSEN}.intersection(os.read(self._signals, 4096)):
                 return {"code": -signal.SIGTERM}
             if listener.fileno() in ready:
-                init = Channel(listener.accept()[0])
+                init = JsonLinesChannel(listener.accept()[0])
                 if self._is_init(init.peer):
                     return init
                 init.socket.close()  # any user of this machine can connect
@@ -151,7 +151,7 @@ class Keeper:
             return False
         return plan.uid == os.getuid() or mount_points.are_made(peer.pid, plan.mounts, plan.folder)
 
-    def _attend(self, init: Channel, command: list[str], streams: list[int]) -> dict[str, Any]:
+    def _attend(self, init: JsonLinesChannel, command: list[str], streams: list[int]) -> dict[str, Any]:
         """Sends the command, passes signals on, and returns the outcome. It is empty if the init was killed."""
         plan = self._plan
         env = {name.removeprefix(PREFIX): value for name, value in os.environ.items() if name.startswith("P2P_")}
@@ -171,7 +171,7 @@ class Keeper:
                 if started is not None and started.parent == init.peer.pid:  # the image may have changed the init
                     self._note(main_pid=started.pid)
 
-    def _pass_on(self, numbers: bytes, init: Channel) -> None:
+    def _pass_on(self, numbers: bytes, init: JsonLinesChannel) -> None:
         for number in set(numbers).intersection(_CHOSEN):
             init.send(number - signal.SIGRTMIN)
         if signal.SIGTERM in numbers:
@@ -206,7 +206,7 @@ def _identity(pid: int) -> list[int] | None:
     return None if found is None else [found.pid, found.start]
 
 
-def _open_stdin(plan: Plan) -> int:
+def _open_stdin(plan: ContainerPlan) -> int:
     """The job's user may have replaced the file with a link to one of root's."""
     if not plan.stdin:
         return 0
@@ -216,7 +216,7 @@ def _open_stdin(plan: Plan) -> int:
     return handle
 
 
-def _hand_over(plan: Plan) -> None:
+def _hand_over(plan: ContainerPlan) -> None:
     """Gives the job's user its folders, and its logs so that it can open ``/dev/stderr``. Follows no link."""
     if plan.uid == os.getuid():
         return

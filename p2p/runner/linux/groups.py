@@ -40,7 +40,7 @@ _DELEGATED = ("user.delegate", "trusted.delegate")
 _LIMITS = ("memory.max", "memory.high", "memory.swap.max", "cpu.max")
 
 
-class Unusable(Exception):
+class UnusableCgroups(Exception):
     """Memory cgroups cannot be used here."""
 
 
@@ -114,7 +114,7 @@ class Groups:
             mount, own = _where()
             return cls(_made(_parent(mount, own), "p2p-" + _short_hash(os.fsencode(directory))), log)
         except OSError as error:
-            raise Unusable(f"{error.filename or 'cgroup'}: {error.strerror}") from error
+            raise UnusableCgroups(f"{error.filename or 'cgroup'}: {error.strerror}") from error
 
     def make(self, job: str, attempt: int, limit_mb: int) -> Group:
         path = self.base / _name(job, attempt)
@@ -176,7 +176,7 @@ def membership(pid: int | str) -> str:
 
 
 def folder_of(group: str) -> Path:
-    """Where a `membership` is mounted. Raises ``Unusable`` or ``OSError``."""
+    """Where a `membership` is mounted. Raises ``UnusableCgroups`` or ``OSError``."""
     return _where(group)[1]
 
 
@@ -193,7 +193,7 @@ def _name(job: str, attempt: int) -> str:
 
 
 def _where(group: str = "") -> tuple[Path, Path]:
-    """The root of the visible cgroups, and a `membership` (default: of this process). Raises ``Unusable``."""
+    """The root of the visible cgroups, and a `membership` (default: of this process). Raises ``UnusableCgroups``."""
     own = group or membership("self")
     for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         fields, _, kind = line.partition(" - ")
@@ -202,34 +202,36 @@ def _where(group: str = "") -> tuple[Path, Path]:
             relative = os.path.relpath(own or ".", inside)  # what is mounted may be a part of the tree
             if own and not relative.startswith(".."):
                 return Path(mount), Path(mount, relative)
-    raise Unusable("cgroup v2 is not mounted here, or not the part of it that this process is in")
+    raise UnusableCgroups("cgroup v2 is not mounted here, or not the part of it that this process is in")
 
 
 def _parent(mount: Path, own: Path) -> Path:
-    """The cgroup in which groups may be created. Raises ``Unusable`` or ``OSError``."""
+    """The cgroup in which groups may be created. Raises ``UnusableCgroups`` or ``OSError``."""
     if "memory" not in _words(own / "cgroup.controllers") and "memory" not in _words(mount / "cgroup.controllers"):
-        raise Unusable("cgroup v2 has no memory controller here (it may belong to cgroup v1)")
+        raise UnusableCgroups("cgroup v2 has no memory controller here (it may belong to cgroup v1)")
     above = [own, *own.parents][: len(own.parts) - len(mount.parts) + 1]
     held = next((path / name for path in above for name in _LIMITS if _is_limit(path / name)), None)
     unit = next((path for path in above if _is_delegated(path) or path.suffix in _UNITS), None)
     if unit is not None and _is_delegated(unit):
         if held is not None and unit in held.parent.parents:  # the limit of a job that has started this runner
-            raise Unusable(f"jobs would escape {held}")
+            raise UnusableCgroups(f"jobs would escape {held}")
         return unit
     if (mount / ROOT_FILE).exists():
-        raise Unusable("this process is in a cgroup that was not delegated to it (systemd: Delegate=yes)")
+        raise UnusableCgroups("this process is in a cgroup that was not delegated to it (systemd: Delegate=yes)")
     if os.geteuid() != 0:
-        raise Unusable(f"the cgroup {own} was not delegated to this user (systemd: Delegate=yes)")
+        raise UnusableCgroups(f"the cgroup {own} was not delegated to this user (systemd: Delegate=yes)")
     if held is not None:
-        raise Unusable(f"jobs would escape {held}, and nothing below it was delegated (systemd: Delegate=yes)")
+        raise UnusableCgroups(f"jobs would escape {held}, and nothing below it was delegated (systemd: Delegate=yes)")
     if SYSTEMD.exists():
-        raise Unusable(f"{mount} is managed by systemd, and nothing below it was delegated (systemd: Delegate=yes)")
+        raise UnusableCgroups(
+            f"{mount} is managed by systemd, and nothing below it was delegated (systemd: Delegate=yes)"
+        )
     return mount
 
 
 def _made(parent: Path, name: str) -> Path:
     if not os.access(parent, os.W_OK):
-        raise Unusable(f"{parent} is not writable")
+        raise UnusableCgroups(f"{parent} is not writable")
     _enable_memory(parent)
     base = parent / name
     base.mkdir(exist_ok=True)
@@ -248,7 +250,7 @@ def _enable_memory(path: Path) -> None:
             if error.errno != errno.EBUSY:
                 raise
             _empty(path)  # new processes may start there meanwhile, so this may take several rounds
-    raise Unusable(f"{path} holds processes that do not stay in a leaf")
+    raise UnusableCgroups(f"{path} holds processes that do not stay in a leaf")
 
 
 def _empty(path: Path) -> None:

@@ -29,7 +29,7 @@ _NEVER_LOWERED = ("cpu", "as", "data", "fsize")  # the runner may have used more
 Limits = Mapping[str, Sequence[int]]  # soft and hard, by name
 
 
-class Inherited(NamedTuple):
+class InheritedAttributes(NamedTuple):
     """A value that the kernel does not show is empty or None."""
 
     limits: Limits
@@ -37,7 +37,7 @@ class Inherited(NamedTuple):
     groups: Sequence[int]  # the primary group, and then the others in order
 
     @classmethod
-    def from_wire(cls, item: Any) -> Inherited:
+    def from_wire(cls, item: Any) -> InheritedAttributes:
         """Raises ValueError."""
         match item:
             case {"limits": dict(limits), "umask": int(umask), "groups": list(groups)}:
@@ -46,15 +46,15 @@ class Inherited(NamedTuple):
         raise ValueError("inherited: limits, a umask and groups")
 
 
-def own() -> Inherited:
+def own() -> InheritedAttributes:
     umask = of_process(os.getpid()).umask
     if umask is None:  # only a fallback, because it briefly affects the other threads
         umask = os.umask(0o077)
         os.umask(umask)
-    return Inherited(_limits_of(0), umask, _groups(os.getegid(), os.getgroups()))
+    return InheritedAttributes(_limits_of(0), umask, _groups(os.getegid(), os.getgroups()))
 
 
-def of_process(pid: int) -> Inherited:
+def of_process(pid: int) -> InheritedAttributes:
     status = {}
     with suppress(OSError):
         for line in Path(f"/proc/{pid}/status").read_bytes().splitlines():
@@ -62,10 +62,10 @@ def of_process(pid: int) -> Inherited:
             status[name] = values.split()
     umask = int(status[b"Umask"][0], 8) if b"Umask" in status else None
     groups = _groups(int(status[b"Gid"][1]), [*map(int, status[b"Groups"])]) if b"Groups" in status else []
-    return Inherited(_limits_of(pid), umask, groups)
+    return InheritedAttributes(_limits_of(pid), umask, groups)
 
 
-def take_over(wanted: Inherited) -> None:
+def take_over(wanted: InheritedAttributes) -> None:
     set_limits(os.getpid(), wanted.limits)
     if wanted.umask is not None:
         os.umask(wanted.umask)
@@ -83,7 +83,7 @@ def set_limits(pid: int, wanted: Limits) -> None:
                 _set_limit(pid, name, soft, hard)  # needs CAP_SYS_RESOURCE
 
 
-def differences(actual: Inherited, wanted: Inherited) -> list[str]:
+def differences(actual: InheritedAttributes, wanted: InheritedAttributes) -> list[str]:
     """Phrases such as "umask 0022 instead of 0002"."""
     found = []
     for name, (soft, hard) in wanted.limits.items():

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 
-from p2p.runner.environment import Added, entries, layers
+from p2p.runner.environment import AddedVariables, entries, layers
 
 # <spawn.h>, the same in glibc and musl.
 _SETSIGDEF, _SETSIGMASK, _SETSID = 0x04, 0x08, 0x80
@@ -45,7 +45,7 @@ def _attributes() -> ctypes.Array[ctypes.c_uint64]:
 _ATTRIBUTES = _attributes()
 
 
-class Process:
+class PreparedProcess:
     """A process that is ready to start in a new session. Its stdin is `stdin` or `null`. The child opens the two
     `logs` itself, because every child has to copy and close whatever the runner has open. Without logs it writes to
     the two `pipes`, or else to `null`. Raises ValueError for a string that cannot be passed to a process."""
@@ -74,7 +74,7 @@ class Process:
         if _add_chdir is not None:
             _check(_add_chdir(actions, place))
         shared, own = layers(env)
-        if type(own) is Added:
+        if type(own) is AddedVariables:
             self._shared = _shared_array(tuple(shared), tuple(shared.values()))  # owns the strings of that layer
             self._env = _extended(self._shared, os.fsencode(own.text).split(b"\0"))
         else:

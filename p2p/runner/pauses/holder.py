@@ -1,7 +1,8 @@
 """Holds one pause for the other end of a connection, on threads that do not depend on the rest of this process.
 
-The node sends a `Request` and receives a `Response`, each as a line of JSON. The pause ends when the node closes its
-side, or at its limit. The holder sends an empty string before any process resumes, and closes its side afterwards.
+The node sends a `PauseRequest` and receives a `PauseResponse`, each as a line of JSON. The pause ends when the node
+closes its side, or at its limit. The holder sends an empty string before any process resumes, and closes its side
+afterwards.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from p2p.runner.json_lines import Channel
+from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux import processes
 from p2p.runner.pauses import alarm, restarts
-from p2p.runner.pauses.tracer import Tracer
+from p2p.runner.pauses.tracer import PtraceStopper
 from p2p.system.job_user import acting_as_owner
 from p2p.system.syscalls import first_ready
 
@@ -26,7 +27,7 @@ EXIT_CHECK_SECONDS = 0.0005
 THREAD_NAME = "p2p-pause"
 
 
-class Request(NamedTuple):
+class PauseRequest(NamedTuple):
     job: str
     attempt: int
     processes: Sequence[Sequence[int]]  # pids with their start times
@@ -37,13 +38,13 @@ class Request(NamedTuple):
     known: Sequence[int] = ()  # see `Stopper.stop`
 
 
-class Response(NamedTuple):
+class PauseResponse(NamedTuple):
     paused: Sequence[int] = ()
     obstacles: Sequence[tuple[int, str]] = ()  # by pid
     tracer: int = 0  # the thread; 0 if it has not touched any process
 
 
-class Holder:
+class PauseHolder:
     """`has_reaper` means that this process calls ``wait4(-1)``, which passes dead tracees on to their parents."""
 
     def __init__(self, connection: socket.socket, *, has_reaper: bool) -> None:
@@ -65,9 +66,9 @@ class Holder:
     def _serve(self) -> None:
         try:
             self._connection.settimeout(REQUEST_SECONDS)
-            node = Channel(self._connection)
+            node = JsonLinesChannel(self._connection)
             message = node.receive()
-            request = Request(**{name: message[name] for name in Request._fields if name in message})
+            request = PauseRequest(**{name: message[name] for name in PauseRequest._fields if name in message})
         except (OSError, TypeError, ValueError):
             pass
         else:
@@ -76,8 +77,8 @@ class Holder:
         finally:
             self._close()
 
-    def _supervise(self, node: Channel, request: Request) -> None:
-        tracer = Tracer(request.quiet_seconds)
+    def _supervise(self, node: JsonLinesChannel, request: PauseRequest) -> None:
+        tracer = PtraceStopper(request.quiet_seconds)
         thread = threading.Thread(target=self._trace, args=(node, request, tracer), name="tracer", daemon=True)
         with alarm.waking_after(request.limit_seconds):
             thread.start()
@@ -88,7 +89,7 @@ class Holder:
             while processes.read_stat(f"self/task/{thread.native_id}") is not None:  # `join` returns before its exit
                 time.sleep(EXIT_CHECK_SECONDS)
 
-    def _trace(self, node: Channel, request: Request, tracer: Tracer) -> None:
+    def _trace(self, node: JsonLinesChannel, request: PauseRequest, tracer: PtraceStopper) -> None:
         began, connection = time.monotonic(), self._connection.fileno()
         if first_ready([connection], 0.0) is not None:  # the node has stopped waiting
             return
@@ -96,7 +97,7 @@ class Holder:
         try:
             tracer.stop(_to_trace(request), began + request.stop_seconds, request.known)
             thread = threading.get_native_id() if tracer.seized else 0
-            node.send(Response(sorted(tracer.paused), list(tracer.obstacles.items()), thread)._asdict())
+            node.send(PauseResponse(sorted(tracer.paused), list(tracer.obstacles.items()), thread)._asdict())
             if tracer.paused:
                 first_ready([connection], max(began + request.limit_seconds - time.monotonic(), 0.0))
         finally:
@@ -115,7 +116,7 @@ def is_traced(pid: int) -> bool:
     return bool(tracer) and processes.name_of(tracer) == THREAD_NAME
 
 
-def _to_trace(request: Request) -> list[tuple[int, int]]:
+def _to_trace(request: PauseRequest) -> list[tuple[int, int]]:
     return [(pid, start) for pid, start in request.processes if pid not in request.frozen or _needs_restart(pid)]
 
 

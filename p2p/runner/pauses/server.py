@@ -5,14 +5,14 @@ from __future__ import annotations
 import socket
 
 from p2p.runner.linux.processes import peer_of
-from p2p.runner.pauses.holder import Holder
+from p2p.runner.pauses.holder import PauseHolder
 
 
 class PauseServer:
     """The process must reap with ``wait4(-1)``, and ignore the stops that this call then reports."""
 
     def __init__(self) -> None:
-        self._holders: list[Holder] = []
+        self._holders: list[PauseHolder] = []
 
     def admit(self, listener: socket.socket) -> None:
         """Call it when the `listener` is readable. Does not block."""
@@ -24,7 +24,7 @@ class PauseServer:
             connection.close()
             return
         self._holders = [holder for holder in self._holders if not holder.is_done]
-        self._holders.append(Holder(connection, has_reaper=True))
+        self._holders.append(PauseHolder(connection, has_reaper=True))
         self._holders[-1].start()
 
     def end(self, key: tuple[str, int] | None = None) -> None:

@@ -22,7 +22,7 @@ _EXEC = {"x86_64": (59, 322), "aarch64": (221, 281), "ppc64le": (11, 362)}.get(o
 _ALL_THREADS = 0x40000000  # __WALL in <linux/wait.h>
 
 
-class Tracer(Stopper):
+class PtraceStopper(Stopper):
     """Belongs to one thread, which must exit after `resume`. `quiet_seconds` is for `restarts.arrange`."""
 
     def __init__(self, quiet_seconds: float) -> None:

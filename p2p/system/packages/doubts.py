@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
-from p2p.system.packages.requirement_files import VARIABLE, Line
+from p2p.system.packages.requirement_files import VARIABLE, RequirementLine
 
 _REMOVE = "remove the line"
 _BY_NAME = {
@@ -46,7 +46,7 @@ def about_missing(path: str) -> str:
     return "no such file or Python project is uploaded; check the path, --working-dir and the ignore files"
 
 
-def about(line: Line, variables: Collection[str], *, has_index: bool) -> str | None:
+def about(line: RequirementLine, variables: Collection[str], *, has_index: bool) -> str | None:
     """Why the line is likely to fail on a node. `has_index`: the job names an index of its own."""
     if unset := [name for name in VARIABLE.findall(line.text) if name not in (*variables, "PROJECT_ROOT")]:
         return f"the job has no variable {unset[0]}; pass it with --env or --secret"

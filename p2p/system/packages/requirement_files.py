@@ -27,7 +27,7 @@ _NAME = re.compile(r"([A-Za-z0-9][\w.-]*)\s*(?:\[[^\]]*\])?\s*(?:$|[<>=!~;@(]|--
 _BOMS = {codecs.BOM_UTF32_LE: "utf-32", codecs.BOM_UTF32_BE: "utf-32", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 
 
-class Line(NamedTuple):
+class RequirementLine(NamedTuple):
     """A requirement, or one option."""
 
     file: str
@@ -76,14 +76,16 @@ def expanded(text: str, env: Mapping[str, str]) -> str:
     return VARIABLE.sub(lambda found: env.get(found[1]) or found[0], text)
 
 
-def read(path: str, load: Callable[[str], str], env: Mapping[str, str], *, is_constraint: bool = False) -> list[Line]:
+def read(
+    path: str, load: Callable[[str], str], env: Mapping[str, str], *, is_constraint: bool = False
+) -> list[RequirementLine]:
     """The lines of a file and of those that it includes, in pip's order. `load` returns "" for a missing file.
     A setup.py stands for ``-e .``."""
     if _is_setup_file(path):
-        return [Line(path, 1, "-e .", "", ".", is_constraint=False)]
+        return [RequirementLine(path, 1, "-e .", "", ".", is_constraint=False)]
     seen = set[tuple[str, bool]]()
 
-    def lines(file: str, is_constraint: bool) -> Iterator[Line]:
+    def lines(file: str, is_constraint: bool) -> Iterator[RequirementLine]:
         if (file, is_constraint) in seen:
             return
         seen.add((file, is_constraint))
@@ -91,7 +93,7 @@ def read(path: str, load: Callable[[str], str], env: Mapping[str, str], *, is_co
             for option, value in _parts(text, env):
                 is_nested = option in INCLUDES and "://" not in value
                 place = posixpath.normpath(posixpath.join(posixpath.dirname(file), value))
-                yield Line(file, number, text, option, place if is_nested else value, is_constraint)
+                yield RequirementLine(file, number, text, option, place if is_nested else value, is_constraint)
                 if is_nested:
                     yield from lines(place, option == "constraint")
 
@@ -137,7 +139,7 @@ def is_installable(path: str, has_file: Callable[[str], bool]) -> bool:
     return any(has_file(posixpath.normpath(posixpath.join(path, name))) for name in names)
 
 
-def install_folder(file: str, lines: Sequence[Line], cwd: str, has_file: Callable[[str], bool]) -> str:
+def install_folder(file: str, lines: Sequence[RequirementLine], cwd: str, has_file: Callable[[str], bool]) -> str:
     """Where the user would run pip, which resolves paths such as ``-e .`` in its current folder. That is the top of the
     job's folder, unless the paths exist beside the file, and either not at the top or the job starts there."""
     paths = [line.path for line in lines if not line.option and line.path and not line.path.startswith("/")]

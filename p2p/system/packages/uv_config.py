@@ -23,7 +23,7 @@ _DECISIVE = re.compile(
 )
 
 
-class Config(NamedTuple):
+class UvConfig(NamedTuple):
     """The decisive settings in one place."""
 
     place: str  # a file's path, or "" for variables
@@ -61,12 +61,12 @@ def _words(value: object) -> list[str]:
     return value.split() if isinstance(value, str) else []
 
 
-def of_variables(env: Mapping[str, str]) -> Config:
+def of_variables(env: Mapping[str, str]) -> UvConfig:
     names = {name[3:].lower().replace("_", "-"): value for name, value in env.items() if name.startswith("UV_")}
-    return Config("", {name: value for name, value in names.items() if value and _DECISIVE.match(name)})
+    return UvConfig("", {name: value for name, value in names.items() if value and _DECISIVE.match(name)})
 
 
-def of_machine(env: Mapping[str, str]) -> list[Config]:
+def of_machine(env: Mapping[str, str]) -> list[UvConfig]:
     """The user's file and the system's, in order of precedence."""
     home = env.get("XDG_CONFIG_HOME") or env.get("APPDATA") or f"{env.get('HOME', '')}/.config"
     usual = [] if is_on(env.get("UV_NO_CONFIG")) else [f"{home}/uv/uv.toml", "/etc/xdg/uv/uv.toml", "/etc/uv/uv.toml"]
@@ -79,7 +79,7 @@ def of_machine(env: Mapping[str, str]) -> list[Config]:
 
 def of_project(
     folder: str, packages: Iterable[str], load: Callable[[str], str], env: Mapping[str, str]
-) -> list[Config]:
+) -> list[UvConfig]:
     """What applies to ``uv pip install`` in `folder`, which installs the projects at the paths `packages`."""
     is_read = not is_on(env.get("UV_NO_CONFIG")) and not env.get("UV_CONFIG_FILE")
     paths = [posixpath.join(up, name) for up in folders_up(folder) for name in ("uv.toml", "pyproject.toml") if is_read]
@@ -88,14 +88,14 @@ def of_project(
     for package in packages:
         path = posixpath.normpath(posixpath.join(folder, package, "pyproject.toml"))
         if sources := _parse(path, load(path)).settings.get("sources"):
-            found.append(Config(path, {"sources": sources}))
+            found.append(UvConfig(path, {"sources": sources}))
     return found
 
 
-def _parse(path: str, text: str) -> Config:
+def _parse(path: str, text: str) -> UvConfig:
     with suppress(ValueError, AttributeError, TypeError):  # uv reports a malformed file
         table = tomllib.loads(text)
         table = table.get("tool", {}).get("uv", {}) if path.endswith("pyproject.toml") else table
         settings = table | table.get("pip", {})
-        return Config(path, {name: value for name, value in settings.items() if value and _DECISIVE.match(name)})
-    return Config(path, {})
+        return UvConfig(path, {name: value for name, value in settings.items() if value and _DECISIVE.match(name)})
+    return UvConfig(path, {})

@@ -32,7 +32,7 @@ KEPT_SECONDS = 60 * 86_400
 _MILLISECOND_NS = 1_000_000
 
 
-class Written(NamedTuple):
+class FetchedEntry(NamedTuple):
     """An entry, with its path in the local folder, and the modification time that it got there."""
 
     entry: Entry
@@ -47,11 +47,11 @@ class FetchLog:
         self._owner = owner.encode()
         name = digest_of(b"%b\0%b" % (os.fsencode(os.path.realpath(folder)), self._owner)).hex()[:32]
         self._file = usual_place().with_name("fetched") / name
-        self.written: dict[bytes, Written] = {}
+        self.written: dict[bytes, FetchedEntry] = {}
         with suppress(OSError, ValueError, TypeError, msgpack.UnpackException):
             version, rows = msgpack.unpackb(self._file.read_bytes(), use_list=False)
             if version == VERSION:
-                self.written = {entry[0]: Written(Entry(*entry), mtime_ns) for entry, mtime_ns in rows}
+                self.written = {entry[0]: FetchedEntry(Entry(*entry), mtime_ns) for entry, mtime_ns in rows}
 
     def mtime_ns(self, entry: Entry, made_ns: int) -> int:
         """The modification time for a file that was made at this time. The mark changes it by less than 1 ms."""

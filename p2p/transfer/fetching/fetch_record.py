@@ -13,15 +13,15 @@ from typing import NamedTuple
 from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
 from p2p.transfer.download import Unavailable, fetch_tree
-from p2p.transfer.fetching.results import Choice, JsonObject, Left, left_by, record_batches
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.results import AttemptChoice, AttemptDownload, JsonObject, left_by, record_batches
+from p2p.transfer.fetching.selection import PathSelection
 
 
 class FinalResult(NamedTuple):
     """One part of a finished job's results, and the other part if the job has both."""
 
-    left: Left
-    other: Left | None
+    left: AttemptDownload
+    other: AttemptDownload | None
 
     def part(self, address: Callable[[], Address]) -> str:
         """What a complete download of `left` covers: "all", "outputs" or "checkpoints"."""
@@ -32,14 +32,14 @@ class FinalResult(NamedTuple):
 
 
 def final_result(
-    record: AnyRecord, left: Left, selection: Selection, *, with_project: bool = False
+    record: AnyRecord, left: AttemptDownload, selection: PathSelection, *, with_project: bool = False
 ) -> FinalResult | None:
     """None unless the job has finished and the download is a whole part of its last attempt's results.
     `with_project`: the download includes the files above the folder where the job started."""
     is_last = record.get("finished_at") is not None and left.attempt == record["attempt"] and not left.is_partial
     if not is_last or not selection.is_everything or (left.has_files_above and not with_project):
         return None
-    return FinalResult(left, left_by(record, left.into, Choice(left.attempt, checkpoints=not left.checkpoints)))
+    return FinalResult(left, left_by(record, left.into, AttemptChoice(left.attempt, checkpoints=not left.checkpoints)))
 
 
 def request_bodies(results: Iterable[FinalResult], address: Callable[[], Address]) -> Iterator[JsonObject]:

@@ -11,12 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 from p2p.transfer.content import CHUNK_BYTES, digests_to_copy, hash_file
-from p2p.transfer.fetching.fetch_log import FetchLog, Written
+from p2p.transfer.fetching.fetch_log import FetchedEntry, FetchLog
 from p2p.transfer.fetching.layout import Layout, parents
 from p2p.transfer.tree import Entry
 
 
-class Changes:
+class FolderChanges:
     """`write` has the paths to create or replace, `delete` those to remove, and `differing` those that must not be
     touched. `replaced` has the status of the fetched files among `write`.
 
@@ -76,7 +76,7 @@ class Changes:
             if not stat.S_ISDIR(entry.mode):
                 (self.write if path and self._becomes_empty(path) else self.differing).append(path)
             elif path in self._emptied:
-                self._log.written[path] = Written(entry, status.st_mtime_ns)
+                self._log.written[path] = FetchedEntry(entry, status.st_mtime_ns)
         elif path in self.delete:
             self.write.append(path)
         else:
@@ -88,7 +88,7 @@ class Changes:
         is_ours = known is not None or self._log.has_mark(path, status)
         if self._is_same(entry, local, status) if known is None else _essence(known) == _essence(entry):
             if is_ours or path in self._log.written:
-                self._log.written[path] = Written(entry, status.st_mtime_ns)
+                self._log.written[path] = FetchedEntry(entry, status.st_mtime_ns)
             return
         if is_ours:
             self.replaced[path] = status

@@ -30,20 +30,20 @@ from coordination.http.link import Address, Links
 from p2p.transfer.content import CHUNK_BYTES, read_sparse
 from p2p.transfer.download import fetch_listing
 from p2p.transfer.fetching import local_names, stored_times
-from p2p.transfer.fetching.fetch_log import FetchLog, Written
-from p2p.transfer.fetching.folder_changes import Changes, local_path
-from p2p.transfer.fetching.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.fetch_log import FetchedEntry, FetchLog
+from p2p.transfer.fetching.folder_changes import FolderChanges, local_path
+from p2p.transfer.fetching.layout import Layout, Placed, RankConflict, lay_out, parents, without_rank
+from p2p.transfer.fetching.selection import PathSelection
 from p2p.transfer.fetching.staging import Begin, Staging, locked
 from p2p.transfer.holes import copy_data, pieces_with_data
-from p2p.transfer.listing import Listing
+from p2p.transfer.listing import TreeListing
 from p2p.transfer.times import of_folders
 from p2p.transfer.tree import Entry
 
 STAGING = ".p2p-fetch"
 
 
-class Wanted(NamedTuple):
+class WantedTrees(NamedTuple):
     """Trees to be fetched to the local path `into`."""
 
     roots: Mapping[int, str]  # by rank
@@ -53,7 +53,7 @@ class Wanted(NamedTuple):
     owner: str = ""  # files that were fetched for the same owner are replaced and deleted
     is_final: bool = True  # the owner's files will not change again
     rank_folders: bool = False
-    selection: Selection = Selection()
+    selection: PathSelection = PathSelection()
     overwrite: bool = False
     may_replace: Callable[[bytes], bool] | None = None  # selects the local files to overwrite, by path
     keeps_modes: bool = False  # a private file stays private; frameworks make theirs private by accident
@@ -71,7 +71,7 @@ class Landed(NamedTuple):
     differing: tuple[str, ...] = ()  # paths that were left alone
     deleted: int = 0
     files_by_rank: Mapping[int, int] = {}
-    conflicts: tuple[Conflict, ...] = ()
+    conflicts: tuple[RankConflict, ...] = ()
     selected: bool = True  # false if the selection has excluded every file
     warnings: tuple[str, ...] = ()  # about paths that this operating system cannot store, and about missing times
 
@@ -80,7 +80,7 @@ def _no_progress(size: int) -> Callable[[int], None]:
     return lambda done: None
 
 
-def land(address: Address, wanted: Wanted, begin: Begin = _no_progress) -> Landed:
+def land(address: Address, wanted: WantedTrees, begin: Begin = _no_progress) -> Landed:
     """Raises Unavailable and OSError."""
     needs_all = wanted.selection.is_everything and not os.path.lexists(wanted.into)
     roots = set(wanted.roots.values())
@@ -101,7 +101,9 @@ def land(address: Address, wanted: Wanted, begin: Begin = _no_progress) -> Lande
 
 
 class _Landing:
-    def __init__(self, address: Address, wanted: Wanted, listings: Mapping[int, Listing], begin: Begin) -> None:
+    def __init__(
+        self, address: Address, wanted: WantedTrees, listings: Mapping[int, TreeListing], begin: Begin
+    ) -> None:
         self._address, self._wanted, self._listings, self._begin = address, wanted, listings, begin
         members = {rank: [*filter(self._is_selected, listing.tree.entries)] for rank, listing in listings.items()}
         self._log = FetchLog(wanted.into, wanted.owner)
@@ -183,9 +185,9 @@ class _Landing:
         differing = tuple(map(os.fsdecode, sorted(set(changes.differing))))
         return self._landed(changes.write, deleted)._replace(differing=differing)
 
-    def _changes(self) -> Changes:
+    def _changes(self) -> FolderChanges:
         wanted = self._wanted
-        return Changes(
+        return FolderChanges(
             wanted.into,
             self._layout,
             self._log,
@@ -194,7 +196,7 @@ class _Landing:
             may_overwrite=wanted.may_replace or (lambda path: wanted.overwrite),
         )
 
-    def _keep_edits_made_meanwhile(self, changes: Changes) -> None:
+    def _keep_edits_made_meanwhile(self, changes: FolderChanges) -> None:
         """A download may take long, so the folder is compared again before anything in it is changed."""
         now, downloaded = self._changes(), set(changes.write)
         changes.write = [path for path in now.write if path in downloaded]
@@ -230,7 +232,7 @@ class _Landing:
                 staging.link_to(local_path(folder, twin)).replace(local)
             else:
                 self._put(entry, staging.take(entry), local, may_append=path in appendable)
-            self._log.written[path] = Written(entry, local.lstat().st_mtime_ns)
+            self._log.written[path] = FetchedEntry(entry, local.lstat().st_mtime_ns)
 
     def _put(self, entry: Entry, new: Path, local: Path, *, may_append: bool) -> None:
         if not entry.is_file:
@@ -259,7 +261,7 @@ class _Landing:
                         is_twin or self._log.unchanged(path, local, status)
                     ):
                         os.utime(local, ns=(wanted, wanted))
-                        self._log.written[path] = Written(entry, local.lstat().st_mtime_ns)
+                        self._log.written[path] = FetchedEntry(entry, local.lstat().st_mtime_ns)
                         dated.append(path)
         return dated
 

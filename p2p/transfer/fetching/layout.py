@@ -27,7 +27,7 @@ class Placed(NamedTuple):
     twin: bytes | None = None
 
 
-class Conflict(NamedTuple):
+class RankConflict(NamedTuple):
     """The version of `path` that `rank` has written differs from a lower rank's, and is kept at `kept_at`."""
 
     path: bytes
@@ -41,7 +41,7 @@ class Layout:
     def __init__(self) -> None:
         self.placed: dict[bytes, Placed] = {}
         self.folders: set[bytes] = set()
-        self.conflicts: list[Conflict] = []
+        self.conflicts: list[RankConflict] = []
 
     def fits(self, path: bytes, entry: Entry) -> bool:
         """Whether the path is free for the entry, or has an equal one."""
@@ -81,7 +81,7 @@ def lay_out(members: Mapping[int, list[Entry]], *, rank_folders: bool = False) -
             folder += b"_"  # the job itself has written to this path
         for entry in entries:
             layout.add(kept_at := folder + b"/" + entry.path, Placed(entry, rank))
-            layout.conflicts.append(Conflict(entry.path, rank, kept_at))
+            layout.conflicts.append(RankConflict(entry.path, rank, kept_at))
     return layout
 
 
@@ -95,7 +95,7 @@ def _with_rank_folders(merged: Layout, members: Mapping[int, list[Entry]]) -> La
         if layout.fits(path, entry):
             layout.add(path, Placed(entry, rank, twin if entry.is_file else None))
         else:
-            layout.conflicts.append(Conflict(path, rank, twin))
+            layout.conflicts.append(RankConflict(path, rank, twin))
     return layout
 
 

@@ -18,9 +18,9 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
 from coordination.wording import clock, few, span
-from p2p.transfer.fetching.landing import Landed, Wanted
-from p2p.transfer.fetching.layout import Conflict
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.landing import Landed, WantedTrees
+from p2p.transfer.fetching.layout import RankConflict
+from p2p.transfer.fetching.selection import PathSelection
 
 if TYPE_CHECKING:
     from coordination.jobs.records import FilesDeleted, FileTree, JobSnapshot
@@ -30,14 +30,14 @@ MOST_NAMED = 3
 TRIES = 4  # downloads in a row of snapshots that are deleted before they have arrived
 
 
-class Place(NamedTuple):
+class FetchDestination(NamedTuple):
     """Where the files of a job or an array go. Each member of an array has a folder there, named by its index."""
 
     id: str
     folder: Path
 
 
-class Choice(NamedTuple):
+class AttemptChoice(NamedTuple):
     """The options of ``fetch`` that decide which attempt's files are fetched."""
 
     attempt: int | None = None
@@ -46,7 +46,7 @@ class Choice(NamedTuple):
     checkpoints: bool = False
 
 
-class Part(NamedTuple):
+class RankTree(NamedTuple):
     """The tree of a job, or of one member of a gang."""
 
     rank: int
@@ -58,13 +58,13 @@ class Part(NamedTuple):
     times: str = ""  # see `coordination.jobs.values.file_times`
 
 
-class Left(NamedTuple):
+class AttemptDownload(NamedTuple):
     """The files of one attempt, and where they go."""
 
     job: str
     state: str
     attempt: int
-    parts: tuple[Part, ...]
+    parts: tuple[RankTree, ...]
     into: Path
     at: float | None  # when the files were taken, in unix seconds
     is_snapshot: bool
@@ -84,8 +84,8 @@ class Left(NamedTuple):
         """Whether the job has files above the folder where it started, which only ``p2pctl run`` brings back."""
         return not self.is_snapshot and any(part.project and part.project["files"] > 1 for part in self.parts)
 
-    def wanted(self, selection: Selection, *, overwrite: bool) -> Wanted:
-        return Wanted(
+    def wanted(self, selection: PathSelection, *, overwrite: bool) -> WantedTrees:
+        return WantedTrees(
             {part.rank: part.root for part in self.parts},
             self.into,
             self.at,
@@ -112,26 +112,26 @@ def record_batches(ids: list[str]) -> list[list[str]]:
     return [ids[at : at + 1_000] for at in range(0, len(ids), 1_000)]
 
 
-def places(ids: Iterable[str], folder: Path | None) -> list[Place]:
+def places(ids: Iterable[str], folder: Path | None) -> list[FetchDestination]:
     """A single job or array goes into `folder` itself. Several, or any without `folder`, get a subfolder each."""
     arrays = {id: id.partition(".")[0] for id in ids}
     alone = len(set(arrays.values())) == 1 and folder is not None
     base = folder if folder is not None else Path()
-    return [Place(id, base if alone else base / array) for id, array in arrays.items()]
+    return [FetchDestination(id, base if alone else base / array) for id, array in arrays.items()]
 
 
 def folder_of(record: AnyRecord, folder: Path) -> Path:
-    """The folder of a job, given that of its `Place`."""
+    """The folder of a job, given that of its `FetchDestination`."""
     return folder if record.get("array") is None else folder / str(record["array"]["index"])
 
 
-def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
+def left_by(record: AnyRecord, into: Path, choice: AttemptChoice) -> AttemptDownload | None:
     """The job's files to fetch, if any."""
     published = [] if choice.checkpoints else record.get("outputs") or []
     snapshot = snapshot_of(record, choice.attempt) or _NO_SNAPSHOT
     kind: Literal["checkpoints", "outputs"] = "checkpoints" if choice.checkpoints else "outputs"
     taken = [
-        Part(member["rank"], False, *_tree(tree), member.get("project"))
+        RankTree(member["rank"], False, *_tree(tree), member.get("project"))
         for member in snapshot["members"]
         if (tree := member[kind])
     ]
@@ -143,7 +143,8 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
         attempt = snapshot["attempt"]
     rows = (row for row in published if row["attempt"] == attempt)
     parts = {
-        row["rank"]: Part(row["rank"], row["ok"], *_tree(row), row.get("project"), row.get("times", "")) for row in rows
+        row["rank"]: RankTree(row["rank"], row["ok"], *_tree(row), row.get("project"), row.get("times", ""))
+        for row in rows
     }
     if snapshot["attempt"] != attempt or (is_result and not choice.checkpoints):
         taken = []
@@ -160,7 +161,7 @@ def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
     is_result |= is_last and record["state"] == "cancelled" and outcome.is_part(record)
     if attempt is None or not (parts or taken):
         return None
-    return Left(
+    return AttemptDownload(
         job=record["id"],
         state=record["state"],
         attempt=attempt,
@@ -191,7 +192,7 @@ def _tree(row: FileTree) -> tuple[str, int, int]:
     return row["root"], row["size"], row["files"]
 
 
-def _attempt(record: AnyRecord, choice: Choice, with_files: list[int]) -> int | None:
+def _attempt(record: AnyRecord, choice: AttemptChoice, with_files: list[int]) -> int | None:
     if choice.completed and record["state"] != "completed":
         return None
     if choice.attempt is not None:
@@ -213,7 +214,7 @@ def _ended_at(record: AnyRecord, attempt: int) -> float | None:
     return min(finished + ends, default=None)
 
 
-class Nothing(NamedTuple):
+class NothingToFetch(NamedTuple):
     """A job without files to fetch."""
 
     id: str
@@ -225,7 +226,7 @@ class Nothing(NamedTuple):
     dropped: str | None = None  # why the snapshot of the requested attempt is not kept
 
     @classmethod
-    def of(cls, record: AnyRecord, attempt: int | None = None) -> Nothing:
+    def of(cls, record: AnyRecord, attempt: int | None = None) -> NothingToFetch:
         has_left = bool(record.get("outputs") or record.get("snapshot"))
         output_paths = tuple(record.get("output_paths") or ())
         is_stopped = bool(record.get("stopped_early"))
@@ -236,7 +237,7 @@ class Nothing(NamedTuple):
         return cls(record["id"], record["state"], has_left, output_paths, deleted, is_stopped, dropped)
 
 
-def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
+def why_nothing(jobs: Iterable[NothingToFetch], choice: AttemptChoice) -> list[tuple[str, str]]:
     """A (message, hint) for each distinct reason."""
     found: dict[tuple[str, str], list[str]] = {}
     for job in jobs:
@@ -244,7 +245,7 @@ def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]
     return [(f"{named(ids)}: {why}", hint.format(id=ids[0])) for (why, hint), ids in found.items()]
 
 
-def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
+def _why(job: NothingToFetch, choice: AttemptChoice) -> tuple[str, str]:
     is_over = job.state in FINISHED
     if job.files_deleted and not job.has_left:
         return f"{job.state}, but its files were {deletion(job.files_deleted)}", "see its record: p2pctl job {id}"
@@ -285,7 +286,7 @@ def differing(landed: Landed) -> str:
     return named([str(landed.path / name) for name in landed.differing])
 
 
-def conflicts(found: Sequence[Conflict]) -> str:
+def conflicts(found: Sequence[RankConflict]) -> str:
     """A warning about the paths at which the members of a gang have written different things."""
     paths = named(list(dict.fromkeys(os.fsdecode(one.path) for one in found)))
     kept = named([os.fsdecode(one.kept_at) for one in found])

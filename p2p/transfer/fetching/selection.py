@@ -32,7 +32,7 @@ class _Patterns:
         return found
 
 
-class Selection:
+class PathSelection:
     """Selects the paths that match `include` (all, if it is empty) and do not match `exclude`. Threads may share it."""
 
     def __init__(self, include: Iterable[str] = (), exclude: Iterable[str] = ()) -> None:

@@ -21,7 +21,7 @@ from p2p.transfer.content import read_sparse
 from p2p.transfer.download import Download
 from p2p.transfer.durable import delete
 from p2p.transfer.holes import copy_file
-from p2p.transfer.incoming import BadPart, Incoming
+from p2p.transfer.incoming import BadPart, IncomingTree
 from p2p.transfer.tree import Entry, Tree
 
 Begin = Callable[[int], Callable[[int], None]]
@@ -42,7 +42,7 @@ def locked(folder: Path) -> Iterator[None]:
 class _Progress:
     """Reports the share of the missing parts that has arrived as a share of `data_bytes`, which is an estimate."""
 
-    def __init__(self, arrival: Incoming, begin: Begin, data_bytes: int) -> None:
+    def __init__(self, arrival: IncomingTree, begin: Begin, data_bytes: int) -> None:
         self._arrival = arrival
         self._missing_bytes = arrival.missing_bytes
         self._data_bytes = self._left_bytes = data_bytes
@@ -68,10 +68,10 @@ class Staging:
                 delete(path)
 
     def lacking(self, sizes: Mapping[str, int], root: str = "") -> list[str]:
-        """For `Incoming`, which downloads these objects."""
+        """For `IncomingTree`, which downloads these objects."""
         return [id for id in sizes if id in self._uses and id not in self._downloaded]
 
-    def complete(self, arrival: Incoming, objects: Collection[str], losses: int) -> bool:
+    def complete(self, arrival: IncomingTree, objects: Collection[str], losses: int) -> bool:
         return True
 
     def download(
@@ -80,7 +80,7 @@ class Staging:
         """`begin` is called with the number of bytes to download, and returns a callback for the progress. `content`
         has all parts of a small tree, if they came with its listing, and `hole_bytes` is from there too. Raises
         Unavailable and OSError."""
-        arrival = Incoming(self, tree, self._folder, in_place=True)
+        arrival = IncomingTree(self, tree, self._folder, in_place=True)
         arrival.prepare()
         for number in arrival.missing() if local else ():
             part = arrival.parts[number]

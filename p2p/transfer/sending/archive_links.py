@@ -20,7 +20,7 @@ MAX_PATHS = 100_000  # of a copy; a folder is copied once for each link to it
 
 
 @dataclass
-class Copy:
+class SelfContainedFolder:
     """A folder whose links all stay inside it. The keys are paths in it. It has an empty file in place of each link in
     `absolute` and `broken`, so that ignore files apply to these too."""
 
@@ -60,7 +60,7 @@ def resolve(top: Path, path: PurePosixPath, followed: set[PurePosixPath]) -> Pur
     return reached
 
 
-def copy_folder(top: Path, folder: PurePosixPath, destination: Path) -> Copy:
+def copy_folder(top: Path, folder: PurePosixPath, destination: Path) -> SelfContainedFolder:
     """`folder` is a resolved path of the archive `top`, and `destination` does not exist yet. Raises BadTree."""
     try:
         return _Copier(top, destination).copy(_Part(folder, PurePosixPath()))
@@ -70,11 +70,11 @@ def copy_folder(top: Path, folder: PurePosixPath, destination: Path) -> Copy:
 
 class _Copier:
     def __init__(self, top: Path, destination: Path) -> None:
-        self._top, self._copy = top, Copy(destination)
+        self._top, self._copy = top, SelfContainedFolder(destination)
         # Each part comes with those around it: the folder itself, and the target of each link on the way to it.
         self._waiting: list[tuple[_Part, tuple[_Part, ...]]] = []
 
-    def copy(self, folder: _Part) -> Copy:
+    def copy(self, folder: _Part) -> SelfContainedFolder:
         self._waiting.append((folder, (folder,)))
         for _ in range(MAX_PATHS):
             self._add(*self._waiting.pop())

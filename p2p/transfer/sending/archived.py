@@ -14,13 +14,13 @@ from pathlib import Path, PurePosixPath
 from coordination.job_warnings import MAX_LISTED
 from coordination.wording import few
 from p2p.transfer.sending import archive_links, credentials, left_out, outside_links, tar_archive
-from p2p.transfer.sending.archive_links import Copy
+from p2p.transfer.sending.archive_links import SelfContainedFolder
 from p2p.transfer.sending.omitted import JOB_FILE
 from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import BadTree, shown
 
 
-class Archive:
+class UnpackedArchive:
     """An archive that is unpacked in `top`, below the empty folder `scratch`. Raises BadTree."""
 
     def __init__(self, raw: bytes, scratch: Path) -> None:
@@ -67,7 +67,7 @@ class ArchivedDir(WorkingDir):
 
     is_archived = True
 
-    def __init__(self, copy: Copy, archive: Path) -> None:
+    def __init__(self, copy: SelfContainedFolder, archive: Path) -> None:
         super().__init__(copy.top)
         self._copy, self._archive = copy, archive
         self.links, self._broken = self._chosen_among(copy.absolute), self._chosen_among(copy.broken)

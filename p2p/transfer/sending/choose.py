@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from p2p.transfer import ignore_files
 from p2p.transfer.holes import data_bytes_at
-from p2p.transfer.ignore_files import IgnoreFile, Level
+from p2p.transfer.ignore_files import IgnoreFile, IgnoreLevel
 from p2p.transfer.sending import credentials, git
 from p2p.transfer.sending.omitted import CREDENTIAL, ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
 from p2p.transfer.tree import MAX_ENTRIES, BadTree, shown
@@ -84,7 +84,7 @@ class _Rules(NamedTuple):
     """``.gitignore`` rules for use without git. `before` is the path from the checkout to the chosen folder."""
 
     before: str = ""
-    level: Level | None = None
+    level: IgnoreLevel | None = None
 
     def takes(self, path: str, name: str, *, is_folder: bool) -> bool:
         return self.level is None or not self.level.says(self.before + path, name, is_folder=is_folder)
@@ -102,7 +102,7 @@ class _Folder(NamedTuple):
     path: str
     judge: _Listing | _Rules
     own: bool | None = None
-    level: Level | None = None
+    level: IgnoreLevel | None = None
     is_ignored: bool = False
 
     @property
@@ -232,7 +232,7 @@ class _Choice:
         level, before = None, ""
         for name in self._top.resolve().relative_to(checkout).parts:
             if (file := checkout / before / GITS).is_file():
-                level = Level(ignore_files.read(file, str(file)), len(before), level)
+                level = IgnoreLevel(ignore_files.read(file, str(file)), len(before), level)
             before += f"{name}/"
         return _Rules(before, level)
 
@@ -333,14 +333,14 @@ class _Choice:
             if isinstance(judge, _Rules):
                 if not self._is_archived:
                     self._warn_of(path + GITS, file)  # in a checkout, `git status` shows what its lines do
-                judge = judge._replace(level=Level(file, len(judge.before + path), judge.level))
+                judge = judge._replace(level=IgnoreLevel(file, len(judge.before + path), judge.level))
             elif judge is not NOTHING and not file.is_known_to_git:
-                level = Level(file, len(path), level)
+                level = IgnoreLevel(file, len(path), level)
         if OWN in entries and entries[OWN].is_file():
             file = ignore_files.read(self._top / path / OWN, path + OWN, is_lenient=True)
             self._warn_of(path + OWN, file)
             self._own.append((path + OWN, file))
-            level = Level(file, len(path), level)
+            level = IgnoreLevel(file, len(path), level)
         return folder._replace(judge=judge, level=level)
 
     def _take(self, path: str, entry: os.DirEntry[str]) -> None:

@@ -48,7 +48,7 @@ class Large(NamedTuple):
     is_complete: bool
 
 
-class NotSent:
+class UnsentFiles:
     """What `chosen` leaves out of the directory `top`."""
 
     def __init__(self, top: Path, chosen: Chosen) -> None:

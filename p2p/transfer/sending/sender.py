@@ -38,7 +38,7 @@ FRESH_SECONDS = 60.0  # an older manifest is sent again, because a node may dele
 MAX_NAMED, MAX_WARNINGS = 3, 5
 
 
-class Meter(Protocol):
+class ProgressMeter(Protocol):
     """Shows the progress of one step, in bytes."""
 
     def expect(self, size: int) -> None: ...
@@ -50,7 +50,7 @@ class _NoMeter:
     expect = add = say = staticmethod(lambda _: None)
 
 
-class Sent(NamedTuple):
+class SentTree(NamedTuple):
     """The tree that has arrived, the number of bytes uploaded for it, and the response of `await_copies`."""
 
     tree: Tree
@@ -69,7 +69,7 @@ class Sender:
     info: Callable[[str], None]
     warn: Callable[[str], None]
     summarize: Callable[[str], None] | None = None  # in place of `info`, for the size of a working directory
-    meter: Callable[[str], AbstractContextManager[Meter]] = lambda step: nullcontext(_NoMeter())
+    meter: Callable[[str], AbstractContextManager[ProgressMeter]] = lambda step: nullcontext(_NoMeter())
     revise: Callable[[Scanned], Scanned] | None = None
 
     def send_working_dir(self, directory: WorkingDir, confirm: Callable[[int], None]) -> dict[str, Any]:
@@ -99,7 +99,7 @@ class Sender:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
 
-    def send_times(self, sent: Sent, *, copies: int = 0) -> str:
+    def send_times(self, sent: SentTree, *, copies: int = 0) -> str:
         """Returns the text for the modification times of an upload, or "" if the cluster cannot keep them. Uploads the
         tree that the text may name."""
         if not sent.tree.entries or not sent.kept.get("keeps_times"):
@@ -125,7 +125,7 @@ class Sender:
         copies: int = 0,
         added: Scanned | None = None,
         on_read: Callable[[Scanned], None] = lambda scanned: None,
-    ) -> Sent:
+    ) -> SentTree:
         """Sends a file, a folder or those `paths` in it to as many nodes as the settings require, or to `copies`. The
         folder is read again if a file changes during the upload. It arrives with the `added` files in it. `on_read`
         gets the result of each read."""
@@ -147,7 +147,7 @@ class Sender:
         scanned = scanned if added is None else merged(scanned, added)
         return scanned if self.revise is None else self.revise(scanned)
 
-    def _upload(self, link: Link, scanned: Scanned, copies: int) -> Sent:
+    def _upload(self, link: Link, scanned: Scanned, copies: int) -> SentTree:
         def begin(size: int) -> Callable[[int], None]:
             meter.expect(size)
             if size >= LARGE_BYTES:
@@ -167,7 +167,7 @@ class Sender:
                         raise
         if not kept["done"] or kept.get("away"):
             self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
-        return Sent(scanned.tree, uploaded, kept, scanned.times)
+        return SentTree(scanned.tree, uploaded, kept, scanned.times)
 
     def _warn_all(self, warnings: Sequence[str]) -> None:
         for warning in warnings[:MAX_WARNINGS]:

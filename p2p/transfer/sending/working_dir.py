@@ -19,7 +19,7 @@ from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import credentials, git, git_state, left_out, outside_links
 from p2p.transfer.sending.choose import OWN, Chosen, choose, folders_above
 from p2p.transfer.sending.earlier_run import EarlierRun
-from p2p.transfer.sending.not_sent import NotSent
+from p2p.transfer.sending.not_sent import UnsentFiles
 from p2p.transfer.sending.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
 from p2p.transfer.sending.renaming import Renaming
 from p2p.transfer.tree import BadTree, Tree, shown
@@ -36,7 +36,7 @@ class WorkingDir:
     def __init__(self, top: Path) -> None:
         self.top, self.chosen = top, choose(top, is_archived=self.is_archived)
         self.links = outside_links.find(top, self.chosen.links)
-        self._not_sent = NotSent(top, self.chosen)
+        self._not_sent = UnsentFiles(top, self.chosen)
         self._withheld: list[bytes] = []
         self._outputs: list[str] = []  # that are left out, and are more than an empty directory
         self.project: ProjectManifest | None = None  # if it is set, it is uploaded too, with the times of the files

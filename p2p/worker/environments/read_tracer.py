@@ -27,7 +27,7 @@ _EVENT = struct.Struct("iIII")  # watch, mask, cookie, length of the name
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-class Tracer:
+class ReadTracer:
     def __init__(self, folders: list[bytes]) -> None:
         self.opened: set[bytes] = set()
         self.handle: int = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -65,7 +65,7 @@ class Tracer:
 
 
 def main(folders: str, report: str, *command: str) -> int:
-    tracer = Tracer(Path(folders).read_bytes().split(b"\0"))
+    tracer = ReadTracer(Path(folders).read_bytes().split(b"\0"))
     child = subprocess.Popen(command)
     while tracer.is_complete and child.poll() is None:
         select.select([tracer.handle], [], [], POLL_SECONDS)

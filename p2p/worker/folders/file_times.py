@@ -24,7 +24,7 @@ LONGEST_TICK_SECONDS = 2.5  # FAT records even seconds
 POLL_SECONDS = 0.001
 
 
-class Wanted(NamedTuple):
+class WantedFileTimes(NamedTuple):
     """`kind` is the `stat.S_IFMT` that the location must have. Without `permissions`, they stay as they are."""
 
     location: bytes
@@ -34,7 +34,7 @@ class Wanted(NamedTuple):
     mtime_ns: int
 
 
-Step = Sequence[Wanted]  # files whose ctimes may be equal
+Step = Sequence[WantedFileTimes]  # files whose ctimes may be equal
 
 
 def set_in_order(
@@ -79,7 +79,7 @@ class _Ordering:
             self._latest = latest
         return len(tied)
 
-    def _set(self, wanted: Wanted, number: int) -> os.stat_result | None:
+    def _set(self, wanted: WantedFileTimes, number: int) -> os.stat_result | None:
         status = os.lstat(wanted.location)
         if stat.S_IFMT(status.st_mode) != wanted.kind:
             return None
@@ -111,7 +111,7 @@ class _Ordering:
             return False
         return len(self._steps) <= affordable or self._ranks.get(number, MOST_WAITS) < affordable
 
-    def _wait(self, wanted: Wanted, status: os.stat_result) -> os.stat_result:
+    def _wait(self, wanted: WantedFileTimes, status: os.stat_result) -> os.stat_result:
         began = monotonic()
         waited = 0.0
         while not self._is_later(status):
@@ -157,7 +157,7 @@ def _separating(pairs: Iterable[tuple[int, int]]) -> dict[int, int]:
     return ranks
 
 
-def _set_permissions(wanted: Wanted, status: os.stat_result) -> bool:
+def _set_permissions(wanted: WantedFileTimes, status: os.stat_result) -> bool:
     """Returns whether they differed. A directory keeps a set-group-ID bit that it has inherited, because the host may
     count its quotas by group."""
     if wanted.permissions is None:
@@ -170,6 +170,6 @@ def _set_permissions(wanted: Wanted, status: os.stat_result) -> bool:
     return True
 
 
-def _touch(wanted: Wanted) -> os.stat_result:
+def _touch(wanted: WantedFileTimes) -> os.stat_result:
     os.utime(wanted.location, ns=(wanted.atime_ns, wanted.mtime_ns), follow_symlinks=False)
     return os.lstat(wanted.location)

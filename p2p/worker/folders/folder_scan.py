@@ -65,7 +65,7 @@ class Stamp(NamedTuple):
 UNKNOWN = Stamp(stat.S_IFREG, 0, 0, 0, 0)  # of an entry whose directory cannot be searched
 
 
-class Found(NamedTuple):
+class ScannedPath(NamedTuple):
     path: bytes  # relative to the top
     stamp: Stamp
     is_unreadable: bool = False  # a directory that cannot be listed
@@ -77,7 +77,7 @@ def walk(
     skips: Callable[[bytes, bytes], bool],
     is_foreign: Callable[[bytes, Set[bytes]], bool],
     atimes: dict[bytes, int] | None = None,
-) -> Iterator[Found]:
+) -> Iterator[ScannedPath]:
     """Everything below `top`, with directories before their contents. No link below it is followed. An entry is left
     out if it `skips` its path and name, and a directory also if it `is_foreign` by its path and the names in it.
     Adds the access times to `atimes`, because a read makes no new `Stamp`."""
@@ -89,12 +89,12 @@ def walk(
                 entries = stack.enter_context(list_quietly(location))
             except OSError as error:
                 if folder:
-                    yield Found(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))
+                    yield ScannedPath(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))
                 continue
             if folder:
                 if is_foreign(folder, entries.keys()):
                     continue
-                yield Found(folder, folder_stamp)
+                yield ScannedPath(folder, folder_stamp)
             for name, entry in entries.items():
                 if skips(path := folder + b"/" + name if folder else name, name):
                     continue
@@ -109,7 +109,7 @@ def walk(
                 if stamp.is_directory:
                     waiting.append((path, stamp, location + b"/" + name))
                 else:
-                    yield Found(path, stamp)
+                    yield ScannedPath(path, stamp)
 
 
 @contextmanager

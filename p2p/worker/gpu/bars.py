@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal
 from typing_extensions import TypedDict
 
 from coordination.responses import At, says
-from p2p.worker.gpu.record import HOUR_MS, Piece
+from p2p.worker.gpu.record import HOUR_MS, GpuHourUse
 
 CELLS = 240
 By = Literal["group", "kind", "user"]
@@ -59,7 +59,7 @@ class Hours(TypedDict):
 _Use = tuple[GpuBar, dict[str, float]]  # a bar, and its held, busy and measured milliseconds
 
 
-def bars(pieces: Iterable[Piece], since_ms: int, now_ms: int) -> list[LocalGpuPast]:
+def bars(pieces: Iterable[GpuHourUse], since_ms: int, now_ms: int) -> list[LocalGpuPast]:
     """For each GPU, when it was present and which jobs held it. `pieces` must be sorted by GPU and time."""
     cell = (now_ms - since_ms) / 1000 / CELLS
     gpus: dict[str, LocalGpuPast] = {}
@@ -86,7 +86,7 @@ def _there(spans: list[list[float]], began: float, ended: float, cell: float) ->
         spans.append([began, ended])
 
 
-def _use(piece: Piece, since_ms: int) -> _Use:
+def _use(piece: GpuHourUse, since_ms: int) -> _Use:
     part = _part(piece, since_ms)
     bar: GpuBar = {
         "job": piece.job if piece.jobs == 1 else None,
@@ -104,7 +104,7 @@ def _use(piece: Piece, since_ms: int) -> _Use:
     return bar, {"held": piece.held * part, "busy": piece.busy * part, "measured": piece.measured * part}
 
 
-def _part(piece: Piece, since_ms: int) -> float:
+def _part(piece: GpuHourUse, since_ms: int) -> float:
     """The fraction of a piece that is after `since_ms`."""
     return min((piece.ended - since_ms) / max(piece.ended - piece.began, 1), 1.0)
 
@@ -134,7 +134,7 @@ def _unite(one: _Use, other: _Use, *, jobs: int) -> None:
         ms[name] += other_ms[name]
 
 
-def hours(pieces: Iterable[Piece], by: str, since_ms: int) -> Hours:
+def hours(pieces: Iterable[GpuHourUse], by: str, since_ms: int) -> Hours:
     """GPU hours by group, kind or user."""
     rows, there = list[HoursOf](), 0.0
     for piece in pieces:

@@ -52,7 +52,7 @@ class _Trouble:
     is_contained: bool = False
 
 
-class Health:
+class GpuHealthTracker:
     """Tracks GPU health across readings. Not thread-safe. A fatal Xid lasts until this node restarts, because a GPU
     reset requires all its users to exit, including this node."""
 

@@ -40,7 +40,7 @@ _TOGETHER = f"""
     DROP TABLE together;"""  # noqa: S608
 
 
-class Piece(NamedTuple):
+class GpuHourUse(NamedTuple):
     """One attempt's use of one GPU within one hour. Times are unix ms. `held`, `busy` and `measured` are ms of a whole
     GPU, and `busy` is part of `measured`. Merged short jobs have `attempt` 0. An empty `job` records the GPU's
     presence."""
@@ -62,14 +62,14 @@ class Piece(NamedTuple):
     jobs: int = 1
 
 
-class GpuRecord:
+class GpuUseLog:
     """Thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self._path, self._lock = path, threading.Lock()
         self._db: apsw.Connection | None = None
 
-    def add(self, pieces: Sequence[Piece]) -> None:
+    def add(self, pieces: Sequence[GpuHourUse]) -> None:
         """Adds the pieces to their rows atomically. Raises apsw.Error, for example on a full disk."""
         with self._lock, self._open() as db:
             db.executemany(_ADD, pieces)
@@ -81,14 +81,14 @@ class GpuRecord:
             )
             return next(iter(found))[0]  # type: ignore[no-any-return]
 
-    def since(self, since_ms: int) -> list[Piece]:
+    def since(self, since_ms: int) -> list[GpuHourUse]:
         """The pieces that extend past `since_ms`, sorted by GPU and time."""
         with self._lock:
             rows = self._open().execute(
                 f"SELECT {_COLUMNS} FROM held WHERE hour >= ? AND ended > ? ORDER BY gpu, began",  # noqa: S608
                 (since_ms // HOUR_MS, since_ms),
             )
-            return [Piece(*row) for row in rows]
+            return [GpuHourUse(*row) for row in rows]
 
     def tidy(self, now_ms: int) -> None:
         """Merges short jobs, and deletes the oldest rows to meet the limits on age and size."""

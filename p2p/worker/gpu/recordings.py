@@ -18,7 +18,7 @@ from p2p.worker.gpu.nvml import NvmlReader
 HUNG_POLL_SECONDS = 0.05
 
 
-class Recorded:
+class ReplayedLibrary:
     """Replays a recording in place of the library.
 
     The file is a JSON object of return values by function name, with each GPU under ``devices`` and its MIG instances
@@ -111,7 +111,7 @@ class _RecordedHandle(NamedTuple):
     notes: dict[str, Any]
 
 
-class Recorder:
+class RecordingLibrary:
     """Forwards every call to the library, and records the result. Its caller opens and closes the library."""
 
     def __init__(self, nvml: Nvml) -> None:
@@ -156,8 +156,8 @@ class Recorder:
 
 
 def record(nvml: Nvml) -> dict[str, Any]:
-    """One reading of this machine, in the format that `Recorded` replays. Raises NvmlAbsent or NvmlError."""
-    recorder = Recorder(nvml)
+    """One reading of this machine, in the format that `ReplayedLibrary` replays. Raises NvmlAbsent or NvmlError."""
+    recorder = RecordingLibrary(nvml)
     nvml.open()
     try:
         reading = NvmlReader(recorder).read()

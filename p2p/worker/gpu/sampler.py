@@ -17,7 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from p2p.worker.gpu.devices import Gpu, ProcessInfo, Reading
-from p2p.worker.gpu.health import Health
+from p2p.worker.gpu.health import GpuHealthTracker
 from p2p.worker.gpu.probe import NoVerdict
 
 log = logging.getLogger(__name__)
@@ -86,7 +86,7 @@ class GpuSampler:
         self._reading_since: float | None = None  # when the reading in progress started
         self.read_at = -math.inf  # when the last reading started, finished or not
         self._unusable: str | None = None  # the verdict of the last probe
-        self._health = Health()
+        self._health = GpuHealthTracker()
         self._sampler, self._prober = _Repeater("gpu-sampler", self._sample), _Repeater("gpu-probe", self._run_probe)
         self._on_sample = on_sample
 

@@ -28,7 +28,7 @@ _UNLIKE = (
 )
 
 
-class Selection:
+class GpuSelection:
     """Not thread-safe, and `of` may block. `only` overrides the variable in `env`.
 
     Names are looked up among all GPUs seen so far. Otherwise, when a GPU vanishes and NVML renumbers the rest, an index

@@ -12,7 +12,7 @@ from statistics import median
 from typing import Literal
 
 from p2p.worker.gpu.devices import IDLE_BELOW
-from p2p.worker.hangs.samples import Counters, Sample
+from p2p.worker.hangs.samples import Counters, JobSample
 
 WORK_SHARE, BUSY_SHARE = 0.03, 0.5  # of a core. A thread that wants more than the second may be spinning
 TICK_SECONDS = 0.000_3  # of CPU for each wake. A thread that uses less only ticks, however long it waits for a core
@@ -27,10 +27,10 @@ LOW_SHARE, CAPPED_SHARE = 0.6, 0.75  # of the earlier draw; of the power limit
 GpuState = Literal["idle", "stuck", "still", "works", "unknown"]
 
 
-class Activity:
+class ProcessActivity:
     """`earlier` are samples from the time of progress, and `silent` at least two from the silence."""
 
-    def __init__(self, earlier: Sequence[Sample], silent: Sequence[Sample]) -> None:
+    def __init__(self, earlier: Sequence[JobSample], silent: Sequence[JobSample]) -> None:
         self._earlier, self._silent = earlier, silent
         self.first, self.last = silent[0], silent[-1]
         self.seconds = self.last.at - self.first.at
@@ -123,7 +123,7 @@ class Activity:
         return "still" if spread <= STEADY_SHARE and max(watts) <= CAPPED_SHARE * limit else "works"
 
 
-def _rates(first: Sample, last: Sample) -> dict[int, Counters]:
+def _rates(first: JobSample, last: JobSample) -> dict[int, Counters]:
     """The use per second of each thread that exists at the end."""
     seconds, rates = last.at - first.at, {}
     for id, thread in last.threads.items():

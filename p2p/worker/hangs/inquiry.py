@@ -10,10 +10,10 @@ from collections import deque
 from dataclasses import dataclass
 
 from p2p.worker.hangs import probes, verdict
-from p2p.worker.hangs.activity import Activity
-from p2p.worker.hangs.probes import Probe
-from p2p.worker.hangs.samples import Sample
-from p2p.worker.hangs.verdict import Finding
+from p2p.worker.hangs.activity import ProcessActivity
+from p2p.worker.hangs.probes import HangProbe
+from p2p.worker.hangs.samples import JobSample
+from p2p.worker.hangs.verdict import HangEvidence
 
 SAMPLE_SHARE, PROBE_SHARE = 1 / 15, 1 / 4  # between samples, and between probes
 USUAL_SHARE = 1 / 6  # a shorter silence is not examined, and samples that are closer together are not compared
@@ -25,12 +25,12 @@ TIMES_LONGEST = 4  # a silence is suspicious if it is this many times as long as
 
 
 class Inquiry:
-    def __init__(self, rhythm: Rhythm, *, is_gang: bool = False) -> None:
+    def __init__(self, rhythm: ProgressRhythm, *, is_gang: bool = False) -> None:
         self.rhythm, self._is_gang = rhythm, is_gang
-        self._earlier: deque[Sample] = deque(maxlen=EARLIER_SAMPLES)  # each was followed by progress
-        self._unconfirmed: Sample | None = None
-        self._silent: deque[Sample] = deque()  # since the last sign of work
-        self._probes: deque[Probe] = deque(maxlen=2)  # likewise
+        self._earlier: deque[JobSample] = deque(maxlen=EARLIER_SAMPLES)  # each was followed by progress
+        self._unconfirmed: JobSample | None = None
+        self._silent: deque[JobSample] = deque()  # since the last sign of work
+        self._probes: deque[HangProbe] = deque(maxlen=2)  # likewise
         self._sampled_at = self.probed_at = -math.inf
         self._work = ""
 
@@ -51,7 +51,7 @@ class Inquiry:
             self._restart("")
 
     def excuse(self, now: float) -> None:
-        """See `Rhythm.excuse`."""
+        """See `ProgressRhythm.excuse`."""
         self.rhythm.excuse(now)
         self._restart("")
 
@@ -68,7 +68,7 @@ class Inquiry:
         covered_seconds = self._earlier[-1].at - self._earlier[0].at if self._earlier else 0.0
         return now - self._sampled_at >= min(covered_seconds / 2, self.rhythm.least_seconds)
 
-    def add_sample(self, sample: Sample) -> None:
+    def add_sample(self, sample: JobSample) -> None:
         self._sampled_at = sample.at
         if sample.is_paused or not sample.processes:
             self.excuse(sample.at)
@@ -82,18 +82,18 @@ class Inquiry:
                 self._restart(work)
                 self._silent.append(sample)
 
-    def _activity(self) -> Activity | None:
+    def _activity(self) -> ProcessActivity | None:
         if not self._silent or self._silent[-1].at - self._silent[0].at < USUAL_SHARE * self.limit_seconds:
             return None
-        return Activity(tuple(self._earlier), tuple(self._silent))
+        return ProcessActivity(tuple(self._earlier), tuple(self._silent))
 
-    def due_probe(self, now: float) -> Activity | None:
+    def due_probe(self, now: float) -> ProcessActivity | None:
         """What to probe, if a probe is due. Probes become rare once the job has been reported."""
         limit = self.limit_seconds
         is_settled = now - self.rhythm.silent_since >= 2 * limit and len(self._probes) != 1
         return self._activity() if now - self.probed_at >= limit * (1.0 if is_settled else PROBE_SHARE) else None
 
-    def add_probe(self, activity: Activity, probe: Probe, began_at: float) -> None:
+    def add_probe(self, activity: ProcessActivity, probe: HangProbe, began_at: float) -> None:
         self.probed_at = began_at
         if not self._silent or self._silent[0].at > activity.last.at:
             return  # the job has advanced in the meantime
@@ -102,7 +102,7 @@ class Inquiry:
         else:
             self._probes.append(probe)
 
-    def finding(self, now: float) -> Finding | None:
+    def finding(self, now: float) -> HangEvidence | None:
         """Why the attempt is suspected to hang, or None."""
         silent_seconds, limit, activity = now - self.rhythm.silent_since, self.limit_seconds, self._activity()
         if silent_seconds < limit:
@@ -114,11 +114,11 @@ class Inquiry:
             return None if may_be_starting and found.doubt != verdict.NO_PAST else found
         if silent_seconds < TIMES_LIMIT * limit or len(self._earlier) < 2:
             return None
-        return Finding(self._work or "its processes could not be examined", "it may still be working")
+        return HangEvidence(self._work or "its processes could not be examined", "it may still be working")
 
 
 @dataclass(slots=True)
-class Rhythm:
+class ProgressRhythm:
     """Learns how long a job is silent between two signs of progress. Pure. Times are monotonic seconds.
 
     The start-up before the first progress is not learned, because it says nothing about the work that follows.

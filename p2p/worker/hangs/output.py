@@ -31,7 +31,7 @@ _DECIMALS = re.compile(rb"\d*\.\d+(?:e[-+]?\d+)?")
 _NUMBER = re.compile(rb"\d")
 
 
-class Lines:
+class RecentLines:
     """The recent lines of one file, without their clocks. Pure."""
 
     def __init__(self) -> None:
@@ -51,9 +51,9 @@ class Lines:
         return has_progress
 
 
-class Output:
+class OutputProgress:
     def __init__(self, folder: Path) -> None:
-        self._lines = {folder / name: Lines() for name in FILES}
+        self._lines = {folder / name: RecentLines() for name in FILES}
         self._seen: dict[Path, os.stat_result] = {}
         self._progress_at = -math.inf
 

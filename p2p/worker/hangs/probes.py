@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 from p2p.system.tasks import in_thread
 from p2p.worker.hangs import channels, memory
-from p2p.worker.hangs.activity import Activity
+from p2p.worker.hangs.activity import ProcessActivity
 from p2p.worker.inspection import python_stack
 from p2p.worker.inspection.processes import command_of
-from p2p.worker.inspection.python_stack import Stack, Unreadable
-from p2p.worker.inspection.waits import Wait, wait_of
+from p2p.worker.inspection.python_stack import PythonStack, UnreadableStacks
+from p2p.worker.inspection.waits import ThreadWait, wait_of
 from p2p.worker.reports.small_files import opened
 
 MOST_PROCESSES = 128  # whose stacks are read
@@ -29,33 +29,33 @@ _LOOP = re.compile(rb"\s*(while|pass|continue)\b")
 class ProbedProcess(NamedTuple):
     command: str
     rank: str = ""  # its $RANK
-    stacks: tuple[Stack, ...] = ()  # the main thread's first; none unless it runs Python
+    stacks: tuple[PythonStack, ...] = ()  # the main thread's first; none unless it runs Python
     problem: str = ""  # why it could not be read
     is_looping: bool = False  # its interpreter is at a loop statement, and so not in a long native call
 
 
-class Probe(NamedTuple):
+class HangProbe(NamedTuple):
     """`work` is what shows that the job advances. The other fields are then empty."""
 
     work: str = ""
     processes: Mapping[int, ProbedProcess] = {}
-    waits: Mapping[int, Wait] = {}  # by thread
+    waits: Mapping[int, ThreadWait] = {}  # by thread
     outside: Mapping[str, bool] = {}  # see `channels.leading_outside`
     listening: frozenset[str] = frozenset()  # see `channels.open_to_clients`
 
 
-async def take(activity: Activity) -> Probe:
+async def take(activity: ProcessActivity) -> HangProbe:
     """Never returns if a process is stuck in the kernel."""
     sample, problems = activity.last, {}
     busy = {sample.threads[thread].pid for thread in activity.busy}
     for pid in busy:
         if waits_for_gpu(activity, pid):  # the driver and NCCL count their spins, so only Python must stand still
             if await _python_moves(pid):
-                return Probe("its Python code runs")
+                return HangProbe("its Python code runs")
             continue
         threads = [thread for thread in activity.busy if sample.threads[thread].pid == pid]
         if changes := await in_thread(memory.changes, pid, threads):
-            return Probe("its processes compute")
+            return HangProbe("its processes compute")
         if changes is None:
             problems[pid] = "the memory of a busy process could not be read"
     probe = await in_thread(_from_proc, activity)
@@ -63,23 +63,23 @@ async def take(activity: Activity) -> Probe:
     for n, (pid, process) in enumerate(processes.items()):
         try:
             if n >= MOST_PROCESSES:
-                raise Unreadable(f"it has more than {MOST_PROCESSES} processes")
+                raise UnreadableStacks(f"it has more than {MOST_PROCESSES} processes")
             stacks = await python_stack.of_threads(pid, with_locals=pid in busy)
             is_looping = pid in busy and await in_thread(_is_looping, pid, stacks)
             processes[pid] = process._replace(stacks=stacks, problem=problems.get(pid, ""), is_looping=is_looping)
-        except Unreadable as error:
+        except UnreadableStacks as error:
             processes[pid] = process._replace(problem=str(error))
     return probe._replace(processes=processes)
 
 
-def waits_for_gpu(activity: Activity, pid: int) -> bool:
+def waits_for_gpu(activity: ProcessActivity, pid: int) -> bool:
     if pid in activity.last.on_any_gpu:
         return set(activity.gpus) == {"stuck"}
     gpus = zip(activity.gpus, activity.last.gpus, strict=True)
     return any(state == "stuck" and pid in gpu.pids for state, gpu in gpus)
 
 
-def has_moved(before: Probe, after: Probe) -> bool:
+def has_moved(before: HangProbe, after: HangProbe) -> bool:
     """Whether a local variable of a busy process has changed. This finds loops that are too slow for `memory`."""
     for pid in before.processes.keys() & after.processes.keys():
         for old, new in zip(before.processes[pid].stacks[:1], after.processes[pid].stacks[:1], strict=False):
@@ -90,13 +90,13 @@ def has_moved(before: Probe, after: Probe) -> bool:
 
 
 async def _python_moves(pid: int) -> bool:
-    with suppress(Unreadable):  # the next read reports it
+    with suppress(UnreadableStacks):  # the next read reports it
         dumps = [await python_stack.of_threads(pid, with_locals=True) for _ in range(DUMPS)]
         return len({stacks[0].frames for stacks in dumps if stacks}) > 1
     return False
 
 
-def _is_looping(pid: int, stacks: tuple[Stack, ...]) -> bool:
+def _is_looping(pid: int, stacks: tuple[PythonStack, ...]) -> bool:
     for frame in (frame for stack in stacks if stack.has_gil for frame in stack.frames):
         path = f"/proc/{pid}/{'root' if frame.file.startswith('/') else 'cwd'}/{frame.file}"
         with suppress(OSError, IndexError), opened(path) as source:
@@ -105,8 +105,8 @@ def _is_looping(pid: int, stacks: tuple[Stack, ...]) -> bool:
     return False
 
 
-def _from_proc(activity: Activity) -> Probe:
-    sample, waits = activity.last, dict[int, Wait]()
+def _from_proc(activity: ProcessActivity) -> HangProbe:
+    sample, waits = activity.last, dict[int, ThreadWait]()
     for _ in range(WAIT_READS):
         for id, thread in sample.threads.items():
             if id not in waits or not waits[id].is_known:
@@ -116,7 +116,9 @@ def _from_proc(activity: Activity) -> Probe:
         time.sleep(WAIT_READ_SECONDS)
     awaited = {name for wait in waits.values() for name in wait.channels or ()}
     processes = {pid: ProbedProcess(command_of(stat), _rank_of(pid)) for pid, stat in sample.processes.items()}
-    return Probe("", processes, waits, channels.leading_outside(awaited, processes), channels.open_to_clients(awaited))
+    return HangProbe(
+        "", processes, waits, channels.leading_outside(awaited, processes), channels.open_to_clients(awaited)
+    )
 
 
 def _rank_of(pid: int) -> str:

@@ -42,7 +42,7 @@ class GpuSample(NamedTuple):
     pids: frozenset[int] = frozenset()
 
 
-class Sample(NamedTuple):
+class JobSample(NamedTuple):
     """A job at one moment. The id of a process is also that of its main thread."""
 
     at: float  # monotonic
@@ -56,7 +56,7 @@ class Sample(NamedTuple):
         return any(process.state in "Tt" for process in self.processes.values())
 
 
-def take(stats: Iterable[Stat], gpus: tuple[GpuSample, ...]) -> Sample:
+def take(stats: Iterable[Stat], gpus: tuple[GpuSample, ...]) -> JobSample:
     """Blocks."""
     living, now = {stat.pid: stat for stat in stats if stat.alive}, time.monotonic()
     booted_at = now - time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -65,7 +65,7 @@ def take(stats: Iterable[Stat], gpus: tuple[GpuSample, ...]) -> Sample:
         for id, stat in threads_of(pid).items():
             started_at = booted_at + stat.start / processes.TICKS_PER_SECOND
             threads[id] = Thread(pid, stat.state, started_at, counters_of(pid, id))
-    return Sample(now, living, threads, gpus, _under_other_pids(threads, {pid for gpu in gpus for pid in gpu.pids}))
+    return JobSample(now, living, threads, gpus, _under_other_pids(threads, {pid for gpu in gpus for pid in gpu.pids}))
 
 
 def _under_other_pids(threads: Mapping[int, Thread], listed: set[int]) -> frozenset[int]:

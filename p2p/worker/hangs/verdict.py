@@ -11,10 +11,10 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from p2p.worker.hangs.activity import Activity
-from p2p.worker.hangs.probes import Probe, waits_for_gpu
+from p2p.worker.hangs.activity import ProcessActivity
+from p2p.worker.hangs.probes import HangProbe, waits_for_gpu
 from p2p.worker.inspection import summary
-from p2p.worker.inspection.python_stack import Stack
+from p2p.worker.inspection.python_stack import PythonStack
 from p2p.worker.inspection.waits import CHILD
 
 MOST_NAMED = 2  # processes
@@ -30,7 +30,7 @@ _TELEMETRY_SERVICE = "wandb-core"
 _LIBRARY = re.compile(r"/(site|dist)-packages/|/lib/python3[.\d]*/|^<frozen")
 
 
-class Finding(NamedTuple):
+class HangEvidence(NamedTuple):
     """`doubt` is why the job may be healthy after all, or "" if it certainly hangs."""
 
     evidence: str
@@ -38,7 +38,7 @@ class Finding(NamedTuple):
     in_collective: bool = False  # all its drivers wait for other ranks
 
 
-def judge(activity: Activity, probe: Probe, silent_since: float, *, is_gang: bool) -> Finding:
+def judge(activity: ProcessActivity, probe: HangProbe, silent_since: float, *, is_gang: bool) -> HangEvidence:
     """`activity` has shown no work, and `probe` has the same processes."""
     case = _Case(activity, probe, silent_since)
     outside = [pid for pid in case.drivers if not case.is_in_collective(pid)]
@@ -47,11 +47,11 @@ def judge(activity: Activity, probe: Probe, silent_since: float, *, is_gang: boo
     if 0 < len(outside) < len(case.drivers):
         evidence.append("its other ranks wait in a collective")
     evidence += ["it does little or no I/O", *case.gpu_evidence()]
-    return Finding(", and ".join(evidence), next(case.doubts(is_gang), ""), bool(case.drivers) and not outside)
+    return HangEvidence(", and ".join(evidence), next(case.doubts(is_gang), ""), bool(case.drivers) and not outside)
 
 
 class _Case:
-    def __init__(self, activity: Activity, probe: Probe, silent_since: float) -> None:
+    def __init__(self, activity: ProcessActivity, probe: HangProbe, silent_since: float) -> None:
         self._activity, self._probe, self._silent_since = activity, probe, silent_since
         self._stats = activity.last.processes
         self._threads = {id: thread for id, thread in activity.last.threads.items() if id in probe.waits}
@@ -192,5 +192,5 @@ class _Case:
         return ["its GPUs are idle"] if set(activity.gpus) == {"idle"} else []
 
 
-def _has(stack: Stack, place: re.Pattern[str]) -> bool:
+def _has(stack: PythonStack, place: re.Pattern[str]) -> bool:
     return any(place.search(f"{frame.file} {frame.function}") for frame in stack.frames)

@@ -28,7 +28,7 @@ class Port(NamedTuple):
 
 
 @dataclass(slots=True)
-class Connection:
+class PortConnection:
     """A connection to a job's port. `received` counts the bytes received for it."""
 
     writer: StreamWriter

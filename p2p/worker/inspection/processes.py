@@ -18,7 +18,7 @@ from p2p.runner.linux.processes import Stat
 from p2p.runner.pauses.freezer import is_frozen
 from p2p.runner.pauses.holder import is_traced
 from p2p.worker.gpu.devices import Holder
-from p2p.worker.inspection.waits import PAUSED, Wait, wait_of
+from p2p.worker.inspection.waits import PAUSED, ThreadWait, wait_of
 
 Key = tuple[str, int]
 
@@ -43,7 +43,7 @@ def members(pids: Mapping[int, Key], runner: int | None) -> list[tuple[Stat, Key
     return process_tree.members(roots)
 
 
-class Sample(NamedTuple):
+class ProcessSample(NamedTuple):
     """A process's cumulative resource use. The byte counts are None without permission to read them."""
 
     at: float  # monotonic
@@ -53,7 +53,7 @@ class Sample(NamedTuple):
     is_paused: bool = False  # for a snapshot or a delivery
 
 
-def sample_of(stat: Stat) -> Sample:
+def sample_of(stat: Stat) -> ProcessSample:
     """The state is read again if it is that of a tracee, because a pause may have ended since."""
     is_paused = is_traced(stat.pid) or is_frozen(stat.pid)
     if stat.state == "t" and not is_paused and not processes.tracer_of(stat.pid):
@@ -61,9 +61,9 @@ def sample_of(stat: Stat) -> Sample:
     try:
         lines = Path(f"/proc/{stat.pid}/io").read_bytes().splitlines()
     except OSError:
-        return Sample(time.monotonic(), stat, None, None, is_paused)
+        return ProcessSample(time.monotonic(), stat, None, None, is_paused)
     found = {name: int(value) for name, _, value in (line.partition(b": ") for line in lines)}
-    return Sample(time.monotonic(), stat, found.get(b"read_bytes"), found.get(b"write_bytes"), is_paused)
+    return ProcessSample(time.monotonic(), stat, found.get(b"read_bytes"), found.get(b"write_bytes"), is_paused)
 
 
 def command_of(stat: Stat) -> str:
@@ -80,13 +80,13 @@ class Idle(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Process:
+class InspectedProcess:
     pid: int
     parent: int
     depth: int  # in the job's process tree
     command: str
     state: Activity  # ended: a zombie
-    wait: Wait | None  # if it waits
+    wait: ThreadWait | None  # if it waits
     idle: Idle
     threads: int
     cpu_percent: float  # of one core
@@ -97,8 +97,8 @@ class Process:
 
 
 def describe(
-    sample: Sample, earlier: Sample | None, *, depth: int, command: str, idle: Idle, holders: list[Holder]
-) -> Process:
+    sample: ProcessSample, earlier: ProcessSample | None, *, depth: int, command: str, idle: Idle, holders: list[Holder]
+) -> InspectedProcess:
     """Describes a process between two samples. `holders` are all processes with GPU memory on this node."""
     stat = sample.stat
     if earlier is None or earlier.stat.start != stat.start:
@@ -112,7 +112,7 @@ def describe(
     is_stopped = stat.state in "Tt" and not sample.is_paused
     state = ENDED if not stat.alive else STOPPED if is_stopped else WORKS if works else WAITS
     held = [holder.memory_mb or 0 for holder in holders if holder.pid == stat.pid]
-    return Process(
+    return InspectedProcess(
         pid=stat.pid,
         parent=stat.parent,
         depth=depth,
@@ -141,7 +141,7 @@ def threads_of(pid: int, most: int | None = None) -> dict[int, Stat]:
     return {thread: stat for thread in ids if (stat := processes.read_stat(f"{pid}/task/{thread}")) is not None}
 
 
-def _wait(pid: int, threads: Mapping[int, Stat]) -> Wait:
+def _wait(pid: int, threads: Mapping[int, Stat]) -> ThreadWait:
     """What a process waits for. A thread that waits for a disk takes precedence."""
     hangs = next((thread for thread, stat in threads.items() if stat.state == "D"), None)
     return wait_of(pid, pid if hangs is None else hangs, disk=hangs is not None)

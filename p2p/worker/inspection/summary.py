@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from coordination.wording import span
 from p2p.worker.gpu.accounting import SPINNING_CORES
 from p2p.worker.gpu.devices import IDLE_BELOW
-from p2p.worker.inspection.processes import ENDED, STOPPED, WORKS, Idle, Process
+from p2p.worker.inspection.processes import ENDED, STOPPED, WORKS, Idle, InspectedProcess
 from p2p.worker.inspection.waits import CHILD
 
 MOST_COMMAND = 60  # characters
@@ -20,7 +20,11 @@ SPINNING = 0.5  # cores; below this, a process is not busy-waiting
 
 
 def story(
-    found: Sequence[Process], *, gpus: int = 0, gpu_percent: float | None = None, silent_seconds: float = math.inf
+    found: Sequence[InspectedProcess],
+    *,
+    gpus: int = 0,
+    gpu_percent: float | None = None,
+    silent_seconds: float = math.inf,
 ) -> str:
     """`gpus` is the job's GPU count, and `gpu_percent` its utilization of the busiest one, if that is known.
     `silent_seconds` is the age of its last output: a program can print with too little CPU to count as working."""
@@ -34,7 +38,7 @@ def story(
     return f"it {f'has done nothing for {_span(idle)}' if long else 'waits'}: {_reason(found, living)}"
 
 
-def says(process: Process) -> str:
+def says(process: InspectedProcess) -> str:
     if process.state == ENDED:
         return "has exited, and its parent has not reaped it"
     if process.state == STOPPED:
@@ -42,7 +46,7 @@ def says(process: Process) -> str:
     return str(process.wait or "works")
 
 
-def _work(living: Sequence[Process], gpus: int, gpu_percent: float | None) -> str:
+def _work(living: Sequence[InspectedProcess], gpus: int, gpu_percent: float | None) -> str:
     cores = sum(process.cpu_percent for process in living) / 100
     busiest = _name(max(living, key=lambda process: process.cpu_percent))
     used = f"{cores:.1f} cores" if cores >= 1.05 else f"{100 * cores:.0f} % of a core"
@@ -59,7 +63,7 @@ def _work(living: Sequence[Process], gpus: int, gpu_percent: float | None) -> st
     return f"it is working, and uses {', '.join(words)}; the busiest process is {busiest}"
 
 
-def _reason(found: Sequence[Process], living: Sequence[Process]) -> str:
+def _reason(found: Sequence[InspectedProcess], living: Sequence[InspectedProcess]) -> str:
     """Which process the others wait for, and what that one waits for."""
     by_pid, parents = {process.pid: process for process in living}, {process.parent for process in living}
     for process in found:
@@ -77,7 +81,7 @@ def name_of(pid: int, command: str, rank: str = "") -> str:
     return f"`{shown}` (rank {rank}, pid {pid})" if rank else f"`{shown}` (pid {pid})"
 
 
-def _name(process: Process) -> str:
+def _name(process: InspectedProcess) -> str:
     return name_of(process.pid, process.command)
 
 

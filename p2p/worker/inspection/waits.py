@@ -52,7 +52,7 @@ _POLLED = struct.Struct("i4x")
 _WATCHED = re.compile(rb"^tfd: *(\d+)", re.MULTILINE)  # in the fdinfo of an epoll instance
 
 
-class Wait(NamedTuple):
+class ThreadWait(NamedTuple):
     """What a thread waits for: an identifier, a description, and the file if it is known."""
 
     kind: str = ""
@@ -70,10 +70,10 @@ class Wait(NamedTuple):
         return f"{self.words}: {self.file}" if self.file else self.words
 
 
-PAUSED = Wait("stopped", "is paused for a moment, while its files are copied")
+PAUSED = ThreadWait("stopped", "is paused for a moment, while its files are copied")
 
 
-def wait_of(pid: int, thread: int, *, disk: bool) -> Wait:
+def wait_of(pid: int, thread: int, *, disk: bool) -> ThreadWait:
     """`disk` means that the thread is in uninterruptible sleep."""
     function = _read(f"/proc/{pid}/task/{thread}/wchan").decode(errors="replace")
     otherwise = ("disk", "waits for the disk") if disk else ("", "sleeps")
@@ -92,7 +92,7 @@ def wait_of(pid: int, thread: int, *, disk: bool) -> Wait:
             channels = _channels(pid, [descriptor for (descriptor,) in polled if descriptor >= 0])
         elif what:
             file = _text_at(pid, first if what == "path" else second)
-    return Wait(kind, words, file, has_timeout, channels)
+    return ThreadWait(kind, words, file, has_timeout, channels)
 
 
 def _name(pid: int, descriptor: int) -> str:

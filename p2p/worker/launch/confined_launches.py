@@ -14,7 +14,7 @@ from p2p.worker.folders.folder_paths import View
 from p2p.worker.launch import user_processes
 
 
-class Launch(NamedTuple):
+class ConfinedLaunch(NamedTuple):
     """The process that starts it must provide the `link` of its policy."""
 
     argv: list[str]
@@ -31,7 +31,7 @@ def of_job(
     view: View | None,
     *,
     is_runner_current: bool,
-) -> Launch:
+) -> ConfinedLaunch:
     """The runner confines the process itself, unless mounts come first, which Landlock would forbid, or it is of
     another release, which would skip parts of the policy."""
     assert job.confinement is not None, "a node without it starts no confined job"
@@ -41,15 +41,15 @@ def of_job(
     if not has_mounts:
         policy["handed_over"] = folders
         if is_runner_current:
-            return Launch([*command], env, cwd, policy)
+            return ConfinedLaunch([*command], env, cwd, policy)
     argv = host.launch_command(policy, cwd, command, has_door=True)
     if not has_mounts:
-        return Launch(argv, variables.disguised(env), "/", for_link)
+        return ConfinedLaunch(argv, variables.disguised(env), "/", for_link)
     argv, env = overlays.command_line(job.launch.mounts, "/", argv, view, runs_script=True), variables.disguised(env)
     if job.user is not None:
         argv = user_processes.command_line(job.user, [job.directory, *folders], "/", argv)
         env = user_processes.disguised(env) | variables.libraries()
-    return Launch(argv, env, "/", for_link)
+    return ConfinedLaunch(argv, env, "/", for_link)
 
 
 def beside(job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str) -> tuple[list[str], dict[str, str]]:

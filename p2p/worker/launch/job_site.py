@@ -10,7 +10,7 @@ from typing import NamedTuple
 from config.settings import Settings
 from p2p.filestore.storing import job_storage
 from p2p.system.disk import write_atomically
-from p2p.system.job_user import JobUser, Unusable
+from p2p.system.job_user import JobUser, UnusableJobUser
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.launch import user_processes
 from p2p.worker.machine import job_environment
@@ -45,7 +45,7 @@ def _prepare_folders(settings: Settings) -> JobSite:
         return JobSite()
     if storage is None or not (credentials or user):
         if user is not None:
-            raise Unusable("this user can enter no place for job folders; set XDG_STATE_HOME to one")
+            raise UnusableJobUser("this user can enter no place for job folders; set XDG_STATE_HOME to one")
         commands = job_environment.make_commands(data_dir / COMMANDS, os.environ)
         return JobSite(commands, settings.tls_ca)
     if (data_dir / COMMANDS).exists():  # running jobs may have it in their PATH

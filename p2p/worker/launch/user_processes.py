@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pydantic
 
-from p2p.system.job_user import JobUser, Unusable, acting
+from p2p.system.job_user import JobUser, UnusableJobUser, acting
 from p2p.worker import user_launcher
 from p2p.worker.machine.job_environment import GUARDS, ROOT, UV_CACHE
 
@@ -25,7 +25,7 @@ def check_installation(user: JobUser) -> None:
     """Raises Unusable unless the user can run this project's commands, such as ``p2pctl``. Blocks."""
     for path in (os.path.realpath(sys.executable), sys.prefix, ROOT / "p2p", Path(pydantic.__file__).parent):
         if not user.can_reach(path):
-            raise Unusable(
+            raise UnusableJobUser(
                 f"this user cannot read {path}, so jobs could not run p2pctl or function calls; install the node and "
                 "its Python in a directory that every user can read, such as /opt/p2p"
             )
@@ -50,7 +50,7 @@ def settle(user: JobUser, storage: Path, folders: Sequence[Path]) -> JobUser:
         folder.mkdir(exist_ok=True)
         folder.chmod(0o711)
         if not user.can_reach(folder.resolve()):
-            raise Unusable(f"this user cannot enter {folder.resolve()}; make its parents searchable (chmod o+x)")
+            raise UnusableJobUser(f"this user cannot enter {folder.resolve()}; make its parents searchable (chmod o+x)")
     user.make_folder(uv_cache(user, storage))
     with suppress(OSError), acting(user):
         if Path(user.home).stat().st_uid == user.uid:

@@ -20,7 +20,7 @@ _USAGE_FILE = {1: "memory.usage_in_bytes", 2: "memory.current"}
 _INACTIVE_KEY = {1: "total_inactive_file", 2: "inactive_file"}
 
 
-class Limits(NamedTuple):
+class CgroupLimits(NamedTuple):
     """None means no limit. `cpus` may be fractional."""
 
     cpus: float | None = None
@@ -39,12 +39,12 @@ class _Mount(NamedTuple):
     point: Path
 
 
-def limits(root: Path = Path("/")) -> Limits:
+def limits(root: Path = Path("/")) -> CgroupLimits:
     """The limits of this process. Tests give a `root` with their own ``/proc`` and ``/sys``."""
     groups = list(_folders(root))
     cpus = (limit for group in groups if (limit := _cpu_limit(*group)) is not None)
     memory = (limit for group in groups if (limit := _memory_limit(*group)) is not None)
-    return Limits(min(cpus, default=None), min(memory, default=None))
+    return CgroupLimits(min(cpus, default=None), min(memory, default=None))
 
 
 def memory(root: Path = Path("/")) -> Memory | None:

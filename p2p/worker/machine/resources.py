@@ -1,6 +1,6 @@
 """Detects this node's CPUs, memory and disk, within its cgroup limits. ``--resources`` overrides what is detected.
 
-GPUs are not read here, because a broken driver may block forever. `p2p.worker.gpu.sampler` calls `Resources.look`.
+GPUs are not read here, because a broken driver may block forever. `p2p.worker.gpu.sampler` calls `NodeResources.look`.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from p2p.system import disk_space
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading, Slot
 from p2p.worker.gpu.library import Library
 from p2p.worker.gpu.nvml import NvmlReader
-from p2p.worker.gpu.recordings import Recorded
-from p2p.worker.gpu.selection import Selection, declared_indexes
+from p2p.worker.gpu.recordings import ReplayedLibrary
+from p2p.worker.gpu.selection import GpuSelection, declared_indexes
 from p2p.worker.machine import cgroups
 
 MIB = 1 << 20
@@ -83,7 +83,7 @@ class ResourcesFile(BaseModel):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Resources:
+class NodeResources:
     """A node's resources other than GPUs. `look` reads the GPUs and may block, and `close` releases NVML."""
 
     cpus: float
@@ -107,24 +107,24 @@ class Resources:
         )
 
 
-def detect(data_dir: Path, override: Path | None) -> Resources:
+def detect(data_dir: Path, override: Path | None) -> NodeResources:
     """Detects the machine's resources and applies the file. Blocks briefly. Raises ResourcesError."""
     file = _read(override) if override is not None else ResourcesFile()
     limits = cgroups.limits()
-    found = Resources(
+    found = NodeResources(
         cpus=file.cpus or _cpus(limits),
         memory_mb=file.memory_mb or _memory_mb(limits),
         disk_mb=file.disk_mb or disk_space.usage(data_dir, learned=False).free // MIB,
         labels=file.labels,
     )
     is_detected = file.gpus is None and file.fixture is None
-    selection = Selection(file.only_gpus, os.environ if is_detected else {})
+    selection = GpuSelection(file.only_gpus, os.environ if is_detected else {})
     if file.gpus is not None or selection.is_empty:  # NVML may be broken for a process that was given no GPU
         reading = selection.of(_declared(file.gpus or []))
         return replace(found, look=lambda: reading)
     if file.fixture is not None:
         assert override is not None
-        reader = NvmlReader(Recorded(override.resolve().parent / file.fixture))
+        reader = NvmlReader(ReplayedLibrary(override.resolve().parent / file.fixture))
     else:
         reader = NvmlReader(Library())
     return replace(found, look=lambda: selection.of(reader.read()), close=reader.close, has_driver=is_detected)
@@ -166,12 +166,12 @@ def _read(path: Path) -> ResourcesFile:
         raise ResourcesError(error.at(path)) from None
 
 
-def _cpus(limits: cgroups.Limits) -> float:
+def _cpus(limits: cgroups.CgroupLimits) -> float:
     """The cores that this process may use: those of its affinity, or the quota of its cgroups if that is less."""
     count = float(len(os.sched_getaffinity(0))) if hasattr(os, "sched_getaffinity") else float(os.cpu_count() or 1)
     return count if limits.cpus is None else min(count, limits.cpus)
 
 
-def _memory_mb(limits: cgroups.Limits) -> int:
+def _memory_mb(limits: cgroups.CgroupLimits) -> int:
     total = psutil.virtual_memory().total
     return int(total if limits.memory_bytes is None else min(total, limits.memory_bytes)) // MIB

@@ -15,7 +15,7 @@ SAMPLES = 360
 MINUTES = int(SAMPLES * INTERVAL_SECONDS) // 60
 
 
-class GpuUse(NamedTuple):
+class GpuUsageSample(NamedTuple):
     """`utilization` is in percent, or None if it cannot be measured."""
 
     model: str
@@ -24,7 +24,7 @@ class GpuUse(NamedTuple):
     memory_used_mb: int
 
 
-class Sample(NamedTuple):
+class UsageSample(NamedTuple):
     """`at` is in unix seconds. A figure is None if it could not be measured."""
 
     at: float
@@ -33,7 +33,7 @@ class Sample(NamedTuple):
     memory_used_mb: int
     disk_free_mb: int | None
     running_jobs: int
-    gpus: Mapping[str, GpuUse]  # by uuid
+    gpus: Mapping[str, GpuUsageSample]  # by uuid
 
 
 class GpuHistory(TypedDict):
@@ -62,13 +62,13 @@ class NodeHistory(TypedDict):
 
 class UsageHistory:
     def __init__(self) -> None:
-        self._samples: deque[Sample] = deque(maxlen=SAMPLES)
+        self._samples: deque[UsageSample] = deque(maxlen=SAMPLES)
 
-    def add(self, sample: Sample) -> None:
+    def add(self, sample: UsageSample) -> None:
         self._samples.append(sample)
 
     @property
-    def newest(self) -> Sample | None:
+    def newest(self) -> UsageSample | None:
         return self._samples[-1] if self._samples else None
 
     def page(self, node: str, minutes: int) -> NodeHistory:

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coordination.jobs.experiments.number_text import with_numbers
-from coordination.reads.experiments.curves import Sample, has_too_many, numbers_of
-from p2p.worker.reports.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
+from coordination.reads.experiments.curves import ReportedSample, has_too_many, numbers_of
+from p2p.worker.reports.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, SampleWindow, gaps_in
 from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, last_bytes, read_json
 
 FILE = ".progress.jsonl"
@@ -29,7 +29,7 @@ TOO_MANY_COLLECTED = "it has too many values of metrics, so the beginning of som
 class Reported(NamedTuple):
     """An attempt's numbers over time, its last full report, and what was skipped."""
 
-    samples: list[Sample]
+    samples: list[ReportedSample]
     last: Any = None
     gaps: tuple[str, ...] = ()
 
@@ -66,7 +66,7 @@ def _thin_out(file: Path) -> None:
     draft.replace(file)
 
 
-def read(folder: Path, files: ReportFiles | None = None, wanted: Window | None = None) -> Reported | None:
+def read(folder: Path, files: ReportFiles | None = None, wanted: SampleWindow | None = None) -> Reported | None:
     """Reads an attempt's reports, or returns None if its folder is gone. `files` is a cache. Without a window, the
     samples are those for a chart: they may be thinned, and they include the collected metrics. Blocks."""
     if not folder.is_dir():
@@ -80,7 +80,7 @@ def read(folder: Path, files: ReportFiles | None = None, wanted: Window | None =
     return Reported(samples, own.last, (*own.gaps, *([TOO_MANY_COLLECTED] if TOO_LARGE in skipped else [])))
 
 
-def _own_reports(folder: Path, files: ReportFiles, wanted: Window | None) -> Reported:
+def _own_reports(folder: Path, files: ReportFiles, wanted: SampleWindow | None) -> Reported:
     samples, skipped = files.read(folder, wanted)
     if samples is not None:
         return Reported(samples, samples[-1].numbers if samples else None, tuple(skipped))
@@ -89,7 +89,7 @@ def _own_reports(folder: Path, files: ReportFiles, wanted: Window | None) -> Rep
     with suppress(OSError):
         at = file.stat().st_mtime
         if (numbers := numbers_of(with_numbers(last))) and (not samples or at > samples[-1].at + TICK_SECONDS):
-            samples.append(Sample(at, numbers))  # since the last heartbeat
+            samples.append(ReportedSample(at, numbers))  # since the last heartbeat
     if wanted is not None:
         samples = [sample for sample in samples if sample.at > wanted.after][: wanted.limit]
     return Reported(samples, last, (*skipped, *problems))
@@ -111,8 +111,8 @@ def _last_progress(file: str | Path) -> tuple[Any, list[str]]:
     return last, [TOO_MANY] if has_too_many(last) else []
 
 
-def _samples(file: Path) -> list[Sample]:
-    samples: list[Sample] = []
+def _samples(file: Path) -> list[ReportedSample]:
+    samples: list[ReportedSample] = []
     for line in last_bytes(file, 2 * MOST_BYTES).splitlines():
         with suppress(ValueError, TypeError):  # a partial line after a crash
             at_ms, reported = json.loads(line)
@@ -122,5 +122,5 @@ def _samples(file: Path) -> list[Sample]:
                     continue  # a restarted node reads the same file again
                 # The file was replaced between reading its time and its content.
                 at = samples[-1].at + TICK_SECONDS
-            samples.append(Sample(at, numbers))
+            samples.append(ReportedSample(at, numbers))
     return samples

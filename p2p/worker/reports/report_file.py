@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
-from coordination.reads.experiments.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
+from coordination.reads.experiments.curves import MOST_NUMBERS, ReportedSample, has_too_many, numbers_of
 from p2p.system.parsing import loads
 from p2p.worker.reports.small_files import opened
 
@@ -43,14 +43,14 @@ _STRING_VALUE = re.compile(rb':\s*"')
 FLAGS = os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC  # a job may have put anything there
 
 
-class Window(NamedTuple):
+class SampleWindow(NamedTuple):
     """The first `limit` samples that were reported after a time."""
 
     after: float
     limit: int
 
     @classmethod
-    def of(cls, after: float | None = None, limit: int | None = None) -> Window:
+    def of(cls, after: float | None = None, limit: int | None = None) -> SampleWindow:
         return cls(-1.0 if after is None else after, limit or sys.maxsize)
 
 
@@ -64,16 +64,18 @@ class _Series:
     """Evenly spaced samples with the same names. Rare reports, such as evaluations, form their own series and are not
     thinned out by frequent ones. The samples with the lowest and highest value of each name stay too."""
 
-    last: Sample
-    kept: list[Sample] = field(default_factory=list)
+    last: ReportedSample
+    kept: list[ReportedSample] = field(default_factory=list)
     seen: int = 0
     stride: int = 1
-    lowest: dict[str, Sample] = field(default_factory=dict)
-    highest: dict[str, Sample] = field(default_factory=dict)
+    lowest: dict[str, ReportedSample] = field(default_factory=dict)
+    highest: dict[str, ReportedSample] = field(default_factory=dict)
 
-    def add(self, sample: Sample) -> None:
+    def add(self, sample: ReportedSample) -> None:
         if self.seen % self.stride == 0:
-            self.kept.append(Sample(sample.at, {sys.intern(name): value for name, value in sample.numbers.items()}))
+            self.kept.append(
+                ReportedSample(sample.at, {sys.intern(name): value for name, value in sample.numbers.items()})
+            )
             if len(self.kept) > MOST_KEPT:
                 self.kept, self.stride = self.kept[::2], self.stride * 2
         self.seen, self.last = self.seen + 1, sample
@@ -83,7 +85,7 @@ class _Series:
             elif value > self.highest.setdefault(name, sample).numbers[name]:
                 self.highest[name] = sample
 
-    def samples(self) -> list[Sample]:
+    def samples(self) -> list[ReportedSample]:
         chosen = (*self.lowest.values(), *self.highest.values(), *self.kept, self.last)
         return list({sample.at: sample for sample in chosen}.values())
 
@@ -103,13 +105,13 @@ class ReportFile:
         self.gaps = {TOO_LARGE} if offset else set()
         self.weight = 0  # numbers in memory
 
-    def thinned(self, handle: int) -> list[Sample]:
+    def thinned(self, handle: int) -> list[ReportedSample]:
         """Enough of the samples to draw every curve, with the first and the last."""
         unfinished = self._catch_up(handle)
         kept = [sample for series in self._series.values() for sample in series.samples()]
         return sorted(kept, key=lambda sample: sample.at) + unfinished
 
-    def window(self, handle: int, wanted: Window) -> list[Sample]:
+    def window(self, handle: int, wanted: SampleWindow) -> list[ReportedSample]:
         self._catch_up(handle)
         later = bisect_right(self._bookmarks, wanted.after, lo=1, key=lambda bookmark: bookmark.at or 0.0)
         start = self._bookmarks[later - 1] if self._bookmarks else _Bookmark(None, self._offset)
@@ -120,7 +122,7 @@ class ReportFile:
     def has_samples(self) -> bool:
         return self._at is not None
 
-    def _catch_up(self, handle: int) -> list[Sample]:
+    def _catch_up(self, handle: int) -> list[ReportedSample]:
         """Reads the new lines. A last line without a line end may still grow, so its sample is returned, not kept."""
         status = os.fstat(handle)
         same = status.st_ino == self._inode and self._checked == _before(handle, self._offset)
@@ -170,7 +172,9 @@ class ReportFiles:
         self._files: dict[Path, tuple[threading.Lock, ReportFile]] = {}  # the most recently used last
         self._lock = threading.Lock()
 
-    def read(self, folder: Path, wanted: Window | None, name: str = REPORTS) -> tuple[list[Sample] | None, list[str]]:
+    def read(
+        self, folder: Path, wanted: SampleWindow | None, name: str = REPORTS
+    ) -> tuple[list[ReportedSample] | None, list[str]]:
         """The samples in the window, or without one a selection for drawing, and what was skipped. The samples are None
         if the file has none at all."""
         with opened(folder / name) as handle:
@@ -233,7 +237,7 @@ def _lines(handle: int, offset: int) -> Iterator[bytes]:
         yield rest
 
 
-def _samples_from(handle: int, start: _Bookmark) -> Iterator[Sample]:
+def _samples_from(handle: int, start: _Bookmark) -> Iterator[ReportedSample]:
     at = start.at
     for line in _lines(handle, start.offset):
         try:
@@ -257,10 +261,10 @@ def parse(line: bytes) -> Any:
     return with_numbers(report) if _STRING_VALUE.search(line) else report
 
 
-def _sample(report: Any, previous: float | None) -> Sample | None:
+def _sample(report: Any, previous: float | None) -> ReportedSample | None:
     """The numbers of a report, from which ``at`` (unix seconds) is removed. A report without that time was written a
     moment after the `previous` one."""
     least = 0.0 if previous is None else previous + TICK_SECONDS
     at = numbers_of({"at": report.pop("at", None)}).get("at", least) if isinstance(report, dict) else least
     numbers = numbers_of(report)
-    return Sample(max(at, least), numbers) if numbers else None
+    return ReportedSample(max(at, least), numbers) if numbers else None

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 
 from p2p.transfer.tree import Entry
 from p2p.worker.snapshots import formats, names
-from p2p.worker.snapshots.doubts.evidence import End, Evidence, Stop
+from p2p.worker.snapshots.doubts.evidence import ProcessEnd, SaveEvidence, Stop
 from p2p.worker.snapshots.doubts.open_files import Opened, OpenFiles
-from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
-from p2p.worker.snapshots.drafts import Earlier, EarlierState
+from p2p.worker.snapshots.doubts.rhythm import PathChange, SaveRhythm
+from p2p.worker.snapshots.drafts import EarlierState, StateVersion
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Listing, Places
@@ -34,7 +34,7 @@ class Period:
     is_open: bool = True
 
 
-class Activity:
+class FileActivity:
     """`borrowed` are the files that a gang member got from the others. They count as its own once it changes them.
     `is_adopted` means that the node has restarted since the attempt started, and has forgotten what it had seen."""
 
@@ -51,7 +51,7 @@ class Activity:
     ) -> None:
         self.places, self._writers, self._borrowed = places, writers, borrowed
         self._clock, self._wall_clock = clock, wall_clock
-        self.rhythm = Rhythm(started, is_followed=bool(places.job.spec.followed))
+        self.rhythm = SaveRhythm(started, is_followed=bool(places.job.spec.followed))
         self.growth, self.is_adopted = Growth(places), is_adopted
         self._earlier = EarlierState(places, self.growth)
         # The folders that a job follows cannot be turned back with the rest.
@@ -107,7 +107,7 @@ class Activity:
         self._tops = self.places.tops()
         self._earlier.note_deletions(before, self.listing)
         vanished = self._vanished(before)
-        changes: list[Change] = self.places.job.act(list, self._changes(before, vanished, now))
+        changes: list[PathChange] = self.places.job.act(list, self._changes(before, vanished, now))
         self.rhythm.note(changes, looked=self.looked, now=now, is_due=is_due)
         for path in vanished:
             self.rhythm.forget(path)
@@ -132,7 +132,7 @@ class Activity:
                 temporary.add(path)
         return temporary
 
-    def _changes(self, before: Listing, temporary: set[bytes], now: float) -> Iterator[Change]:
+    def _changes(self, before: Listing, temporary: set[bytes], now: float) -> Iterator[PathChange]:
         offset = self._clock() - self._wall_clock()
         for path, stamp in self.listing.items():
             old = before.get(path)
@@ -146,9 +146,9 @@ class Activity:
                 continue
             at = min(max(max(stamp.ctime_ns, stamp.mtime_ns) / 1e9 + offset, self.looked), now)
             is_rewritten = old is not None and not has_grown and old.mtime_ns != stamp.mtime_ns
-            yield Change(path, at, stamp.is_directory, is_rewritten and self.rhythm.has_changed(path))
+            yield PathChange(path, at, stamp.is_directory, is_rewritten and self.rhythm.has_changed(path))
         for path in before.keys() - self.listing.keys() - temporary:
-            yield Change(path, now, before[path].is_directory, self.rhythm.has_changed(path))
+            yield PathChange(path, now, before[path].is_directory, self.rhythm.has_changed(path))
 
     def check_writers(self) -> None:
         """Finds the files of the last scan that are open or mapped for writing, once for each scan."""
@@ -196,8 +196,8 @@ class Activity:
         was_settled = self.rhythm.is_settled(self.looked, self.open_files.streams)
         self._stop = Stop(self.looked, was_settled, list(self.open_files.saving))
 
-    def evidence(self, scan_seconds: float = 0.0, end: End | None = None) -> Evidence:
-        return Evidence(
+    def evidence(self, scan_seconds: float = 0.0, end: ProcessEnd | None = None) -> SaveEvidence:
+        return SaveEvidence(
             now=self.looked if end is None else end.at,
             listing=self.listing,
             previous=self._base,
@@ -219,7 +219,7 @@ class Activity:
         files = ((path, stamp) for path, stamp in self.listing.items() if stamp.is_file)
         return {path: stamp for path, stamp in files if self._base.get(path) != stamp or path in self.mapped}
 
-    def before_drafts(self, drafts: Set[bytes]) -> Earlier | None:
+    def before_drafts(self, drafts: Set[bytes]) -> StateVersion | None:
         """See `EarlierState.before`. Nothing shows whether a mapped file has changed since, but SQLite's index
         of its write-ahead log does not matter, because it is rebuilt."""
         indexes = {path for path in self.mapped if path.endswith(b"-shm") and path[:-4] + b"-wal" in self.listing}

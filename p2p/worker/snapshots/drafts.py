@@ -35,7 +35,7 @@ def tick_ns(timestamp_ns: int) -> int:
     return rounding_ns + round(2 * timing.TICK_SECONDS * SECOND_NS)
 
 
-class Earlier(NamedTuple):
+class StateVersion(NamedTuple):
     """A real state. `contents` has the chunk digests of the files that may be cut back to it."""
 
     listing: Listing
@@ -47,12 +47,12 @@ class EarlierState:
 
     def __init__(self, places: Places, growth: Growth) -> None:
         self._places, self._growth = places, growth
-        self._state: Earlier | None = None
+        self._state: StateVersion | None = None
         self._deletion_ns = 0  # when a scan last found that a file had been deleted
 
     def remember(self, listing: Listing, entries: Mapping[bytes, Entry]) -> None:
         """The `listing` is known to be a real state, in which some files had these `entries`."""
-        self._state = Earlier(listing, {path: entry.content for path, entry in entries.items() if entry.is_file})
+        self._state = StateVersion(listing, {path: entry.content for path, entry in entries.items() if entry.is_file})
 
     def forget(self) -> None:
         self._state = None
@@ -65,7 +65,7 @@ class EarlierState:
 
     def note_scan(self, listing: Listing, tops: Listing, began_ns: int) -> None:
         """A scan shows a real state if nothing has changed since shortly before it began."""
-        before = self._state or Earlier({})
+        before = self._state or StateVersion({})
         if self._state is not None and listing == before.listing:
             return
         newest_ns = max((stamp.ctime_ns for stamp in (*listing.values(), *tops.values())), default=0)
@@ -75,9 +75,9 @@ class EarlierState:
         changed = ((path, stamp) for path, stamp in listing.items() if stamp != before.listing.get(path))
         if logs := {path: stamp for path, stamp in changed if stamp.is_file and self._growth.is_log(path)}:
             contents |= self._places.job.act(self._contents_of, logs, before)
-        self._state = Earlier(listing, contents)
+        self._state = StateVersion(listing, contents)
 
-    def _contents_of(self, logs: Listing, before: Earlier) -> dict[bytes, bytes]:
+    def _contents_of(self, logs: Listing, before: StateVersion) -> dict[bytes, bytes]:
         """Assumes that each log has only grown. If it has not, its digests are wrong, and no copy will match them."""
         contents, left_bytes = {}, MOST_READ_BYTES
         for path, stamp in sorted(logs.items(), key=lambda item: item[1].size):
@@ -94,19 +94,19 @@ class EarlierState:
                     contents[path] = before.contents.get(path, b"")[: chunks * DIGEST_BYTES] + new
         return contents
 
-    def before(self, drafts: Set[bytes], listing: Listing, tops: Listing) -> Earlier | None:
+    def before(self, drafts: Set[bytes], listing: Listing, tops: Listing) -> StateVersion | None:
         """The state before the `drafts` were created, or None if the present files cannot hold it."""
         rest = {path: stamp for path, stamp in listing.items() if path not in drafts}
-        earlier = self._state or Earlier({})
+        earlier = self._state or StateVersion({})
         if not earlier.listing.keys() <= rest.keys() or any(parent_of(path) in drafts for path in rest):
             return None
         if self._is_created_last(drafts, tops | rest):
-            return Earlier(rest)
+            return StateVersion(rest)
         if self._state is not None and all(self._is_kept(path, earlier, rest[path]) for path in rest):
             return earlier
         return None
 
-    def _is_kept(self, path: bytes, earlier: Earlier, now: Stamp) -> bool:
+    def _is_kept(self, path: bytes, earlier: StateVersion, now: Stamp) -> bool:
         """Whether the earlier version may be recovered, and only lines of a log are lost by that."""
         before = earlier.listing.get(path)
         if before is None:

@@ -22,14 +22,14 @@ from p2p.worker.snapshots import project_manifest
 from p2p.worker.snapshots.places import DECLARED, Listing
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring.continuing import gets_own_files
-from p2p.worker.snapshots.storing.files import Files
-from p2p.worker.snapshots.volume import Volume
+from p2p.worker.snapshots.storing.files import SnapshotContents
+from p2p.worker.snapshots.volume import AttemptVolume
 from p2p.worker.workspace import image_layout
 
 _INHERITED = f"{FOLLOW}/.inherited"  # in the attempt's folder, so that it outlasts a restart of the node
 
 
-class Inherited(NamedTuple):
+class InheritedFiles(NamedTuple):
     """What a source has restored. `open` has the files that an earlier attempt was writing, each with its time, its
     size, and whether it was open for appending. `newest_ns` has the last write in each folder."""
 
@@ -37,7 +37,7 @@ class Inherited(NamedTuple):
     newest_ns: Mapping[str, int] = {}
 
     @classmethod
-    def of(cls, job: LocalJob, contents: Contents, listing: Listing) -> Inherited:
+    def of(cls, job: LocalJob, contents: Contents, listing: Listing) -> InheritedFiles:
         open = {
             path: (*listing[path].last_write, appends) for path, appends in contents.open.items() if path in listing
         }
@@ -52,7 +52,7 @@ class Inherited(NamedTuple):
         job.act(write_new, job.folder / _INHERITED, msgpack.packb(self))
 
     @classmethod
-    def read(cls, job: LocalJob) -> Inherited:
+    def read(cls, job: LocalJob) -> InheritedFiles:
         with suppress(TypeError, ValueError, AttributeError):
             open, newest_ns = job.act(read_manifest, job.folder / _INHERITED)
             return cls({path: (at, size, appends) for path, (at, size, appends) in open.items()}, dict(newest_ns))
@@ -79,7 +79,7 @@ def uploaded_in(job: LocalJob, folder: str, uploaded: Collection[Entry], listing
     top = top_of(folder)
     entries = {top + entry.path.removeprefix(start): entry for entry in uploaded if entry.path.startswith(start)}
     if gets_own_files(job) and (manifest := project_manifest.of(job)) is not None:
-        volume = Volume(job)
+        volume = AttemptVolume(job)
         for path in entries.keys() & listing.keys():
             mtime_ns = volume.time_of(os.fsencode(job.work) + b"/" + entries[path].path, listing[path])
             if mtime_ns != manifest.times.get(entries[path].path):
@@ -93,7 +93,7 @@ def passes_on_uploads(job: LocalJob) -> bool:
     return not (job.rank or (job.spec.array and job.spec.array["index"]) or gets_own_files(job))
 
 
-def entry_of(job: LocalJob, folder: str, files: Files, path: bytes) -> Entry | None:
+def entry_of(job: LocalJob, folder: str, files: SnapshotContents, path: bytes) -> Entry | None:
     """A file or link as followers get it. None for a directory, and for one that is `unreadable`."""
     entry = files.entries.get(path)
     target = entry.content if entry is not None and entry.is_link else files.outside_links.get(path)
@@ -107,7 +107,9 @@ def unreadable(name: bytes) -> str:
     return f"{shown(name)} is unreadable, or leads out of the folder"
 
 
-def followed_tree(job: LocalJob, folder: str, files: Files, writing: Collection[bytes], uploaded: set[Entry]) -> Tree:
+def followed_tree(
+    job: LocalJob, folder: str, files: SnapshotContents, writing: Collection[bytes], uploaded: set[Entry]
+) -> Tree:
     """`writing` are the files that may be unfinished."""
     top = top_of(folder)
     is_blocked = any(top.startswith(path + b"/") and not stamp.is_directory for path, stamp in files.listing.items())

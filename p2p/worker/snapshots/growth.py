@@ -21,7 +21,7 @@ APPENDS = 3  # in a row, after which a file is a log
 _NEVER_IN_TEXT = frozenset([*range(7), *range(16, 27)])  # control characters that not even a progress bar prints
 
 
-class Mark(NamedTuple):
+class GrowthMark(NamedTuple):
     """A checksum of both ends of a file's first `size` bytes. An append leaves them as they are."""
 
     size: int
@@ -38,7 +38,7 @@ class Mark(NamedTuple):
 
 @dataclass(slots=True)
 class _File:
-    mark: Mark | None = None
+    mark: GrowthMark | None = None
     tail: bytes = b""
     appends: int = 0
     is_rewritten: bool = False
@@ -118,7 +118,7 @@ class Growth:
         """Updates what is `known` of a file. Returns whether its previous mark still holds."""
         try:
             with open_quietly(self._places.locate(path)) as handle:
-                previous, known.mark = known.mark, Mark.of(handle, size)
+                previous, known.mark = known.mark, GrowthMark.of(handle, size)
                 known.tail = os.pread(handle, min(size, TAIL_BYTES), max(size - TAIL_BYTES, 0))
                 known.is_whole = formats.is_whole(handle, size, names.suffix(path))
                 return previous is None or previous.holds(handle)

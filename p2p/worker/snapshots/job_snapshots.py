@@ -37,8 +37,8 @@ from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots import formats, names, timing
-from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.doubts.evidence import End
+from p2p.worker.snapshots.activity import FileActivity
+from p2p.worker.snapshots.doubts.evidence import ProcessEnd
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pauser
@@ -53,7 +53,7 @@ from p2p.worker.snapshots.snapshot_copies import SnapshotCopies, Withdrawn
 from p2p.worker.snapshots.storing.capture import STAGING, Capture
 from p2p.worker.snapshots.storing.own_copies import OwnCopies
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
-from p2p.worker.snapshots.watcher import Watcher
+from p2p.worker.snapshots.watcher import SnapshotWatcher
 from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)
@@ -77,7 +77,7 @@ ASKED_FOR = STOPPED_FOR | {"timeout", STOPPED_EARLY, IDLE}
 @dataclass(slots=True)
 class _Attempt:
     job: LocalJob
-    watcher: Watcher
+    watcher: SnapshotWatcher
     copies: SnapshotCopies
     new_work: NewWork
     own: OwnCopies | None
@@ -142,7 +142,7 @@ class JobSnapshots:
             capture = Capture(places, self._files.store, partial(self._make_room, job))
             own = None if self._files.room is None else OwnCopies(job, capture, self._files.room)
             new_work = NewWork(job, activity, self._reads)
-            watcher = Watcher(
+            watcher = SnapshotWatcher(
                 activity,
                 capture,
                 writers,
@@ -156,13 +156,13 @@ class JobSnapshots:
             self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
         return self._attempts[job.key]
 
-    async def _activity(self, places: Places) -> tuple[Activity, JobWriters]:
+    async def _activity(self, places: Places) -> tuple[FileActivity, JobWriters]:
         job = places.job
         borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
         writers = self.writers(job)
         started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
         is_adopted = started < self._created_at
-        return Activity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted), writers
+        return FileActivity(places, writers, started=started, borrowed=borrowed, is_adopted=is_adopted), writers
 
     def _make_room(self, job: LocalJob, size: int) -> None:
         """For a copy of the job's files. Blocks."""
@@ -380,7 +380,7 @@ class JobSnapshots:
 
     # -- for the folders that other components follow ------------------------------------------------------------------
 
-    async def observe(self, job: LocalJob, folder: str) -> tuple[Activity, Capture, JobWriters]:
+    async def observe(self, job: LocalJob, folder: str) -> tuple[FileActivity, Capture, JobWriters]:
         """The means to watch and store one folder, independently of the job's snapshots."""
         saves = (await self._attempt(job)).watcher.capture.saves
         places = OneFolder(job, folder)
@@ -438,7 +438,7 @@ class JobSnapshots:
     ) -> T:
         """Takes and records the final snapshot of an attempt. `on_stored` is called before anything waits for another
         node. Returns the result of `then`, which is called on a file thread once no snapshot is left to record. Raises
-        the errors of `Watcher.finish`."""
+        the errors of `SnapshotWatcher.finish`."""
         attempt = await self._attempt(job)
         if attempt.watching is not None:
             attempt.watching.cancel()
@@ -558,10 +558,10 @@ def _leave_out_largest(attempt: _Attempt, taken: Taken) -> None:
         attempt.watcher.capture.reject_largest(taken.large.keys() - attempt.accepted)
 
 
-def _end_of(attempt: _Attempt, report: AttemptReport) -> End:
+def _end_of(attempt: _Attempt, report: AttemptReport) -> ProcessEnd:
     job = attempt.job
     ended_at = time.monotonic() if report.ended_ms is None else _monotonic(report.ended_ms)
-    return End(
+    return ProcessEnd(
         at=ended_at,
         graceful_from=_graceful_from(attempt, report, ended_at),
         was_asked=report.reason in ASKED_FOR,
@@ -573,7 +573,7 @@ def _end_of(attempt: _Attempt, report: AttemptReport) -> End:
 
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:
-    """See `End.graceful_from`. The runner enforces timeouts without notifying this class."""
+    """See `ProcessEnd.graceful_from`. The runner enforces timeouts without notifying this class."""
     spec, signalled_at = attempt.job.spec, attempt.signalled_at
     if report.reason == "timeout" and report.started_ms is not None:
         signalled_at = _monotonic(report.started_ms) + (spec.timeout_seconds or math.inf)

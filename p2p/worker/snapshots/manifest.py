@@ -4,8 +4,8 @@ it leaves out or could not capture, hard links, and the open files in folders th
 Programs find their newest checkpoint by its times, and mark finished files by their modes, so those must be restored.
 
 The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open, statuses, flaws, omitted]``.
-`statuses` has a `Status` or nil for each item of `times`. Older releases write and read only the first three to seven
-items.
+`statuses` has a `FileStatus` or nil for each item of `times`. Older releases write and read only the first three to
+seven items.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ VERSION = 1
 MOST_PHRASE_BYTES = 300
 
 
-class Status(NamedTuple):
+class FileStatus(NamedTuple):
     """`mode` has the permissions and the special bits, and not the kind."""
 
     mode: int
@@ -39,7 +39,7 @@ class Flaw(NamedTuple):
     is_earlier: bool
 
 
-class Manifest(NamedTuple):
+class SnapshotManifest(NamedTuple):
     """All keys are the paths of a listing. `times` are of the last modification, in nanoseconds. For `paths`, see
     `folder_paths`."""
 
@@ -49,9 +49,9 @@ class Manifest(NamedTuple):
     left_out: Sequence[bytes] = ()
     hard_links: Sequence[Sequence[bytes]] = ()  # the paths of each file that has several
     open: Mapping[bytes, bool] = {}  # each with whether only for appending
-    statuses: Mapping[bytes, Status] = {}
+    statuses: Mapping[bytes, FileStatus] = {}
     flaws: Mapping[bytes, Flaw] = {}
-    omitted: Sequence[bytes] = ()  # see `Omitted.changed`
+    omitted: Sequence[bytes] = ()  # see `OmittedFiles.changed`
 
     def packed(self) -> bytes:
         times = sorted(self.times.items())
@@ -76,7 +76,7 @@ class Manifest(NamedTuple):
                     [*map(os.fsencode, left_out)],
                     [[*map(os.fsencode, group)] for group in groups],
                     dict(open),
-                    {path: Status(*map(int, status)) for path, status in of_paths},
+                    {path: FileStatus(*map(int, status)) for path, status in of_paths},
                     {os.fsencode(path): _flaw(phrase, is_earlier) for path, phrase, is_earlier in flaws},
                     [*map(os.fsencode, omitted)],
                 )

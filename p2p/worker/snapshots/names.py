@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable
 from functools import lru_cache
 
 
-class Role(enum.IntEnum):
+class FileRole(enum.IntEnum):
     """What a file seems to hold. A later role is likelier to be a checkpoint."""
 
     LOG = enum.auto()
@@ -68,19 +68,19 @@ _UUID = re.compile(rb"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
 
 
-def role_of(path: bytes) -> Role:
+def role_of(path: bytes) -> FileRole:
     words, is_arrays = words_in(name_of(path)), is_weights(path)
     if suffix(path) in _MODEL_FORMATS or path.endswith(b".pth.tar"):
-        return Role.WEIGHTS
+        return FileRole.WEIGHTS
     if is_log(path):
-        return Role.LOG
+        return FileRole.LOG
     if _is_record(path, words):
-        return Role.RECORD
+        return FileRole.RECORD
     if words & _RESULT_WORDS and not words & _CHECKPOINT_WORDS and not (is_arrays and words & _STATE_WORDS):
-        return Role.RESULT
+        return FileRole.RESULT
     if words_in(path) & _STATE_WORDS:
-        return Role.WEIGHTS if is_arrays else Role.STATE
-    return Role.ARRAYS if is_arrays else Role.UNKNOWN
+        return FileRole.WEIGHTS if is_arrays else FileRole.STATE
+    return FileRole.ARRAYS if is_arrays else FileRole.UNKNOWN
 
 
 def _is_record(path: bytes, words: frozenset[bytes]) -> bool:
@@ -101,7 +101,7 @@ def precedes_checkpoints(path: bytes) -> bool:
     """Whether it is one of the logs, settings or pictures that programs write before their first checkpoint."""
     is_settings = suffix(path) in (b"json", b"txt") and name_of(path).rpartition(b".")[0].endswith(_SETTINGS_NAMES)
     has_format = suffix(path) in _SETTINGS_FORMATS | _RECORD_FORMATS or suffix(path) == b"lock"
-    return is_log(path) or is_settings or (has_format and role_of(path) is Role.RECORD)
+    return is_log(path) or is_settings or (has_format and role_of(path) is FileRole.RECORD)
 
 
 def is_log(path: bytes) -> bool:
@@ -128,7 +128,7 @@ def may_be_results(path: bytes) -> bool:
         return False
     if path.endswith((b"-shm", b"-journal")):  # SQLite keeps no new rows in these
         return False
-    return role_of(path) is not Role.RECORD or suffix(path) in _PRESENTATION_FORMATS or is_table(path)
+    return role_of(path) is not FileRole.RECORD or suffix(path) in _PRESENTATION_FORMATS or is_table(path)
 
 
 def is_table(path: bytes) -> bool:

@@ -14,19 +14,19 @@ from typing import NamedTuple
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.names import Role
+from p2p.worker.snapshots.activity import FileActivity
+from p2p.worker.snapshots.names import FileRole
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.results import Results
-from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess
-from p2p.worker.snapshots.storing.files import Files
+from p2p.worker.snapshots.results import ResultFiles
+from p2p.worker.snapshots.resume_check.first_access import AccessKind, FirstAccess
+from p2p.worker.snapshots.storing.files import SnapshotContents
 
 START_LAG_NS = 10**10  # an older file was copied with its times
 MOST_WATCHED = 500  # restored files of an attempt, the newest first
 MAX_UNPROVEN_ATTEMPTS = 5  # in which a file that was never restored may count, although its name suggests no checkpoint
 
 
-class Work(NamedTuple):
+class SavedNewWork(NamedTuple):
     """The attempt's new work in a snapshot. The fields are those of `Snapshot`."""
 
     saved_after_ms: int = 0
@@ -42,13 +42,13 @@ class NewWork:
     """Belongs to one attempt. After a restart of the node, only the times of the files show which are new. `events`
     must not be that of the resume check, which may watch the same files."""
 
-    def __init__(self, job: LocalJob, activity: Activity, events: FirstAccess) -> None:
+    def __init__(self, job: LocalJob, activity: FileActivity, events: FirstAccess) -> None:
         self._job, self._activity, self._events = job, activity, events
         self._restored: dict[bytes, set[bytes]] = {}  # contents, by `_kind`
         self._watches: dict[bytes, int | None] = {}  # by path: the restored files that no name shows to be checkpoints
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
         self._read_before_exit: set[bytes] | None = None
-        self._results = Results(activity, Contents())
+        self._results = ResultFiles(activity, Contents())
         self._series: dict[bytes, _RestoredSeries] = {}  # by `_series_in_folder`
 
     def start_from(self, contents: Contents, is_read_by_node: Callable[[str], bool]) -> None:
@@ -63,8 +63,8 @@ class NewWork:
             series = _series_in_folder(entry.path)
             known = self._series.get(series) or _RestoredSeries(entry.path, contents.times.get(entry.path, 0))
             self._series[series] = known._replace(oldest=entry.path)
-        self._results = Results(self._activity, contents)
-        paths = [entry.path for entry in files if names.role_of(entry.path) < Role.ARRAYS]
+        self._results = ResultFiles(self._activity, contents)
+        paths = [entry.path for entry in files if names.role_of(entry.path) < FileRole.ARRAYS]
         watched = [path for path in paths if not is_read_by_node(os.fsdecode(names.name_of(path)))][:MOST_WATCHED]
         self._watches = self._job.act(lambda: {path: self._events.watch(places.locate(path)) for path in watched})
 
@@ -78,17 +78,17 @@ class NewWork:
         if not self._watches:
             return set()
         self._events.collect()
-        read = (path for path, watch in self._watches.items() if self._events.of(watch) is Access.READ)
+        read = (path for path, watch in self._watches.items() if self._events.of(watch) is AccessKind.READ)
         return set(map(_kind, read))
 
     def has_resumed(self) -> bool:
         """Whether the attempt has read a restored file of another name, and has saved its successor."""
         return not self._read_kinds().isdisjoint(map(_kind, self._activity.growth.changed_series()))
 
-    def in_snapshot(self, files: Files, without: Collection[bytes]) -> Work:
+    def in_snapshot(self, files: SnapshotContents, without: Collection[bytes]) -> SavedNewWork:
         """`without` are the paths that are unusable, and so are no work."""
         if self._job.started_ms is None:
-            return Work()
+            return SavedNewWork()
         started_ns, read = self._job.started_ms * 1_000_000, self._read_kinds()
         kept = (path for path in files.listing if path in files.entries and path not in without)
         kept = (path for path in kept if self._may_count(path, files.unreturned))
@@ -99,24 +99,26 @@ class NewWork:
         results = [path for path in changed if self._is_result(path, files)]
         self._note_continued({*roles, *results}, read)
         if not (roles or results):
-            return Work()
-        best = max(roles.values(), default=Role.LOG)  # a state file may be rewritten far more often than the weights
+            return SavedNewWork()
+        best = max(
+            roles.values(), default=FileRole.LOG
+        )  # a state file may be rewritten far more often than the weights
         saved = [path for path, role in roles.items() if role == best]
         is_for_resuming = bool(roles) and self._is_for_resuming(roles, files)
         if not is_for_resuming:  # otherwise, the program repeats whatever followed its checkpoint
             saved += results
         saved_ns = max(files.listing[path].mtime_ns for path in saved)
-        return Work(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
+        return SavedNewWork(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
 
-    def _is_for_resuming(self, roles: dict[bytes, Role], files: Files) -> bool:
+    def _is_for_resuming(self, roles: dict[bytes, FileRole], files: SnapshotContents) -> bool:
         """Whether anything shows that another attempt would continue from these checkpoints."""
         best = max(roles.values())
-        judged = [path for path, role in roles.items() if role >= min(best, Role.ARRAYS)]
-        repeated = [path for path in judged if best < Role.ARRAYS or self._is_repeated(path, files)]
+        judged = [path for path, role in roles.items() if role >= min(best, FileRole.ARRAYS)]
+        repeated = [path for path in judged if best < FileRole.ARRAYS or self._is_repeated(path, files)]
         is_declared = bool(self._job.spec.resume_with) or any(map(self._activity.places.is_for_resuming, roles))
         return is_declared or bool(repeated) or any(map(names.is_checkpoint, judged))
 
-    def _is_result(self, path: bytes, files: Files) -> bool:
+    def _is_result(self, path: bytes, files: SnapshotContents) -> bool:
         """A program that cannot load its checkpoint may still write a log of any name, which must not count."""
         if self._job.resumption.has_own_checkpoint and not names.is_table(path):
             return False
@@ -139,17 +141,17 @@ class NewWork:
         is_unchanged = path in at_start and at_start[path].last_write == stamp.last_write
         return not is_unchanged and written_ns >= started_ns - START_LAG_NS
 
-    def _has_new_content(self, path: bytes, files: Files) -> bool:
+    def _has_new_content(self, path: bytes, files: SnapshotContents) -> bool:
         entry, restored = files.entries.get(path), self._restored.get(_kind(path), ())
         return entry is not None and entry.is_file and entry.size > 0 and entry.content not in restored
 
     def _is_checkpoint(self, path: bytes, read: Collection[bytes]) -> bool:
         role, activity = names.role_of(path), self._activity
         is_declared = activity.places.is_for_resuming(path)
-        is_plain_log = role < Role.ARRAYS and names.is_monitoring(path) and activity.growth.is_log(path)
+        is_plain_log = role < FileRole.ARRAYS and names.is_monitoring(path) and activity.growth.is_log(path)
         if is_plain_log and self._job.resumption.has_own_checkpoint and not is_declared:
             return False
-        if role >= (Role.UNKNOWN if is_declared or self._job.spec.resume_with else Role.ARRAYS):
+        if role >= (FileRole.UNKNOWN if is_declared or self._job.spec.resume_with else FileRole.ARRAYS):
             return True
         if _kind(path) in self._restored:
             return _kind(path) in read or (is_declared and None in self._watches.values())  # reads cannot be seen
@@ -157,7 +159,7 @@ class NewWork:
         is_likely = is_declared or (is_saved and not names.is_status(path))
         return is_likely and self._job.attempt <= MAX_UNPROVEN_ATTEMPTS
 
-    def _is_repeated(self, path: bytes, files: Files) -> bool:
+    def _is_repeated(self, path: bytes, files: SnapshotContents) -> bool:
         """Several shards may belong to one save."""
         content = files.entries[path].content
         has_changed = self._first.setdefault(names.series_of(path), content) != content

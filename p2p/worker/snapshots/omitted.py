@@ -38,7 +38,7 @@ def given_to(job: LocalJob) -> Set[bytes] | None:
     return None
 
 
-class Omitted:
+class OmittedFiles:
     """Belongs to one attempt. Its listings add to `found`."""
 
     def __init__(self, job: LocalJob) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.activity import FileActivity
 
 # Between scans:
 IDLE_SECONDS = 1.0
@@ -33,7 +33,7 @@ class Budget:
 class ScanPace:
     """Its methods return the seconds until the next scan."""
 
-    def __init__(self, activity: Activity, clock: Callable[[], float]) -> None:
+    def __init__(self, activity: FileActivity, clock: Callable[[], float]) -> None:
         self._activity, self._clock = activity, clock
         self._costs = (0.0, 0.0)  # CPU seconds of the last two scans
         self._watch_until = -math.inf

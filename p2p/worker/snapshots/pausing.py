@@ -19,11 +19,11 @@ from typing import Any
 
 from p2p.runner.client import RunnerClient
 from p2p.runner.containers.channel import pause_address
-from p2p.runner.json_lines import Channel
+from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux import groups
 from p2p.runner.linux.processes import Stat, is_exiting, peer_of, read_stat
 from p2p.runner.pauses.freezer import Freezer, freezer_in
-from p2p.runner.pauses.holder import Holder, Request, Response
+from p2p.runner.pauses.holder import PauseHolder, PauseRequest, PauseResponse
 from p2p.system.syscalls import first_ready
 from p2p.worker.attempt.local_job import LocalJob
 
@@ -73,7 +73,7 @@ class Pauser:
         afterwards = stack.enter_context(ExitStack())
         freezer = self._freeze(starts, known, stop_by, deadline, stack)
         frozen, moved = (freezer.paused, freezer.moved) if freezer else (set(), set())
-        request = Request(
+        request = PauseRequest(
             *job.key,
             processes=[(pid, start) for pid, start in starts.items() if pid in frozen or pid not in moved],
             stop_seconds=stop_by - time.monotonic(),
@@ -107,12 +107,12 @@ class Pauser:
         try:
             folder = groups.folder_of(next(iter(inside.values())))
             freezer = stack.enter_context(freezer_in(folder, deadline))
-        except (groups.Unusable, OSError):  # the processes are traced instead
+        except (groups.UnusableCgroups, OSError):  # the processes are traced instead
             return None
         freezer.stop([(pid, starts[pid]) for pid in inside], stop_by, known)
         return freezer
 
-    def _trace(self, request: Request, deadline: float, stack: ExitStack) -> _Trace:
+    def _trace(self, request: PauseRequest, deadline: float, stack: ExitStack) -> _Trace:
         trace = _Trace()
         try:
             connection = stack.enter_context(self._connect())
@@ -123,19 +123,20 @@ class Pauser:
         return trace
 
     def _connect(self) -> socket.socket:
-        """A connection to a `Holder`. Raises OSError."""
+        """A connection to a `PauseHolder`. Raises OSError."""
         with suppress(OSError):
             if self._job.spec.image:
                 return _connect_to_init(self._job)
             if self._runner is not None and self._runner.pauses:
                 return self._runner.connect_for_pause()
         ours, theirs = socket.socketpair()
-        Holder(theirs, has_reaper=False).start()
+        PauseHolder(theirs, has_reaper=False).start()
         return ours
 
 
 class _Trace:
-    """The node's side of the connection to a `Holder`. An init may be under its job's control, so reads are limited."""
+    """The node's side of the connection to a `PauseHolder`. An init may be under its job's control, so reads are
+    limited."""
 
     def __init__(self) -> None:
         self.paused: set[int] = set()
@@ -144,15 +145,15 @@ class _Trace:
         self._connection: socket.socket | None = None  # from the response until the end
         self._tracer, self._received = 0, b""
 
-    def begin(self, connection: socket.socket, request: Request, deadline: float) -> None:
+    def begin(self, connection: socket.socket, request: PauseRequest, deadline: float) -> None:
         connection.settimeout(LIMIT_SECONDS)
-        Channel(connection).send(request._asdict())
+        JsonLinesChannel(connection).send(request._asdict())
         while b"\n" not in self._received and self._receive(connection, deadline):
             pass
         line, _, self._received = self._received.partition(b"\n")
         try:
             message: Any = json.loads(line)
-            response = Response(**{name: message[name] for name in Response._fields})
+            response = PauseResponse(**{name: message[name] for name in PauseResponse._fields})
             self.obstacles = {int(pid): str(text) for pid, text in response.obstacles}
             self._tracer, self.paused = int(response.tracer), set(map(int, response.paused))
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError):

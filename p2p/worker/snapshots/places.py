@@ -23,8 +23,8 @@ from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_ENVIRONMENT
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import FOLLOW
 from p2p.worker.folders.folder_scan import NODE_MARKS, Stamp, walk
-from p2p.worker.snapshots.names import REPOSITORIES, Role, is_checkpoint, name_of, parent_of, role_of
-from p2p.worker.snapshots.omitted import BYTECODE, WHY, Omitted, given_to
+from p2p.worker.snapshots.names import REPOSITORIES, FileRole, is_checkpoint, name_of, parent_of, role_of
+from p2p.worker.snapshots.omitted import BYTECODE, WHY, OmittedFiles, given_to
 from p2p.worker.workspace import ignored_copies, image_layout
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
@@ -67,7 +67,7 @@ class Places:
 
     def __init__(self, job: LocalJob) -> None:
         self.job, self.folder, self.is_in_image = job, job.folder, bool(job.spec.image_start)
-        self.omitted = Omitted(job)
+        self.omitted = OmittedFiles(job)
         self._atimes: dict[bytes, dict[bytes, int]] = {}  # by prefix, as in `list_place`
         others = [job.folder.parent, *(job.work / path for path in (*job.spec.inputs, *job.spec.links))]
         others += [job.work / image_layout.USER_BASE] if job.spec.setup and follows_docker(job.spec.image_mode) else []
@@ -151,7 +151,7 @@ class Places:
         a save, and a program may keep its checkpoints in a cache."""
         paths = (path for path in self.unreturned(listing) if REPOSITORIES.isdisjoint(path.split(b"/")))
         paths = (path for path in paths if not self.is_for_resuming(path))
-        return {path for path in paths if not (is_checkpoint(name_of(path)) and role_of(path) >= Role.STATE)}
+        return {path for path in paths if not (is_checkpoint(name_of(path)) and role_of(path) >= FileRole.STATE)}
 
     def about_omitted(self) -> str:
         """The warning for a running job that has changed a folder which its snapshots leave out, or ""."""
@@ -247,7 +247,7 @@ def list_place(
 ) -> Listing:
     """Everything in a place, with directories before their contents. The directories that the node creates for every
     job, and a directory that is a whole project, are not listed themselves. Adds to `omitted` (see
-    `Omitted.found`), and to `atimes` by the path inside the place."""
+    `OmittedFiles.found`), and to `atimes` by the path inside the place."""
     listing: Listing = {}
     start = place.prefix + b"/"
     if place.prefix.startswith(DECLARED + b"/"):

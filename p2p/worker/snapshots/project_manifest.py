@@ -20,13 +20,13 @@ from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.file_times import Wanted
+from p2p.worker.folders.file_times import WantedFileTimes
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots import statuses
 from p2p.worker.snapshots.names import REPOSITORIES
 from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
-from p2p.worker.snapshots.volume import Given, Spellings, Volume
+from p2p.worker.snapshots.volume import AttemptVolume, GivenAttributes, Spellings
 
 FILE = "project.manifest"  # in the attempt's folder: that of the upload
 LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
@@ -47,7 +47,7 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
                     os.chmod(top + path, mode)  # noqa: PTH101 - bytes
     _set_times(top, {path: times[path] for path in entries.keys() & times.keys() - {b""}}, manifest.brought)
     modes |= {entry.path: entry.mode & 0o777 for entry in tree.entries if entry.is_file}
-    Volume(job).note({top + path: Given(modes.get(path), times.get(path)) for path in entries if path})
+    AttemptVolume(job).note({top + path: GivenAttributes(modes.get(path), times.get(path)) for path in entries if path})
     write_new(job.folder / FILE, manifest.packed())
 
 
@@ -57,7 +57,9 @@ def _set_times(top: bytes, times: Mapping[bytes, int], brought: Collection[bytes
     for path in sorted(times, key=times.__getitem__):
         with suppress(OverflowError, *_REPLACED):
             os.utime(top + path, ns=(times[path], times[path]), follow_symlinks=False)
-    files = (Wanted(top + path, stat.S_IFREG, None, times[path], times[path]) for path in times.keys() & brought)
+    files = (
+        WantedFileTimes(top + path, stat.S_IFREG, None, times[path], times[path]) for path in times.keys() & brought
+    )
     statuses.set_in_order(((file.mtime_ns, file) for file in files), ORDER_SECONDS)
 
 
@@ -77,7 +79,7 @@ def of(job: LocalJob) -> ProjectManifest | None:
 
 
 def describe(
-    places: Places, listing: Listing, outside_links: Collection[bytes], volume: Volume
+    places: Places, listing: Listing, outside_links: Collection[bytes], volume: AttemptVolume
 ) -> ProjectManifest | None:
     """What the job has done so far. The `volume` has corrected the listing. `outside_links` lead out of their place.
     Call it on the job's behalf."""
@@ -137,7 +139,7 @@ def from_top(job: LocalJob, path: Path) -> bytes:
 
 
 def _deleted(
-    places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes], listed: Listing, volume: Volume
+    places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes], listed: Listing, volume: AttemptVolume
 ) -> Iterator[bytes]:
     """The uploaded paths among the job's outputs that are observed to be gone. A listing lacks others too, such as
     unreadable ones. An input may have replaced a path, and a missing directory may have been wiped by the host."""

@@ -24,10 +24,10 @@ from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree, check_entry
 from p2p.worker.folders import job_moves
-from p2p.worker.folders.file_times import Wanted
+from p2p.worker.folders.file_times import WantedFileTimes
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import manifest, statuses
-from p2p.worker.snapshots.manifest import Flaw, Manifest, Status
+from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, RECEIVED, UNRETURNED, Place, Places, list_place
 from p2p.worker.snapshots.storing.lending import lend
@@ -50,16 +50,16 @@ class Contents:
     newest: dict[bytes, int] = field(default_factory=dict)
     history: bytes = b""
     left_out: set[bytes] = field(default_factory=set)
-    hard_links: Sequence[Sequence[bytes]] = ()  # of this member; see `Manifest`
+    hard_links: Sequence[Sequence[bytes]] = ()  # of this member; see `SnapshotManifest`
     open: Mapping[bytes, bool] = field(default_factory=dict)  # likewise
     received: dict[bytes, Entry] = field(default_factory=dict)  # of this member; see `Received`
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
     has_project: bool = False  # a node of an older release leaves out the place above the job's start
-    statuses: dict[bytes, Status] = field(default_factory=dict)  # a snapshot of an older release has none
+    statuses: dict[bytes, FileStatus] = field(default_factory=dict)  # a snapshot of an older release has none
     order: dict[bytes, tuple[int, ...]] = field(default_factory=dict)  # of the ctimes; see `statuses.order_of`
     flaws: dict[bytes, Flaw] = field(default_factory=dict)  # of all members, as each gets the files of the others
-    omitted: set[bytes] = field(default_factory=set)  # likewise; see `Omitted.changed`
+    omitted: set[bytes] = field(default_factory=set)  # likewise; see `OmittedFiles.changed`
     unreturned: set[bytes] = field(default_factory=set)  # the entries among `Places.unreturned`
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
@@ -95,7 +95,7 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
         entries = {entry.path: entry for entry in trees[member].entries}
         listed = entries.pop(manifest.PATH, None)
         contents.has_project |= entries.pop(project_manifest.PATH, None) is not None
-        described = Manifest.unpacked(read_object(listed, store)) if listed else Manifest({}, {})
+        described = SnapshotManifest.unpacked(read_object(listed, store)) if listed else SnapshotManifest({}, {})
         received = {path.removeprefix(RECEIVED): entries.pop(path) for path in [*entries] if path.startswith(RECEIVED)}
         (contents.own_paths if member == rank else contents.other_paths).extend(described.paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
@@ -115,7 +115,7 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
     return contents
 
 
-def _add_member(contents: Contents, member: int, entries: Mapping[bytes, Entry], described: Manifest) -> None:
+def _add_member(contents: Contents, member: int, entries: Mapping[bytes, Entry], described: SnapshotManifest) -> None:
     times = described.times
     order = statuses.order_of(member, times, {path: status.ctime_ns for path, status in described.statuses.items()})
     of_others = contents.entries.keys() & described.flaws.keys()
@@ -206,13 +206,13 @@ class Restore:
         keys = {path: contents.order.get(path, (contents.times[path],)) for path in paths}
         return statuses.set_in_order((key, self._wanted(path, contents)) for path, key in keys.items())
 
-    def _wanted(self, path: bytes, contents: Contents) -> Wanted:
+    def _wanted(self, path: bytes, contents: Contents) -> WantedFileTimes:
         """In a snapshot of an older release, a file may be read-only only because the store had linked it."""
         kind = stat.S_IFMT(contents.entries[path].mode) if path in contents.entries else stat.S_IFDIR
         location, mtime_ns = self._places.locate(path), contents.times[path]
         if (status := contents.statuses.get(path)) is None:
-            return Wanted(location, kind, None, mtime_ns, mtime_ns)
-        return Wanted(location, kind, statuses.permissions_of(kind, status.mode), status.atime_ns, mtime_ns)
+            return WantedFileTimes(location, kind, None, mtime_ns, mtime_ns)
+        return WantedFileTimes(location, kind, statuses.permissions_of(kind, status.mode), status.atime_ns, mtime_ns)
 
     def _path(self, path: bytes) -> Path:
         return Path(os.fsdecode(self._places.locate(path)))

@@ -12,14 +12,14 @@ from p2p.transfer.content import CHUNK_BYTES, chunk_length, count_chunks, digest
 from p2p.transfer.tree import Entry
 from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.restore import Contents
 
 
-class Results:
+class ResultFiles:
     """Belongs to one attempt."""
 
-    def __init__(self, activity: Activity, restored: Contents) -> None:
+    def __init__(self, activity: FileActivity, restored: Contents) -> None:
         self._activity = activity
         self._restored = restored
         self._first_sizes: dict[bytes, int] = {}

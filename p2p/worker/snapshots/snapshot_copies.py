@@ -219,7 +219,7 @@ async def copy_places(files: NodeFiles, job: LocalJob, previous: Collection[str]
     gang: that node may replace a lost member, and its copy survives the loss of any member. It takes the copies of at
     most `SHARDS_PER_NODE` members, because they share its link. The other members use the next member's node.
 
-    These are only wishes (`Need.preferred`). `previous` are the nodes that have the attempt's previous snapshot.
+    These are only wishes (`CopyNeed.preferred`). `previous` are the nodes that have the attempt's previous snapshot.
     """
     staying = files.peers.staying()
     if warm := [node for node in previous if node != files.node and node in staying]:

@@ -11,17 +11,17 @@ from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any
 
 from p2p.worker.folders import file_times
-from p2p.worker.folders.file_times import Wanted
+from p2p.worker.folders.file_times import WantedFileTimes
 from p2p.worker.snapshots import names
 
 # The owner of a restored file may be another user than the one who set these bits, such as root.
 PRIVILEGES = stat.S_ISUID | stat.S_ISGID
 
 
-def set_in_order(files: Iterable[tuple[Any, Wanted]], wait_seconds: float = file_times.WAIT_SECONDS) -> int:
+def set_in_order(files: Iterable[tuple[Any, WantedFileTimes]], wait_seconds: float = file_times.WAIT_SECONDS) -> int:
     """Each file comes with a key for the order of its ctime. Returns how many keys got no later ctime than the one
     before. Call it on the job's behalf."""
-    by_key = defaultdict[Any, list[Wanted]](list)
+    by_key = defaultdict[Any, list[WantedFileTimes]](list)
     for key, wanted in files:
         by_key[key].append(wanted)
     steps = [sorted(by_key[key], key=lambda wanted: (wanted.mtime_ns, wanted.location)) for key in sorted(by_key)]

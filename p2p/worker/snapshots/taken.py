@@ -47,7 +47,7 @@ class Final(NamedTuple):
     project: Tree | None = None  # in the store; only of a job with that field
     is_passed_over: bool = False
     declared: Sequence[Place] = ()
-    deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `Watcher.finish`
+    deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`
     output_times: Times = NO_TIMES
     checkpoint_times: Times = NO_TIMES
 

@@ -17,14 +17,16 @@ from p2p.worker.snapshots import names
 from p2p.worker.snapshots.doubts.evidence import Doubt
 from p2p.worker.snapshots.followed import followed_tree
 from p2p.worker.snapshots.metrics import Metrics
-from p2p.worker.snapshots.new_work import Work
+from p2p.worker.snapshots.new_work import SavedNewWork
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
 from p2p.worker.snapshots.project_manifest import in_project
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import UNREADABLE, Files
+from p2p.worker.snapshots.storing.files import UNREADABLE, SnapshotContents
 from p2p.worker.snapshots.taken import summary
 
-FindWork = Callable[[Files, Collection[bytes]], Work]  # the new work among the files, without these paths
+FindWork = Callable[
+    [SnapshotContents, Collection[bytes]], SavedNewWork
+]  # the new work among the files, without these paths
 
 
 class SnapshotTrees:
@@ -46,7 +48,13 @@ class SnapshotTrees:
         self.has_state = bool(self._restored_state)
 
     def store(
-        self, files: Files, ending: str, doubt: Doubt | None, *, is_overdue: bool, unfinished: Collection[bytes]
+        self,
+        files: SnapshotContents,
+        ending: str,
+        doubt: Doubt | None,
+        *,
+        is_overdue: bool,
+        unfinished: Collection[bytes],
     ) -> Snapshot | None:
         """Followers do not get the `unfinished` files. Returns None for a member of a gang that has no files."""
         job = self._job
@@ -87,11 +95,11 @@ class SnapshotTrees:
             **work._asdict(),
         )
 
-    def keep(self, files: Files, trees: Iterable[Tree]) -> None:
+    def keep(self, files: SnapshotContents, trees: Iterable[Tree]) -> None:
         if by_root := {tree.root: tree for tree in trees if tree.entries}:
             self._capture.keep(files, by_root.values())
 
-    def store_project(self, files: Files, *, is_synced: bool) -> Tree | None:
+    def store_project(self, files: SnapshotContents, *, is_synced: bool) -> Tree | None:
         if files.project is None:
             return None
         is_complete = is_synced and not _is_unreadable(files)
@@ -103,7 +111,7 @@ class SnapshotTrees:
         self.keep(files, [tree])
         return tree
 
-    def written(self, files: Files) -> list[bytes]:
+    def written(self, files: SnapshotContents) -> list[bytes]:
         changed = (path for path, stamp in files.listing.items() if self.given.get(path) != stamp)
         return [path for path in changed if path not in files.unreturned]
 
@@ -113,7 +121,7 @@ class SnapshotTrees:
         return contents and contents - {entry.content for entry in self._uploaded()}
 
 
-def _flawed_at(files: Files, flaws: Mapping[bytes, str]) -> float:
+def _flawed_at(files: SnapshotContents, flaws: Mapping[bytes, str]) -> float:
     """The monotonic time of the last change of a flawed file that may be part of a save. The stamp of an unproven file
     may not show it."""
     paths = [path for path in flaws if not names.precedes_checkpoints(path)]
@@ -129,7 +137,7 @@ def _newest_checkpoint(listing: Listing) -> str:
     return names.name_of(newest).decode(errors="backslashreplace")
 
 
-def not_kept(files: Files) -> tuple[list[str], list[str]]:
+def not_kept(files: SnapshotContents) -> tuple[list[str], list[str]]:
     """`Final.skipped` and `Final.outside_links`. A project's manifest keeps the links that stay inside it."""
     skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
     links = {path: skipped.pop(path) for path in sorted(files.outside_links) if path.startswith((DECLARED, ABOVE))}
@@ -141,11 +149,11 @@ def not_kept(files: Files) -> tuple[list[str], list[str]]:
     return list(skipped.values()), list(links.values())
 
 
-def _is_unreadable(files: Files) -> bool:
+def _is_unreadable(files: SnapshotContents) -> bool:
     """Whether a file or directory was skipped. The job may have moved a deleted file there."""
     listing = files.listing | files.returned
     return any(listing[path].is_file or listing[path].is_directory for path in files.skipped.keys() - files.unreturned)
 
 
-def resumes(files: Files) -> bool:
+def resumes(files: SnapshotContents) -> bool:
     return any(path.startswith((CHECKPOINTS, DECLARED, ABOVE)) for path in files.listing)

@@ -30,7 +30,7 @@ _PROGRAMS = (b"\x7fELF", b"#!")  # how the files begin that Linux can execute
 _REMEDY = "run the job on another node, or give this one a --data-dir on a Linux file system"
 
 
-class Given(NamedTuple):
+class GivenAttributes(NamedTuple):
     """What the node has set, or None."""
 
     permissions: int | None
@@ -38,11 +38,11 @@ class Given(NamedTuple):
 
 
 class _Difference(NamedTuple):
-    given: Given
+    given: GivenAttributes
     seen: Stamp
 
 
-class Volume:
+class AttemptVolume:
     """The file system of one attempt's folder. A location is an absolute path in that folder."""
 
     def __init__(self, job: LocalJob) -> None:
@@ -57,7 +57,7 @@ class Volume:
             self.ignores_case = bool(ignores_case)
             for path, given, seen in rows:
                 numbers = (None if number is None else int(number) for number in given)
-                self._differences[self._top + path] = _Difference(Given(*numbers), Stamp(*map(int, seen)))
+                self._differences[self._top + path] = _Difference(GivenAttributes(*numbers), Stamp(*map(int, seen)))
         self._by_version = {_version(known.seen): known for known in self._differences.values()}
         self._is_program: dict[bytes, tuple[Stamp, bool]] = {}
 
@@ -82,7 +82,7 @@ class Volume:
         if known is None or _version(known.seen) != _version(stamp):
             known = self._by_version.get(_version(stamp), known)  # the job may have renamed it
         if known is None or stat.S_IFMT(known.seen.mode) != stat.S_IFMT(stamp.mode):
-            return _Difference(Given(None, None), stamp)
+            return _Difference(GivenAttributes(None, None), stamp)
         return known
 
     def corrections(self, places: Places, listing: Listing) -> Listing:
@@ -106,8 +106,8 @@ class Volume:
         known = self._differences.get(location)
         return None if known is None or known.seen.is_directory != is_directory else known.given.permissions
 
-    def note(self, written: Mapping[bytes, Given]) -> None:
-        """Reads back these locations, for every later `Volume` of the attempt. Raises OSError."""
+    def note(self, written: Mapping[bytes, GivenAttributes]) -> None:
+        """Reads back these locations, for every later `AttemptVolume` of the attempt. Raises OSError."""
         self._probe()
         for location, given in written.items():
             self._differences.pop(location, None)

@@ -18,21 +18,21 @@ from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
 from p2p.worker.snapshots import followed, names, timing, trees
-from p2p.worker.snapshots.activity import Activity, Period
+from p2p.worker.snapshots.activity import FileActivity, Period
 from p2p.worker.snapshots.doubts import judge
-from p2p.worker.snapshots.doubts.evidence import Doubt, End
-from p2p.worker.snapshots.drafts import Earlier
-from p2p.worker.snapshots.instant.subject import Postponed, Subject
+from p2p.worker.snapshots.doubts.evidence import Doubt, ProcessEnd
+from p2p.worker.snapshots.drafts import StateVersion
+from p2p.worker.snapshots.instant.subject import CaptureSubject, Postponed
 from p2p.worker.snapshots.instant.tries import Instants
 from p2p.worker.snapshots.metrics import Metrics
-from p2p.worker.snapshots.new_work import Work
+from p2p.worker.snapshots.new_work import SavedNewWork
 from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Budget, ScanPace
 from p2p.worker.snapshots.places import CHECKPOINTS, Listing, user_path
 from p2p.worker.snapshots.project_manifest import note_linking
 from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
 from p2p.worker.snapshots.trees import FindWork, SnapshotTrees
 from p2p.worker.snapshots.writers import JobWriters
@@ -45,7 +45,7 @@ CHEAP_BYTES = 16 << 20  # of the changed files of a snapshot
 CHEAP_FILES = 5_000  # of all its files
 
 
-class Step(NamedTuple):
+class ScanResult(NamedTuple):
     """`delay` is the seconds until the next scan."""
 
     delay: float
@@ -57,24 +57,24 @@ class _State(NamedTuple):
 
     doubt: Doubt | None = None
     drafts: Set[bytes] = frozenset()
-    earlier: Earlier | None = None
+    earlier: StateVersion | None = None
 
 
-class Watcher:
+class SnapshotWatcher:
     """May be called from any thread. With `in_gang`, the first snapshot is taken even if nothing has changed.
     `metrics` reads the metrics that belong to a listing, and `work` finds the new work among its files. `on_exit`
     is called before the node reads files that the job has left unchanged."""
 
     def __init__(
         self,
-        activity: Activity,
+        activity: FileActivity,
         capture: Capture,
         writers: JobWriters,
         *,
         in_gang: bool = False,
         clock: Callable[[], float] = monotonic,
         metrics: Callable[[Listing], Metrics] = lambda listing: Metrics(),
-        work: FindWork = lambda files, without: Work(),
+        work: FindWork = lambda files, without: SavedNewWork(),
         on_exit: Callable[[], None] = lambda: None,
         received: Received | None = None,
     ) -> None:
@@ -116,7 +116,7 @@ class Watcher:
         self._trees.note_restored(entry for entry in contents.entries.values() if entry.path not in contents.unreturned)
         self.is_wanted |= any(map(self._is_followed, self._trees.given))  # such as an initial model
         if self._job.spec.followed and contents.newest:
-            followed.Inherited.of(self._job, contents, listing).write(self._job)
+            followed.InheritedFiles.of(self._job, contents, listing).write(self._job)
         self.capture.saves.start_from(self.capture.sizes.without_holes(listing), is_restored=bool(contents.entries))
         restored = (entry for path, entry in contents.entries.items() if entry.is_file and path in listing)
         self.capture.known = {
@@ -151,7 +151,7 @@ class Watcher:
 
     # -- while the job runs --------------------------------------------------------------------------------------------
 
-    def step(self, due_in: float) -> Step:
+    def step(self, due_in: float) -> ScanResult:
         """Scans the files, and takes a snapshot if one is due and possible. `due_in` is in seconds."""
         with self._lock:
             cpu = thread_time()
@@ -160,26 +160,26 @@ class Watcher:
             self._instants.tidy()
             if not self._has_news():
                 self._waits_since, self._obstacle, self.error = math.inf, "", ""
-                return Step(self._pace.idle())
+                return ScanResult(self._pace.idle())
             if due_in > 0:
-                return Step(self._pace.waiting(due_in))
+                return ScanResult(self._pace.waiting(due_in))
             self._waits_since = min(self._waits_since, now)
             try:
                 taken = self._try()
             except (BadTree, BadPart, OSError) as error:
                 self.error = f"no snapshot can be taken: {error}"
                 self._instants.start_over()
-                return Step(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
+                return ScanResult(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
             except (Postponed, Changed) as obstacle:
                 if isinstance(obstacle, Postponed):
                     self._pace.correct_scan(thread_time() - cpu)
                 if now - self._waits_since >= 2 * timing.DEADLINE_SECONDS and not self._obstacle:
                     self._obstacle = f"the newest files are in no snapshot yet, because {obstacle}"
-                return Step(self._pace.waiting())
+                return ScanResult(self._pace.waiting())
             self._waits_since, self._obstacle, self.error = math.inf, "", ""
             self.is_wanted = self._is_as_restored = False
             self._taken_at = taken.at
-            return Step(self._pace.idle(), taken)
+            return ScanResult(self._pace.idle(), taken)
 
     def _observe(self, *, is_due: bool) -> None:
         activity, saves, cpu = self._activity, self.capture.saves, thread_time()
@@ -225,7 +225,9 @@ class Watcher:
     def _try(self) -> Taken:
         """Raises the errors of `Instants.captured`."""
         activity, began = self._activity, self._activity.looked
-        subject = Subject(self._choose, self._may_advance, lambda path, now: path in self._state.drafts, self._received)
+        subject = CaptureSubject(
+            self._choose, self._may_advance, lambda path, now: path in self._state.drafts, self._received
+        )
         accepts_flaws = began - self._waits_since >= timing.DEADLINE_SECONDS
         with self._instants.captured(subject, accepts_flaws=accepts_flaws) as files:
             self._note_open(files, activity.open)
@@ -234,11 +236,11 @@ class Watcher:
         self._logs.spend(began, self._clock(), deadline_seconds)
         return taken
 
-    def _note_open(self, files: Files, open: Mapping[bytes, bool]) -> None:
+    def _note_open(self, files: SnapshotContents, open: Mapping[bytes, bool]) -> None:
         """The next attempt must not give followers a file that this one was writing."""
         if self._job.spec.followed:
             is_whole = self._activity.growth.is_whole
-            files.open = followed.Inherited.read(self._job).unclosed(files.listing)
+            files.open = followed.InheritedFiles.read(self._job).unclosed(files.listing)
             files.open |= {
                 path: appends for path, appends in open.items() if self._is_followed(path) and not is_whole(path)
             }
@@ -272,7 +274,7 @@ class Watcher:
             raise Postponed(doubt.reason)
         return _State(drafts=doubt.drafts, earlier=earlier)
 
-    def _cut_back(self, files: Files, state: _State) -> Files:
+    def _cut_back(self, files: SnapshotContents, state: _State) -> SnapshotContents:
         """The files of the state. Raises Changed if they no longer hold an earlier one."""
         if state.earlier is None:
             return files
@@ -287,7 +289,7 @@ class Watcher:
             self._activity.forget_earlier()
             raise
 
-    def _store_running(self, files: Files, state: _State) -> Taken:
+    def _store_running(self, files: SnapshotContents, state: _State) -> Taken:
         activity = self._activity
         files = self._cut_back(files, state)
         self._withheld = self._to_withhold(state.doubt)
@@ -315,7 +317,7 @@ class Watcher:
 
     # -- when it has finished ------------------------------------------------------------------------------------------
 
-    def finish(self, end: End, ending: str, *, may_defer: bool = False) -> Final:
+    def finish(self, end: ProcessEnd, ending: str, *, may_defer: bool = False) -> Final:
         """Reads the files of a finished attempt. `ending` is a `Snapshot.ending`. Raises Changed, BadTree, BadPart, or
         OSError if the disk is full. May be retried. With `may_defer`, the caller stores `Final.deferred`."""
         with self._lock:
@@ -363,12 +365,12 @@ class Watcher:
         self._received.finish_delivery()
         return self._job.act(places.list_of, places.returned)
 
-    def _link_last(self, files: Files, returned: Listing) -> None:
+    def _link_last(self, files: SnapshotContents, returned: Listing) -> None:
         self.capture.link(files)
         files.listing = self._activity.listing
         files.returned = returned
 
-    def _add_last_received(self, files: Files, scratch: Files) -> str:
+    def _add_last_received(self, files: SnapshotContents, scratch: SnapshotContents) -> str:
         """Returns why the files must not become a snapshot, or "". The job's outputs do not depend on this."""
         try:
             with self._received.reading(scratch):
@@ -378,7 +380,7 @@ class Watcher:
             return f"a folder that it follows cannot be copied: {error}"
         return f"{user_path(max(changed))}, in a folder that it follows, keeps changing" if changed else ""
 
-    def _look_last(self, end: End, *, is_judged: bool) -> None:
+    def _look_last(self, end: ProcessEnd, *, is_judged: bool) -> None:
         activity = self._activity
         if is_judged:
             activity.look(latest=end.at)
@@ -390,7 +392,7 @@ class Watcher:
             activity.mapped.update(self.capture.outdated(activity.listing))
             self.capture.distrust(activity.mapped)
 
-    def _last_state(self, end: End, ending: str) -> _State:
+    def _last_state(self, end: ProcessEnd, ending: str) -> _State:
         activity = self._activity
         doubt = judge.doubt_about(activity.evidence(end=end))
         if doubt is None or ending == COMPLETED or self._is_overdue(end.at):
@@ -398,14 +400,14 @@ class Watcher:
         earlier = activity.before_drafts(doubt.drafts)
         return _State(doubt) if earlier is None else _State(drafts=doubt.drafts, earlier=earlier)
 
-    def _provable(self, files: Files, state: _State, end: End) -> _State:
+    def _provable(self, files: SnapshotContents, state: _State, end: ProcessEnd) -> _State:
         """The `state`, or the present one if a log turns out to have done more than grow."""
         with suppress(Changed):
             self._cut_back(files, state)
             return state
         return _State(judge.doubt_about(self._activity.evidence(end=end)))
 
-    def _damage(self, end: End) -> str:
+    def _damage(self, end: ProcessEnd) -> str:
         """Why the files may not be what the program meant to write, or ""."""
         if end.is_unsynced:
             return "its machine restarted"
@@ -415,7 +417,7 @@ class Watcher:
             return f"its GPU may have failed before it wrote {user_path(min(paths)) if paths else 'its last files'}"
         return ""
 
-    def _store_last(self, files: Files, state: _State, end: End, ending: str) -> Taken:
+    def _store_last(self, files: SnapshotContents, state: _State, end: ProcessEnd, ending: str) -> Taken:
         activity, doubt = self._activity, None if ending == COMPLETED else state.doubt
         files = self._cut_back(files, state)
         unfinished = set() if doubt is None else {doubt.path, *self._withheld, *activity.rhythm.paths()}
@@ -427,7 +429,7 @@ class Watcher:
         period = Period(end.at, math.inf) if doubt else Period(since, math.inf if is_last_word else end.at)
         return Taken(snapshot, end.at, period, self.saved_at)
 
-    def _left_open(self, end: End, doubt: Doubt | None) -> dict[bytes, bool]:
+    def _left_open(self, end: ProcessEnd, doubt: Doubt | None) -> dict[bytes, bool]:
         """The files that the job was writing when it died. The last check of its open files is a moment older."""
         activity = self._activity
         left = {doubt.path: False} if doubt is not None and doubt.is_certain else {}
@@ -441,7 +443,7 @@ class Watcher:
                     left[newest.get(names.series_of(path), path)] = False
         return left
 
-    def _needs_last_snapshot(self, files: Files, ending: str) -> bool:
+    def _needs_last_snapshot(self, files: SnapshotContents, ending: str) -> bool:
         """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
         no snapshot unless the job was seen to empty it."""
         activity = self._activity
@@ -454,7 +456,7 @@ class Watcher:
         return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
 
 
-def _in_memory(files: Files) -> Addition | None:
+def _in_memory(files: SnapshotContents) -> Addition | None:
     """The outputs, unless they need the staging folder or the store's objects. Those of a project cannot wait,
     because after storing its tree, a retry would take all files for stored."""
     if files.project is not None:

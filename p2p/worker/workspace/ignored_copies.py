@@ -45,7 +45,7 @@ class _TooLarge(Exception):
 def add(job: LocalJob, stop: threading.Event) -> None:
     """Call it on the job's behalf. Raises ValueError if the job's variable is invalid."""
     notes = input_notes.read(job.folder)
-    copier = Copier(ignored_files.unpacked(job.spec.env[VARIABLE]), job.work, [*job.spec.inputs], stop)
+    copier = IgnoredFileCopier(ignored_files.unpacked(job.spec.env[VARIABLE]), job.work, [*job.spec.inputs], stop)
     notes.warnings.extend(copier.copy())
     write_new(job.folder / MANIFEST, msgpack.packb(copier.copied))
     input_notes.write(job.folder, notes)
@@ -57,7 +57,7 @@ def manifest(job: LocalJob) -> Manifest:
     return found if isinstance(found, dict) else {}
 
 
-class Copier:
+class IgnoredFileCopier:
     """Copies the files of each pattern whole or not at all, and replaces nothing in `work`."""
 
     def __init__(self, ignored: IgnoredFiles, work: Path, inputs: list[str], stop: threading.Event) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from p2p.system.job_user import JobUser, Unusable
+from p2p.system.job_user import JobUser, UnusableJobUser
 from p2p.worker.launch import user_processes
 from tests.support import cli
 from tests.support.cli import DONE
@@ -184,14 +184,14 @@ def test_variables_of_a_job_do_not_reach_the_launcher_that_runs_as_root(node: No
 )
 def test_unusable_setting_is_explained(monkeypatch: pytest.MonkeyPatch, uid: int, name: str, message: str) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: uid)
-    with pytest.raises(Unusable, match=message):
+    with pytest.raises(UnusableJobUser, match=message):
         JobUser.named(name)
 
 
 @needs_root
 def test_installation_that_the_user_cannot_read_is_rejected(public: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", str(public / "private/file"))
-    with pytest.raises(Unusable, match="cannot read"):
+    with pytest.raises(UnusableJobUser, match="cannot read"):
         user_processes.check_installation(JobUser.named(USER))
 
 

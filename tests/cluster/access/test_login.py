@@ -84,7 +84,7 @@ def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
     said = run(*shlex.split(team.line)[1:], "--name", "lab")
     assert "logged in as ann (member)" in said and "warning" not in said
     both = team.ours.ca.read_text() + team.next.ca.read_text()
-    assert contexts.load("lab") == contexts.Context("lab", (team.node.url,), team.token, both)
+    assert contexts.load("lab") == contexts.ClusterContext("lab", (team.node.url,), team.token, both)
     (tmp_path / "data.txt").write_text("uploaded")
     assert "uploaded" in p2pctl("submit", "--wait", "--working-dir", ".", "--", "cat", "data.txt", cwd=tmp_path).out
     assert "ann" in run("jobs") and "n1" in run("top", "--once")
@@ -191,7 +191,9 @@ def test_new_ca_is_added_without_typing_the_token_again(team, run):
 def test_context_follows_its_cluster_from_plain_http_to_tls(team, run):
     contexts.save("lab", [f"http://{team.node.address}"], team.token, None)
     run("login", "--keep-token", "--ca-fingerprint", team.pin)
-    assert contexts.load("lab") == contexts.Context("lab", (team.node.url,), team.token, team.ours.ca.read_text())
+    assert contexts.load("lab") == contexts.ClusterContext(
+        "lab", (team.node.url,), team.token, team.ours.ca.read_text()
+    )
 
 
 def test_rejected_token_is_traced_to_its_context(team, run):

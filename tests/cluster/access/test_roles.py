@@ -27,7 +27,7 @@ from config.settings import WorkerSettings
 from coordination.errors import Refused
 from p2p import Client
 from p2p.api.server.policy import ADMIN, MEMBER, NODE, OPEN, VIEWER
-from p2p.client.warm.channel import Channel
+from p2p.client.warm.channel import WorkerChannel
 from tests.cluster.streams import streaming
 from tests.support.certificates import Authority
 from tests.support.cli import DONE, REFUSED, USAGE, Said, begin, command, environment
@@ -346,5 +346,5 @@ def test_only_its_owner_reaches_the_worker_of_an_executor(team: Team, monkeypatc
         assert call.result(NEVER) == 1
         ports = other.connection.get(f"/jobs/{call.job}/ports")
         with pytest.raises(Refused) as caught:
-            Channel(other.connection, ports, ports["ports"][0]["port"], b"")
+            WorkerChannel(other.connection, ports, ports["ports"][0]["port"], b"")
         assert caught.value.status == 403

@@ -138,9 +138,9 @@ def test_slow_reader_gets_the_whole_log(
         got.extend(chunk)
 
     client = Client(node.url, None)
-    record = follow.Output(client, job, {follow.Source("stdout"): slow}, said.append, follow.Part()).follow(
-        strict=False
-    )
+    record = follow.JobOutput(
+        client, job, {follow.JobLogStream("stdout"): slow}, said.append, follow.LogSelection()
+    ).follow(strict=False)
     assert (record["state"], len(got), said) == ("completed", size, [])
 
 

@@ -108,7 +108,7 @@ def test_broken_connection_neither_loses_nor_repeats_a_call(
 ) -> None:
     """Some messages are lost on their way to the worker, and some on their way back."""
     seen = {wire.RUN: 0, wire.OUTCOME: 0}
-    send, receive = channel.Channel.send, channel.Channel.receive
+    send, receive = channel.WorkerChannel.send, channel.WorkerChannel.receive
 
     def lose(message: Any) -> Any:
         if message[0] in seen:
@@ -117,8 +117,8 @@ def test_broken_connection_neither_loses_nor_repeats_a_call(
                 raise channel.Broken
         return message
 
-    monkeypatch.setattr(channel.Channel, "send", lambda self, *message: send(self, *lose(message)))
-    monkeypatch.setattr(channel.Channel, "receive", lambda self: lose(receive(self)))
+    monkeypatch.setattr(channel.WorkerChannel, "send", lambda self, *message: send(self, *lose(message)))
+    monkeypatch.setattr(channel.WorkerChannel, "receive", lambda self: lose(receive(self)))
     large = os.urandom(100_000)
     with client.executor(1, max_attempts=1) as executor:
         calls = [executor.submit(lambda n, data: (tmp_path / str(n)).mkdir() or n, n, large) for n in range(40)]
@@ -138,8 +138,10 @@ def test_connection_without_the_secret_is_closed(client: Client) -> None:
 
 def test_large_argument_is_sent_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     sizes: list[int] = []
-    write = channel.Channel._write
-    monkeypatch.setattr(channel.Channel, "_write", lambda self, data: (sizes.append(len(data)), write(self, data)))
+    write = channel.WorkerChannel._write
+    monkeypatch.setattr(
+        channel.WorkerChannel, "_write", lambda self, data: (sizes.append(len(data)), write(self, data))
+    )
     large = os.urandom(20 << 20)  # more than a request may have
     with client.executor(1) as executor:
         assert list(executor.map(lambda data, n: data[n:], [large] * 2, [0, -1])) == [large, large[-1:]]

@@ -15,9 +15,9 @@ import psutil
 import pytest
 
 from p2p.deploy import inventory
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.ssh.remote import Remote
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 from tests.support.nodes import wait_until
 from tests.support.platforms.programs import needs
 from tests.support.ports import free_port
@@ -123,7 +123,7 @@ async def test_a_key_that_cannot_be_used_is_named(
 async def test_unreachable_host_is_distinguished_from_a_rejected_login(fleet: FleetOfHosts) -> None:
     fleet.body["hosts"]["h1"]["port"] = free_port()
     told = await refusal(fleet)
-    assert isinstance(told, Unreachable) and "h1 (127.0.0.1 port" in told.sentence and "is it on?" in told.hint
+    assert isinstance(told, TargetUnreachable) and "h1 (127.0.0.1 port" in told.sentence and "is it on?" in told.hint
 
 
 # -- the ssh configuration file ----------------------------------------------------------------------------------------
@@ -232,7 +232,7 @@ async def test_configured_key_is_tried_although_the_agent_has_many(
 
 async def test_remote_command_times_out(fleet: FleetOfHosts) -> None:
     async with remote(fleet) as there:
-        with pytest.raises(Unreachable, match=r"h1: no response within 0\.1 s"):
+        with pytest.raises(TargetUnreachable, match=r"h1: no response within 0\.1 s"):
             await there.run("cat", seconds=0.1, beats=True)  # exits when its input closes
 
 
@@ -245,7 +245,7 @@ async def test_started_command_completes_after_the_connection_is_lost(fleet: Fle
         order = asyncio.create_task(there.run(command, on_line=lambda _: begun.set(), finishes=True))
         await begun.wait()
         there.connection.abort()
-        with pytest.raises(Unreachable):
+        with pytest.raises(TargetUnreachable):
             await order
 
     def told_to_go_on() -> bool:
@@ -272,7 +272,7 @@ async def test_interrupted_upload_does_not_replace_the_file(fleet: FleetOfHosts,
             await asyncio.sleep(0.001)
         writers = [p for p in psutil.process_iter(["cmdline"]) if str(new) in " ".join(p.info["cmdline"] or [])]
         there.connection.abort()
-        with pytest.raises(Unreachable):
+        with pytest.raises(TargetUnreachable):
             await sending
     assert writers
     await asyncio.to_thread(wait_ended, writers)
@@ -293,7 +293,7 @@ async def test_remote_helper_process_is_reused_and_replaced_if_killed(fleet: Fle
 
     async with remote(fleet) as there:
         told = inventory.load(fleet.file)
-        host = await Host.met(told.hosts[0], told, there, lambda *_: None)
+        host = await FleetHost.met(told.hosts[0], told, there, lambda *_: None)
         nothing = {"node_pid": None, "ready": None}
         assert [await host.order("pulse") for _ in range(3)] == [nothing] * 3
         (first,) = answering()

@@ -15,9 +15,9 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from coordination.pools.records import Pool, Resources
+from coordination.pools.records import OfferedResources, Pool
 from p2p.deploy import inventory
-from p2p.deploy.host import Host
+from p2p.deploy.host import FleetHost
 from p2p.deploy.ssh.remote import Remote
 from p2p.features.pools.providers.slurm import SlurmProvider
 from p2p.system.errors import CliError
@@ -93,11 +93,11 @@ class Box:
                 master.kill()
 
     @asynccontextmanager
-    async def host(self) -> AsyncIterator[Host]:
+    async def host(self) -> AsyncIterator[FleetHost]:
         self.fleet.write()
         loaded = inventory.load(self.fleet.file)
         async with Remote(loaded.hosts[0], loaded) as remote:
-            yield await Host.met(loaded.hosts[0], loaded, remote, lambda *_: None)
+            yield await FleetHost.met(loaded.hosts[0], loaded, remote, lambda *_: None)
 
     async def works(self) -> None:
         """Uses each kind of command: a script, a long-lived process, an upload, and one that fails."""
@@ -152,7 +152,9 @@ async def test_slurm_pool_ignores_settings_for_interactive_sessions(
     (box.folder / "ssh").write_text(f'#!/bin/sh\nexec {needs("ssh")} -F {box.config} "$@"\n')
     (box.folder / "ssh").chmod(0o755)
     monkeypatch.setenv("PATH", str(box.folder), prepend=":")
-    pool = Pool(name="campus", provider="slurm", resources=Resources(cpus=1), max_nodes=1, options={"ssh": "box"})
+    pool = Pool(
+        name="campus", provider="slurm", resources=OfferedResources(cpus=1), max_nodes=1, options={"ssh": "box"}
+    )
     assert await SlurmProvider(pool, "label", {})._call("echo", "echo ok") == "ok"
 
 

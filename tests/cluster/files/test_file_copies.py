@@ -25,7 +25,7 @@ from coordination.queue.tables.logs import StoredLog
 from p2p.cli.sync_models import command as sync_models
 from p2p.filestore.copying import bundles, pushes
 from p2p.filestore.storing.store import Store
-from p2p.transfer.fetching.landing import Wanted, land
+from p2p.transfer.fetching.landing import WantedTrees, land
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.sending.upload import await_copies, upload
 from tests.support.certificates import Authority
@@ -285,7 +285,7 @@ def test_the_outputs_of_a_completed_job_survive_the_death_of_their_node(cluster:
     destroy([cluster[HIDDEN]])
     shutil.rmtree(cluster[HIDDEN].data)
     for name in VOTERS:
-        land(way(cluster[name]), Wanted({0: left["root"]}, tmp_path / name))
+        land(way(cluster[name]), WantedTrees({0: left["root"]}, tmp_path / name))
         assert (tmp_path / name / "answer").read_text() == "42\n"
 
     wait_until(lambda: sum(any((cluster[n].data / "files/trees").glob(f"{left['root']}*")) for n in VOTERS) == 2)

@@ -18,7 +18,7 @@ import yaml
 from config.settings import TracingSettings
 from coordination.events import Event, EventType
 from coordination.reads import trace
-from p2p.monitoring.tracing import Tracer
+from p2p.monitoring.tracing import TraceExporter
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.servers.collector import Collector, Received
@@ -171,7 +171,7 @@ def test_new_leader_exports_traces_that_the_old_one_may_have_missed(node: NodePr
     whole(collector, job)
     leads = threading.Event()
     settings = TracingSettings(otlp_endpoint=collector.url)
-    successor = Tracer(settings, "heir", "1.2", leads=leads.is_set, records=lambda jobs: [record] * len(jobs))
+    successor = TraceExporter(settings, "heir", "1.2", leads=leads.is_set, records=lambda jobs: [record] * len(jobs))
     successor.on_events([(1, Event(EventType.WORK_COMPLETED, 1, {"job": job}))])
     successor.start()
     leads.set()

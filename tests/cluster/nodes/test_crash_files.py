@@ -20,7 +20,7 @@ import pytest
 import yaml
 
 from coordination.http.link import address
-from p2p.transfer.fetching.landing import Wanted, land
+from p2p.transfer.fetching.landing import WantedTrees, land
 from tests.support.cli import DONE, begin
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
@@ -84,7 +84,7 @@ def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path, 
 
 def fetched(via: NodeProcess, root: str, into: Path) -> Path:
     """Download a tree through a node that did not run the job, verifying each part."""
-    land(replace(address(via.node_id, via.address, token=None, tls=None), headers={}), Wanted({0: root}, into))
+    land(replace(address(via.node_id, via.address, token=None, tls=None), headers={}), WantedTrees({0: root}, into))
     return into
 
 

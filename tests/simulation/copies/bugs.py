@@ -45,7 +45,7 @@ def ignores_the_site_gap(holders, need, fleet, real=copies.gaps_of):
 
 def hides_gaps_without_a_target(holders, need, fleet, real=copies.gaps_of):
     roomy = {name: node for name, node in fleet.nodes.items() if name in holders or not node.shortage}
-    return real(holders, need, copies.Fleet(roomy, fleet.voters))
+    return real(holders, need, copies.StorageNodes(roomy, fleet.voters))
 
 
 def leaves_with_the_only_copy_at_its_site(*args, real=copies.need_of_departure):

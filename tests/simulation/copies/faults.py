@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import count
 
 from coordination.scheduling import copies
-from coordination.scheduling.copies import Fleet, Gap, Need
+from coordination.scheduling.copies import CopyNeed, Gap, StorageNodes
 from p2p.filestore.leaving.evacuation import LIMITS
 from tests.simulation.copies.checker import Checker
 from tests.simulation.copies.links import Links
@@ -71,7 +71,7 @@ class Faults:
                     queue.start(tree, [node.name, *holders], need, fleet, [node])
             yield progress if queue.under_way else world.views_changed
 
-    def _fleet_after_departure(self, node: Node) -> Fleet:
+    def _fleet_after_departure(self, node: Node) -> StorageNodes:
         """The nodes of pools count only if no other node stays."""
         sites = self._views.sites
         nodes = {
@@ -80,9 +80,9 @@ class Faults:
         if any(other.risk < copies.POOL for other in nodes.values()):
             rented = [name for name in nodes if self._world.nodes[name].kind == POOL]
             nodes = {**nodes, **{name: nodes[name]._replace(risk=copies.LEAVING) for name in rented}}
-        return Fleet(nodes)
+        return StorageNodes(nodes)
 
-    def _short_trees(self, node: Node, fleet: Fleet) -> dict[Tree, tuple[list[str], Need]]:
+    def _short_trees(self, node: Node, fleet: StorageNodes) -> dict[Tree, tuple[list[str], CopyNeed]]:
         """With their holders that stay, and what they need."""
         staying = [name for name, other in fleet.nodes.items() if other.risk != copies.LEAVING]
         held = (tree for tree in self._world.needed.values() if node.name in tree.holders)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from coordination.queue.tables.files import KEPT
 from coordination.scheduling import copies
-from coordination.scheduling.copies import Completion, Fleet, Gap, Need
+from coordination.scheduling.copies import Completion, CopyNeed, Gap, StorageNodes
 from p2p.filestore.copying.completions import AGAIN_SECONDS
 from tests.simulation.copies.checker import Checker
 from tests.simulation.copies.links import Links
@@ -20,7 +20,7 @@ from tests.simulation.copies.views import SETTINGS, Views
 from tests.simulation.copies.votes import Votes
 from tests.simulation.copies.world import DEFINITION, MB, OUTPUTS, SNAPSHOT, LongJob, Node, Process, Tree, World
 
-AWAITED = Need(SETTINGS.copies, Gap.COPIES)
+AWAITED = CopyNeed(SETTINGS.copies, Gap.COPIES)
 LEASE_SECONDS = 30.0  # a long job moves once its host has been unreachable for this long
 
 
@@ -82,7 +82,7 @@ class Jobs:
             yield transfer.finished
             for names in [holders] if transfer.is_stored else [refusing, silent]:
                 names.append(target.name)
-            fleet = Fleet({name: node for name, node in fleet.nodes.items() if name in self._world.nodes})
+            fleet = StorageNodes({name: node for name, node in fleet.nodes.items() if name in self._world.nodes})
         staying = {name for name, node in fleet.nodes.items() if node.risk != copies.LEAVING}
         is_short = len(staying.intersection(holders)) < min(AWAITED.copies, len(staying))
         return _Copies(bool(refusing) and is_short, silent)

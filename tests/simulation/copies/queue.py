@@ -5,13 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from coordination.scheduling import copies
-from coordination.scheduling.copies import Fleet, Need
+from coordination.scheduling.copies import CopyNeed, StorageNodes
 from tests.simulation.copies.links import Links, Transfer
 from tests.simulation.copies.world import Node, Tree, World
 
 
 def next_target(
-    world: World, asker: Node, tree: Tree, holders: Collection[str], need: Need, fleet: Fleet, refusing: list[str]
+    world: World,
+    asker: Node,
+    tree: Tree,
+    holders: Collection[str],
+    need: CopyNeed,
+    fleet: StorageNodes,
+    refusing: list[str],
 ) -> Node | None:
     """The best node that has the space. A full node rejects a copy immediately, and is added to `refusing`."""
     while targets := copies.assess(holders, need, fleet, refusing).targets:
@@ -38,7 +44,9 @@ class Queue:
             if tree not in trees or transfer.target.is_leaving:
                 self._links.cancel(transfer)
 
-    def start(self, tree: Tree, holders: Collection[str], need: Need, fleet: Fleet, sources: list[Node]) -> None:
+    def start(
+        self, tree: Tree, holders: Collection[str], need: CopyNeed, fleet: StorageNodes, sources: list[Node]
+    ) -> None:
         """Starts the next copy of a tree from the nearest source, if that is possible now."""
         if tree in self.under_way or self.is_full or not sources:
             return

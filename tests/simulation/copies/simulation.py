@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from itertools import count
 
-from p2p.cluster.autopilot_facts import Policy
+from p2p.cluster.autopilot_facts import AutopilotPolicy
 from p2p.filestore.copying.targets import ESTABLISHED_SECONDS
 from p2p.raft.effects import Config
 from tests.simulation.copies.checker import Checker
@@ -30,7 +30,7 @@ class Simulation:
 
     def __init__(self, scenario: Scenario, story: list[str] | None = None) -> None:
         self.scenario, self.world = scenario, World(scenario.seed, story)
-        world, policy = self.world, Policy(target=scenario.voters, standbys=scenario.standbys)
+        world, policy = self.world, AutopilotPolicy(target=scenario.voters, standbys=scenario.standbys)
         self.links, self.views = Links(world, scenario.far_rate), Views(world)
         self.votes = Votes(world, self.views, policy)
         self.survey = Survey(world, self.links, self.views, self.votes)

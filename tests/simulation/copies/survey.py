@@ -10,7 +10,7 @@ from collections.abc import Callable
 from coordination.leader.snapshots import site_copies
 from coordination.leader.snapshots.site_copies import SiteCopies
 from coordination.scheduling import copies
-from coordination.scheduling.copies import CopyNode, Fleet, Gap, Need
+from coordination.scheduling.copies import CopyNeed, CopyNode, Gap, StorageNodes
 from coordination.scheduling.space import shortage
 from p2p.loops.file_copies import CROSSING, INTERVAL_SECONDS, SPREADING, URGENT
 from tests.simulation.copies.alerts import FEW_COPIES, IN_ONE_PLACE, Alerts
@@ -21,7 +21,7 @@ from tests.simulation.copies.votes import Votes
 from tests.simulation.copies.world import DEFINITION, OUTPUTS, LongJob, Node, Tree, World
 
 SURPLUS_SECONDS = (1.0, 60.0, 3600.0)  # a node deletes a surplus copy early if it needs the space
-AT_TWO_SITES = Need(2, Gap.SITE)
+AT_TWO_SITES = CopyNeed(2, Gap.SITE)
 
 
 class Survey:
@@ -36,8 +36,8 @@ class Survey:
         self._leader: Node | None = None
         self._nodes: dict[str, CopyNode] = {}
         self._alive: set[str] = set()
-        self._fleet = Fleet({})
-        self._gaps: dict[tuple[frozenset[str], Need], tuple[Gap, ...]] = {}
+        self._fleet = StorageNodes({})
+        self._gaps: dict[tuple[frozenset[str], CopyNeed], tuple[Gap, ...]] = {}
         self._unsettled: dict[Tree, None] = {}
         self._surplus: set[Tree] = set()
         self.is_due = False
@@ -62,7 +62,7 @@ class Survey:
         nodes, voters = self._views.of_leader(leader), frozenset(self._votes.voters)
         alive = {name for name, node in self._world.nodes.items() if self._views.seems_alive(leader, node)}
         if (nodes, alive, voters) != (self._nodes, self._alive, self._fleet.voters):
-            self._nodes, self._alive, self._fleet = nodes, alive, Fleet({}, voters)
+            self._nodes, self._alive, self._fleet = nodes, alive, StorageNodes({}, voters)
             self._unsettled = dict.fromkeys(self._world.needed.values())
         self.request()
 
@@ -87,7 +87,7 @@ class Survey:
         if self._leader is None or self._leader is not self._votes.leader:
             return
         self._look_at_space()
-        plans: dict[Queue, dict[Tree, Need]] = {queue: {} for queue in self._queues}
+        plans: dict[Queue, dict[Tree, CopyNeed]] = {queue: {} for queue in self._queues}
         trees, self._unsettled = self._unsettled, {}
         for tree in trees:
             if not tree.is_dropped:
@@ -104,9 +104,9 @@ class Survey:
         shortages = {name: shortage(self._world.nodes[name].free_bytes) for name in self._nodes}
         if shortages != {name: node.shortage for name, node in self._fleet.nodes.items()}:
             nodes = {name: node._replace(shortage=shortages[name]) for name, node in self._nodes.items()}
-            self._fleet, self._gaps = Fleet(nodes, self._fleet.voters), {}
+            self._fleet, self._gaps = StorageNodes(nodes, self._fleet.voters), {}
 
-    def _look_at(self, tree: Tree, plans: dict[Queue, dict[Tree, Need]]) -> None:
+    def _look_at(self, tree: Tree, plans: dict[Queue, dict[Tree, CopyNeed]]) -> None:
         need, has = self._need_of(tree), self._counted(tree)
         if tree.kind == OUTPUTS and need.copies < len(has) and tree not in self._surplus:  # as in `surplus_on`
             self._surplus.add(tree)
@@ -126,10 +126,10 @@ class Survey:
         self.alerts.note(FEW_COPIES, tree.root, is_short=bool(gaps) and gaps[0] <= Gap.VOTERS)
         self.alerts.note(IN_ONE_PLACE, tree.root, is_short=bool(gaps) and gaps[-1] >= Gap.SITE)
 
-    def _need_of(self, tree: Tree) -> Need:
+    def _need_of(self, tree: Tree) -> CopyNeed:
         return copies.need_of(0, SETTINGS.copies, is_part_of_queue=tree.kind == DEFINITION)
 
-    def _gaps_of(self, holders: frozenset[str], need: Need) -> tuple[Gap, ...]:
+    def _gaps_of(self, holders: frozenset[str], need: CopyNeed) -> tuple[Gap, ...]:
         if (holders, need) not in self._gaps:
             self._gaps[holders, need] = copies.gaps_of(holders, need, self._fleet)
         return self._gaps[holders, need]
@@ -143,7 +143,7 @@ class Survey:
 
     # -- snapshots -----------------------------------------------------------------------------------------------------
 
-    def _plan_site_copies(self, needs: dict[Tree, Need]) -> None:
+    def _plan_site_copies(self, needs: dict[Tree, CopyNeed]) -> None:
         def has_arrived(root: str) -> bool:
             return copies.is_at_two_sites(self._counted(needed[root], with_host=True), self._fleet)
 

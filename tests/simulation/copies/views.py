@@ -7,7 +7,7 @@ from itertools import combinations
 
 from config.settings import FileSettings
 from coordination.scheduling import copies
-from coordination.scheduling.copies import CopyNode, Fleet
+from coordination.scheduling.copies import CopyNode, StorageNodes
 from coordination.scheduling.space import shortage
 from p2p.cluster.sites import SiteMap
 from p2p.filestore.copying.targets import ESTABLISHED_SECONDS
@@ -42,9 +42,9 @@ class Views:
     def seems_alive(self, observer: Node, node: Node) -> bool:
         return (self._world.absent_for(observer, node) or 0.0) < NOTICE_SECONDS
 
-    def of_worker(self, worker: Node) -> Fleet:
+    def of_worker(self, worker: Node) -> StorageNodes:
         """As `CopyTargets.fleet`: the live nodes without their sites, and the far ones as slow."""
-        return Fleet(
+        return StorageNodes(
             {
                 name: CopyNode(
                     node.machine,

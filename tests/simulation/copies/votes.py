@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2p.cluster import autopilot
-from p2p.cluster.autopilot_facts import Follower, Member, Policy
+from p2p.cluster.autopilot_facts import AutopilotPolicy, Follower, GossipedMember
 from p2p.raft.effects import Config
 from p2p.raft.quorum import majority
 from p2p.system.ids import DiskId, NodeId, VoterId, node_of, voter_id
@@ -20,7 +20,7 @@ def id_of(name: str) -> VoterId:
 
 
 class Votes:
-    def __init__(self, world: World, views: Views, policy: Policy) -> None:
+    def __init__(self, world: World, views: Views, policy: AutopilotPolicy) -> None:
         self._world, self._views, self.policy = world, views, policy
         self._leader: Node | None = None
         self._is_recovering = False
@@ -79,7 +79,7 @@ class Votes:
         self.adopt(Config((id_of(survivor.name),)))
         self._world.change("recovered from", [survivor])
 
-    def _decide(self, leader: Node, previous: autopilot.Change | None) -> autopilot.Change | None:
+    def _decide(self, leader: Node, previous: autopilot.VoterChange | None) -> autopilot.VoterChange | None:
         members = [self._member(leader, node) for node in self._world.nodes.values()]
         silent_for = {member.voter: member.dead_for for member in members}
         followers = [
@@ -89,9 +89,9 @@ class Votes:
         ]
         return autopilot.decide(id_of(leader.name), self.config, members, followers, self.policy, previous)
 
-    def _member(self, leader: Node, node: Node) -> Member:
+    def _member(self, leader: Node, node: Node) -> GossipedMember:
         now, absent_for = self._world.now, self._world.absent_for(leader, node)
-        return Member(
+        return GossipedMember(
             id_of(node.name),
             alive_for=now - node.started_at if absent_for is None else 0.0,
             dead_for=absent_for or 0.0,

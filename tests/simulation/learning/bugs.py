@@ -9,7 +9,7 @@ from itertools import count
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from coordination.jobs.series import Series
+from coordination.jobs.series import JobSeries
 from coordination.leader import keeper
 from coordination.leader.auto_submit import population
 from coordination.queue import pruning
@@ -93,7 +93,7 @@ BUGS = {
     "reuses_numbers": Bug(FileTable, "_last_dropped", lambda *_: 0, "^number"),
     "records_no_inputs": Bug(lineage, "add", records_no_inputs, "^lineage"),
     "has_no_unique_key": Bug(
-        Series, "unique_key", property(lambda self: f"after:{self.kind}/{next(_keys)}"), "^two triggered jobs"
+        JobSeries, "unique_key", property(lambda self: f"after:{self.kind}/{next(_keys)}"), "^two triggered jobs"
     ),
     "delays_without_end": Bug(population, "wait_of", delays_without_end, "^not submitted", seed=2),
     "deletes_unused_versions": Bug(keeper, "_readers_of_new", lambda _: [], "^keep: .* has not used it"),

@@ -11,7 +11,7 @@ from typing import Any
 
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.jobs.series import Series as StoredSeries
+from coordination.jobs.series import JobSeries as StoredSeries
 from coordination.leader.rounds import for_worker
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import PIN

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from coordination.pools.decision import Decider
-from coordination.pools.facts import Facts, Listing, UpResult
+from coordination.pools.facts import Facts, ProviderListing, UpResult
 from coordination.pools.records import State
 
 LABEL = "0a1b2c3d"
@@ -116,7 +116,7 @@ class Leader:
             self._listing.discard(pool.name)
             self._listings.pop(pool.name, None)
             if machines is not None:
-                self._listings[pool.name] = Listing(began, machines)
+                self._listings[pool.name] = ProviderListing(began, machines)
 
         if pool.name not in self._listing:
             began = self._world.agenda.now

@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import dataclass, replace
 
 from coordination.pools.facts import NodeFacts, Room, Waiting
-from coordination.pools.records import Pool, Presence, Resources, State
+from coordination.pools.records import OfferedResources, Pool, Presence, State
 from coordination.scheduling.fit import Node, Offer, need_of
 from tests.simulation.pools.cloud import Agenda, Cloud, Host, Violation
 from tests.simulation.pools.leader import LABEL, Journal, Leader
@@ -125,7 +125,7 @@ class World:
             name=name,
             label=LABEL,
             provider=self.rng.choice(("command", "slurm")),
-            resources=Resources(cpus=self.rng.randint(1, 3)),
+            resources=OfferedResources(cpus=self.rng.randint(1, 3)),
             max_nodes=self.rng.randint(1, 5),
             idle_seconds=self.rng.choice((0, 10, 60)),
             join_seconds=self.rng.choice((45, 100, 200)),

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from config.settings import QueueSettings
-from coordination.scheduling.copies import Gap, Need
+from coordination.scheduling.copies import CopyNeed, Gap
 from coordination.space import amounts
 from coordination.space.amounts import Space
 from coordination.space.node_plan import Folder
@@ -77,7 +77,7 @@ class Disks(copies.World):
         if tree.size - disk.measure().free:
             return False
         self._put(tree, disk)
-        need, fleet, refusing = Need(SETTINGS.copies, Gap.COPIES), self._views.of_worker(disk), list[str]()
+        need, fleet, refusing = CopyNeed(SETTINGS.copies, Gap.COPIES), self._views.of_worker(disk), list[str]()
         while target := next_target(self, disk, tree, tree.holders, need, fleet, refusing):
             if not self.fetch(tree.root, target):
                 refusing.append(target.name)

@@ -21,7 +21,7 @@ from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
 from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.history.recorder import FleetHistoryLoop
-from p2p.monitoring.history.troubles import NodeAlerts, Troubles
+from p2p.monitoring.history.troubles import CurrentTroubles, NodeAlerts
 from tests.simulation.copies.views import SETTINGS
 from tests.simulation.learning import leaders
 from tests.simulation.learning.journal import Journal
@@ -56,7 +56,7 @@ class Node(leaders.Node):
         expiry = FileExpiry(dispatcher, QueueSettings(), SETTINGS.copies)
         file_alerts = FileAlertsLoop(peers, dispatcher, alerts, node=NAME, expiry=expiry, monotonic=clock)
         file_alerts._alive = lambda: set(peers.others()) or {NAME}  # or the leader would count as an endless disk
-        troubles = Troubles(
+        troubles = CurrentTroubles(
             dispatcher,
             alerts,
             NAME,

@@ -1,8 +1,8 @@
-"""`Links` without sockets, for tests: endpoints on one event loop, joined by a hub that can drop payloads and cut
+"""`PeerLinks` without sockets, for tests: endpoints on one event loop, joined by a hub that can drop payloads and cut
 links.
 
-It has the same guarantees and limits as `links.Links`; tests/conformance checks both. Like a real partition, a cut is
-not reported. Like a process that dies, a stopped endpoint is reported to the others.
+It has the same guarantees and limits as `links.PeerLinks`; tests/conformance checks both. Like a real partition, a cut
+is not reported. Like a process that dies, a stopped endpoint is reported to the others.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Hub:
 
 
 class MemoryTransport:
-    """See `p2p.cluster.transport.links.Links`."""
+    """See `p2p.cluster.transport.links.PeerLinks`."""
 
     def __init__(self, hub: Hub, voter: VoterId) -> None:
         self.voter = voter
@@ -94,7 +94,7 @@ class MemoryTransport:
         self._hub.unplug(self)
 
     def send(self, to: VoterId, channel: Channel, payload: bytes) -> None:
-        """See `p2p.cluster.transport.links.Links.send`."""
+        """See `p2p.cluster.transport.links.PeerLinks.send`."""
         check_size(payload)
         if not self._running or to == self.voter:
             return

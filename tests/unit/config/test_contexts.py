@@ -11,7 +11,7 @@ import pytest
 
 from config import contexts
 from config.access import SettingsError
-from config.contexts import Context
+from config.contexts import ClusterContext
 
 URLS = ("https://a:8770", "https://b:8770")
 
@@ -19,7 +19,7 @@ URLS = ("https://a:8770", "https://b:8770")
 def test_saved_context_is_current_and_private():
     contexts.save("lab", URLS, "secret", "PEM")
     assert contexts.current_name() == "lab"
-    assert contexts.load("lab") == Context("lab", URLS, "secret", "PEM")
+    assert contexts.load("lab") == ClusterContext("lab", URLS, "secret", "PEM")
     assert "secret" not in repr(contexts.load("lab"))
     assert {path.stat().st_mode & 0o777 for path in contexts.folder().iterdir()} == {0o600}
     assert contexts.folder().stat().st_mode & 0o777 == 0o700

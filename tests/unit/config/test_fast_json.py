@@ -16,7 +16,7 @@ VALUES = [
     [0.0, 1e-7, 0.00001, float("nan"), float("-inf"), ("a", 1)],
     {"lone": "\ud800", "\udc00": 1},
     {1: [2], 3: {}},
-    [json_text.Written("1.10")],
+    [json_text.LiteralFloat("1.10")],
 ]
 
 
@@ -49,4 +49,4 @@ def test_fingerprint_depends_on_types_and_not_on_identity(without_orjson):
     shared = ["word"]
     assert fast_json.fingerprint([shared, shared]) == fast_json.fingerprint(json.loads('[["word"], ["word"]]'))
     with pytest.raises(fast_json.ERRORS):
-        fast_json.fingerprint({"a": json_text.Written("1.10")})
+        fast_json.fingerprint({"a": json_text.LiteralFloat("1.10")})

@@ -19,7 +19,7 @@ from p2p.api.app import routes
 from p2p.api.server.openapi import declared
 from p2p.features.on_node import ROUTES
 from p2p.features.slurm.commands.options import SBATCH, SRUN
-from p2p.features.slurm.in_job.getopt import Value
+from p2p.features.slurm.in_job.getopt import ValueRule
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 from tests.support.platforms import builds
@@ -198,7 +198,7 @@ def _options(order: Any) -> dict[str, bool]:
     """Map each option name to whether it is a switch."""
     names = {name: getattr(one, "is_flag", False) for one in order.params for name in (*one.opts, *one.secondary_opts)}
     slurm = {"sbatch": SBATCH, "srun": SRUN}.get(order.name, {})  # these commands parse their own options
-    names |= {f"--{name}": option.value is not Value.REQUIRED for name, option in slurm.items()}
+    names |= {f"--{name}": option.value is not ValueRule.REQUIRED for name, option in slurm.items()}
     return {"--help": True, **names}
 
 

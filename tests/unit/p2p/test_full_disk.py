@@ -384,7 +384,7 @@ def test_runner_survives_a_full_log_disk() -> None:
 
 
 def test_respawn_survives_a_full_log_disk() -> None:
-    respawn.Supervisor("test", [], respawn.Rule(), Path("/dev/full"), None).say("the node died")
+    respawn.NodeSupervisor("test", [], respawn.RestartRule(), Path("/dev/full"), None).say("the node died")
 
 
 def test_the_lock_is_taken_on_a_full_disk(tmp_path: Path) -> None:

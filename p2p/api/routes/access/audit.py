@@ -29,7 +29,7 @@ LIMIT = integer("limit", "maximum number of records", least=1, most=1_000, defau
 CURSOR = integer("cursor", "the `cursor` of the previous page", least=1, most=LAST, default=LAST)
 
 
-class Delivery(BaseModel):
+class AuditDelivery(BaseModel):
     records: list[AuditRecord] = Field(max_length=audit_log.MAX_BATCH)
 
 
@@ -106,5 +106,5 @@ def _entry(record: AuditRecord) -> AuditEntry:
 async def deliver(request: web.Request) -> web.Response:
     """Stores the audit records of another node."""
     check_query(request)
-    await audit_log.journal(context(request).dispatcher, (await read_model(request, Delivery)).records)
+    await audit_log.journal(context(request).dispatcher, (await read_model(request, AuditDelivery)).records)
     return answer(request, {})

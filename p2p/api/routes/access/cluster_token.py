@@ -41,7 +41,7 @@ class Activation(NewClusterToken):
     grace_seconds: Number = Field(3600, ge=0, le=LONGEST_GRACE_SECONDS, description="how long the old token is valid")
 
 
-class Delivery(NewClusterToken):
+class TokenDelivery(NewClusterToken):
     node: str
     serial: int
 
@@ -68,7 +68,7 @@ async def activate(request: web.Request, body: Activation) -> Json[ActivatedToke
 async def receive(request: web.Request) -> web.Response:
     """Stores a new cluster token, or passes it on to the outbound-only node that it is for."""
     check_query(request)
-    node_context, body = context(request), await read_model(request, Delivery)
+    node_context, body = context(request), await read_model(request, TokenDelivery)
     cluster = node_context.cluster
     if body.node == node_context.settings.node_id:
         await token_delivery.receive(node_context.token, node_context.access, cluster, body.token, body.serial)

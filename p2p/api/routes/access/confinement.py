@@ -18,7 +18,7 @@ from coordination.reads.reader import QueueReader
 from coordination.responses import says
 from coordination.wording import plain
 from p2p.access import confinement, users
-from p2p.access.records import Change
+from p2p.access.records import RecordChange
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import Json, fresh, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
@@ -119,7 +119,7 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
     if len(record["allowed"]) > MOST_ALLOWED:
         raise Refused(409, f"{MOST_ALLOWED} nodes and pools are allowed already", field="allow")
     record |= body.model_dump(include={"enabled", "untrusted_code", "avoid_open_hosts"}, exclude_none=True)
-    await node.access.change(Change(confinement.KIND, confinement.NAME, record, expected=before))
+    await node.access.change(RecordChange(confinement.KIND, confinement.NAME, record, expected=before))
     return answer(request, await _report(node))
 
 

@@ -14,7 +14,7 @@ from coordination.leader import quota_rules
 from coordination.leader.quota_rules import QuotaList
 from coordination.operations import check_text
 from coordination.scheduling.quotas import DEFAULT, KIND
-from p2p.access.records import Change
+from p2p.access.records import RecordChange
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import Json, fresh, operation
@@ -64,7 +64,7 @@ async def put(request: web.Request, body: NewQuota) -> Json[QuotaList]:
     if not limits:
         raise InvalidInput("(body)", "must have at least one of gpus, cpus and jobs")
     before = (await access.stored(KIND, user)).get(user)
-    await access.change(Change(KIND, user, {**(before or {}), **limits}, expected=before))
+    await access.change(RecordChange(KIND, user, {**(before or {}), **limits}, expected=before))
     report, known = _report(request), access.all("user")
     is_active = any(row["user"] == user and row["usage"]["jobs"] for row in report["users"])
     if known and user != DEFAULT and user not in known and not is_active:
@@ -80,7 +80,7 @@ async def clear(request: web.Request, body: Nothing) -> Json[QuotaList]:
     if not await access.stored(KIND, user):
         missing = "there is no default quota" if user == DEFAULT else f"no quota is set for {user[:MAX_CHARS]!r}"
         raise Refused(404, missing, field="user")
-    await access.change(Change(KIND, user, None))
+    await access.change(RecordChange(KIND, user, None))
     return answer(request, _report(request))
 
 

@@ -17,7 +17,7 @@ from coordination.jobs.field_types import Number, StrictModel
 from coordination.responses import AsOf, says
 from p2p.access import users
 from p2p.access.invites import Invites
-from p2p.access.records import Change
+from p2p.access.records import RecordChange
 from p2p.access.users import Expiry, Issued, UserRecord
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
@@ -164,17 +164,17 @@ async def set_role(request: web.Request, body: NewRole) -> Json[ChangedUser]:
     """Changes a user's role. The change applies to all of the user's tokens, and ends the user's unused invites."""
     name = request.match_info["name"]
     stays_admin = body.role == "admin" and users.role_of(context(request).access, name) is Role.ADMIN
-    async with nullcontext(dict[str, Change]()) if stays_admin else _ending_invites(request) as ended:
+    async with nullcontext(dict[str, RecordChange]()) if stays_admin else _ending_invites(request) as ended:
         changed = await request.app[USERS].set_role(name, body.role, *ended.values())
     return answer(request, {**changed, **_listed(ended)})
 
 
-def _ending_invites(request: web.Request) -> AbstractAsyncContextManager[dict[str, Change]]:
+def _ending_invites(request: web.Request) -> AbstractAsyncContextManager[dict[str, RecordChange]]:
     node = context(request)
     return Invites(node.access, node.dispatcher, node.token).ending(request.match_info["name"])
 
 
-def _listed(ended: dict[str, Change]) -> EndedInvites:
+def _listed(ended: dict[str, RecordChange]) -> EndedInvites:
     return {"ended_invites": sorted(ended)} if ended else {}
 
 
@@ -187,7 +187,9 @@ async def remove(request: web.Request, body: Nothing) -> Json[RemovedUser]:
     schedules = await _due_schedules(context(request), name)
     secrets = await context(request).secrets.deletions_for(name)
     async with _ending_invites(request) as ended:
-        revoked = await request.app[USERS].remove(name, *secrets, Change(users.EMAIL, name, None), *ended.values())
+        revoked = await request.app[USERS].remove(
+            name, *secrets, RecordChange(users.EMAIL, name, None), *ended.values()
+        )
     return answer(request, {"user": name, "revoked": revoked, "schedules": schedules, **_listed(ended)})
 
 

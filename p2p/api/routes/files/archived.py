@@ -10,7 +10,7 @@ from typing import NamedTuple
 from aiohttp import web
 
 from p2p.api.server.errors import Problem
-from p2p.filestore.backup.archive import Archive, BadObject, in_parallel
+from p2p.filestore.backup.archive import BackupArchive, BadObject, in_parallel
 from p2p.filestore.backup.bucket import BucketError
 from p2p.system.tasks import in_thread
 from p2p.transfer.content import CHUNK_BYTES, digests_of
@@ -45,7 +45,7 @@ def slices_of(entry: Entry, begin: int, end: int) -> list[Slice]:
 
 
 async def stream(
-    request: web.Request, archive: Archive, slices: Sequence[Slice], headers: Mapping[str, str], status: int = 200
+    request: web.Request, archive: BackupArchive, slices: Sequence[Slice], headers: Mapping[str, str], status: int = 200
 ) -> web.StreamResponse:
     """Respond with these slices. A failure after the first one closes the connection. The client then resumes at that
     slice and gets the error."""

@@ -23,10 +23,10 @@ from p2p.api.routes.jobs.logs import range_of
 from p2p.api.server.bodies import check_query
 from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
-from p2p.api.server.file_body import Piece, send
+from p2p.api.server.file_body import ObjectRange, send
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import NO_HEADERS
-from p2p.filestore.backup.archive import Archive
+from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.tree import Entry, Tree, shown
 
@@ -35,7 +35,7 @@ routes = Routes()
 _NOT_PLAIN = re.compile(r"[^ !#$&-\[\]-~]")  # also quotes, backslashes and %, which clients treat differently
 
 
-class Span(NamedTuple):
+class ByteSpan(NamedTuple):
     """The bytes of a file from `begin` to `end`. `is_part` is true for a range request."""
 
     begin: int
@@ -62,7 +62,7 @@ async def download(
     """Responds with one file of a tree, from any node. Raises Refused (404) and Problem (404, 416)."""
     files = context(request).files
 
-    async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
+    async def from_archive(archive: BackupArchive, tree: Tree) -> web.StreamResponse:
         entry = find(tree, path)
         span, headers = _describe(request, entry, added)
         slices = archived.slices_of(entry, span.begin, span.end)
@@ -77,17 +77,17 @@ async def download(
     response = web.StreamResponse(status=206 if span.is_part else 200, headers=headers)
     await response.prepare(request)
     if request.method != "HEAD":
-        pieces = [Piece(entry.object, span.begin, span.end - span.begin)] if entry.size else []
+        pieces = [ObjectRange(entry.object, span.begin, span.end - span.begin)] if entry.size else []
         await send(request, response, files, pieces)
     return response
 
 
-def _describe(request: web.Request, entry: Entry, added: Mapping[str, str]) -> tuple[Span, dict[str, str]]:
+def _describe(request: web.Request, entry: Entry, added: Mapping[str, str]) -> tuple[ByteSpan, dict[str, str]]:
     span, headers = describe(request, entry.path, entry.size, f'"{entry.object}"')
     return span, {**headers, **added}
 
 
-def describe(request: web.Request, path: bytes, size: int, etag: str) -> tuple[Span, dict[str, str]]:
+def describe(request: web.Request, path: bytes, size: int, etag: str) -> tuple[ByteSpan, dict[str, str]]:
     """The requested bytes of a file, and the headers of the response. Raises Problem (416)."""
     span = _span(request, size, etag)
     headers = {
@@ -127,17 +127,17 @@ def _check_content(store: Store, entry: Entry) -> None:
         raise Missing(f"the content {entry.object[:12]} is gone")
 
 
-def _span(request: web.Request, size: int, etag: str) -> Span:
+def _span(request: web.Request, size: int, etag: str) -> ByteSpan:
     """Returns the requested range. If an If-Range header does not match, that is the whole file."""
     wanted = range_of(request.headers.get("Range"))
     if wanted is None or request.headers.get("If-Range", etag) != etag:
-        return Span(0, size, is_part=False)
+        return ByteSpan(0, size, is_part=False)
     first, last = wanted
     begin = max(0, size - (last or 0)) if first is None else first
     end = size if first is None or last is None else min(size, last + 1)
     if begin >= end:
         raise Problem(416, f"it has {size} bytes", field="Range", headers={"Content-Range": f"bytes */{size}"})
-    return Span(begin, end, is_part=True)
+    return ByteSpan(begin, end, is_part=True)
 
 
 def disposition(path: bytes) -> str:

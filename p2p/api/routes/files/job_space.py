@@ -21,7 +21,7 @@ from coordination.errors import Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.jobs.field_types import Root, StrictModel
 from coordination.queue import commands as c
-from coordination.reads.files.usage import StoredUsage, Target
+from coordination.reads.files.usage import DeletionTarget, StoredUsage
 from coordination.responses import AsOf, says
 from p2p.access.untrusted import is_untrusted
 from p2p.api.routes.jobs.worker import JobId
@@ -212,7 +212,7 @@ def _summary(freed: dict[str, dict[str, Any]]) -> Freed:
     }
 
 
-def _checked(found: dict[str, list[Target]], body: JobsToClear) -> dict[str, Target]:
+def _checked(found: dict[str, list[DeletionTarget]], body: JobsToClear) -> dict[str, DeletionTarget]:
     """All targets by id. Raises Refused (404, 409)."""
     for id, some in found.items():
         if not some:

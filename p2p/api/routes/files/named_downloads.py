@@ -18,7 +18,7 @@ from coordination.errors import Refused
 from coordination.http.link import BYTES
 from coordination.jobs.values import choices
 from coordination.reads.files.names import FileVersion
-from p2p.api.routes.files.downloads import Span, describe, find
+from p2p.api.routes.files.downloads import ByteSpan, describe, find
 from p2p.api.routes.files.outputs import IF_RANGE, RANGE
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
@@ -52,7 +52,7 @@ _HEADERS = (
 )
 
 
-class Content(NamedTuple):
+class DownloadContent(NamedTuple):
     """The body of a complete download."""
 
     file_name: bytes
@@ -97,7 +97,7 @@ async def download(request: web.Request) -> web.StreamResponse:
         if span.begin and not wanted.version and "If-Range" not in request.headers:
             detail = f"the first part may be of another version than {label}; resume with the version's number"
             raise Refused(409, detail, field="Range")
-        wanted_span = Span(0, 0, is_part=False) if request.method == "HEAD" else span
+        wanted_span = ByteSpan(0, 0, is_part=False) if request.method == "HEAD" else span
         blocks = reader.stream(content.segments(), wanted_span.begin, wanted_span.end)
         first = await in_thread(next, blocks, None)  # an early failure can still get an error status
     except Unavailable as error:
@@ -140,18 +140,20 @@ def _path(request: web.Request) -> bytes | None:
     return query[PATH.name].encode("utf-8", "surrogateescape") if PATH.name in query else None
 
 
-def _content(tree: Tree, version: FileVersion, path: bytes | None) -> Content:
+def _content(tree: Tree, version: FileVersion, path: bytes | None) -> DownloadContent:
     """Blocks for a long file list. Raises Refused (404)."""
     short_name = version["name"].rpartition("/")[2]
     if tree.is_single_file and path:
         raise Refused(404, f"{version['name']} is a single file; request it without a path", field="path")
     if tree.is_single_file or path is not None:
         entry = find(tree, path or b"")
-        return Content(entry.path or short_name.encode(), f'"{entry.object}"', entry.size, lambda: [entry])
+        return DownloadContent(entry.path or short_name.encode(), f'"{entry.object}"', entry.size, lambda: [entry])
     created_at = int(version["created_at"])
     size = sum(map(tar_layout.length_of, tar_layout.segments(tree, created_at)))
     file_name = f"{short_name}@{version['version']}.tar".encode()
-    return Content(file_name, f'"{tree.root}-{created_at}"', size, lambda: tar_layout.segments(tree, created_at))
+    return DownloadContent(
+        file_name, f'"{tree.root}-{created_at}"', size, lambda: tar_layout.segments(tree, created_at)
+    )
 
 
 async def _remaining(block: bytes | None, blocks: Iterator[bytes], label: str) -> AsyncIterator[bytes]:

@@ -22,7 +22,7 @@ from coordination.leader.files.lost import LOST
 from coordination.leader.files.reports import all_missing
 from coordination.queue import commands as c
 from coordination.queue.tables.files import PutAnswer
-from coordination.reads.files.names import FileVersion, Version
+from coordination.reads.files.names import FileVersion, NameVersion
 from coordination.responses import AsOf, says
 from p2p.api.routes.files.job_space import Freed, free_trees
 from p2p.api.routes.files.outputs import holders
@@ -139,7 +139,7 @@ async def one(request: web.Request) -> Json[FileVersions]:
     return answer(request, {"name": name, "versions": await _shown(node_context, found), "as_of": as_of}, as_of=as_of)
 
 
-async def _shown(node_context: Context, found: list[Version]) -> list[FileVersion]:
+async def _shown(node_context: Context, found: list[NameVersion]) -> list[FileVersion]:
     stored_at = {version.root: version.at_ms / 1000 for version in found}
     nodes = await holders(node_context, stored_at)
     owners = await node_context.dispatcher.ask(

@@ -34,21 +34,21 @@ from p2p.api.server import older_releases
 from p2p.api.server.bodies import check_query, query_int, query_text, read_raw
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.file_body import Piece, send
+from p2p.api.server.file_body import ObjectRange, send
 from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
-from p2p.filestore.backup.archive import Archive
+from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.copying import bundles
 from p2p.filestore.fetching import priorities
 from p2p.filestore.freeing.job_room import KEPT
 from p2p.filestore.leaving import handover
 from p2p.filestore.storing.cache_entries import CacheEntry
-from p2p.filestore.storing.store import Incoming, Missing, Store
+from p2p.filestore.storing.store import IncomingTree, Missing, Store
 from p2p.system.tasks import in_thread
 from p2p.transfer.holes import LEAST_BYTES
 from p2p.transfer.listing import DATA_BYTES, WHOLE_BYTES, WHOLE_TREE, WITH_CONTENT
-from p2p.transfer.parts import Part, Parts, ranges
+from p2p.transfer.parts import FileChunk, Parts, ranges
 from p2p.transfer.sparse_body import SPARSE, Span, head_of
 from p2p.transfer.tree import ROOT, Tree
 
@@ -126,7 +126,7 @@ async def take(request: web.Request) -> web.Response:
     return answer(request, progress)
 
 
-async def _progress(request: web.Request, arrival: Incoming) -> dict[str, Any]:
+async def _progress(request: web.Request, arrival: IncomingTree) -> dict[str, Any]:
     """Returns the missing parts, and finishes the tree if there are none."""
     files = context(request).files
     with disk_errors():
@@ -136,7 +136,7 @@ async def _progress(request: web.Request, arrival: Incoming) -> dict[str, Any]:
     return {"root": arrival.tree.root, "missing": missing}
 
 
-def _settle(arrival: Incoming) -> str:
+def _settle(arrival: IncomingTree) -> str:
     missing = arrival.missing()
     if not missing:
         try:
@@ -281,7 +281,7 @@ async def listing(request: web.Request) -> web.StreamResponse:
         body, headers = await files.run(_read_listing, files.store, root, WITH_CONTENT in request.headers)
     except Missing:
 
-        async def from_archive(archive: Archive, tree: Tree) -> web.StreamResponse:
+        async def from_archive(archive: BackupArchive, tree: Tree) -> web.StreamResponse:
             return web.Response(body=tree.raw, content_type=BYTES)
 
         return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
@@ -332,7 +332,7 @@ async def parts(request: web.Request) -> web.StreamResponse:
     return response
 
 
-def _without_holes(store: Store, numbered: Parts, pieces: list[Piece]) -> tuple[bytes, list[Piece]]:
+def _without_holes(store: Store, numbered: Parts, pieces: list[ObjectRange]) -> tuple[bytes, list[ObjectRange]]:
     """The head of a sparse body, and the pieces that follow it."""
     spans: list[Span] = []
     with_data = []
@@ -341,13 +341,13 @@ def _without_holes(store: Store, numbered: Parts, pieces: list[Piece]) -> tuple[
         whole = offset, offset + length
         for start, end in store.content.data_ranges(id, *whole) if numbered.size_of(id) >= LEAST_BYTES else [whole]:
             spans.append((position + start - offset, position + end - offset))
-            with_data.append(Piece(id, start, end - start))
+            with_data.append(ObjectRange(id, start, end - start))
         position += length
     return head_of(spans), with_data
 
 
-async def _archived_parts(request: web.Request, archive: Archive, tree: Tree) -> web.StreamResponse:
-    def choose() -> list[Part]:
+async def _archived_parts(request: web.Request, archive: BackupArchive, tree: Tree) -> web.StreamResponse:
+    def choose() -> list[FileChunk]:
         numbered = Parts(tree)
         return [numbered[number] for number in numbered.parse(query_text(request, "parts") or "")]
 
@@ -357,9 +357,9 @@ async def _archived_parts(request: web.Request, archive: Archive, tree: Tree) ->
     return await archived.stream(request, archive, [archived.Slice(part.digest) for part in chosen], headers)
 
 
-def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
+def _pieces(numbered: Parts, text: str) -> tuple[list[ObjectRange], int]:
     """Merges adjacent parts into pieces. Returns the pieces and their total size."""
-    pieces: list[Piece] = []
+    pieces: list[ObjectRange] = []
     size = 0
     for number in numbered.parse(text):
         part = numbered[number]
@@ -367,11 +367,11 @@ def _pieces(numbered: Parts, text: str) -> tuple[list[Piece], int]:
         if pieces and pieces[-1].object == part.object and pieces[-1].offset + pieces[-1].length == part.offset:
             pieces[-1] = pieces[-1]._replace(length=pieces[-1].length + part.length)
         else:
-            pieces.append(Piece(part.object, part.offset, part.length))
+            pieces.append(ObjectRange(part.object, part.offset, part.length))
     return pieces, checked_size(size)
 
 
-def _stripe(pieces: list[Piece], offset: int, length: int) -> list[Piece]:
+def _stripe(pieces: list[ObjectRange], offset: int, length: int) -> list[ObjectRange]:
     """The pieces that hold this range of their concatenated bytes."""
     found = []
     position = 0
@@ -388,7 +388,7 @@ async def from_elsewhere(
     request: web.Request,
     root: str,
     path: str,
-    from_archive: Callable[[Archive, Tree], Awaitable[web.StreamResponse]],
+    from_archive: Callable[[BackupArchive, Tree], Awaitable[web.StreamResponse]],
     *,
     added: Mapping[str, str] = NO_HEADERS,
 ) -> web.StreamResponse:

@@ -15,7 +15,7 @@ from coordination.http.link import LinkBroken, LinkRefused
 from coordination.jobs.kinds import FILE_NAME, MAX_APPLIED_BYTES, Kinds
 from p2p.system import temporary
 from p2p.transfer.sending import tar_archive
-from p2p.transfer.sending.archived import Archive, ArchivedDir
+from p2p.transfer.sending.archived import ArchivedDir, UnpackedArchive
 from p2p.transfer.sending.sender import Sender
 from p2p.transfer.tree import BadTree
 
@@ -44,7 +44,7 @@ def _from_text(raw: bytes) -> Kinds:
 def _from_archive(raw: bytes, sender: Sender) -> Kinds:
     with tempfile.TemporaryDirectory(prefix="p2p-", dir=temporary.folder()) as place:
         try:
-            archive = Archive(raw, Path(place).resolve())
+            archive = UnpackedArchive(raw, Path(place).resolve())
         except BadTree as error:
             raise InvalidInput("", str(error)) from None
         file = _jobs_file_in(archive.top)

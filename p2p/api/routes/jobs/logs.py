@@ -127,7 +127,7 @@ class LogRequest:
         return self.offset is not None or self.range is not None
 
 
-class Part(NamedTuple):
+class LogByteRange(NamedTuple):
     """The bytes to send: from offset `begin` to `end`. With ``follow`` more may come after `end`."""
 
     begin: int
@@ -284,7 +284,7 @@ async def _send_copy(request: web.Request, wanted: LogRequest, log: _Log, copy: 
     if wanted.offset is not None and wanted.offset >= kept.size and not copy.final:
         if goes_on:
             raise Problem(503, f"node {log.node} is unreachable, and the stored copy has no more", field="node")
-        part = Part(wanted.offset, wanted.offset, kept)  # the client already read further from the node
+        part = LogByteRange(wanted.offset, wanted.offset, kept)  # the client already read further from the node
     else:
         part = await stored_logs.reading(lambda: _part_of(wanted, stream))
     headers = {} if copy.final else {COPIED_AT: str(copy.at_ms / 1000)}
@@ -301,7 +301,12 @@ async def _send_copy(request: web.Request, wanted: LogRequest, log: _Log, copy: 
 
 
 async def _begin(
-    request: web.Request, wanted: LogRequest, log: _Log, stream: Stream, part: Part, more: dict[str, str] | None = None
+    request: web.Request,
+    wanted: LogRequest,
+    log: _Log,
+    stream: Stream,
+    part: LogByteRange,
+    more: dict[str, str] | None = None,
 ) -> tuple[web.StreamResponse, _Sending]:
     """Sends the headers, with `more`, and the part. The response is left open."""
     as_of = context(request).as_of()
@@ -337,7 +342,7 @@ async def _begin(
     return response, sending
 
 
-def _part_of(wanted: LogRequest, stream: Stream, recent_bytes: int = MAX_OFFSET) -> Part:
+def _part_of(wanted: LogRequest, stream: Stream, recent_bytes: int = MAX_OFFSET) -> LogByteRange:
     """Finds the requested bytes. Only an offset or a range reaches further back than `recent_bytes`. Blocks. Raises
     Problem (416) if they do not exist, or are not kept any more."""
     kept = stream.look()
@@ -358,7 +363,7 @@ def _part_of(wanted: LogRequest, stream: Stream, recent_bytes: int = MAX_OFFSET)
         begin = stream.last_lines(wanted.tail, KeptRange(begin, end))
     if wanted.limit is not None:
         end = min(end, begin + wanted.limit)
-    return Part(begin, end, kept)
+    return LogByteRange(begin, end, kept)
 
 
 def _out_of_range(kept: KeptRange, field: str) -> Problem:

@@ -38,7 +38,7 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, next_chunk, relay
-from p2p.worker.inspection.ports import Connection, Port, listening
+from p2p.worker.inspection.ports import Port, PortConnection, listening
 
 routes = Routes()
 
@@ -111,7 +111,7 @@ async def connect(request: web.Request) -> web.StreamResponse:
     if len(connections) >= MOST_CONNECTIONS:
         raise Problem(503, f"this node has reached its limit of {MOST_CONNECTIONS} connections to job ports")
     reader, writer = await _open(request)
-    connections[name] = Connection(writer)
+    connections[name] = PortConnection(writer)
     try:
         response = web.StreamResponse(headers=_NOT_A_PAGE)
         await response.prepare(request)

@@ -19,7 +19,7 @@ from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.worker.inspection import summary
-from p2p.worker.inspection.processes import Activity, Process
+from p2p.worker.inspection.processes import Activity, InspectedProcess
 
 routes = Routes()
 
@@ -28,7 +28,7 @@ ONE_OF_THEM = {"rank": "it is not given together with node"}
 ASK_SECONDS = 6.0  # sampling takes one second, or more if another is in progress
 
 
-class Running(NamedTuple):
+class AttemptLocation(NamedTuple):
     """The newest attempt of a job, and the node that runs it; None if it does not run."""
 
     job: str
@@ -81,17 +81,17 @@ async def processes(request: web.Request) -> Json[JobProcesses]:
     return answer(request, cast(JobProcesses, await ask_its_node(node_context, running, "processes")))
 
 
-async def running_attempt(request: web.Request, what: str) -> Running:
+async def running_attempt(request: web.Request, what: str) -> AttemptLocation:
     """Returns the requested attempt. Raises Refused (404, or 409 for an array)."""
     job_id, rank, node = id_in_path(request), RANK.of(request), NODE.of(request)
     if rank is not None and node is not None:
         raise InvalidInput("rank", "cannot be combined with node")
     job = await find_one(context(request), job_id, what)
     if job["state"] != "running":
-        return Running(job["id"], job["attempt"], None)
+        return AttemptLocation(job["id"], job["attempt"], None)
     if node is not None and node not in {job["worker"], *(member["worker"] for member in job.get("members") or ())}:
         raise Refused(404, f"job {job_id} does not run on {node[:80]!r}", field="node")
-    return Running(job["id"], job["attempt"], node or str(attempt_worker(job, job["attempt"], rank)))
+    return AttemptLocation(job["id"], job["attempt"], node or str(attempt_worker(job, job["attempt"], rank)))
 
 
 async def check_job_owner(request: web.Request, job_id: str) -> None:
@@ -101,7 +101,9 @@ async def check_job_owner(request: web.Request, job_id: str) -> None:
         ownership.check_owner(f"job {job['id']}", job.get("user"), field="id")
 
 
-async def ask_its_node(node_context: Context, running: Running, what: str, query: str = "", shape: Any = dict) -> Any:
+async def ask_its_node(
+    node_context: Context, running: AttemptLocation, what: str, query: str = "", shape: Any = dict
+) -> Any:
     """Queries the attempt's node. Raises Refused (404) and Problem (503)."""
     assert running.node is not None
     path = f"/peer/{what}/{quote(running.job, safe='')}/{running.attempt}{query}"
@@ -123,7 +125,7 @@ async def look(node_context: Context, job: str, attempt: int) -> JobProcesses:
     """Returns the processes of a local attempt. Raises Refused (503)."""
     view = await node_context.attempt_processes(job, attempt)
     if view is None:
-        return _nothing(Running(job, attempt, node_context.settings.node_id))
+        return _nothing(AttemptLocation(job, attempt, node_context.settings.node_id))
     story = summary.story(
         view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent, silent_seconds=view.silent_seconds
     )
@@ -138,13 +140,13 @@ async def look(node_context: Context, job: str, attempt: int) -> JobProcesses:
     }
 
 
-def _nothing(running: Running) -> JobProcesses:
+def _nothing(running: AttemptLocation) -> JobProcesses:
     """The response for a job without processes, which may just have finished."""
     (job, attempt, node), text = running, "it has no process now"
     return JobProcesses(job=job, attempt=attempt, node=node, says=text, gpu_percent=None, processes=[], left_out=0)
 
 
-def _shown(process: Process) -> JobProcess:
+def _shown(process: InspectedProcess) -> JobProcess:
     return {
         "pid": process.pid,
         "parent": process.parent,

@@ -59,7 +59,7 @@ async def spec(request: web.Request) -> Json[SpecOfJob]:
     return answer(request, found, as_of=as_of)
 
 
-def _read(reader: QueueReader, id: str) -> tuple[specs.Stored, str | None]:
+def _read(reader: QueueReader, id: str) -> tuple[specs.SpecInQueue, str | None]:
     """The job with those of its dependencies that still exist, and its owner. Raises Refused (404)."""
     stored = reader.stored.find(id)
     if stored is None:

@@ -17,7 +17,7 @@ from coordination.errors import Refused
 from coordination.responses import says
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_worker, find_one, id_in_path
-from p2p.api.routes.jobs.processes import ONE_OF_THEM, Running, ask_its_node, check_job_owner, running_attempt
+from p2p.api.routes.jobs.processes import ONE_OF_THEM, AttemptLocation, ask_its_node, check_job_owner, running_attempt
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
@@ -65,7 +65,7 @@ async def kept(request: web.Request) -> Json[Stack]:
         node = attempt_worker(job, number, RANK.of(request))
         if node is not None:
             try:
-                return answer(request, await _ask(node_context, Running(job["id"], number, node)))
+                return answer(request, await _ask(node_context, AttemptLocation(job["id"], number, node)))
             except (Refused, Problem) as error:
                 failure = error if error.status != 404 else failure
             with suppress(Refused, Problem):
@@ -82,7 +82,7 @@ async def _stored_stack(node_context: Context, job: str, attempt: int, node: str
     return await stored_logs.read_restored(node_context, job, copy, (python_stack.FILE,), python_stack.kept)
 
 
-async def _ask(node_context: Context, running: Running, why: str = "") -> Stack:
+async def _ask(node_context: Context, running: AttemptLocation, why: str = "") -> Stack:
     if running.node == node_context.settings.node_id:
         return await stack_here(node_context, running.job, running.attempt, why)
     return cast(
@@ -109,4 +109,4 @@ async def stack_here(node_context: Context, job: str, attempt: int, why: str = "
 async def take_last(node_context: Context, job: str, attempt: int, node: str) -> None:
     """Saves an attempt's stacks on its node before it is reaped. Failures are ignored."""
     with suppress(Refused, Problem):
-        await _ask(node_context, Running(job, attempt, node), "before it was terminated for inactivity")
+        await _ask(node_context, AttemptLocation(job, attempt, node), "before it was terminated for inactivity")

@@ -16,21 +16,21 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.cli.ledger import Brought, Ledger
-from p2p.cli.run.job_changes import JobChanges
+from p2p.cli.ledger import Brought, ProjectLedger
+from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.local_project import LocalProject, move, set_status
 from p2p.cli.run.merging import databases
 from p2p.cli.run.merging.moved_versions import BEFORE, MovedVersions
-from p2p.cli.run.merging.observe import Observation, Origin, Stamp
+from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin
 from p2p.cli.run.merging.steps import (
     Adopt,
     CopyToRun,
+    MergePlan,
     NewFile,
     OldFiles,
-    Plan,
     RemoveFolder,
     Replace,
-    Run,
+    RunToMerge,
     Step,
     Touch,
     WriteApart,
@@ -71,9 +71,9 @@ class _NotMoved(Exception):
     """A version cannot be moved aside, and may be the only copy."""
 
 
-class Applier:
+class MergeApplier:
     def __init__(
-        self, changes: JobChanges, ledger: Ledger, run: Run, seen: Observation, downloaded: Downloaded
+        self, changes: ProjectChanges, ledger: ProjectLedger, run: RunToMerge, seen: Observation, downloaded: Downloaded
     ) -> None:
         self._changes = changes
         self._ledger = ledger
@@ -86,7 +86,7 @@ class Applier:
         self._aside = MovedVersions(ledger, self._local)
         self._merged = Merged()
 
-    def apply(self, plan: Plan) -> Merged:
+    def apply(self, plan: MergePlan) -> Merged:
         """Raises OSError."""
         self._merged.not_deleted += plan.not_deleted
         with self._unlocked():
@@ -145,7 +145,7 @@ class Applier:
             return stat.S_ISDIR(status.st_mode)
         if version.has_hard_links:  # a step for another of its names changes its ctime
             return (status.st_size, status.st_mtime_ns) == (version.stamp.size, version.stamp.mtime_ns)
-        return Stamp.of(status) == version.stamp
+        return ChangeStamp.of(status) == version.stamp
 
     def _is_still_valid(self, step: Replace) -> bool:
         old = {path for files in step.old for path in files.paths}
@@ -211,7 +211,7 @@ class Applier:
         except OSError as error:
             rest = [path for path in old.paths if path not in places]
             self._merged.not_moved |= dict.fromkeys(rest, _cause(error))
-            if old.origin is not Origin.UPLOADED:
+            if old.origin is not PathOrigin.UPLOADED:
                 raise _NotMoved from error
             if not by_link:
                 for path in rest:
@@ -281,14 +281,14 @@ class Applier:
 
     def _note_departure(self, old: OldFiles, places: dict[str, str], written: list[str]) -> None:
         lists = {
-            Origin.UPLOADED: self._merged.moved_uploads,
-            Origin.OTHER_RUN: self._merged.moved,
-            Origin.UNTOUCHED: self._merged.moved_untouched,
+            PathOrigin.UPLOADED: self._merged.moved_uploads,
+            PathOrigin.OTHER_RUN: self._merged.moved,
+            PathOrigin.UNTOUCHED: self._merged.moved_untouched,
         }
         for path in old.paths:
             if path in places:
                 lists[old.origin][path] = places[path]
-            if old.origin is not Origin.UPLOADED:
+            if old.origin is not PathOrigin.UPLOADED:
                 self._ledger.note_removal(path)
             elif path not in written:
                 self._ledger.note_removal(path)

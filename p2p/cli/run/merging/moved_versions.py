@@ -1,8 +1,8 @@
 """Keeps the versions that a job replaces or deletes, and bounds their space. Blocks.
 
 Another run's version that the job did not see is in a folder with the number of that run. Any other is in
-``before-NUMBER``, with the number of the job. These folders are in `Ledger.earlier`, which git ignores. Otherwise a
-model from an ignored folder would become a file that ``git add`` commits and ``submit`` uploads.
+``before-NUMBER``, with the number of the job. These folders are in `ProjectLedger.earlier`, which git ignores.
+Otherwise a model from an ignored folder would become a file that ``git add`` commits and ``submit`` uploads.
 
 Beyond the limits the oldest are deleted, large files before small ones. A version stays if it was moved only just now,
 or unless the cluster is seen to have it.
@@ -18,7 +18,7 @@ from itertools import count
 from pathlib import Path
 
 from coordination.wording import size_of
-from p2p.cli.ledger import Brought, Ledger
+from p2p.cli.ledger import Brought, ProjectLedger
 from p2p.cli.run.local_project import LocalProject, copy, move, set_status
 from p2p.cli.run.merging import databases
 from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
@@ -31,9 +31,9 @@ BEFORE = "before-"
 
 
 class MovedVersions:
-    """For one merge. A *place* is a path in `Ledger.earlier`. Methods raise OSError."""
+    """For one merge. A *place* is a path in `ProjectLedger.earlier`. Methods raise OSError."""
 
-    def __init__(self, ledger: Ledger, local: LocalProject) -> None:
+    def __init__(self, ledger: ProjectLedger, local: LocalProject) -> None:
         self._ledger = ledger
         self._local = local
         self._earlier = LocalProject(ledger.earlier)
@@ -99,10 +99,13 @@ def _try_link(source: Path, target: Path) -> bool:
 
 
 def trim(
-    ledger: Ledger, newest: Collection[str], stored_by: Callable[[str], Collection[Entry]], name: Callable[..., str]
+    ledger: ProjectLedger,
+    newest: Collection[str],
+    stored_by: Callable[[str], Collection[Entry]],
+    name: Callable[..., str],
 ) -> Iterator[str]:
     """Yields the lines for the user. `stored_by` gives the files that the cluster has of a job, by its number, and
-    `name` lists paths of the project. Call it within `Ledger.updated`."""
+    `name` lists paths of the project. Call it within `ProjectLedger.updated`."""
     if len(ledger.moved) <= MOST_FILES and sum(brought.size for brought in ledger.moved.values()) <= LIMIT_BYTES:
         return
     older = _OlderVersions(ledger, newest, stored_by)
@@ -131,7 +134,9 @@ def _space(path: Path, size: int) -> int:
 class _OlderVersions:
     """`deleted` has paths of the project, by their job and by whether they are from its upload."""
 
-    def __init__(self, ledger: Ledger, newest: Collection[str], stored_by: Callable[[str], Collection[Entry]]) -> None:
+    def __init__(
+        self, ledger: ProjectLedger, newest: Collection[str], stored_by: Callable[[str], Collection[Entry]]
+    ) -> None:
         self._ledger = ledger
         self._earlier = LocalProject(ledger.earlier)
         self._stored = cache(lambda job: {entry.content: entry.size for entry in stored_by(job) if entry.is_file})

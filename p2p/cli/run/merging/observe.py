@@ -10,22 +10,22 @@ from enum import Enum, auto
 from functools import cache
 from typing import NamedTuple
 
-from p2p.cli.ledger import Brought, Ledger
-from p2p.cli.run.job_changes import JobChanges
+from p2p.cli.ledger import Brought, ProjectLedger
+from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.merging import databases
 from p2p.system import portable
 from p2p.transfer.sending.choose import NEVER_SENT, OF_ENVIRONMENT, folders_above
 
 
-class Origin(Enum):
+class PathOrigin(Enum):
     UPLOADED = auto()  # the job was given this content
     OTHER_RUN = auto()
     UNTOUCHED = auto()  # the user's, which was not uploaded, and has not changed since the submission
     EDITED = auto()  # the user's, which has changed since then, or may have
 
 
-class Stamp(NamedTuple):
+class ChangeStamp(NamedTuple):
     """Differs after any change to a file."""
 
     mode: int
@@ -34,15 +34,15 @@ class Stamp(NamedTuple):
     ctime_ns: int
 
     @classmethod
-    def of(cls, status: os.stat_result) -> Stamp:
+    def of(cls, status: os.stat_result) -> ChangeStamp:
         return cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
-class Version(NamedTuple):
+class PathState(NamedTuple):
     """What is at a path of the project."""
 
-    stamp: Stamp
-    origin: Origin
+    stamp: ChangeStamp
+    origin: PathOrigin
     owner: Brought | None = None  # the run that has left it
     is_as_written: bool = False  # it has the content that the job wrote
     has_hard_links: bool = False
@@ -55,16 +55,18 @@ class Version(NamedTuple):
 @dataclass(frozen=True)
 class Observation:
     now_ns: int
-    here: dict[str, Version] = field(default_factory=dict)  # without the paths that do not exist
+    here: dict[str, PathState] = field(default_factory=dict)  # without the paths that do not exist
     in_the_way: dict[str, list[str]] = field(default_factory=dict)  # the files above or below a written path
     read_only: set[str] = field(default_factory=set)  # folders
     possible_databases: set[str] = field(default_factory=set)  # paths that have a side file, to judge by its name
 
 
-class Observer:
+class ProjectObserver:
     """`started_ns` is the time of the submission by this machine's clock, if this machine has recorded it."""
 
-    def __init__(self, changes: JobChanges, ledger: Ledger, local: LocalProject, started_ns: int | None) -> None:
+    def __init__(
+        self, changes: ProjectChanges, ledger: ProjectLedger, local: LocalProject, started_ns: int | None
+    ) -> None:
         self._changes = changes
         self._ledger = ledger
         self._local = local
@@ -103,19 +105,19 @@ class Observer:
         is_known = path in self._changes.written or path in self._changes.uploaded
         return is_known or os.path.lexists(f"{self._local.top}/{path}")
 
-    def _version(self, path: str, status: os.stat_result) -> Version:
+    def _version(self, path: str, status: os.stat_result) -> PathState:
         owner = self._ledger.owner(path)
         if self._local.has(path, self._changes.uploaded.get(path)):
-            origin = Origin.UPLOADED
+            origin = PathOrigin.UPLOADED
         elif owner is not None:
-            origin = Origin.OTHER_RUN
+            origin = PathOrigin.OTHER_RUN
         elif self._is_untouched(path, status):
-            origin = Origin.UNTOUCHED
+            origin = PathOrigin.UNTOUCHED
         else:
-            origin = Origin.EDITED
+            origin = PathOrigin.EDITED
         new = self._changes.written.get(path)
         is_as_written = new is not None and self._local.has(path, new.entry)
-        return Version(Stamp.of(status), origin, owner, is_as_written, status.st_nlink > 1)
+        return PathState(ChangeStamp.of(status), origin, owner, is_as_written, status.st_nlink > 1)
 
     def _is_untouched(self, path: str, status: os.stat_result) -> bool:
         """Unlike the modification time, the ctime also shows ``cp -p`` and ``mv``."""

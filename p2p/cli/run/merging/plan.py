@@ -15,34 +15,36 @@ import stat
 import unicodedata
 from collections.abc import Collection
 
-from p2p.cli.run.job_changes import JobChanges, Written, is_same
+from p2p.cli.run.job_changes import ProjectChanges, WrittenEntry, is_same
 from p2p.cli.run.merging.databases import holds_data, main_file, members
-from p2p.cli.run.merging.observe import Observation, Origin, Stamp, Version
+from p2p.cli.run.merging.observe import ChangeStamp, Observation, PathOrigin, PathState
 from p2p.cli.run.merging.steps import (
     Adopt,
     CopyToRun,
+    MergePlan,
     NewFile,
     OldFiles,
-    Plan,
     RemoveFolder,
     Replace,
-    Run,
+    RunToMerge,
     Touch,
     WriteApart,
 )
 from p2p.transfer.sending.choose import folders_above
 
 
-def plan(changes: JobChanges, seen: Observation, run: Run, databases: Collection[str], *, is_repeated: bool) -> Plan:
+def plan(
+    changes: ProjectChanges, seen: Observation, run: RunToMerge, databases: Collection[str], *, is_repeated: bool
+) -> MergePlan:
     """`is_repeated` means that an earlier merge has applied the job's deletions."""
     return _Planner(changes, seen, run, databases, is_repeated=is_repeated).plan()
 
 
-def has_new_content(changes: JobChanges, path: str) -> bool:
+def has_new_content(changes: ProjectChanges, path: str) -> bool:
     return path in changes.written and not is_same(changes.written[path].entry, changes.uploaded.get(path))
 
 
-def as_created(changes: JobChanges, path: str, source: Written) -> NewFile:
+def as_created(changes: ProjectChanges, path: str, source: WrittenEntry) -> NewFile:
     """It has no mode if the job has left that to the umask, which differs here."""
     usual = {mode & ~umask for umask in changes.umasks for mode in (0o666, 0o777)}
     is_chosen = changes.has_modes and source.entry.mode & 0o777 not in usual
@@ -51,7 +53,13 @@ def as_created(changes: JobChanges, path: str, source: Written) -> NewFile:
 
 class _Planner:
     def __init__(
-        self, changes: JobChanges, seen: Observation, run: Run, databases: Collection[str], *, is_repeated: bool
+        self,
+        changes: ProjectChanges,
+        seen: Observation,
+        run: RunToMerge,
+        databases: Collection[str],
+        *,
+        is_repeated: bool,
     ) -> None:
         self._changes = changes
         self._seen = seen
@@ -59,11 +67,11 @@ class _Planner:
         self._databases = databases
         self._deleted = set(changes.deleted)
         self._to_delete = set() if is_repeated else self._deleted
-        self._plan = Plan()
+        self._plan = MergePlan()
         self._here = dict(seen.here)  # without what the steps so far have removed
-        self._removed: set[tuple[str, Stamp]] = set()  # by folded path
+        self._removed: set[tuple[str, ChangeStamp]] = set()  # by folded path
 
-    def plan(self) -> Plan:
+    def plan(self) -> MergePlan:
         changes = self._changes
         groups = sorted(filter(self._must_stay_together, self._databases))
         grouped = {path for database in groups for path in members(database)}
@@ -90,8 +98,8 @@ class _Planner:
         if self._may_delete(path) and here.is_folder and path in self._changes.uploaded_folders:
             self._plan.steps.append(RemoveFolder(path))
             self._note_removal(path)
-        elif self._may_delete(path) and here.origin is Origin.UPLOADED:
-            self._replace([OldFiles([path], Origin.UPLOADED)], [])
+        elif self._may_delete(path) and here.origin is PathOrigin.UPLOADED:
+            self._replace([OldFiles([path], PathOrigin.UPLOADED)], [])
         else:
             self._plan.not_deleted.append(path)
 
@@ -116,13 +124,13 @@ class _Planner:
         elif here is not None and here.stamp.mode == self._changes.uploaded[path].mode:
             self._plan.steps.append(Touch(path, source.entry.mode, None))
 
-    def _write_over(self, present: list[str], sources: dict[str, Written]) -> None:
+    def _write_over(self, present: list[str], sources: dict[str, WrittenEntry]) -> None:
         """`present` and `sources` are two versions of one file or database."""
         old = self._obstacles(sources)
         fits = all(map(self._may_clear, old)) and all(self._may_write(path, sources[path]) for path in sources)
         if present:
             old.append(self._as_one(present))
-        if fits and all(files.origin is not Origin.EDITED for files in old):
+        if fits and all(files.origin is not PathOrigin.EDITED for files in old):
             self._replace(old, [self._new_file(path, source) for path, source in sources.items()])
         else:
             self._write_apart(sources)
@@ -141,21 +149,21 @@ class _Planner:
     def _as_obstacle(self, old: OldFiles) -> OldFiles:
         """An uploaded file that may not be deleted can still return to the run that wrote it."""
         owner = self._here[old.paths[0]].owner
-        if old.origin is Origin.UPLOADED and owner is not None and not self._may_clear(old):
-            return OldFiles(old.paths, Origin.OTHER_RUN, owner)
+        if old.origin is PathOrigin.UPLOADED and owner is not None and not self._may_clear(old):
+            return OldFiles(old.paths, PathOrigin.OTHER_RUN, owner)
         return old
 
     def _may_clear(self, obstacle: OldFiles) -> bool:
         """An untouched obstacle stays. In a shell, the program would have failed on it, or followed the link."""
-        if obstacle.origin is Origin.UPLOADED:
+        if obstacle.origin is PathOrigin.UPLOADED:
             return all(map(self._may_delete, obstacle.paths))
-        return obstacle.origin is Origin.OTHER_RUN
+        return obstacle.origin is PathOrigin.OTHER_RUN
 
-    def _may_write(self, path: str, source: Written) -> bool:
+    def _may_write(self, path: str, source: WrittenEntry) -> bool:
         here = self._here.get(path)
         if here is not None and stat.S_ISREG(here.stamp.mode) and source.entry.is_file:
             return True
-        if here is not None and here.origin is Origin.UNTOUCHED and stat.S_ISDIR(source.entry.mode):
+        if here is not None and here.origin is PathOrigin.UNTOUCHED and stat.S_ISDIR(source.entry.mode):
             return False
         return not self._is_locked(path)
 
@@ -170,16 +178,16 @@ class _Planner:
         folder = max((above for above in existing if self._seen.here[above].is_folder), key=len, default="")
         return folder in self._seen.read_only and folder not in self._changes.folder_modes
 
-    def _new_file(self, path: str, source: Written) -> NewFile:
+    def _new_file(self, path: str, source: WrittenEntry) -> NewFile:
         """A file that is overwritten keeps its permissions, unless the job has set them."""
         changes = self._changes
         new = as_created(changes, path, source)
         here = self._here.get(path)
         if here is None or not (stat.S_ISREG(here.stamp.mode) and source.entry.is_file):
             return new
-        if here.origin is Origin.UNTOUCHED and new.mode is None and not source.entry.mode & stat.S_IXUSR:
+        if here.origin is PathOrigin.UNTOUCHED and new.mode is None and not source.entry.mode & stat.S_IXUSR:
             return new._replace(mode=here.stamp.mode)
-        if here.origin is not Origin.UPLOADED:
+        if here.origin is not PathOrigin.UPLOADED:
             return new
         if new.mtime_ns is None and changes.is_described:
             new = new._replace(mtime_ns=here.stamp.mtime_ns)
@@ -193,7 +201,7 @@ class _Planner:
             for path in files.paths:
                 self._note_removal(path)
 
-    def _write_apart(self, sources: dict[str, Written]) -> None:
+    def _write_apart(self, sources: dict[str, WrittenEntry]) -> None:
         self._plan.steps.append(WriteApart([as_created(self._changes, path, sources[path]) for path in sources]))
 
     def _note_removal(self, path: str) -> None:
@@ -242,9 +250,9 @@ class _Planner:
     def _keep_or_delete_database(self, database: str) -> None:
         present = self._files_here(members(database))
         may_delete = database in self._to_delete and self._may_delete(database)
-        is_deleted = may_delete and self._as_one(present).origin is Origin.UPLOADED
+        is_deleted = may_delete and self._as_one(present).origin is PathOrigin.UPLOADED
         if is_deleted and present:
-            self._replace([OldFiles(present, Origin.UPLOADED)], [])
+            self._replace([OldFiles(present, PathOrigin.UPLOADED)], [])
         else:
             self._plan.not_deleted += [path for path in present if path in self._to_delete]
         for path in sorted(self._changes.written.keys() & members(database)):
@@ -253,7 +261,7 @@ class _Planner:
             else:
                 self._write(path)
 
-    def _left_of(self, database: str) -> dict[str, Written]:
+    def _left_of(self, database: str) -> dict[str, WrittenEntry]:
         """The job's version of a database, including the files that it has not changed."""
         changes = self._changes
         left = {}
@@ -261,12 +269,12 @@ class _Planner:
             if path in changes.written:
                 left[path] = changes.written[path]
             elif path in changes.uploaded and path not in self._deleted and path not in changes.folders:
-                left[path] = Written(changes.uploaded[path], changes.uploaded_tree, changes.times.get(path))
+                left[path] = WrittenEntry(changes.uploaded[path], changes.uploaded_tree, changes.times.get(path))
         return left
 
     def _is_as_left(self, path: str) -> bool:
         here = self._here[path]
-        return here.is_as_written if path in self._changes.written else here.origin is Origin.UPLOADED
+        return here.is_as_written if path in self._changes.written else here.origin is PathOrigin.UPLOADED
 
     def _with_data(self, paths: list[str]) -> list[str]:
         return [
@@ -280,14 +288,14 @@ class _Planner:
         versions = [self._here[path] for path in self._with_data(paths) or paths]
         origins = {version.origin for version in versions}
         # An interrupted merge may have left a member that is the job's, and is not yet recorded as such.
-        if any(version.origin is Origin.EDITED and not version.is_as_written for version in versions):
-            return OldFiles(paths, Origin.EDITED)
-        if origins & {Origin.UNTOUCHED, Origin.EDITED}:
-            return OldFiles(paths, Origin.UNTOUCHED)
-        if Origin.OTHER_RUN in origins:
+        if any(version.origin is PathOrigin.EDITED and not version.is_as_written for version in versions):
+            return OldFiles(paths, PathOrigin.EDITED)
+        if origins & {PathOrigin.UNTOUCHED, PathOrigin.EDITED}:
+            return OldFiles(paths, PathOrigin.UNTOUCHED)
+        if PathOrigin.OTHER_RUN in origins:
             owners = (version.owner for version in versions if version.owner is not None)
-            return OldFiles(paths, Origin.OTHER_RUN, max(owners, key=lambda owner: owner.mtime_ns))
-        return OldFiles(paths, Origin.UPLOADED)
+            return OldFiles(paths, PathOrigin.OTHER_RUN, max(owners, key=lambda owner: owner.mtime_ns))
+        return OldFiles(paths, PathOrigin.UPLOADED)
 
     # -- after the contents --------------------------------------------------------------------------------------------
 
@@ -309,7 +317,7 @@ class _Planner:
             here = self._here[path]
             if here.is_folder:
                 folders.add(path)
-            elif changes.has_modes and here.origin is Origin.UPLOADED and path not in changes.written:
+            elif changes.has_modes and here.origin is PathOrigin.UPLOADED and path not in changes.written:
                 self._plan.steps.append(Touch(path, None, self._later(here, changes.times[path])))
         for path in sorted(folders, reverse=True):
             before = self._seen.here.get(path)
@@ -317,7 +325,7 @@ class _Planner:
             time_ns = self._later(before, time_ns) if changes.is_described else None
             self._plan.folders.append(Touch(path, changes.folder_modes.get(path), time_ns))
 
-    def _later(self, here: Version | None, mtime_ns: int | None) -> int | None:
+    def _later(self, here: PathState | None, mtime_ns: int | None) -> int | None:
         """The job's time, unless the user has changed the path since the job was submitted, and later than it did."""
         if here is None or mtime_ns is None:
             return mtime_ns

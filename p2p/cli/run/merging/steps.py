@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from p2p.cli.ledger import Brought
-from p2p.cli.run.job_changes import Written
-from p2p.cli.run.merging.observe import Origin
+from p2p.cli.run.job_changes import WrittenEntry
+from p2p.cli.run.merging.observe import PathOrigin
 
 
-class Run(NamedTuple):
+class RunToMerge(NamedTuple):
     """`folder` is that of the run in ``p2p-runs``, which is in `start`. With `is_apart`, all its files go there.
     `result` identifies the attempt, whose deletions are applied only once, because the user may have undone them."""
 
@@ -28,16 +28,16 @@ class NewFile(NamedTuple):
     """The job's version of a file, link or empty folder."""
 
     path: str
-    source: Written
+    source: WrittenEntry
     mode: int | None
     mtime_ns: int | None
 
 
 class OldFiles(NamedTuple):
-    """A file, or a database with its side files, that moves aside. `owner` is set for `Origin.OTHER_RUN`."""
+    """A file, or a database with its side files, that moves aside. `owner` is set for `PathOrigin.OTHER_RUN`."""
 
     paths: list[str]
-    origin: Origin
+    origin: PathOrigin
     owner: Brought | None = None
 
 
@@ -85,12 +85,12 @@ Step = Replace | WriteApart | RemoveFolder | Adopt | Touch | CopyToRun
 
 
 @dataclass
-class Plan:
+class MergePlan:
     steps: list[Step] = field(default_factory=list)
     folders: list[Touch] = field(default_factory=list)  # after the steps, which change their times
     not_deleted: list[str] = field(default_factory=list)
 
-    def downloads(self) -> dict[str, Written]:
+    def downloads(self) -> dict[str, WrittenEntry]:
         writing = (step for step in self.steps if isinstance(step, Replace | WriteApart))
         return {new.path: new.source for step in writing for new in step.new}
 

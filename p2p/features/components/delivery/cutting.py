@@ -10,45 +10,45 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property, partial
 from typing import NamedTuple
 
-from p2p.features.components.delivery.editions import EMPTY, Piece, Read, Version
+from p2p.features.components.delivery.editions import EMPTY, EditionFile, FilePiece, Read
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Committed
 from p2p.filestore.storing.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.holes import is_hole, write_end
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 
 SMALL_BYTES = 64 << 10  # a piece of a database, or of the end of a growing file
 TEXT_BYTES = 4_096  # at each end of a file
 
 
-class Cut(NamedTuple):
+class LastCut(NamedTuple):
     """The last version of a file, and the stamp that the file had. For `overlaid`, see `Committed`."""
 
     stamp: Stamp
-    version: Version
+    version: EditionFile
     overlaid: Sequence[tuple[int, int]] = ()
 
 
 class Cutter:
     """Stages pieces in the folder of a capture, and lists them in its `sources`. Raises Changed and OSError."""
 
-    def __init__(self, store: Store, files: Files, make_room: Callable[[int], None]) -> None:
+    def __init__(self, store: Store, files: SnapshotContents, make_room: Callable[[int], None]) -> None:
         self.store = store
         self._folder = files.staging
         self._make_room = make_room
         self.sources = files.sources
 
-    def stage(self, data: bytes, previous: Piece = EMPTY) -> Piece:
+    def stage(self, data: bytes, previous: FilePiece = EMPTY) -> FilePiece:
         """The `previous` piece at this place is known to be in the store."""
         chunks = (data[at : at + CHUNK_BYTES] for at in range(0, len(data), CHUNK_BYTES))
-        piece = Piece(len(data), b"".join(map(digest_of, chunks)))
+        piece = FilePiece(len(data), b"".join(map(digest_of, chunks)))
         if piece not in (previous, EMPTY) and piece.object not in self.sources:
             by_node(self._write, piece, data)
         return piece
 
-    def _write(self, piece: Piece, data: bytes) -> None:
+    def _write(self, piece: FilePiece, data: bytes) -> None:
         if self.store.content.size(piece.object) != piece.size:
             self._make_room(piece.size)
             path = self._folder / piece.object
@@ -57,15 +57,15 @@ class Cutter:
             self.sources[piece.object] = path
 
     @cached_property
-    def _zeros(self) -> Piece:
+    def _zeros(self) -> FilePiece:
         return self.stage(bytes(CHUNK_BYTES))
 
-    def has(self, version: Version) -> bool:
+    def has(self, version: EditionFile) -> bool:
         """Whether all of its pieces are staged or stored. Call it as the node."""
         unstaged = tuple(piece for piece in version.pieces if piece.object not in self.sources)
         return version._replace(pieces=unstaged).is_in(self.store)
 
-    def file(self, handle: int, size: int, extended: Version | None, *, grows: bool) -> tuple[Piece, ...]:
+    def file(self, handle: int, size: int, extended: EditionFile | None, *, grows: bool) -> tuple[FilePiece, ...]:
         """The first `size` bytes of a file, which starts with the version that it has `extended`."""
         known = {} if extended is None else extended.by_offset()
         large = size - size % CHUNK_BYTES if grows else size
@@ -78,7 +78,7 @@ class Cutter:
             pieces.append(piece)
         return tuple(pieces) or (EMPTY,)
 
-    def database(self, state: Committed, previous: Cut | None) -> tuple[Piece, ...]:
+    def database(self, state: Committed, previous: LastCut | None) -> tuple[FilePiece, ...]:
         """The header is a piece of its own, because a follower's differs."""
         known = {} if previous is None else previous.version.by_offset()
         touched = None  # the numbers of the blocks that may have changed, if they are known
@@ -115,18 +115,18 @@ def reader(handle: int) -> Read:
     return lambda offset, length: read_fully(handle, length, offset)
 
 
-def is_in_file(piece: Piece, offset: int, handle: int) -> bool:
+def is_in_file(piece: FilePiece, offset: int, handle: int) -> bool:
     return piece.is_at(offset, reader(handle), partial(is_hole, handle))
 
 
-def extends(handle: int, now: Stamp, previous: Cut) -> bool:
+def extends(handle: int, now: Stamp, previous: LastCut) -> bool:
     """Whether a file still starts with its previous version. It reads all of that."""
     if not seems_to_extend(handle, now, previous):
         return False
     return all(is_in_file(piece, offset, handle) for offset, piece in previous.version.by_offset().items())
 
 
-def seems_to_extend(handle: int, now: Stamp, previous: Cut) -> bool:
+def seems_to_extend(handle: int, now: Stamp, previous: LastCut) -> bool:
     """As `extends`, but it reads only the last piece."""
     if now.inode != previous.stamp.inode or now.size < previous.version.size:
         return False

@@ -11,10 +11,10 @@ import secrets
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 
-from p2p.features.components.delivery.editions import Content, Kind, Version
-from p2p.features.components.delivery.ledger import HALF_PATCHED, Ledger, Row
+from p2p.features.components.delivery.editions import EditionFile, FileChangeKind, VersionContent
+from p2p.features.components.delivery.ledger import HALF_PATCHED, DeliveredFile, DeliveryLedger
 from p2p.features.components.delivery.local_folder import LocalFolder, has_content, mtime_of, start_of
-from p2p.features.components.delivery.plan import Plan, Write
+from p2p.features.components.delivery.plan import DeliveryPlan, Write
 from p2p.features.components.sqlite import in_place, rows
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, is_database
 from p2p.filestore.storing.store import Store
@@ -22,18 +22,18 @@ from p2p.transfer.content import digest_of, read_fully
 from p2p.worker.folders.folder_scan import open_quietly
 
 
-def is_in_place(local: LocalFolder, plan: Plan, name: bytes, store: Store) -> bool:
+def is_in_place(local: LocalFolder, plan: DeliveryPlan, name: bytes, store: Store) -> bool:
     """Whether this write of the plan is one for `DatabaseUpdate`. A snapshot does not say which files are databases."""
     write = plan.writes[name]
     old = write.old
     path = local.path(name)
-    was_database = old is not None and old.version is not None and old.version.kind is Kind.DATABASE
-    if write.version.kind is not Kind.DATABASE and not (was_database and plan.is_from_snapshot):
+    was_database = old is not None and old.version is not None and old.version.kind is FileChangeKind.DATABASE
+    if write.version.kind is not FileChangeKind.DATABASE and not (was_database and plan.is_from_snapshot):
         return False
     if any(name + suffix in plan.writes for suffix in SIDE_SUFFIXES) or not (local.is_direct(path) and path.is_file()):
         return False
     own = start_of(path, HEADER_BYTES)
-    new = Content(write.version, store).read(0, HEADER_BYTES)
+    new = VersionContent(write.version, store).read(0, HEADER_BYTES)
     return is_database(new) and (not own or (is_database(own) and _layout(own) == _layout(new)))
 
 
@@ -54,13 +54,13 @@ def _layout(header: bytes) -> tuple[bytes, int]:
 class DatabaseUpdate:
     """Creating it does the slow work, for which the follower need not be paused."""
 
-    def __init__(self, local: LocalFolder, ledger: Ledger, name: bytes, write: Write, store: Store) -> None:
+    def __init__(self, local: LocalFolder, ledger: DeliveryLedger, name: bytes, write: Write, store: Store) -> None:
         self.name = name
         self._ledger = ledger
         self._path = local.path(name)
-        self._old = write.old or Row(write.source, None)
-        self._new = Row(write.source, write.version._replace(kind=Kind.DATABASE))
-        self._content = Content(write.version, store)
+        self._old = write.old or DeliveredFile(write.source, None)
+        self._new = DeliveredFile(write.source, write.version._replace(kind=FileChangeKind.DATABASE))
+        self._content = VersionContent(write.version, store)
         self._mtime_ns = mtime_of(self._path)
         self.lacking_tables: list[str] = []
         self.adds_only_rows = self._is_changed()
@@ -72,7 +72,7 @@ class DatabaseUpdate:
             self._staged = local.staged / secrets.token_hex(8)
             self._ranges = self._stage(self._old.version if self._path.stat().st_size else None)
 
-    def _stage(self, old: Version | None) -> list[tuple[int, int]]:
+    def _stage(self, old: EditionFile | None) -> list[tuple[int, int]]:
         """Writes what differs from the old version into a sparse file, and returns the offsets and lengths."""
         self._staged.parent.mkdir(parents=True, exist_ok=True)
         handle = os.open(self._staged, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
@@ -101,7 +101,7 @@ class DatabaseUpdate:
         new = self._add_rows() if self.adds_only_rows else self._patch()
         self._ledger.record({self.name: new})
 
-    def _patch(self) -> Row:
+    def _patch(self) -> DeliveredFile:
         with in_place.locked(bytes(self._path)) as database:
             if database.has_own_commits or mtime_of(self._path) != self._mtime_ns:
                 raise Busy("the database has just been changed")
@@ -121,7 +121,7 @@ class DatabaseUpdate:
             for offset, length in self._ranges:
                 yield offset, read_fully(handle, length, offset)
 
-    def _add_rows(self) -> Row:
+    def _add_rows(self) -> DeliveredFile:
         """A source that has resumed repeats rowids that the follower has had. Any other has deleted their rows."""
         before = self._old.last_rows
         self.lacking_tables = rows.add_rows(bytes(self._path), bytes(self._staged), before)

@@ -22,7 +22,7 @@ from p2p.transfer.tree import Entry
 Read = Callable[[int, int], bytes]  # takes an offset and a length
 
 
-class Kind(enum.IntEnum):
+class FileChangeKind(enum.IntEnum):
     """How the source changes a file."""
 
     WHOLE = 0
@@ -30,7 +30,7 @@ class Kind(enum.IntEnum):
     DATABASE = 2
 
 
-class Piece(NamedTuple):
+class FilePiece(NamedTuple):
     """The fields are those of a tree's `Entry`, so the only piece of a link has its target."""
 
     size: int
@@ -59,31 +59,33 @@ class Piece(NamedTuple):
         return is_whole and self.content.startswith(zero_digest(CHUNK_BYTES), number * DIGEST_BYTES)
 
 
-EMPTY = Piece(0, b"")
+EMPTY = FilePiece(0, b"")
 
 
-class Version(NamedTuple):
+class EditionFile(NamedTuple):
     """A file or link, with at least one piece. One that `is_uploaded` is unchanged since the job was submitted.
     Within an attempt, `identity` changes when another file takes the name. It is 0 if that is not known.
     The source has seen its program append to one that `is_appended`."""
 
-    pieces: tuple[Piece, ...]
+    pieces: tuple[FilePiece, ...]
     mode: int
     saved_ns: int
-    kind: Kind = Kind.WHOLE
+    kind: FileChangeKind = FileChangeKind.WHOLE
     is_uploaded: bool = False
     identity: int = 0
     is_appended: bool = False
 
     @classmethod
-    def of(cls, entry: Entry, saved_ns: int) -> Version:
-        return cls((Piece(entry.size, entry.content),), entry.mode, saved_ns)
+    def of(cls, entry: Entry, saved_ns: int) -> EditionFile:
+        return cls((FilePiece(entry.size, entry.content),), entry.mode, saved_ns)
 
     @classmethod
-    def unpacked(cls, fields: Sequence[Any]) -> Version:
+    def unpacked(cls, fields: Sequence[Any]) -> EditionFile:
         rows, mode, saved_ns, kind, is_uploaded, identity, is_appended = fields
-        pieces = tuple(Piece(int(size), os.fsencode(content)) for size, content in rows)
-        return cls(pieces, int(mode), int(saved_ns), Kind(kind), bool(is_uploaded), int(identity), bool(is_appended))
+        pieces = tuple(FilePiece(int(size), os.fsencode(content)) for size, content in rows)
+        return cls(
+            pieces, int(mode), int(saved_ns), FileChangeKind(kind), bool(is_uploaded), int(identity), bool(is_appended)
+        )
 
     @property
     def size(self) -> int:
@@ -93,7 +95,7 @@ class Version(NamedTuple):
     def is_link(self) -> bool:
         return stat.S_ISLNK(self.mode)
 
-    def by_offset(self) -> dict[int, Piece]:
+    def by_offset(self) -> dict[int, FilePiece]:
         pieces = {}
         offset = 0
         for piece in self.pieces:
@@ -121,7 +123,7 @@ class Edition(NamedTuple):
     job: str
     source: str
     serial: Serial
-    files: Mapping[bytes, Version]
+    files: Mapping[bytes, EditionFile]
     notes: Notes
 
 
@@ -130,7 +132,7 @@ class _Span(NamedTuple):
 
     offset: int
     length: int
-    piece: Piece
+    piece: FilePiece
     number: int
     skipped: int
 
@@ -139,10 +141,10 @@ class _Span(NamedTuple):
         return self.piece.is_zeros(self.number)
 
 
-class Content:
+class VersionContent:
     """Reads a version from the store, also on a job's behalf. Blocks. Raises Missing."""
 
-    def __init__(self, version: Version, store: Store) -> None:
+    def __init__(self, version: EditionFile, store: Store) -> None:
         self.version = version
         self._store = store
         self._pieces = version.by_offset()
@@ -173,7 +175,7 @@ class Content:
     def read(self, offset: int, length: int) -> bytes:
         return b"".join(self.blocks(offset, offset + length))
 
-    def shared_bytes(self, other: Version) -> int:
+    def shared_bytes(self, other: EditionFile) -> int:
         """The length of those first pieces of `other` with which this version starts."""
         size = self.version.size
         for offset, piece in other.by_offset().items():
@@ -186,7 +188,7 @@ class Content:
                 return offset
         return other.size
 
-    def changed_blocks(self, old: Version | None) -> Iterator[tuple[int, bytes]]:
+    def changed_blocks(self, old: EditionFile | None) -> Iterator[tuple[int, bytes]]:
         """What must be written over the old version, with its offsets. The first piece is always included."""
         has = {} if old is None else old.by_offset()
         for start, piece in self._pieces.items():
@@ -196,7 +198,7 @@ class Content:
                     yield offset, block
                     offset += len(block)
 
-    def equals(self, other: Version) -> bool:
+    def equals(self, other: EditionFile) -> bool:
         """The two may be cut differently."""
         if self.version.is_link != other.is_link:
             return False
@@ -224,7 +226,7 @@ class Content:
                 os.fchmod(file.fileno(), mode & 0o777)
 
 
-def read_chunk(store: Store, piece: Piece, number: int) -> bytes:
+def read_chunk(store: Store, piece: FilePiece, number: int) -> bytes:
     """Raises Missing. A damaged object is deleted, so that it is downloaded again."""
     try:
         data = store.read_object(piece.object, chunk_length(piece.size, number), number * CHUNK_BYTES)

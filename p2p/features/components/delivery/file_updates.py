@@ -16,10 +16,10 @@ from itertools import accumulate
 from pathlib import Path
 from typing import BinaryIO
 
-from p2p.features.components.delivery.editions import Content, Kind
-from p2p.features.components.delivery.ledger import Ledger, Row, unpacked_rows
+from p2p.features.components.delivery.editions import FileChangeKind, VersionContent
+from p2p.features.components.delivery.ledger import DeliveredFile, DeliveryLedger, unpacked_rows
 from p2p.features.components.delivery.local_folder import LocalFolder, has_content, mtime_of
-from p2p.features.components.delivery.plan import Plan, Write
+from p2p.features.components.delivery.plan import DeliveryPlan, Write
 from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, is_database
 from p2p.features.components.sqlite.rows import last_rows
 from p2p.filestore.storing.store import Store
@@ -34,7 +34,9 @@ _APPEND = os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
 class FileUpdates:
     """Carries out a `plan`, apart from its databases. `number` distinguishes the plans of one round."""
 
-    def __init__(self, local: LocalFolder, ledger: Ledger, plan: Plan, number: int, store: Store) -> None:
+    def __init__(
+        self, local: LocalFolder, ledger: DeliveryLedger, plan: DeliveryPlan, number: int, store: Store
+    ) -> None:
         self._store = store
         self._local = local
         self._ledger = ledger
@@ -42,7 +44,7 @@ class FileUpdates:
         self._number = number
         self._staged = local.staged / str(number)
         self._writes: dict[bytes, Write] = {}  # that are staged, the oldest first
-        self._rows: dict[bytes, Row] = {}
+        self._rows: dict[bytes, DeliveredFile] = {}
 
     @property
     def needs_pause(self) -> bool:
@@ -61,7 +63,7 @@ class FileUpdates:
         if any(folder.is_symlink() for folder in staged.parents[: name.count(b"/")]):
             raise NotADirectoryError(f"{os.fsdecode(name)!r} is below a link of another copy")
         staged.parent.mkdir(parents=True, exist_ok=True)
-        Content(write.version, self._store).write(staged, self._local.permissions, write.append_from or 0)
+        VersionContent(write.version, self._store).write(staged, self._local.permissions, write.append_from or 0)
         self._writes[name] = write
         self._rows[name] = _row(write, staged)
 
@@ -99,7 +101,7 @@ class FileUpdates:
             yield
             for file, write in files:
                 if not os.fstat(file.fileno()).st_nlink:
-                    content = Content(write.version, self._store)
+                    content = VersionContent(write.version, self._store)
                     file.writelines(content.blocks(write.append_from or 0, write.version.size))
 
     def _set_times(self) -> None:
@@ -123,7 +125,7 @@ class FileUpdates:
                 raise BlockingIOError(f"{os.fsdecode(name)!r} has just been consumed")  # the next plan has all of it
         return ends
 
-    def _retyped(self) -> dict[bytes, Row]:
+    def _retyped(self) -> dict[bytes, DeliveredFile]:
         """The removals by which a file becomes a directory, or the reverse."""
         retyped = {}
         for name, row in self._plan.removals.items():
@@ -150,13 +152,13 @@ class FileUpdates:
             return
         target = self._local.top / step
         old = write.old
-        was_updated = old is not None and old.version is not None and old.version.kind is not Kind.WHOLE
+        was_updated = old is not None and old.version is not None and old.version.kind is not FileChangeKind.WHOLE
         if was_updated and name not in self._plan.rotated:
             self._local.note_replacing(target)
         is_changed = mtime_of(target) not in (0, old and old.mtime_ns)
         if is_changed:
             self._local.move_aside(target)
-        if write.version.kind is Kind.DATABASE or (old is not None and old.last_rows):
+        if write.version.kind is FileChangeKind.DATABASE or (old is not None and old.last_rows):
             self._remove_side_files(name)
         job_moves.rename(self._staged / step, target)
 
@@ -178,7 +180,7 @@ class FileUpdates:
             else:
                 path.unlink()
 
-    def _remove(self, rows: Mapping[bytes, Row]) -> None:
+    def _remove(self, rows: Mapping[bytes, DeliveredFile]) -> None:
         for name, row in rows.items():
             if self._local.is_unchanged(name, row):
                 if row.last_rows:
@@ -197,12 +199,12 @@ def _append_with_holes(source: int, file: BinaryIO, size: int) -> None:
         copied = end
 
 
-def _row(write: Write, path: Path) -> Row:
+def _row(write: Write, path: Path) -> DeliveredFile:
     tables = last_rows(bytes(path)) if is_database(read_start(path, HEADER_BYTES)) else {}
-    return Row(write.source, write.version, mtime_of(path), last_rows=tables)
+    return DeliveredFile(write.source, write.version, mtime_of(path), last_rows=tables)
 
 
-def recover(local: LocalFolder, ledger: Ledger) -> None:
+def recover(local: LocalFolder, ledger: DeliveryLedger) -> None:
     """Records the finished part of an interrupted delivery, and takes back half of an append."""
     if ledger.intent is None:
         return

@@ -21,11 +21,11 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning, first_of
 from p2p.features.components.delivery import database_updates, file_updates
 from p2p.features.components.delivery.database_updates import DatabaseUpdate
-from p2p.features.components.delivery.editions import Edition, Kind, Piece, Version
+from p2p.features.components.delivery.editions import Edition, EditionFile, FileChangeKind, FilePiece
 from p2p.features.components.delivery.file_updates import FileUpdates
-from p2p.features.components.delivery.ledger import Ledger, Row
+from p2p.features.components.delivery.ledger import DeliveredFile, DeliveryLedger
 from p2p.features.components.delivery.local_folder import LocalFolder
-from p2p.features.components.delivery.plan import Plan, Planner, Write, is_new
+from p2p.features.components.delivery.plan import DeliveryPlan, DeliveryPlanner, Write, is_new
 from p2p.features.components.delivery.repetitions import Repetitions
 from p2p.features.components.delivery.unread_ends import UnreadEnds
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Busy, is_database
@@ -47,7 +47,7 @@ BUSY_SECONDS = 0.02  # between them
 
 
 class _Delivery(NamedTuple):
-    plan: Plan
+    plan: DeliveryPlan
     databases: list[DatabaseUpdate]  # that are still to be updated
     files: FileUpdates
     replaced: list[bytes]  # the databases among those files
@@ -92,7 +92,7 @@ class FollowedFolder:
         self.job = job
         self._writers = writers
         self.local = LocalFolder(job, path, writers.has_open)
-        self.ledger = Ledger(self.local.state)
+        self.ledger = DeliveryLedger(self.local.state)
         self._unread = UnreadEnds(self.local, clock)
         self.changing = _Changing(job, self._unread)
         self._overdue: Collection[bytes] = ()  # files with an unread end, as reported while the job runs
@@ -114,18 +114,18 @@ class FollowedFolder:
             self.ledger.rows = {name: self._uploaded(name, stamp) for name, stamp in self.local.files().items()}
             self.ledger.rewrite()
 
-    def _uploaded(self, name: bytes, stamp: Stamp) -> Row:
+    def _uploaded(self, name: bytes, stamp: Stamp) -> DeliveredFile:
         path = self.local.path(name)
         tables = {}
         if stamp.is_link:
-            piece = Piece(0, bytes(path.readlink()))
+            piece = FilePiece(0, bytes(path.readlink()))
         else:
             with open_quietly(bytes(path)) as handle:
-                piece = Piece(*hash_file(handle))
+                piece = FilePiece(*hash_file(handle))
                 if is_database(os.pread(handle, HEADER_BYTES, 0)):
                     tables = last_rows(bytes(path))
-        version = Version((piece,), stamp.mode, stamp.mtime_ns, is_uploaded=True)
-        return Row("", version, stamp.mtime_ns or 1, last_rows=tables)
+        version = EditionFile((piece,), stamp.mode, stamp.mtime_ns, is_uploaded=True)
+        return DeliveredFile("", version, stamp.mtime_ns or 1, last_rows=tables)
 
     @contextmanager
     def locked(self) -> Iterator[int]:
@@ -153,7 +153,7 @@ class FollowedFolder:
         """Returns the jobs whose editions must be delivered again, each with the reason. Raises Missing."""
         self.local.make()
         with self.locked() as lock:
-            planner = Planner(self.local, self.ledger, store)
+            planner = DeliveryPlanner(self.local, self.ledger, store)
             plans = [planner.plan(together) for together in self._by_job(editions)]
             by_node(make_room, sum(_new_bytes(write) for plan in plans for write in plan.writes.values()))
             delete(self.local.staged)
@@ -174,7 +174,9 @@ class FollowedFolder:
         reason = "cannot be updated while this job has a transaction open in it"
         return {delivery.plan.job: f"{delivery.awaited()} {reason}" for delivery in waiting}
 
-    def _note_passed_over(self, editions: Iterable[Edition], plans: Iterable[Plan], planner: Planner) -> None:
+    def _note_passed_over(
+        self, editions: Iterable[Edition], plans: Iterable[DeliveryPlan], planner: DeliveryPlanner
+    ) -> None:
         """The ledger has these editions from before the node's restart, or from another follower in the directory."""
         planned = {plan.job for plan in plans}
         with self.changing:
@@ -194,7 +196,7 @@ class FollowedFolder:
                 by_job[edition.job].append(edition)
         return by_job.values()
 
-    def _stage(self, plan: Plan, number: int, store: Store) -> _Delivery:
+    def _stage(self, plan: DeliveryPlan, number: int, store: Store) -> _Delivery:
         delivery = _Delivery(plan, [], FileUpdates(self.local, self.ledger, plan, number, store), [])
         for name, write in sorted(plan.writes.items(), key=_order_of_writes):
             if database_updates.is_in_place(self.local, plan, name, store):
@@ -202,10 +204,10 @@ class FollowedFolder:
                 continue
             delivery.files.stage(name, write)
             old = write.old
-            if write.version.kind is Kind.DATABASE or (old is not None and old.last_rows):
+            if write.version.kind is FileChangeKind.DATABASE or (old is not None and old.last_rows):
                 delivery.replaced.append(name)
             had_rows = old is not None and old.version is not None and not old.deleted_at and old.last_rows
-            if had_rows and write.version.kind is Kind.DATABASE and not self.local.path(name).exists():
+            if had_rows and write.version.kind is FileChangeKind.DATABASE and not self.local.path(name).exists():
                 self._repeated.add(shown(name))
         return delivery
 
@@ -324,7 +326,7 @@ def _order_of_writes(item: tuple[bytes, Write]) -> tuple[int, int, bytes]:
 
 def _new_bytes(write: Write) -> int:
     old = write.old
-    if write.version.kind is Kind.DATABASE and old is not None and old.version is not None:
+    if write.version.kind is FileChangeKind.DATABASE and old is not None and old.version is not None:
         return max(write.version.size - old.version.size, 0)
     return write.version.size - (write.append_from or 0)
 

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from coordination.errors import Refused
 from coordination.job_warnings import NOT_DELIVERED, first_of
-from coordination.leader.components.following import LATE_SECONDS, News, Offer, Origin, Poll
+from coordination.leader.components.following import LATE_SECONDS, News, Offer, Poll, StateOrigin
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.features.components.delivery.volumes import EditionReader
@@ -245,7 +245,7 @@ class _Follower:
         for edition in editions:
             self._skipped[edition.source] = edition.notes.skipped
             since = self._withheld.pop(edition.source, {})
-            if edition.serial.origin == Origin.SNAPSHOT:  # its node does not report them
+            if edition.serial.origin == StateOrigin.SNAPSHOT:  # its node does not report them
                 now = time.monotonic()
                 self._withheld[edition.source] = {name: since.get(name, now) for name in edition.notes.unfinished}
         return self._job.act(self._folder.deliver, editions, store, self._files.make_room)

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from p2p.features.components.delivery import cutting
-from p2p.features.components.delivery.cutting import Cut, Cutter
-from p2p.features.components.delivery.editions import Kind
+from p2p.features.components.delivery.cutting import Cutter, LastCut
+from p2p.features.components.delivery.editions import FileChangeKind
 from p2p.transfer.content import read_fully
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
@@ -26,7 +26,7 @@ class GrowingFile:
     """`cut` has been read for this edition, unless it `is_proven` by an earlier one. The methods raise Changed and
     OSError."""
 
-    def __init__(self, location: bytes, cut: Cut, *, is_proven: bool) -> None:
+    def __init__(self, location: bytes, cut: LastCut, *, is_proven: bool) -> None:
         self._location = location
         self._cut = cut
         self._is_proven = is_proven
@@ -41,14 +41,14 @@ class GrowingFile:
             if now == self._stamp:
                 return False
             is_longer = self._stamp.size <= now.size <= version.size + MOST_END_BYTES
-            if version.kind is not Kind.LINES or now.inode != self._stamp.inode or not is_longer:
+            if version.kind is not FileChangeKind.LINES or now.inode != self._stamp.inode or not is_longer:
                 raise Changed
             offset = version.size + len(self._end)
             self._end += read_fully(handle, now.size - offset, offset)
         self._stamp = now
         return True
 
-    def finish(self, cutter: Cutter) -> Cut:
+    def finish(self, cutter: Cutter) -> LastCut:
         """Call it after the instant."""
         old = self._cut
         if self._stamp == old.stamp and self._is_proven:
@@ -60,12 +60,14 @@ class GrowingFile:
                 raise Changed
         return new
 
-    def _extended(self, handle: int, cutter: Cutter) -> Cut:
+    def _extended(self, handle: int, cutter: Cutter) -> LastCut:
         version = self._cut.version
         added = len(self._end) if names.is_event_log(self._location) else self._end.rfind(b"\n") + 1
         pieces = cutter.file(handle, version.size + added, version, grows=True)
         is_appended = version.is_appended or self._is_proven
-        return Cut(self._stamp, version._replace(pieces=pieces, saved_ns=self._stamp.mtime_ns, is_appended=is_appended))
+        return LastCut(
+            self._stamp, version._replace(pieces=pieces, saved_ns=self._stamp.mtime_ns, is_appended=is_appended)
+        )
 
     @contextmanager
     def _opened(self) -> Iterator[int]:

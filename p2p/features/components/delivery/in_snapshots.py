@@ -17,10 +17,16 @@ from typing import Any
 import msgpack
 
 from p2p.features.components.delivery import cutting
-from p2p.features.components.delivery.cutting import Cut, Cutter
-from p2p.features.components.delivery.editions import Content, Kind, Piece, Version
+from p2p.features.components.delivery.cutting import Cutter, LastCut
+from p2p.features.components.delivery.editions import EditionFile, FileChangeKind, FilePiece, VersionContent
 from p2p.features.components.delivery.followed_folder import FollowedFolder
-from p2p.features.components.delivery.ledger import CORRUPT, HALF_PATCHED, Row, unpacked_rows, unpacked_serials
+from p2p.features.components.delivery.ledger import (
+    CORRUPT,
+    HALF_PATCHED,
+    DeliveredFile,
+    unpacked_rows,
+    unpacked_serials,
+)
 from p2p.features.components.delivery.local_folder import has_content, mtime_of
 from p2p.features.components.delivery.volumes import unpack
 from p2p.filestore.storing.loans import LARGE_BYTES
@@ -34,7 +40,7 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.instant.reading import outlast_tick
 from p2p.worker.snapshots.places import RECEIVED
 from p2p.worker.snapshots.received import Received
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 from p2p.worker.snapshots.storing.sources import is_as_listed
 from p2p.worker.snapshots.writers import JobWriters
 
@@ -67,12 +73,12 @@ class ReceivedFolders(Received):
             with folder.changing:
                 pass
 
-    def prepare(self, scratch: Files) -> None:
+    def prepare(self, scratch: SnapshotContents) -> None:
         with self.reading(scratch):
             pass
 
     @contextmanager
-    def reading(self, scratch: Files) -> Iterator[None]:
+    def reading(self, scratch: SnapshotContents) -> Iterator[None]:
         """Deliveries wait meanwhile."""
         with ExitStack() as locks:
             for folder in self.folders.values():
@@ -84,17 +90,17 @@ class ReceivedFolders(Received):
                 self._job.act(state.look, cutter)
             yield
 
-    def _cutter(self, scratch: Files) -> Cutter:
+    def _cutter(self, scratch: SnapshotContents) -> Cutter:
         return Cutter(self._store, scratch, self._make_room)
 
     def changed(self) -> set[bytes]:
         names = ((path, name) for path, state in self._states.items() for name in self._job.act(state.changed))
         return {RECEIVED + os.fsencode(path) + b"/" + name for path, name in names}
 
-    def add_to(self, files: Files, scratch: Files) -> None:
+    def add_to(self, files: SnapshotContents, scratch: SnapshotContents) -> None:
         cutter = self._cutter(scratch)
         index = {}
-        pieces = set[Piece]()
+        pieces = set[FilePiece]()
         for path, state in self._states.items():
             index[path] = state.packed()
             pieces.update(piece for piece in state.pieces() if piece.size)
@@ -119,7 +125,7 @@ class ReceivedFolders(Received):
     def _restore(self, entries: Mapping[bytes, Entry], edited: Mapping[str, Set[bytes]]) -> None:
         if INDEX not in entries:  # the snapshot is from an earlier release
             return
-        pieces = {Piece(entry.size, entry.content) for entry in entries.values() if entry.is_file}
+        pieces = {FilePiece(entry.size, entry.content) for entry in entries.values() if entry.is_file}
         try:
             number, index = unpack(entries[INDEX], self._store)
             if number != FORMAT:
@@ -139,14 +145,14 @@ class _State:
         self._local = folder.local
         self._store = store
         self._serials: Mapping[str, Any] = {}
-        self._rows: dict[bytes, Row] = {}
+        self._rows: dict[bytes, DeliveredFile] = {}
         self._delivered: dict[bytes, Stamp] = {}  # the files that are there as they were delivered
         self._stored: Collection[bytes] = ()  # those of the last snapshot
-        self._cuts: dict[bytes, Cut] = {}  # the files that had to be read
+        self._cuts: dict[bytes, LastCut] = {}  # the files that had to be read
         self._listing: dict[bytes, Stamp] | None = None  # that was read; None for a shared folder
         self._mapped: Collection[bytes] = ()  # those of its files whose stamps prove nothing
         self._torn: set[bytes] = set()  # those that changed while they were read
-        self.files: dict[bytes, Version] = {}
+        self.files: dict[bytes, EditionFile] = {}
 
     def has_consumed(self) -> bool:
         """A file that arrived after the last snapshot cannot be in the job's checkpoint, so it does not count."""
@@ -155,7 +161,7 @@ class _State:
             return any((row := rows.get(name)) and not self._is_untouched(name, row) for name in self._stored)
         return False
 
-    def _is_untouched(self, name: bytes, row: Row) -> bool:
+    def _is_untouched(self, name: bytes, row: DeliveredFile) -> bool:
         log = self._local.path(name + b"-wal")
         has_own_rows = bool(row.last_rows) and log.exists() and log.stat().st_size > 0
         return self._local.is_unchanged(name, row) and not has_own_rows
@@ -228,7 +234,7 @@ class _State:
 
     def _has_lines(self, name: bytes) -> bool:
         version = self._rows[name].version if name in self._rows else None
-        return version is not None and version.kind is Kind.LINES
+        return version is not None and version.kind is FileChangeKind.LINES
 
     def _list(self) -> dict[bytes, Stamp]:
         if not self._local.is_direct(self._local.top):
@@ -246,7 +252,7 @@ class _State:
             return row.mtime_ns == HALF_PATCHED
         return row.mtime_ns == listing[name].mtime_ns and not (row.last_rows and name + b"-wal" in listing)
 
-    def _read(self, name: bytes, stamp: Stamp, cutter: Cutter) -> Version:
+    def _read(self, name: bytes, stamp: Stamp, cutter: Cutter) -> EditionFile:
         """The version has the file's own time. Raises Changed."""
         path = self._local.path(name)
         grows = self._has_lines(name) and name in self._delivered
@@ -257,12 +263,12 @@ class _State:
             return previous.version
         with suppress(FileNotFoundError, NotADirectoryError):
             if stamp.is_link:
-                return Version((Piece(0, bytes(path.readlink())),), stamp.mode, stamp.mtime_ns)
+                return EditionFile((FilePiece(0, bytes(path.readlink())),), stamp.mode, stamp.mtime_ns)
             with open_quietly(bytes(path)) as handle:
                 extended = previous.version if grows and previous and cutting.extends(handle, stamp, previous) else None
                 pieces = cutter.file(handle, stamp.size, extended, grows=grows)
                 if is_as_listed(handle, stamp, bytes(path)):
-                    self._cuts[name] = Cut(stamp, Version(pieces, stamp.mode, stamp.mtime_ns))
+                    self._cuts[name] = LastCut(stamp, EditionFile(pieces, stamp.mode, stamp.mtime_ns))
                     return self._cuts[name].version
         raise Changed
 
@@ -277,7 +283,7 @@ class _State:
         self._refer_to(referable)
         return [self._serials, self._rows, self.files, sorted(self._delivered.keys() - self.files.keys())]
 
-    def pieces(self) -> Iterator[Piece]:
+    def pieces(self) -> Iterator[FilePiece]:
         """Those of the files, and the newest consumed lines, with which `lines` compares those of a resumed source."""
         for version in self.files.values():
             yield from version.pieces
@@ -288,7 +294,7 @@ class _State:
                 if offset >= start and self._store.has_object(piece.object, piece.size):
                     yield piece
 
-    def _refer_to(self, versions: Mapping[bytes, Version]) -> None:
+    def _refer_to(self, versions: Mapping[bytes, EditionFile]) -> None:
         room = MOST_PIECES
         for name, version in sorted(versions.items(), key=lambda item: -item[1].saved_ns):
             if len(version.pieces) <= room and version.is_in(self._store):
@@ -297,11 +303,11 @@ class _State:
 
     # -- restoring -----------------------------------------------------------------------------------------------------
 
-    def restore(self, packed: Any, pieces: Collection[Piece], edited: Set[bytes]) -> None:
+    def restore(self, packed: Any, pieces: Collection[FilePiece], edited: Set[bytes]) -> None:
         """The next editions then bring what the snapshot has left out, and everything that is newer."""
         serials, packed_rows, packed_files, left_out = packed
         rows = {name: row for name, row in unpacked_rows(packed_rows).items() if row is not None}
-        files = {name: Version.unpacked(packed_files[name]) for name in unpacked_rows(dict.fromkeys(packed_files))}
+        files = {name: EditionFile.unpacked(packed_files[name]) for name in unpacked_rows(dict.fromkeys(packed_files))}
         left_out = set(left_out) - edited
         for name in edited:
             rows.pop(name, None)
@@ -317,7 +323,7 @@ class _State:
             for name in left_out:
                 if name in present and rows[name].source:
                     present[name] = present[name]._replace(source=rows[name].source, is_ahead=False)
-                rows[name] = Row(rows[name].source, None)
+                rows[name] = DeliveredFile(rows[name].source, None)
             for name, version in sorted(files.items(), key=lambda item: item[1].saved_ns):
                 mtime_ns = self._write(name, version)
                 if name in rows and rows[name].mtime_ns == version.saved_ns:
@@ -339,7 +345,7 @@ class _State:
         has_source = any(mark.name.partition(".")[0] == source for mark in self._local.state.glob("*"))
         return has_source or (self._folder.ledger.exists and bool(job.spec.array or job.nodes > 1))
 
-    def _clear(self, left_out: Collection[bytes]) -> dict[bytes, Row]:
+    def _clear(self, left_out: Collection[bytes]) -> dict[bytes, DeliveredFile]:
         """Removes the files that were uploaded or delivered, unless they can serve again. Returns the rows of those."""
         present = {}
         for name, row in self._folder.ledger.rows.items():
@@ -351,7 +357,7 @@ class _State:
                 self._local.remove(name)
         return present
 
-    def _write(self, name: bytes, version: Version) -> int:
+    def _write(self, name: bytes, version: EditionFile) -> int:
         """Returns the file's time, which the file system may have rounded."""
         path = self._local.path(name)
         if not self._local.is_direct(path.parent):
@@ -359,7 +365,7 @@ class _State:
         path.parent.mkdir(parents=True, exist_ok=True)
         draft = self._local.state / "restored"
         delete(draft)
-        Content(version, self._store).write(draft, self._local.permissions)
+        VersionContent(version, self._store).write(draft, self._local.permissions)
         os.utime(draft, ns=(version.saved_ns, version.saved_ns), follow_symlinks=False)
         if mtime_of(path):
             self._local.move_aside(path)

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from coordination.leader.components.following import Origin, Serial
-from p2p.features.components.delivery.editions import Piece, Version
+from coordination.leader.components.following import Serial, StateOrigin
+from p2p.features.components.delivery.editions import EditionFile, FilePiece
 from p2p.transfer.tree import MAX_BYTES, check_entry
 from p2p.worker.folders.folder_scan import read_manifest
 from p2p.worker.reports.small_files import opened, write_new
@@ -27,36 +27,36 @@ DELETED_SECONDS = 3600  # a source may resume from a snapshot that still has a f
 CORRUPT = (ValueError, TypeError, AttributeError, msgpack.UnpackException)
 
 
-class Row(NamedTuple):
+class DeliveredFile(NamedTuple):
     """A delivered file. An uploaded one has no `source`, and one that must be delivered again has no `version`."""
 
     source: str
-    version: Version | None
+    version: EditionFile | None
     mtime_ns: int = 0  # that the delivery gave the file; 0 if the follower writes to it too, or `HALF_PATCHED`
     is_ahead: int = False  # its source may have gone back to a state without this version; `LOST` if it has
     deleted_at: int = 0  # unix seconds, if its source has deleted it after the follower had consumed it
     last_rows: Mapping[str, int] = {}  # of a database, by table
 
     @classmethod
-    def unpacked(cls, fields: Sequence[Any]) -> Row:
+    def unpacked(cls, fields: Sequence[Any]) -> DeliveredFile:
         source, packed, mtime_ns, is_ahead, deleted_at, last_rows = fields
-        version = None if packed is None else Version.unpacked(packed)
+        version = None if packed is None else EditionFile.unpacked(packed)
         return cls(str(source), version, int(mtime_ns), int(is_ahead), int(deleted_at), dict(last_rows))
 
 
-DELETED_UPLOAD = Row("", None, deleted_at=1 << 52)  # never expires
+DELETED_UPLOAD = DeliveredFile("", None, deleted_at=1 << 52)  # never expires
 HALF_PATCHED = -1
 LOST = 2  # release 0.5.0 reads it as True
-Rows = Mapping[bytes, Row | None]  # None removes a row
+Rows = Mapping[bytes, DeliveredFile | None]  # None removes a row
 
 
-class Ledger:
+class DeliveryLedger:
     """`serials` has the newest edition of each source. `intent` belongs to `file_updates`."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / "deliveries"
         self.serials: dict[str, Serial] = {}
-        self.rows: dict[bytes, Row] = {}
+        self.rows: dict[bytes, DeliveredFile] = {}
         self.intent: Any = None
         self._name = b""  # the file's first record, which is new after each compaction
         self._length = 0  # of the records that have been read
@@ -92,9 +92,11 @@ class Ledger:
         with suppress(*CORRUPT):
             versions, rows = read_manifest(self._path.with_name("ledger"), MAX_BYTES)
             for source, (attempt, number) in versions.items():
-                self.serials[source] = Serial(attempt, Origin.SNAPSHOT, number)
+                self.serials[source] = Serial(attempt, StateOrigin.SNAPSHOT, number)
             for name, (mtime_ns, source, content, saved_ns) in rows.items():
-                self.rows[name] = Row(source, Version((Piece(0, content),), stat.S_IFREG, saved_ns), mtime_ns)
+                self.rows[name] = DeliveredFile(
+                    source, EditionFile((FilePiece(0, content),), stat.S_IFREG, saved_ns), mtime_ns
+                )
             return True
         return False
 
@@ -141,8 +143,8 @@ def unpacked_serials(packed: Mapping[str, Sequence[int]]) -> dict[str, Serial]:
     return {source: Serial(*map(int, fields)) for source, fields in packed.items()}
 
 
-def unpacked_rows(packed: Mapping[bytes, Any]) -> dict[bytes, Row | None]:
+def unpacked_rows(packed: Mapping[bytes, Any]) -> dict[bytes, DeliveredFile | None]:
     """Raises one of `CORRUPT`, also for a path that leads out of the folder."""
     for name in packed:
-        check_entry(Piece(0, b"").entry(name))
-    return {name: None if fields is None else Row.unpacked(fields) for name, fields in packed.items()}
+        check_entry(FilePiece(0, b"").entry(name))
+    return {name: None if fields is None else DeliveredFile.unpacked(fields) for name, fields in packed.items()}

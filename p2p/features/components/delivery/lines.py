@@ -10,22 +10,22 @@ import os
 from pathlib import Path
 
 from p2p.features.components.delivery.cutting import line_start, reader
-from p2p.features.components.delivery.editions import EMPTY, Content, Kind, Piece, Version
+from p2p.features.components.delivery.editions import EMPTY, EditionFile, FileChangeKind, FilePiece, VersionContent
 from p2p.features.components.delivery.local_folder import opened
 from p2p.filestore.storing.store import Store
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES
 
 
-def is_extension(new: Content, old: Version) -> bool:
+def is_extension(new: VersionContent, old: EditionFile) -> bool:
     """Whether the new version is the old one and more."""
     if old.pieces == (EMPTY,):
-        return new.version.kind is Kind.LINES
+        return new.version.kind is FileChangeKind.LINES
     # Links have no size, nor have the files in a ledger of release 0.4.0.
     return 0 < old.size < new.version.size and new.shared_bytes(old) == old.size
 
 
-def first_new_line(new: Content, old: Version, local: Path, store: Store) -> int | None:
+def first_new_line(new: VersionContent, old: EditionFile, local: Path, store: Store) -> int | None:
     """Its offset in the new version, whose source has resumed. None if there is none yet."""
     size = new.version.size
     offset = new.shared_bytes(old)
@@ -40,7 +40,7 @@ def first_new_line(new: Content, old: Version, local: Path, store: Store) -> int
     return line_start(new.read, offset) if offset < size else None
 
 
-def _delivered(piece: Piece, from_end: int, local: Path, store: Store) -> bytes | None:
+def _delivered(piece: FilePiece, from_end: int, local: Path, store: Store) -> bytes | None:
     """The content of a piece, from the follower's file or the store."""
     if piece.size > CHUNK_BYTES:
         return None
@@ -49,5 +49,5 @@ def _delivered(piece: Piece, from_end: int, local: Path, store: Store) -> bytes 
             offset = os.fstat(handle).st_size - from_end
             if offset >= 0 and piece.is_at(offset, reader(handle)):
                 return reader(handle)(offset, piece.size)
-    alone = Version((piece,), 0, 0)
-    return Content(alone, store).read(0, piece.size) if by_node(alone.is_in, store) else None
+    alone = EditionFile((piece,), 0, 0)
+    return VersionContent(alone, store).read(0, piece.size) if by_node(alone.is_in, store) else None

@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from p2p.features.components.delivery.cutting import is_in_file
-from p2p.features.components.delivery.editions import Version
-from p2p.features.components.delivery.ledger import Row
+from p2p.features.components.delivery.editions import EditionFile
+from p2p.features.components.delivery.ledger import DeliveredFile
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.tree import shown
 from p2p.worker.attempt.local_job import LocalJob
@@ -35,7 +35,7 @@ class LocalFolder:
         self.staged = self.state / "staged"
         self.permissions = 0o644 if job.spec.image else 0o600  # the program of an image may change to another user
         self.originals_folder = job.folder / FOLLOW / ".originals"
-        self.originals: dict[bytes, Version] = {}  # in that folder: copies of the databases that the job writes to
+        self.originals: dict[bytes, EditionFile] = {}  # in that folder: copies of the databases that the job writes to
         self.unprotected: set[str] = set()  # the job's own files that its last snapshot lacks
         self.displaced: set[str] = set()  # where the job's own files were moved
         self.replaced_open: set[str] = set()
@@ -62,7 +62,7 @@ class LocalFolder:
                 del files[name]
         return files
 
-    def is_unchanged(self, name: bytes, row: Row) -> bool:
+    def is_unchanged(self, name: bytes, row: DeliveredFile) -> bool:
         """Whether the file is there as it was delivered."""
         return row.mtime_ns != 0 and mtime_of(self.path(name)) == row.mtime_ns
 
@@ -118,7 +118,7 @@ def start_of(path: Path | bytes, length: int) -> bytes:
         return b"" if handle is None else os.pread(handle, length, 0)
 
 
-def has_content(path: Path, version: Version, start: int = 0) -> bool:
+def has_content(path: Path, version: EditionFile, start: int = 0) -> bool:
     """Whether a file equals a version, apart from the pieces that end before `start`."""
     with opened(path) as handle:
         if handle is None or version.is_link or os.fstat(handle).st_size != version.size:

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from coordination.leader.components.following import Origin, Serial
+from coordination.leader.components.following import Serial, StateOrigin
 from p2p.features.components.delivery import lines
-from p2p.features.components.delivery.editions import Content, Edition, Kind, Version
-from p2p.features.components.delivery.ledger import DELETED_UPLOAD, LOST, Ledger, Row
+from p2p.features.components.delivery.editions import Edition, EditionFile, FileChangeKind, VersionContent
+from p2p.features.components.delivery.ledger import DELETED_UPLOAD, LOST, DeliveredFile, DeliveryLedger
 from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.filestore.storing.store import Store
 from p2p.worker.snapshots import names
@@ -22,21 +22,21 @@ class Write(NamedTuple):
     """With `append_from`, only the content from that offset on is new. If it `needs_start`, it is no file alone."""
 
     source: str
-    version: Version
-    old: Row | None
+    version: EditionFile
+    old: DeliveredFile | None
     append_from: int | None = None
     needs_start: bool = False
 
 
 @dataclass
-class Plan:
+class DeliveryPlan:
     """The delivery from one copy, or from all ranks of a gang. `rows` are the changes that affect no file."""
 
     job: str
     serials: dict[str, Serial] = field(default_factory=dict)
     writes: dict[bytes, Write] = field(default_factory=dict)
-    removals: dict[bytes, Row] = field(default_factory=dict)
-    rows: dict[bytes, Row | None] = field(default_factory=dict)
+    removals: dict[bytes, DeliveredFile] = field(default_factory=dict)
+    rows: dict[bytes, DeliveredFile | None] = field(default_factory=dict)
     renamed: set[bytes] = field(default_factory=set)  # because another source has a file of the same name
     ahead: set[bytes] = field(default_factory=set)  # files of which the source has lost delivered work
     repeated: set[bytes] = field(default_factory=set)  # files that come back with content that was consumed
@@ -51,10 +51,10 @@ class Plan:
 
     @property
     def is_from_snapshot(self) -> bool:
-        return any(serial.origin != Origin.EDITION for serial in self.serials.values())
+        return any(serial.origin != StateOrigin.EDITION for serial in self.serials.values())
 
 
-def is_new(edition: Edition, ledger: Ledger) -> bool:
+def is_new(edition: Edition, ledger: DeliveryLedger) -> bool:
     """Snapshots and editions are numbered separately, so the leader's choice between them stands."""
     known = ledger.serials.get(edition.source)
     if known is None:
@@ -62,10 +62,10 @@ def is_new(edition: Edition, ledger: Ledger) -> bool:
     return edition.serial > known or (edition.serial.attempt == known.attempt and edition.serial.origin != known.origin)
 
 
-class Planner:
+class DeliveryPlanner:
     """Plans one round of deliveries."""
 
-    def __init__(self, local: LocalFolder, ledger: Ledger, store: Store) -> None:
+    def __init__(self, local: LocalFolder, ledger: DeliveryLedger, store: Store) -> None:
         self._local = local
         self._ledger = ledger
         self._store = store
@@ -74,11 +74,11 @@ class Planner:
         self._growing: dict[tuple[str, int], bytes] = {}  # names, by source and identity
         for name, row in ledger.rows.items():
             self._by_source[row.source].add(name)
-            if row.version is not None and row.version.kind is Kind.LINES and row.version.identity:
+            if row.version is not None and row.version.kind is FileChangeKind.LINES and row.version.identity:
                 self._growing[row.source, row.version.identity] = name
 
-    def plan(self, editions: Sequence[Edition]) -> Plan:
-        plan = Plan(editions[0].job)
+    def plan(self, editions: Sequence[Edition]) -> DeliveryPlan:
+        plan = DeliveryPlan(editions[0].job)
         for edition in editions:
             plan.serials[edition.source] = edition.serial
             present = self._plan_unfinished(plan, edition) | self._plan_files(plan, edition)
@@ -92,7 +92,7 @@ class Planner:
             plan.open |= self.open_names(edition)
         return plan
 
-    def _lost_before_new(self, plan: Plan, source: str) -> set[bytes]:
+    def _lost_before_new(self, plan: DeliveryPlan, source: str) -> set[bytes]:
         """The lost files that the new ones of this plan may repeat. A source that names its files in order writes
         the lost names first."""
         sorts = {_sort_of(name) for name, write in plan.writes.items() if write.source == source and write.old is None}
@@ -106,19 +106,19 @@ class Planner:
     def open_names(self, edition: Edition) -> dict[str, set[bytes]]:
         """The follower's names of the files that the source has open, by source. A snapshot does not list them."""
         source = edition.source
-        if edition.serial.origin == Origin.SNAPSHOT:
+        if edition.serial.origin == StateOrigin.SNAPSHOT:
             return {}
         candidates = (name for path in edition.notes.open for name in (path, self._marked(path, source)))
         return {source: {name for name in candidates if name in self._rows and self._rows[name].source == source}}
 
-    def _plan_deleted_upload(self, plan: Plan, edition: Edition, name: bytes) -> None:
+    def _plan_deleted_upload(self, plan: DeliveryPlan, edition: Edition, name: bytes) -> None:
         """Its row stays, because another copy may still pass the file on."""
         row = self._rows.get(name)
         if row is not None and row != DELETED_UPLOAD and row.source in ("", edition.source):
             plan.removals[name] = row
             plan.rows[name] = self._rows[name] = DELETED_UPLOAD
 
-    def _plan_unfinished(self, plan: Plan, edition: Edition) -> set[bytes]:
+    def _plan_unfinished(self, plan: DeliveryPlan, edition: Edition) -> set[bytes]:
         """Returns their names. The follower keeps the versions that it has."""
         paths = edition.notes.unfinished
         unfinished = {*paths, *(self._marked(path, edition.source) for path in paths)} & self._by_source[edition.source]
@@ -127,7 +127,7 @@ class Planner:
                 plan.rows[name] = self._rows[name] = self._ahead(edition, self._rows[name])
         return unfinished
 
-    def _plan_files(self, plan: Plan, edition: Edition) -> set[bytes]:
+    def _plan_files(self, plan: DeliveryPlan, edition: Edition) -> set[bytes]:
         """Returns their names."""
         present = set()
         for path, version in edition.files.items():
@@ -147,15 +147,15 @@ class Planner:
         """Whether it may be an earlier state than the last one from its source."""
         known = self._ledger.serials.get(edition.source, edition.serial)
         origins = {known.origin, edition.serial.origin}
-        return known.attempt != edition.serial.attempt or origins == {Origin.SNAPSHOT, Origin.EDITION}
+        return known.attempt != edition.serial.attempt or origins == {StateOrigin.SNAPSHOT, StateOrigin.EDITION}
 
-    def _ahead(self, edition: Edition, row: Row) -> Row:
+    def _ahead(self, edition: Edition, row: DeliveredFile) -> DeliveredFile:
         """The row for an edition that `_may_go_back`. Only a new attempt can have lost a version for certain."""
         is_resumed = self._ledger.serials[edition.source].attempt != edition.serial.attempt
         is_lost = is_resumed and row.version is not None and row.version.saved_ns > edition.notes.restored_ns
         return row._replace(is_ahead=LOST if is_lost else row.is_ahead or True)
 
-    def _name(self, path: bytes, version: Version, source: str) -> bytes | None:
+    def _name(self, path: bytes, version: EditionFile, source: str) -> bytes | None:
         """The file's name at the follower, or None if another source provides it."""
         marked = self._marked(path, source)
         if marked in self._by_source[source]:
@@ -176,7 +176,7 @@ class Planner:
             marked = _marked(marked, source)
         return marked
 
-    def _plan_absence(self, plan: Plan, edition: Edition, name: bytes) -> None:
+    def _plan_absence(self, plan: DeliveryPlan, edition: Edition, name: bytes) -> None:
         row = self._rows[name]
         if row.source != edition.source:
             return
@@ -197,13 +197,13 @@ class Planner:
         else:
             plan.rows[name] = self._rows[name] = row._replace(deleted_at=int(time.time()))
 
-    def _plan_file(self, plan: Plan, edition: Edition, name: bytes, version: Version) -> None:
+    def _plan_file(self, plan: DeliveryPlan, edition: Edition, name: bytes, version: EditionFile) -> None:
         row = self._rows.get(name)
         if row is not None and row.version == version and not (row.is_ahead or row.deleted_at):
             return
         source = "" if version.is_uploaded and (row is None or not row.source) else edition.source
         write = Write(source, version, row)
-        change: Write | Row = write
+        change: Write | DeliveredFile = write
         if row is not None and row.version is not None and row.source in ("", source):
             if row.source and self._may_go_back(edition):
                 row = self._ahead(edition, row)
@@ -216,65 +216,77 @@ class Planner:
             plan.writes[name] = change
             plan.rows.pop(name, None)
             plan.removals.pop(name, None)
-            self._rows[name] = Row(source, version)
+            self._rows[name] = DeliveredFile(source, version)
         elif change != self._rows[name]:
             plan.rows[name] = self._rows[name] = change
 
-    def _loses_rows(self, edition: Edition, row: Row | None) -> bool:
+    def _loses_rows(self, edition: Edition, row: DeliveredFile | None) -> bool:
         if row is None or row.version is None or not (row.is_ahead and row.last_rows):
             return False
         return row.version.saved_ns > edition.notes.restored_ns
 
-    def _start_of_new(self, plan: Plan, name: bytes, write: Write) -> int | None:
+    def _start_of_new(self, plan: DeliveryPlan, name: bytes, write: Write) -> int | None:
         """`append_from` for a new name. The follower may have created the file in order to wait for its lines, or
         have consumed a part of it before it was rotated."""
         path = self._local.path(name)
-        if (write.version.kind is Kind.LINES or names.is_log(name)) and path.is_file() and not path.stat().st_size:
+        if (
+            (write.version.kind is FileChangeKind.LINES or names.is_log(name))
+            and path.is_file()
+            and not path.stat().st_size
+        ):
             return 0
         earlier = self._growing.get((write.source, write.version.identity))
         if earlier is None:
             return None
         row = self._ledger.rows[earlier]
         assert row.version is not None
-        if Content(write.version, self._store).shared_bytes(row.version) != row.version.size:
+        if VersionContent(write.version, self._store).shared_bytes(row.version) != row.version.size:
             return None
         plan.rotated[earlier] = write._replace(old=row, append_from=row.version.size)
         left = self._local.path(earlier).stat().st_size if self._local.path(earlier).is_file() else 0
         return max(row.version.size - left, 0) or None
 
-    def _update(self, plan: Plan, name: bytes, row: Row, write: Write, restored_ns: int) -> Write | Row:
+    def _update(
+        self, plan: DeliveryPlan, name: bytes, row: DeliveredFile, write: Write, restored_ns: int
+    ) -> Write | DeliveredFile:
         """Decides about a file of which a version has been delivered."""
         old, new = row.version, write.version
         assert old is not None
-        content = Content(new, self._store)
+        content = VersionContent(new, self._store)
         is_replaced = not row.is_ahead and (row.deleted_at > 0 or len({old.identity, new.identity} - {0}) == 2)
         kind = new.kind if is_replaced else max(old.kind, new.kind)
         if content.equals(old):
-            is_saved_again = kind is Kind.WHOLE and new.saved_ns > old.saved_ns and row.source and not row.is_ahead
+            is_saved_again = (
+                kind is FileChangeKind.WHOLE and new.saved_ns > old.saved_ns and row.source and not row.is_ahead
+            )
             if is_saved_again:
                 return write
             has_later_rows = bool(row.is_ahead) and not row.mtime_ns  # see `DatabaseUpdate._add_rows`
             return row._replace(version=new._replace(kind=kind), is_ahead=has_later_rows, deleted_at=0)
-        appended = write._replace(version=new._replace(kind=Kind.LINES))
-        if kind is not Kind.DATABASE and not (is_replaced and row.source) and lines.is_extension(content, old):
-            if kind is Kind.LINES:
+        appended = write._replace(version=new._replace(kind=FileChangeKind.LINES))
+        if (
+            kind is not FileChangeKind.DATABASE
+            and not (is_replaced and row.source)
+            and lines.is_extension(content, old)
+        ):
+            if kind is FileChangeKind.LINES:
                 return appended._replace(append_from=old.size)
             return self._extend(plan, name, row, write)
         may_grow = names.is_log(name) or old.is_appended
-        if row.is_ahead and old.size and not new.is_link and (kind is Kind.LINES or may_grow):
+        if row.is_ahead and old.size and not new.is_link and (kind is FileChangeKind.LINES or may_grow):
             offset = lines.first_new_line(content, old, self._local.path(name), self._store)
             if offset is None:
                 return row
-            if kind is Kind.LINES:
+            if kind is FileChangeKind.LINES:
                 plan.ahead.add(name)
                 return appended._replace(append_from=offset)
         if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local.path(name)):
             return row
-        if row.is_ahead == LOST and new.saved_ns > restored_ns and kind is not Kind.DATABASE:
+        if row.is_ahead == LOST and new.saved_ns > restored_ns and kind is not FileChangeKind.DATABASE:
             plan.replayed.add(name)
         return write
 
-    def _extend(self, plan: Plan, name: bytes, row: Row, write: Write) -> Write:
+    def _extend(self, plan: DeliveryPlan, name: bytes, row: DeliveredFile, write: Write) -> Write:
         """A file that has been consumed arrives whole again, unless it is known to have been appended to."""
         assert row.version is not None
         if write.version.is_appended or row.version.is_appended:

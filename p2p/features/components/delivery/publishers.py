@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 
 from coordination.leader.components.following import FINAL, Announcement, Ticket
-from p2p.features.components.delivery.source_folder import Made, SourceFolder
+from p2p.features.components.delivery.source_folder import SourceFolder, StoredEdition
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
 from p2p.system.tasks import cancel_all, wait_for_event
@@ -83,7 +83,7 @@ class _Publisher:
         self._scanning = asyncio.Lock()
         self._announcing = asyncio.Lock()
         self._folder: SourceFolder | None = None
-        self._made: Made | None = None  # the edition for followers
+        self._made: StoredEdition | None = None  # the edition for followers
         self._number = 0  # of that edition; a time, so that it also increases when the node restarts
         self._number_at_leader = 0
         self._current_at = -math.inf
@@ -157,7 +157,7 @@ class _Publisher:
             return False
         return bool(await self._snapshots.gpu_faults.trusted([job]))
 
-    def _release(self, made: Made) -> None:
+    def _release(self, made: StoredEdition) -> None:
         self._made = made
         self._number = max(self._number + 1, time.time_ns() // 1_000_000)
         self._files.on_change()

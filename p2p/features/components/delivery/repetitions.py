@@ -15,7 +15,7 @@ import msgpack
 from coordination.job_warnings import FOLLOWED_WENT_BACK, JobWarning, first_of
 from p2p.features.components.delivery.ledger import CORRUPT
 from p2p.features.components.delivery.local_folder import LocalFolder
-from p2p.features.components.delivery.plan import Plan
+from p2p.features.components.delivery.plan import DeliveryPlan
 from p2p.transfer.tree import shown
 from p2p.worker.folders.folder_scan import read_manifest
 from p2p.worker.reports.small_files import write_new
@@ -45,7 +45,7 @@ class Repetitions:
             found = read_manifest(self._file)
             self._names = {effect: list(map(os.fsencode, paths)) for effect, paths in found.items()}
 
-    def note(self, plan: Plan) -> None:
+    def note(self, plan: DeliveryPlan) -> None:
         """Call it once the plan has been carried out."""
         new = {"replayed": plan.replayed, "ahead": plan.ahead, "lost": plan.lost}
         merged = dict(self._names)

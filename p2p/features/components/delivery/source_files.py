@@ -15,10 +15,17 @@ from heapq import nlargest
 from typing import NamedTuple
 
 from p2p.features.components.delivery import cutting
-from p2p.features.components.delivery.cutting import Cut, Cutter
-from p2p.features.components.delivery.editions import Kind, Version
+from p2p.features.components.delivery.cutting import Cutter, LastCut
+from p2p.features.components.delivery.editions import EditionFile, FileChangeKind
 from p2p.features.components.delivery.truncations import MOST_FILES, Truncations
-from p2p.features.components.sqlite.committed import HEADER_BYTES, SIDE_SUFFIXES, Busy, Locked, committed, is_database
+from p2p.features.components.sqlite.committed import (
+    HEADER_BYTES,
+    SIDE_SUFFIXES,
+    Busy,
+    DatabaseLocked,
+    committed,
+    is_database,
+)
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
 from p2p.system.syscalls import birth_time_ns
@@ -26,8 +33,8 @@ from p2p.transfer.content import CHUNK_BYTES, hash_file
 from p2p.transfer.tree import Entry
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names, timing
-from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.followed import Inherited
+from p2p.worker.snapshots.activity import FileActivity
+from p2p.worker.snapshots.followed import InheritedFiles
 from p2p.worker.snapshots.storing.files import Changed
 
 
@@ -39,7 +46,7 @@ class _Seen(NamedTuple):
     is_database: bool = False
     is_text: bool = False  # with at least one whole line
     is_uploaded: bool = False
-    identity: int = 0  # see `Version`; an inode alone is soon used again
+    identity: int = 0  # see `EditionFile`; an inode alone is soon used again
 
 
 class Withheld(NamedTuple):
@@ -53,18 +60,18 @@ class Withheld(NamedTuple):
 class SourceFiles:
     """Paths are those of the `activity`. Call all methods but `uploaded` on the job's behalf."""
 
-    def __init__(self, activity: Activity, uploaded: Mapping[bytes, Entry], inherited: Inherited) -> None:
+    def __init__(self, activity: FileActivity, uploaded: Mapping[bytes, Entry], inherited: InheritedFiles) -> None:
         self._activity = activity
         self._uploaded = uploaded
         self._inherited = inherited
         self._seen: dict[bytes, _Seen] = {}
         self._truncations = Truncations()
         self._databases: set[bytes] = set()
-        self._open: dict[bytes, bool] = {}  # as `Activity.open`
+        self._open: dict[bytes, bool] = {}  # as `FileActivity.open`
         self._opened: dict[bytes, _Seen] = {}  # when each was first found open
         self._written_once: set[bytes] = set()  # the series of which a file was soon closed
         self._sides: dict[bytes, list[Stamp | None]] = {}  # of each closed database when it was last read
-        self.cuts: dict[bytes, Cut] = {}  # the files of the newest edition
+        self.cuts: dict[bytes, LastCut] = {}  # the files of the newest edition
         self.withheld: dict[bytes, Withheld] = {}
 
     def examine(self, *, is_final: bool = False) -> None:
@@ -173,9 +180,11 @@ class SourceFiles:
 
     def keeps_previous(self, path: bytes) -> bool:
         """Whether the last version stands in for an unfinished file. That of a rotated log has another name now."""
-        return path in self.cuts and (self.cuts[path].version.kind is not Kind.LINES or bool(self._previous(path)))
+        return path in self.cuts and (
+            self.cuts[path].version.kind is not FileChangeKind.LINES or bool(self._previous(path))
+        )
 
-    def _previous(self, path: bytes) -> Cut | None:
+    def _previous(self, path: bytes) -> LastCut | None:
         """The last version, unless another file has replaced it."""
         cut = self.cuts.get(path)
         return cut if cut is not None and cut.version.identity == self.identity(path) else None
@@ -190,15 +199,15 @@ class SourceFiles:
         main = self._seen.get(path.rpartition(b"-")[0])
         return main is not None and (main.is_database or not main.stamp.size)
 
-    def unchanged(self) -> dict[bytes, Cut]:
+    def unchanged(self) -> dict[bytes, LastCut]:
         """The closed files of the newest edition that need not be read again."""
         listing = self._activity.listing
-        cuts = {path: cut for path, cut in self.cuts.items() if cut.version.kind is Kind.WHOLE}
+        cuts = {path: cut for path, cut in self.cuts.items() if cut.version.kind is FileChangeKind.WHOLE}
         for path in (*self._open, *self._activity.mapped, *self._databases):
             cuts.pop(path, None)
         return {path: cut for path, cut in cuts.items() if cut.stamp == listing.get(path)}
 
-    def uploaded(self, store: Store) -> dict[bytes, Cut]:
+    def uploaded(self, store: Store) -> dict[bytes, LastCut]:
         """The files that are as they were uploaded, and need not be read."""
         cuts = {}
         for path in self._uploaded.keys() & self._seen.keys():
@@ -206,10 +215,10 @@ class SourceFiles:
             log = self._seen.get(path + b"-wal")
             has_new_rows = log is not None and log.stamp.size > 0 and not log.is_uploaded
             if seen.is_uploaded and not (has_new_rows or self.is_side_file(path)):
-                version = Version.of(self._uploaded[path], seen.stamp.mtime_ns)
+                version = EditionFile.of(self._uploaded[path], seen.stamp.mtime_ns)
                 version = version._replace(is_uploaded=True, identity=seen.identity)
                 if path in self.cuts or version.is_in(store):
-                    cuts[path] = Cut(seen.stamp, version)
+                    cuts[path] = LastCut(seen.stamp, version)
         return cuts
 
     def is_stream(self, path: bytes) -> bool:
@@ -219,7 +228,7 @@ class SourceFiles:
         if path in self._open:
             return path not in self.withheld
         cut = self.cuts.get(path)
-        if cut is None or cut.version.kind is not Kind.LINES:
+        if cut is None or cut.version.kind is not FileChangeKind.LINES:
             return False
         if path not in self._seen:  # it has been rotated
             return True
@@ -245,22 +254,24 @@ class SourceFiles:
         """Neither closing a file nor the end of a commit changes a timestamp."""
         if self.withheld or self._open:
             return True
-        return any(cut.version.kind is Kind.LINES and cut.version.size < cut.stamp.size for cut in self.cuts.values())
+        return any(
+            cut.version.kind is FileChangeKind.LINES and cut.version.size < cut.stamp.size for cut in self.cuts.values()
+        )
 
     # -- reading. These raise Changed, Locked and OSError --------------------------------------------------------------
 
-    def read(self, path: bytes, cutter: Cutter, *, is_final: bool, is_edited: bool) -> Cut:
+    def read(self, path: bytes, cutter: Cutter, *, is_final: bool, is_edited: bool) -> LastCut:
         """Unless it `is_edited`, a growing file is assumed to start with its last version. The caller must check it."""
         try:
             if self.is_database(path):
                 return self._read_database(path, cutter)
             return self._read_growing(path, cutter, is_final=is_final, is_edited=is_edited)
-        except Locked:
+        except DatabaseLocked:
             raise
         except (Busy, FileNotFoundError, NotADirectoryError):
             raise Changed from None
 
-    def note_edition(self, cuts: dict[bytes, Cut]) -> None:
+    def note_edition(self, cuts: dict[bytes, LastCut]) -> None:
         self.cuts = cuts
         databases = (self._databases & cuts.keys()) - self._open.keys()
         self._sides = {path: self._stamps_of_database(path) for path in databases}
@@ -268,7 +279,7 @@ class SourceFiles:
     def _stamps_of_database(self, path: bytes) -> list[Stamp | None]:
         return [self._activity.listing.get(path + suffix) for suffix in (b"", *SIDE_SUFFIXES)]
 
-    def _read_database(self, path: bytes, cutter: Cutter) -> Cut:
+    def _read_database(self, path: bytes, cutter: Cutter) -> LastCut:
         previous = self.cuts.get(path)
         stamps = self._stamps_of_database(path)
         if previous is not None and self._sides.get(path) == stamps:
@@ -279,13 +290,13 @@ class SourceFiles:
             pieces = cutter.database(state, previous)
         is_replaced = previous is not None and self._previous(path) is None
         if previous is not None and previous.version.pieces == pieces and not is_replaced:
-            return Cut(state.stamp, previous.version, state.overlaid)
-        kind = Kind.WHOLE if is_replaced else Kind.DATABASE
+            return LastCut(state.stamp, previous.version, state.overlaid)
+        kind = FileChangeKind.WHOLE if is_replaced else FileChangeKind.DATABASE
         saved_ns = max(stamp.mtime_ns for stamp in stamps if stamp is not None)
-        version = Version(pieces, state.stamp.mode, saved_ns, kind, identity=self.identity(path))
-        return Cut(state.stamp, version, state.overlaid)
+        version = EditionFile(pieces, state.stamp.mode, saved_ns, kind, identity=self.identity(path))
+        return LastCut(state.stamp, version, state.overlaid)
 
-    def _read_growing(self, path: bytes, cutter: Cutter, *, is_final: bool, is_edited: bool) -> Cut:
+    def _read_growing(self, path: bytes, cutter: Cutter, *, is_final: bool, is_edited: bool) -> LastCut:
         seen = self._seen[path]
         stamp = seen.stamp
         previous = self._previous(path)
@@ -304,14 +315,14 @@ class SourceFiles:
             if has_lines and not is_complete:
                 size = max(cutting.line_start(cutting.reader(handle), size), extended.size if extended else 0)
             pieces = cutter.file(handle, size, extended, grows=True)
-        kind = Kind.LINES if has_lines else Kind.WHOLE
-        version = Version(pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity, is_appended=is_appended)
-        return Cut(stamp, version)
+        kind = FileChangeKind.LINES if has_lines else FileChangeKind.WHOLE
+        version = EditionFile(pieces, stamp.mode, stamp.mtime_ns, kind, identity=seen.identity, is_appended=is_appended)
+        return LastCut(stamp, version)
 
     def _is_appended(self, path: bytes) -> bool:
         """Whether the program has been seen to append to a file that starts with its last version."""
         previous = self.cuts[path]
-        if previous.version.kind is Kind.LINES or previous.version.is_appended:
+        if previous.version.kind is FileChangeKind.LINES or previous.version.is_appended:
             return True
         if names.has_header(path):  # a follower that has consumed it gets all of it again, with a warning
             return False
@@ -319,8 +330,8 @@ class SourceFiles:
         return has_grown and self._truncations.are_ruled_out(self._activity.places.locate(path), previous.stamp)
 
 
-def _had_lines(handle: int, previous: Cut) -> bool:
-    return previous.version.kind is Kind.LINES or os.pread(handle, 1, previous.version.size - 1) == b"\n"
+def _had_lines(handle: int, previous: LastCut) -> bool:
+    return previous.version.kind is FileChangeKind.LINES or os.pread(handle, 1, previous.version.size - 1) == b"\n"
 
 
 def _outlast_truncation(handle: int) -> None:

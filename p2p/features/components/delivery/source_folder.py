@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.leader.components.following import LATE_SECONDS
-from p2p.features.components.delivery.cutting import Cut, Cutter
-from p2p.features.components.delivery.editions import Kind, Notes, Piece, Version
+from p2p.features.components.delivery.cutting import Cutter, LastCut
+from p2p.features.components.delivery.editions import EditionFile, FileChangeKind, FilePiece, Notes
 from p2p.features.components.delivery.source_files import SourceFiles, Withheld
 from p2p.features.components.delivery.source_streams import Streams
 from p2p.features.components.delivery.volumes import Volumes
@@ -23,16 +23,16 @@ from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
 from p2p.worker.snapshots import followed, names, timing
-from p2p.worker.snapshots.activity import Activity, Period
+from p2p.worker.snapshots.activity import FileActivity, Period
 from p2p.worker.snapshots.doubts import judge, temporary
 from p2p.worker.snapshots.doubts.evidence import Doubt
 from p2p.worker.snapshots.doubts.open_files import is_model
-from p2p.worker.snapshots.instant.subject import Postponed, Subject
+from p2p.worker.snapshots.instant.subject import CaptureSubject, Postponed
 from p2p.worker.snapshots.instant.tries import Instants
 from p2p.worker.snapshots.pace import IDLE_SECONDS, ScanPace
 from p2p.worker.snapshots.places import Listing, user_path
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 from p2p.worker.snapshots.watcher import ERROR_SECONDS
 from p2p.worker.snapshots.writers import JobWriters
 
@@ -40,7 +40,7 @@ SCAN_SHARE = 0.2  # of one core
 PAUSE_SHARE = 0.1
 
 
-class Made(NamedTuple):
+class StoredEdition(NamedTuple):
     """An edition in this node's store. `largest` names its largest new file."""
 
     roots: list[str]
@@ -55,7 +55,7 @@ class SourceFolder:
     def __init__(
         self,
         folder: str,
-        activity: Activity,
+        activity: FileActivity,
         capture: Capture,
         writers: JobWriters,
         clock: Callable[[], float] = time.monotonic,
@@ -67,7 +67,7 @@ class SourceFolder:
         self._job = job = activity.places.job
         self._top = followed.top_of(folder)
         self._uploaded = followed.uploaded_in(job, folder, capture.uploaded(), activity.places.list())
-        self._inherited = followed.Inherited.read(job)
+        self._inherited = followed.InheritedFiles.read(job)
         self._files = SourceFiles(activity, self._uploaded, self._inherited)
         self._volumes = Volumes()
         self._pace = ScanPace(activity, clock)
@@ -76,12 +76,12 @@ class SourceFolder:
         self._listing: Listing | None = None  # of the newest edition, unless that has left something for later
         self._drafts: dict[bytes, float] = {}  # since when each has been left out
         self._left_out: Set[bytes] = frozenset()  # the drafts that the current try leaves out
-        self._unchanged: dict[bytes, Cut] = {}  # the files that it need not read
+        self._unchanged: dict[bytes, LastCut] = {}  # the files that it need not read
         self._unread: dict[bytes, Withheld] = {}  # the files that the newest edition could not capture
         self._waits_since = math.inf
         self._obstacle = ""
         self._stepping = threading.Lock()
-        self.newest: Made | None = None
+        self.newest: StoredEdition | None = None
         self.current_at = -math.inf  # `newest` has all that could be delivered at this time
 
     def lateness(self) -> str:
@@ -136,7 +136,7 @@ class SourceFolder:
         self._activity.look()
         self._forget_lost()
         self._examine(is_final=True)
-        grows = any(cut.version.kind is Kind.LINES for cut in self._files.cuts.values())
+        grows = any(cut.version.kind is FileChangeKind.LINES for cut in self._files.cuts.values())
         has_pieces = self._job.act(any, map(self._files.is_read_in_pieces, self._activity.listing))
         if self._job.nodes == 1 and not (grows or has_pieces):
             return False
@@ -213,7 +213,7 @@ class SourceFolder:
 
     def _make(self, judge: Callable[[], Set[bytes]]) -> None:
         """`judge` returns the drafts to leave out. A file that cannot be captured keeps its previous version."""
-        subject = Subject(lambda: self._choose(judge()), lambda path, now: False, self._ignores, self._streams)
+        subject = CaptureSubject(lambda: self._choose(judge()), lambda path, now: False, self._ignores, self._streams)
         is_late = self._activity.looked - self._waits_since >= timing.FOLLOWED_QUIET_SECONDS
         with self._instants.captured(subject, accepts_flaws=is_late and not self._streams.is_final) as files:
             unread = files.flaws | self._streams.unread
@@ -244,7 +244,7 @@ class SourceFolder:
         is_apart = path in self._streams.paths or path in self._files.withheld or path in self._left_out
         return listed.is_directory or (is_apart and path not in self._unchanged)
 
-    def _store(self, files: Files, cuts: dict[bytes, Cut], unread: Set[bytes]) -> list[str]:
+    def _store(self, files: SnapshotContents, cuts: dict[bytes, LastCut], unread: Set[bytes]) -> list[str]:
         """Adds the previous versions of unfinished files to `cuts`, and returns the roots of the edition."""
         lacking = files.listing.keys() - cuts.keys() - unread
         unreadable = [path for path in lacking if not files.listing[path].is_directory]
@@ -260,18 +260,18 @@ class SourceFolder:
         self.capture.keep(files, trees)
         return roots
 
-    def _whole_files(self, files: Files) -> dict[bytes, Cut]:
+    def _whole_files(self, files: SnapshotContents) -> dict[bytes, LastCut]:
         cuts = {}
         for path, stamp in files.listing.items():
             entry = followed.entry_of(self._job, self._folder, files, path)
             if entry is not None and path.startswith(self._top):
                 upload = self._uploaded.get(path)
                 is_uploaded = upload is not None and upload.content == entry.content  # as of a link
-                piece = Piece(entry.size, entry.content)
-                version = Version(
-                    (piece,), entry.mode, stamp.mtime_ns, Kind.WHOLE, is_uploaded, self._files.identity(path)
+                piece = FilePiece(entry.size, entry.content)
+                version = EditionFile(
+                    (piece,), entry.mode, stamp.mtime_ns, FileChangeKind.WHOLE, is_uploaded, self._files.identity(path)
                 )
-                cuts[path] = Cut(stamp, version)
+                cuts[path] = LastCut(stamp, version)
         return cuts
 
     def _name(self, path: bytes) -> bytes:
@@ -291,14 +291,14 @@ class SourceFolder:
             restored_ns=self._inherited.newest_ns.get(self._folder, 0),
         )
 
-    def _note_made(self, roots: list[str], cuts: dict[bytes, Cut], drafts: Set[bytes]) -> None:
+    def _note_made(self, roots: list[str], cuts: dict[bytes, LastCut], drafts: Set[bytes]) -> None:
         activity, known = self._activity, self._files
         sizes = {path: cut.stamp.size for path, cut in cuts.items() if cut is not known.cuts.get(path)}
         known.note_edition(cuts)
         listing = {path: stamp for path, stamp in activity.listing.items() if path not in drafts}
         period = activity.taken(listing, is_doubtful=False)
         largest = user_path(max(sizes, key=sizes.__getitem__, default=self._top))
-        self.newest = Made(roots, activity.looked, period, largest)
+        self.newest = StoredEdition(roots, activity.looked, period, largest)
         self._listing = None if known.may_change_unseen() or self._unread else listing
         # A file that is withheld briefly may have existed for some time before it was first examined.
         awaited = [why.since - timing.LONGEST_QUIET_SECONDS for why in known.withheld.values() if why.is_brief]

@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 
-from p2p.features.components.delivery.cutting import Cut, Cutter
+from p2p.features.components.delivery.cutting import Cutter, LastCut
 from p2p.features.components.delivery.growing_files import GrowingFile
 from p2p.features.components.delivery.source_files import SourceFiles
-from p2p.features.components.sqlite.committed import Locked
+from p2p.features.components.sqlite.committed import DatabaseLocked
 from p2p.worker.snapshots import timing
-from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.instant.subject import Pieces, Postponed
 from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 from p2p.worker.snapshots.storing.mirror import CATCH_UP_ROUNDS
 
 LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and journal_mode=OFF or MEMORY"
@@ -26,7 +26,7 @@ LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and jo
 class Streams(Pieces):
     """Its attributes describe the current try."""
 
-    def __init__(self, activity: Activity, files: SourceFiles, capture: Capture) -> None:
+    def __init__(self, activity: FileActivity, files: SourceFiles, capture: Capture) -> None:
         self._activity = activity
         self._files = files
         self._capture = capture
@@ -34,7 +34,7 @@ class Streams(Pieces):
         self.is_final = False  # the job has completed
         self.paths: set[bytes] = set()
         self.listed_ns = 0  # the last change that the listing shows
-        self.cuts: dict[bytes, Cut] = {}
+        self.cuts: dict[bytes, LastCut] = {}
         self.has_new_rows = False
         self.unread: dict[bytes, str] = {}  # the files that no further try would help, each with the reason
         self._locked: dict[bytes, float] = {}  # the databases that every try has found locked, and since when
@@ -47,7 +47,7 @@ class Streams(Pieces):
         return self.paths
 
     @contextmanager
-    def reading(self, scratch: Files) -> Iterator[None]:
+    def reading(self, scratch: SnapshotContents) -> Iterator[None]:
         """Raises Postponed while a lock may be that of a transaction. A pause would not end it."""
         self._activity.places.job.act(self._read, Cutter(self._capture.store, scratch, self._capture.make_room))
         for path, since in self._locked.items():
@@ -71,7 +71,7 @@ class Streams(Pieces):
             with self._noting_problem(path):
                 try:
                     cut = self._files.read(path, cutter, is_final=self.is_final, is_edited=path in edited)
-                except Locked:
+                except DatabaseLocked:
                     self._locked[path], self.unread[path] = were_locked.get(path, self._activity.looked), LOCKED
                     continue
                 if self._files.is_database(path):
@@ -109,5 +109,5 @@ class Streams(Pieces):
     def changed(self) -> set[bytes]:
         return self._changed
 
-    def add_to(self, files: Files, scratch: Files) -> None:
+    def add_to(self, files: SnapshotContents, scratch: SnapshotContents) -> None:
         files.sources |= scratch.sources

@@ -13,8 +13,8 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from p2p.features.components.delivery.editions import Kind, Version
-from p2p.features.components.delivery.ledger import Row
+from p2p.features.components.delivery.editions import EditionFile, FileChangeKind
+from p2p.features.components.delivery.ledger import DeliveredFile
 from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.features.components.delivery.reads import AccessTimes, reads_in
 from p2p.worker.snapshots import names
@@ -30,7 +30,7 @@ class _File:
     """A file of which the follower has read at most one version."""
 
     source: str
-    version: Version
+    version: EditionFile
     arrived_at: float
     is_open: bool = True  # at its source
     read_at: float | None = None
@@ -57,7 +57,7 @@ class UnreadEnds:
         return bool(self._files)
 
     def note_edition(
-        self, source: str, open: Collection[bytes], rows: Mapping[bytes, Row], arrived: Collection[bytes]
+        self, source: str, open: Collection[bytes], rows: Mapping[bytes, DeliveredFile], arrived: Collection[bytes]
     ) -> None:
         """Call it after a delivery. `open` are the names that this source still writes to, and `arrived` those that
         the follower did not have before."""
@@ -74,7 +74,7 @@ class UnreadEnds:
         for name in closed[:-MOST_CLOSED]:
             self._forget(name)
 
-    def _update(self, name: bytes, file: _File, row: Row | None, *, is_open: bool) -> None:
+    def _update(self, name: bytes, file: _File, row: DeliveredFile | None, *, is_open: bool) -> None:
         now = self._clock()
         file.is_open = is_open
         file.closed_at = math.inf if is_open else min(file.closed_at, now)
@@ -90,7 +90,7 @@ class UnreadEnds:
         if not is_open and file.behind_since is None:
             self._forget(name)
 
-    def _watch(self, name: bytes, row: Row) -> bool:
+    def _watch(self, name: bytes, row: DeliveredFile) -> bool:
         with suppress(OSError):
             self._reads = self._reads or reads_in(self._local.state)
             self._reads.watch(self._local.path(name), max(row.mtime_ns, 0))
@@ -141,7 +141,7 @@ class UnreadEnds:
     def _is_being_read(self, name: bytes, file: _File) -> bool:
         """A slow reader of a text may still be working on its buffer. The search reads all of the job's descriptors,
         so the file's time starts again. An idle connection to a database shows nothing."""
-        if file.version.kind is Kind.DATABASE or not self._local.is_open(name):
+        if file.version.kind is FileChangeKind.DATABASE or not self._local.is_open(name):
             return False
         file.behind_since = self._clock()
         file.closed_at = max(file.closed_at, file.behind_since)

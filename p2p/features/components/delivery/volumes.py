@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from coordination.leader.components.following import Offer, Origin
-from p2p.features.components.delivery.editions import EMPTY, Content, Edition, Notes, Piece, Version
+from coordination.leader.components.following import Offer, StateOrigin
+from p2p.features.components.delivery.editions import EMPTY, Edition, EditionFile, FilePiece, Notes, VersionContent
 from p2p.filestore.storing.store import Store
 from p2p.transfer.tree import MAX_BYTES, BadTree, Entry, Tree, check_entry, shown, tree_of
 
@@ -21,14 +21,14 @@ FORMAT = 1
 VOLUME_PIECES = 256
 RECENT_PIECES = 16  # new pieces collect in a volume of this size, because each edition sends it again
 
-Stage = Callable[[bytes], Piece]
+Stage = Callable[[bytes], FilePiece]
 
 
 class _Item(NamedTuple):
     name: bytes
     offset: int
-    piece: Piece
-    attributes: tuple[Any, ...]  # the further fields of `Version`, or none
+    piece: FilePiece
+    attributes: tuple[Any, ...]  # the further fields of `EditionFile`, or none
 
 
 class Volumes:
@@ -38,7 +38,7 @@ class Volumes:
         self._items: dict[str, list[_Item]] = {}
 
     def pack(
-        self, files: Mapping[bytes, Version], notes: Notes, store: Store, stage: Stage
+        self, files: Mapping[bytes, EditionFile], notes: Notes, store: Store, stage: Stage
     ) -> tuple[list[str], list[Tree]]:
         """Returns the roots of an edition, and the trees that must be added to the store for it."""
         unplaced = dict.fromkeys(_items_of(files))
@@ -61,7 +61,7 @@ class Volumes:
         return [trees[0].root, *self._items], trees
 
 
-def _items_of(files: Mapping[bytes, Version]) -> Iterator[_Item]:
+def _items_of(files: Mapping[bytes, EditionFile]) -> Iterator[_Item]:
     """The oldest first, because that is the order in which programs delete files."""
     for name, version in sorted(files.items(), key=lambda item: item[1].saved_ns):
         *first, last = version.by_offset().items()
@@ -101,7 +101,7 @@ class EditionReader:
     def read(self, offer: Offer) -> Edition:
         """Raises Missing, and BadTree if a path or a link leads out of the folder."""
         try:
-            if offer.serial.origin == Origin.EDITION:
+            if offer.serial.origin == StateOrigin.EDITION:
                 files, notes = self._from_volumes(offer.roots)
             else:
                 files, notes = self._from_snapshot(offer.roots[0])
@@ -111,7 +111,7 @@ class EditionReader:
             raise BadTree(f"the list of files from {offer.name} is corrupt: {type(error).__name__}") from None
         return Edition(offer.job, offer.name, offer.serial, files, notes)
 
-    def _from_volumes(self, roots: Sequence[str]) -> tuple[dict[bytes, Version], Notes]:
+    def _from_volumes(self, roots: Sequence[str]) -> tuple[dict[bytes, EditionFile], Notes]:
         number, *notes = unpack(self._store.tree(roots[0]).entries[0], self._store)
         if number != FORMAT:
             raise BadTree(f"its source has a newer release, which writes format {number}")
@@ -123,7 +123,7 @@ class EditionReader:
         files = {}
         for name, items in by_name.items():
             items.sort()
-            files[name] = Version(tuple(item.piece for item in items), *items[-1].attributes)
+            files[name] = EditionFile(tuple(item.piece for item in items), *items[-1].attributes)
             if files[name].is_link and len(items) > 1:
                 raise BadTree(f"{shown(name)} is a link with content")
         return files, Notes(*notes[: len(Notes._fields)])
@@ -131,25 +131,25 @@ class EditionReader:
     def _read_volume(self, root: str) -> Iterator[_Item]:
         *entries, index = self._store.tree(root).entries
         for entry, (name, offset, target, attributes) in zip(entries, unpack(index, self._store), strict=True):
-            piece = Piece(entry.size, target or entry.content)
+            piece = FilePiece(entry.size, target or entry.content)
             if attributes:
-                version = Version.unpacked([(), *attributes])
+                version = EditionFile.unpacked([(), *attributes])
                 check_entry(Entry(name, version.mode, *piece))
                 yield _Item(name, offset, piece, version[1:])
             else:
                 check_entry(piece.entry(name))
                 yield _Item(name, offset, piece, ())
 
-    def _from_snapshot(self, root: str) -> tuple[dict[bytes, Version], Notes]:
+    def _from_snapshot(self, root: str) -> tuple[dict[bytes, EditionFile], Notes]:
         """Reads the tree of `p2p.worker.snapshots.followed`."""
         *entries, last = self._store.tree(root).entries
         times, *notes = unpack(last, self._store)
         inside = tree_of(entry._replace(path=entry.path.partition(b"/")[2] or b".") for entry in entries)
-        files = {entry.path: Version.of(entry, int(at)) for entry, at in zip(inside.entries, times, strict=True)}
+        files = {entry.path: EditionFile.of(entry, int(at)) for entry, at in zip(inside.entries, times, strict=True)}
         return files, Notes(*notes)
 
 
 def unpack(entry: Entry, store: Store) -> Any:
     """The value in a stored msgpack file."""
-    raw = Content(Version.of(entry, 0), store).read(0, 4 * MAX_BYTES)
+    raw = VersionContent(EditionFile.of(entry, 0), store).read(0, 4 * MAX_BYTES)
     return msgpack.unpackb(raw, use_list=False)

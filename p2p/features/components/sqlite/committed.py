@@ -29,7 +29,7 @@ class Busy(Exception):
     """The database cannot be used at the moment. Try again later."""
 
 
-class Locked(Busy):
+class DatabaseLocked(Busy):
     """A writer keeps the whole database locked, and has no journal from which its committed state could be read."""
 
 
@@ -110,7 +110,7 @@ def _find_overlay(stack: ExitStack, location: bytes, handle: int) -> Overlay | N
         wal = files.open_if_present(stack, location + b"-wal")
         return side_files.of_wal(wal, files.open_if_present(stack, location + b"-shm"))
     if journal is None and files.held_lock(handle, files.SHARED) == fcntl.F_WRLCK:
-        raise Locked("a writer has locked the database, and has no journal on disk")
+        raise DatabaseLocked("a writer has locked the database, and has no journal on disk")
     return None
 
 

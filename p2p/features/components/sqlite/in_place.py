@@ -29,7 +29,7 @@ _IN_TRANSACTION = "a connection to the database is in a transaction"
 
 
 @contextmanager
-def locked(location: bytes) -> Iterator[Locked]:
+def locked(location: bytes) -> Iterator[LockedCopy]:
     """Keeps every connection from starting a transaction. Raises Busy if a connection is already in one."""
     with ExitStack() as stack:
         handle = files.open_regular(stack, location, writable=True)
@@ -38,7 +38,7 @@ def locked(location: bytes) -> Iterator[Locked]:
         index = None
         if not files.try_lock(stack, handle, fcntl.F_WRLCK, files.SHARED):
             index = _lock_wal_index(stack, location, handle)
-        yield Locked(handle, index, _has_own_commits(stack, location, index))
+        yield LockedCopy(handle, index, _has_own_commits(stack, location, index))
 
 
 def reserve(stack: ExitStack, location: bytes) -> None:
@@ -48,7 +48,7 @@ def reserve(stack: ExitStack, location: bytes) -> None:
         raise Busy(_IN_TRANSACTION)
 
 
-class Locked:
+class LockedCopy:
     def __init__(self, handle: int, index: int | None, has_own_commits: bool) -> None:
         self._handle = handle
         self._index = index

@@ -74,7 +74,7 @@ class _Wal:
     def frame_header(self, frame: int) -> tuple[int, int, bytes]:
         return _FRAME_HEADER.unpack(_read_padded(self.handle, _FRAME_HEADER.size, self.offset(frame)))
 
-    def committed_frames(self, index: wal_index.Header | None) -> int:
+    def committed_frames(self, index: wal_index.WalIndexHeader | None) -> int:
         """Open connections go by the index. It excludes a commit whose writer died before publishing it."""
         if index is None:
             return self._recover()

@@ -14,7 +14,7 @@ _FIELDS = struct.Struct("=III4sII8s8s")
 _CHECKSUM = struct.Struct("=II")
 
 
-class Header(NamedTuple):
+class WalIndexHeader(NamedTuple):
     version: int
     padding: int
     change_counter: int
@@ -34,20 +34,20 @@ def is_in_use(handle: int) -> bool:
     return files.held_lock(handle, files.WAL_CONNECTIONS) == fcntl.F_RDLCK
 
 
-def read_header(handle: int | None) -> Header | None:
+def read_header(handle: int | None) -> WalIndexHeader | None:
     """The first copy of the header, which a commit writes last. None unless it is valid and in use."""
     if handle is None or not is_in_use(handle):
         return None
     data = read_fully(handle, _FIELDS.size + _CHECKSUM.size, 0)
     if len(data) < _FIELDS.size:
         return None
-    header = Header(*_FIELDS.unpack_from(data))
+    header = WalIndexHeader(*_FIELDS.unpack_from(data))
     if header.version != VERSION or header.packed() != data:
         return None
     return header
 
 
-def announce_change(handle: int, header: Header) -> None:
+def announce_change(handle: int, header: WalIndexHeader) -> None:
     """Makes every connection drop its cache. The caller holds all locks, and the WAL has no committed frames."""
     changed = header._replace(change_counter=(header.change_counter + 1) & 0xFFFF_FFFF, database_pages=0)
     files.write_fully(handle, changed.packed() * 2, 0)

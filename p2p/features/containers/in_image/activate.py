@@ -2,7 +2,7 @@
 
 Such a command cannot simply be the entry point's arguments: the entry point may be a program, or may change to a user
 who cannot enter the job's folder. Its launcher therefore runs a program that prints its variables. The first argument
-is an `Activation` as JSON, and the others are the command.
+is an `ImageActivation` as JSON, and the others are the command.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _PRINT = (
 )
 
 
-class Activation(NamedTuple):
+class ImageActivation(NamedTuple):
     entrypoint: list[str]
     folder: str  # where the entry point expects to start
     python: list[str]  # the node's
@@ -38,7 +38,7 @@ class Activation(NamedTuple):
 
 
 def main() -> int:
-    order, command, env = Activation(*json.loads(sys.argv[1])), sys.argv[2:], processes.initial_environment()
+    order, command, env = ImageActivation(*json.loads(sys.argv[1])), sys.argv[2:], processes.initial_environment()
     folder = order.folder if os.access(order.folder, os.X_OK) else "."
     launcher, program = entry_points.split(order.entrypoint, env["PATH"], folder)
     if launcher:
@@ -61,7 +61,7 @@ def main() -> int:
         return of_failed_start(error)
 
 
-def _activated(launcher: list[str], order: Activation, env: dict[str, str], folder: str) -> dict[str, str]:
+def _activated(launcher: list[str], order: ImageActivation, env: dict[str, str], folder: str) -> dict[str, str]:
     """The output is a file, because a daemon that the launcher starts would keep a pipe open."""
     with tempfile.TemporaryFile() as output:
         try:

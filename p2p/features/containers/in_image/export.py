@@ -1,6 +1,6 @@
-"""Writes a directory of the image into the tar archive `ARCHIVE`. Its argument is a `Request` as JSON.
+"""Writes a directory of the image into the tar archive `ARCHIVE`. Its argument is an `ExportRequest` as JSON.
 
-The archive's first member has a `Found` as JSON, and the others are the directory, with relative names.
+The archive's first member has an `ImageDirectory` as JSON, and the others are the directory, with relative names.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ ARCHIVE = "/.p2p/archive"
 MOST_BYTES, MOST_FILES = 64 << 20, 2_000
 
 
-class Request(NamedTuple):
+class ExportRequest(NamedTuple):
     path: str  # or ~USER, with a name or a number
     writer: tuple[int, int] | None = None  # a uid and a gid; a directory that they can write to is not exported
 
 
-class Found(NamedTuple):
+class ImageDirectory(NamedTuple):
     path: str  # empty if the image has no such directory
     is_exported: bool
 
 
 def main() -> int:
-    request = Request(*json.loads(sys.argv[1]))
+    request = ExportRequest(*json.loads(sys.argv[1]))
     path = _home(request.path[1:]) if request.path.startswith("~") else request.path
     path = path if Path(path).is_dir() else ""
-    found = Found(path, bool(path) and not (request.writer and _can_write(Path(path).stat(), *request.writer)))
+    found = ImageDirectory(path, bool(path) and not (request.writer and _can_write(Path(path).stat(), *request.writer)))
     with Path(ARCHIVE).open("wb") as file, tarfile.open(fileobj=file, mode="w") as archive:
         header, text = tarfile.TarInfo("found"), json.dumps(found).encode()
         header.size = len(text)

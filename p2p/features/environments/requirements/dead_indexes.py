@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from p2p.features.environments.requirements.plan import CannotInstall, Plan, local_path
+from p2p.features.environments.requirements.plan import CannotInstall, RequirementsPlan, local_path
 from p2p.system.packages.pip_config import is_on, shown
 
 CONNECT_SECONDS = 10.0
@@ -19,7 +19,7 @@ ATTEMPTS = 2
 _LOGIN = re.compile(r"(?<=://)[^/]*@")
 
 
-def leave_out(plan: Plan, env: Mapping[str, str]) -> Iterator[str]:
+def leave_out(plan: RequirementsPlan, env: Mapping[str, str]) -> Iterator[str]:
     """Changes `plan`, and yields warnings. Raises CannotInstall for an index that is evidently private."""
     for option in ("find-links",) if is_on(plan.settings.get("no-index")) else ("extra-index-url", "find-links"):
         kept = []

@@ -7,9 +7,9 @@ import re
 from collections.abc import Collection
 from pathlib import Path
 
-from p2p.features.environments.requirements.plan import Plan
+from p2p.features.environments.requirements.plan import RequirementsPlan
 from p2p.system.packages import doubts, pip_config
-from p2p.system.packages.requirement_files import Line, normalized
+from p2p.system.packages.requirement_files import RequirementLine, normalized
 
 MOST_NAMED = 5
 _UNAVAILABLE = re.compile(r"No solution found|No matching distribution|ResolutionImpossible")
@@ -32,7 +32,7 @@ def may_suit_pip(output: str) -> bool:
     return not _NETWORK.search(text) and (not _UNAVAILABLE.search(text) or _LENIENCY.search(text) is not None)
 
 
-def missing_paths(plan: Plan) -> list[str]:
+def missing_paths(plan: RequirementsPlan) -> list[str]:
     """Explains the lines that no tool can install. Blocks."""
     found = []
     for line in plan.lines:
@@ -43,12 +43,12 @@ def missing_paths(plan: Plan) -> list[str]:
     return found
 
 
-def doubted(plan: Plan, variables: Collection[str]) -> dict[Line, str]:
+def doubted(plan: RequirementsPlan, variables: Collection[str]) -> dict[RequirementLine, str]:
     has_index = any(line.option in pip_config.SOURCES for line in plan.lines)
     return {line: text for line in plan.lines if (text := doubts.about(line, variables, has_index=has_index))}
 
 
-def explain(plan: Plan, output: str, python: str, variables: Collection[str]) -> list[str]:
+def explain(plan: RequirementsPlan, output: str, python: str, variables: Collection[str]) -> list[str]:
     """The lines that the tool has blamed, and then others that are likely to fail next."""
     text, known = " ".join(output.split()), doubted(plan, variables)
     names = {*_BLAMED.findall(text), *re.findall(r"you require ([\w.-]+)", text)}
@@ -62,7 +62,7 @@ def explain(plan: Plan, output: str, python: str, variables: Collection[str]) ->
     return (found or ([cause] if cause else [])) + others
 
 
-def _cause(plan: Plan, text: str, python: str) -> str | None:
+def _cause(plan: RequirementsPlan, text: str, python: str) -> str | None:
     sources = pip_config.shown(plan.sources) or "no index"
     if module := re.search(r"No module named '([\w.]+)'", text):
         return (

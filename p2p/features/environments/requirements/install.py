@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 from p2p.features.environments.requirements import dead_indexes, failures, plan, recheck
-from p2p.features.environments.requirements.plan import CannotInstall, Plan
-from p2p.features.environments.requirements.tools import Outcome, Tools
+from p2p.features.environments.requirements.plan import CannotInstall, RequirementsPlan
+from p2p.features.environments.requirements.tools import ToolResult, Tools
 from p2p.system.packages import pip_config
 
 
@@ -39,7 +39,7 @@ def main() -> int:
     return code
 
 
-def _install(chosen: Plan, tools: Tools, scratch: Path) -> Outcome:
+def _install(chosen: RequirementsPlan, tools: Tools, scratch: Path) -> ToolResult:
     if chosen.needs_uv:
         _say(f"uv applies its own settings, which pip would not read: {chosen.needs_uv}")
     if reason := chosen.needs_pip:
@@ -60,7 +60,7 @@ def _install(chosen: Plan, tools: Tools, scratch: Path) -> Outcome:
     return first
 
 
-def _with_pip(tools: Tools, reason: str) -> Outcome | None:
+def _with_pip(tools: Tools, reason: str) -> ToolResult | None:
     """Returns None if there is no pip for this Python."""
     if not tools.seed(needs_pip=True):
         return None
@@ -68,7 +68,7 @@ def _with_pip(tools: Tools, reason: str) -> Outcome | None:
     return tools.install_with_pip()
 
 
-def _replace_with_pip(tools: Tools, reason: str, scratch: Path) -> Outcome | None:
+def _replace_with_pip(tools: Tools, reason: str, scratch: Path) -> ToolResult | None:
     """Keeps uv's environment unless pip succeeds."""
     aside = tools.venv.rename(scratch / "installed-by-uv")
     outcome = None if tools.create().code else _with_pip(tools, reason)

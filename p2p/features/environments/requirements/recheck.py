@@ -14,9 +14,9 @@ from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.features.environments.requirements.plan import Plan
+from p2p.features.environments.requirements.plan import RequirementsPlan
 from p2p.features.environments.requirements.tools import Tools
-from p2p.system.packages.requirement_files import Line, normalized
+from p2p.system.packages.requirement_files import RequirementLine, normalized
 
 MOST_TRIED = 10  # packages, each with a resolution of its own
 _PIN = re.compile(r"^([\w.-]+)==(\S+)", re.MULTILINE)
@@ -29,7 +29,7 @@ class _Package(NamedTuple):
     is_from_index: bool
 
 
-def difference(plan: Plan, tools: Tools) -> str | None:
+def difference(plan: RequirementsPlan, tools: Tools) -> str | None:
     """Describes a package that pip may not have chosen."""
     packages = dict(map(_package, tools.venv.glob("lib/*/site-packages/*.dist-info")))
     python = _release(tools.python_version)
@@ -49,7 +49,7 @@ def _is_too_new(python: tuple[int, ...], required: str) -> bool:
     return False
 
 
-def _held_back(packages: Mapping[str, _Package], plan: Plan, tools: Tools) -> str | None:
+def _held_back(packages: Mapping[str, _Package], plan: RequirementsPlan, tools: Tools) -> str | None:
     """uv has made a choice if a package is older than its dependents allow, and a solution with a newer one exists."""
     needs = [text for one in packages.values() for text in one.needs]
     of_extras = {text for text in needs if "extra" in text.partition(";")[2]}
@@ -66,7 +66,7 @@ def _held_back(packages: Mapping[str, _Package], plan: Plan, tools: Tools) -> st
     return None
 
 
-def _resolve(tools: Tools, lines: Sequence[Line], more: Sequence[str], *options: str) -> dict[str, str]:
+def _resolve(tools: Tools, lines: Sequence[RequirementLine], more: Sequence[str], *options: str) -> dict[str, str]:
     """The versions by name. Empty if there is no solution."""
     *constraints, _, file = tools.files(lines, more)
     switches = [one for one in tools.switches() if one != "--require-hashes"]

@@ -13,9 +13,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.features.environments.requirements.plan import BINARY, SWITCHES, Plan, load
+from p2p.features.environments.requirements.plan import BINARY, SWITCHES, RequirementsPlan, load
 from p2p.system.packages import pip_config, uv_config
-from p2p.system.packages.requirement_files import INCLUDES, UNKNOWN, Line
+from p2p.system.packages.requirement_files import INCLUDES, UNKNOWN, RequirementLine
 
 VENV = ".venv"
 KEPT_BYTES = 1 << 16  # of the end of a tool's output
@@ -27,7 +27,7 @@ _BUNDLED_PIP = (
 )
 
 
-class Outcome(NamedTuple):
+class ToolResult(NamedTuple):
     code: int
     output: str
 
@@ -35,7 +35,7 @@ class Outcome(NamedTuple):
 class Tools:
     """Create at the top of the job's folder. `scratch` is outside it."""
 
-    def __init__(self, plan: Plan, env: Mapping[str, str], scratch: Path) -> None:
+    def __init__(self, plan: RequirementsPlan, env: Mapping[str, str], scratch: Path) -> None:
         self._plan, self._env, self._scratch = plan, env, scratch
         self.venv = Path(VENV).absolute()
         self._python = str(self.venv / "bin/python")
@@ -45,16 +45,16 @@ class Tools:
         found = re.search(r"^version_info = (\S+)", load(str(self.venv / "pyvenv.cfg")), re.MULTILINE)
         return found[1] if found else ""
 
-    def create(self) -> Outcome:
+    def create(self) -> ToolResult:
         """The ``.python-version`` that counts is the nearest to the file, as with pyenv."""
         env = {name: value for name, value in self._env.items() if name != "UV_NO_CONFIG"}
         command = ["uv", "venv", "--quiet", "--allow-existing", f"--project={Path(self._plan.file).absolute().parent}"]
         return _run([*command, str(self.venv)], env, ".")
 
-    def install_with_uv(self) -> Outcome:
+    def install_with_uv(self) -> ToolResult:
         return self.uv("install", *self.switches(), *self.files(self._plan.lines), is_shown=True)
 
-    def install_with_pip(self) -> Outcome:
+    def install_with_pip(self) -> ToolResult:
         """pip's cache would keep wheels that were built with other variables."""
         settings = self._plan.settings | {"config-file": os.devnull, "no-input": "1", "disable-pip-version-check": "1"}
         if self._plan.uv_index is not None and (url := settings["index-url"]).startswith("http:"):
@@ -84,7 +84,7 @@ class Tools:
                 self.uv("install", "--no-index", bundled.output.strip())
         return (self.venv / "bin/pip").exists()
 
-    def uv(self, command: str, *arguments: str, is_shown: bool = False, **more: str) -> Outcome:
+    def uv(self, command: str, *arguments: str, is_shown: bool = False, **more: str) -> ToolResult:
         """Runs ``uv pip COMMAND``."""
         words = ["uv", "pip", command, "--python", os.path.relpath(self.venv, self._plan.folder or "."), *arguments]
         return _run(words, self._uv_variables() | more, self._plan.folder, is_shown=is_shown)
@@ -92,7 +92,7 @@ class Tools:
     def switches(self) -> list[str]:
         return [switch for name, switch in SWITCHES.items() if pip_config.is_on(self._plan.settings.get(name))]
 
-    def files(self, lines: Sequence[Line], more: Iterable[str] = ()) -> list[str]:
+    def files(self, lines: Sequence[RequirementLine], more: Iterable[str] = ()) -> list[str]:
         """Writes the lines, and returns the options that name their files. The last is ``-r``."""
         binary = [f"--{name} {value}" for name in BINARY for value in self._plan.listed(name)]
         kept = [line for line in lines if line.option in ("", UNKNOWN, *BINARY) or _is_remote_file(line)]
@@ -136,11 +136,11 @@ class Tools:
         return env | {name: value for name, value in defaults.items() if value and not env.get(name)}
 
 
-def _is_remote_file(line: Line) -> bool:
+def _is_remote_file(line: RequirementLine) -> bool:
     return line.option in INCLUDES and line.path is None
 
 
-def _run(command: Sequence[str], env: Mapping[str, str], folder: str, *, is_shown: bool = True) -> Outcome:
+def _run(command: Sequence[str], env: Mapping[str, str], folder: str, *, is_shown: bool = True) -> ToolResult:
     output, cwd = b"", Path(folder).absolute()
     with subprocess.Popen(
         command, env={**env, "PWD": str(cwd)}, cwd=cwd, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
@@ -152,4 +152,4 @@ def _run(command: Sequence[str], env: Mapping[str, str], folder: str, *, is_show
                 sys.stderr.buffer.write(chunk)
                 sys.stderr.buffer.flush()
     code = process.returncode
-    return Outcome(code if code >= 0 else 128 - code, output.decode(errors="replace"))
+    return ToolResult(code if code >= 0 else 128 - code, output.decode(errors="replace"))

@@ -12,7 +12,7 @@ import typer
 
 from coordination.jobs.grids import param_text
 from p2p.cli import job_specs, transfers
-from p2p.cli.call import Answer, Call, JsonObject, argument, command
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.job_specs import Spec
@@ -33,7 +33,7 @@ def diff(
     call: Call,
     old: Annotated[str, argument("OLD", _HELP, a_job)],
     new: Annotated[str, argument("NEW", _HELP, a_job)],
-) -> Answer:
+) -> CommandResult:
     """Show how two jobs differ: fields, params, environment, input versions, image digest, git state and code.
 
     The code is shown as a unified diff if both jobs were submitted with --working-dir. Added, removed and binary files
@@ -62,7 +62,7 @@ def diff(
     if not call.as_json:
         for line in list(_lines(fields, code)) or ["no differences" + (" in what was compared" if warnings else "")]:
             terminal.out("\t".join(map(terminal.plain, line.split("\t"))) if terminal.is_terminal(sys.stdout) else line)
-    return Answer(data)
+    return CommandResult(data)
 
 
 def _fields(first: Spec, second: Spec) -> Iterator[JsonObject]:

@@ -13,12 +13,12 @@ import typer
 
 from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.wording import count, figure, span
-from p2p.cli.call import Answer, Call, JsonObject, command, option
+from p2p.cli.call import Call, CommandResult, JsonObject, command, option
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.features.experiments.chart import COLOURS, LETTERS, Style, draw
+from p2p.features.experiments.chart import COLOURS, LETTERS, ChartStyle, draw
 from p2p.system.errors import Failed
 
 app = typer.Typer()
@@ -41,7 +41,7 @@ def plot(
     over: Annotated[
         str | None, option("--over", "NAME", "Value for the x axis: time, or another metric such as epoch.")
     ] = None,
-) -> Answer | None:
+) -> CommandResult | None:
     """Plot the metrics of jobs, such as loss and accuracy.
 
     Metrics come from TensorBoard event files, metrics.csv, trainer_state.json, the patterns of `p2pctl submit --metric`
@@ -62,7 +62,7 @@ def plot(
     if metric:
         answer["charts"] = _named(answer["charts"], metric)
     if call.as_json:
-        return Answer(answer)
+        return CommandResult(answer)
     for missing in answer["missing"]:
         say(f"attempt {missing['attempt']} of {missing['job']} on {missing['node']}: {missing['why']}")
     if not answer["charts"]:
@@ -103,7 +103,7 @@ def _show(answer: JsonObject, *, all_of_them: bool) -> None:
     shown = moving if all_of_them else moving[:MOST_CHARTS]
     names = {job["id"]: job["name"] or "" for job in answer["jobs"]}
     coloured = terminal.colours(sys.stdout)
-    style = Style(coloured=coloured, braille=_writes("⣿"))
+    style = ChartStyle(coloured=coloured, braille=_writes("⣿"))
     for number, chart in enumerate(shown):
         if number:
             terminal.out("")
@@ -131,7 +131,7 @@ def _writes(text: str) -> bool:
     return True
 
 
-def _chart(chart: JsonObject, names: dict[str, str], style: Style, height: int) -> list[str]:
+def _chart(chart: JsonObject, names: dict[str, str], style: ChartStyle, height: int) -> list[str]:
     """Render one chart: its title, the plot with axes, and the legend."""
     lines = chart["lines"][:MOST_LINES]
     x, over = chart["over"], WORDS.get(chart["over"], chart["over"])
@@ -157,7 +157,7 @@ def _chart(chart: JsonObject, names: dict[str, str], style: Style, height: int) 
     return rows
 
 
-def _legend(number: int, line: JsonObject, names: dict[str, str], style: Style) -> str:
+def _legend(number: int, line: JsonObject, names: dict[str, str], style: ChartStyle) -> str:
     (job,) = line["jobs"]
     text = terminal.plain(f"{job}  {figure(line['points'][-1][1]):>8}  {names.get(job, '')}").rstrip()
     mark = f"\x1b[{COLOURS[number]}m━━\x1b[0m" if style.coloured and style.braille else LETTERS[number]

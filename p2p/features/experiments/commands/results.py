@@ -11,7 +11,7 @@ import typer
 
 from config import json_text
 from coordination.jobs.experiments import result_rows
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option, warn
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option, warn
 from p2p.cli.complete import a_job
 from p2p.cli.fetch.best_run import parse, read, read_for_table, with_short_ids
 from p2p.cli.ids import full_ids
@@ -43,7 +43,7 @@ def results(
     ] = None,
     limit: Annotated[int | None, option("--limit -n", "N", "Maximum number of runs (default: all).", min=1)] = None,
     as_csv: Annotated[bool, flag("--csv", "Print CSV with all columns instead of a table.")] = False,
-) -> Answer | None:
+) -> CommandResult | None:
     """Compare runs in a table: their parameters, best and last metrics, state, duration and GPU hours.
 
     An array stands for its runs. Runs without the value to sort by come last. The duration and the GPU hours cover
@@ -73,7 +73,7 @@ def results(
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if not as_csv:
-        return Answer(found, table(with_short_ids(client, found), room, all_metrics=bool(metric)))
+        return CommandResult(found, table(with_short_ids(client, found), room, all_metrics=bool(metric)))
     lines = _csv(found)
     if terminal.is_terminal(sys.stdout):
         terminal.show(lines)

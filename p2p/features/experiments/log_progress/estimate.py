@@ -11,7 +11,7 @@ from collections import deque
 from coordination.reads.progress import BarProgress, Report, seconds_left
 from coordination.wording import span
 from p2p.features.experiments.log_progress import frames
-from p2p.features.experiments.log_progress.frames import Epoch, Frame
+from p2p.features.experiments.log_progress.frames import Epoch, ProgressBarFrame
 
 MOST_BARS = 8
 MOST_REPORTS = 120  # over which the rate is measured; each read of the log adds at most one
@@ -41,10 +41,10 @@ class Estimate:
         if self._shown is not None:
             self._shown.measure(at)
 
-    def _interrupts(self, frame: Frame) -> bool:
+    def _interrupts(self, frame: ProgressBarFrame) -> bool:
         return self._shown is not None and not self._shown.is_finished and self._shown.frame.key != frame.key
 
-    def _add_frame(self, frame: Frame, at: int) -> None:
+    def _add_frame(self, frame: ProgressBarFrame, at: int) -> None:
         bar = self._bars.pop(frame.key, None) or _Bar(frame, at)
         self._bars[frame.key] = bar
         if len(self._bars) > MOST_BARS:
@@ -67,7 +67,7 @@ class Estimate:
 class _Bar:
     """One bar, or the equal bars of successive epochs."""
 
-    def __init__(self, frame: Frame, at: int) -> None:
+    def __init__(self, frame: ProgressBarFrame, at: int) -> None:
         self.frame = frame
         self.longest_pause_ms = 0
         self._drawn_at = at
@@ -76,7 +76,7 @@ class _Bar:
         self._spans_epochs = False  # its epoch has changed while its count continued
         self._reports: deque[Report] = deque(maxlen=MOST_REPORTS)
 
-    def update(self, frame: Frame, at: int) -> None:
+    def update(self, frame: ProgressBarFrame, at: int) -> None:
         previous = self.frame
         self.frame = frame._replace(epoch=frame.epoch or previous.epoch)
         self.longest_pause_ms = max(self.longest_pause_ms, at - self._drawn_at)

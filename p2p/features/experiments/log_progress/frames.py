@@ -25,7 +25,7 @@ class Epoch(NamedTuple):
     total: int | None
 
 
-class Frame(NamedTuple):
+class ProgressBarFrame(NamedTuple):
     label: str  # empty if it has numbers, which change between frames
     done: int
     total: int
@@ -38,7 +38,7 @@ class Frame(NamedTuple):
         return self.label, self.total
 
 
-def parse(line: str) -> Frame | None:
+def parse(line: str) -> ProgressBarFrame | None:
     text = ESCAPE.sub("", line[:LONGEST_LINE])
     found = _TQDM.search(text) if "%" in text else None
     found = found or _KERAS.match(text)
@@ -53,7 +53,7 @@ def parse(line: str) -> Frame | None:
     is_side_work = bool(has_side_label or _CURSOR_UP in line or _SIDE_UNIT.search(text, found.end()))
     if any(map(str.isdigit, label)) or not label.isprintable() or len(label) > LONGEST_LABEL:
         label = ""
-    return Frame(label, done, total, _epoch(_EPOCH.search(description)), is_side_work)
+    return ProgressBarFrame(label, done, total, _epoch(_EPOCH.search(description)), is_side_work)
 
 
 def heading(line: str) -> Epoch | None:

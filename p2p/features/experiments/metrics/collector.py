@@ -16,17 +16,17 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_summary import MOST_METRICS, Extent
-from coordination.reads.experiments.curves import GREATEST, LONGEST_NAME, Sample, step_name
+from coordination.reads.experiments.curves import GREATEST, LONGEST_NAME, ReportedSample, step_name
 from p2p.features.experiments.metrics import file_sources
 from p2p.features.experiments.metrics.best_files import BestFiles
 from p2p.features.experiments.metrics.curve_file import CurveFile, Drawn
-from p2p.features.experiments.metrics.file_sources import Restored
-from p2p.features.experiments.metrics.history import History, Saved, plain
-from p2p.features.experiments.metrics.metric import Metric, Start
+from p2p.features.experiments.metrics.file_sources import RestoredSamples
+from p2p.features.experiments.metrics.history import History, SavedMetric, plain
+from p2p.features.experiments.metrics.metric import AttemptStart, Metric
 from p2p.features.experiments.metrics.own_reports import OwnReports
 from p2p.features.experiments.metrics.patterns import Matcher, Patterns
-from p2p.features.experiments.metrics.series import Point, Series
-from p2p.features.experiments.metrics.source import Source, Unreadable
+from p2p.features.experiments.metrics.series import MetricSeries, Point
+from p2p.features.experiments.metrics.source import MetricSource, UnreadableSource
 from p2p.system.job_user import acting, as_node
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.places import CHECKPOINTS, plain_path, user_path
@@ -39,7 +39,7 @@ OUTPUT, REPORTS = "its output", "its reports"
 UNREAD = "the last values were not read"
 
 
-class Collector:
+class MetricCollector:
     """`history` is that of the restored snapshot, and `restored` has the checksums of its files. `best` are its best
     models. Not thread-safe."""
 
@@ -53,16 +53,16 @@ class Collector:
     ) -> None:
         self._job, self.has_history = job, history is not None
         self.best = best or BestFiles(job, {})
-        self._restored = {path: Restored(sums) for path, sums in (restored or {}).items()}
+        self._restored = {path: RestoredSamples(sums) for path, sums in (restored or {}).items()}
         patterns = job.spec.metrics
         self._patterns = _patterns_of(job, matcher) if patterns else None
         self._pattern_step = step_name(patterns)
         # By path. A source that has failed stays as None, so that it is not added again.
-        self._sources: dict[str, Source | None] = {OUTPUT: self._patterns, REPORTS: OwnReports(job.directory)}
+        self._sources: dict[str, MetricSource | None] = {OUTPUT: self._patterns, REPORTS: OwnReports(job.directory)}
         self._metrics = {name: Metric(name, Patterns.kind) for name in map(job.mask.text, patterns)}
         if text := job.spec.stop_early:  # it always has a place, and every report up to the last rung
             name = halving.parse(text).objective.metric
-            self._metrics.setdefault(name, Metric(name)).own = Series(head=halving.MOST_REPORTS)
+            self._metrics.setdefault(name, Metric(name)).own = MetricSeries(head=halving.MOST_REPORTS)
         for name, saved in (history or {}).items():
             metric = self._metrics.setdefault(name, Metric(name))
             metric.saved, metric.is_drawn = saved, saved.is_drawn
@@ -103,11 +103,11 @@ class Collector:
                     return False
         return True
 
-    def _next(self, path: str, source: Source, final: bool) -> list[Sample] | None:
+    def _next(self, path: str, source: MetricSource, final: bool) -> list[ReportedSample] | None:
         name = path if path in (OUTPUT, REPORTS) else repr(path.rpartition("/")[2])
         try:
             return source.read(final=final)
-        except Unreadable as error:
+        except UnreadableSource as error:
             problem = str(error)
         except Exception as error:  # no file may keep a job from finishing
             problem = f"cannot be read ({type(error).__name__}: {error})"
@@ -121,7 +121,7 @@ class Collector:
             self._incomplete[source.kind] = self._job.mask.text(f"{name} was not read to its end")
         return None
 
-    def _add(self, kind: str, sample: Sample) -> None:
+    def _add(self, kind: str, sample: ReportedSample) -> None:
         axis = step_name(sample.numbers) or (self._pattern_step if kind == Patterns.kind else None)
         step = None if axis is None else sample.numbers.get(axis, 0)
         if step is not None and not abs(step) < GREATEST:
@@ -150,13 +150,13 @@ class Collector:
         return metric if metric.kind == kind else None
 
     @property
-    def _start(self) -> Start:
+    def _start(self) -> AttemptStart:
         job = self._job
         has_checkpoint = bool(job.spec.checkpoint or job.spec.checkpoints or job.spec.snapshots)
         repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
         replaced = job.resumption.replaced_unread and not repeats_files
         has_read = job.spec.checkpoint is not None or job.resumption.has_read_restored
-        return Start(
+        return AttemptStart(
             job.attempt > 1,
             self.has_history,
             has_checkpoint,
@@ -203,7 +203,7 @@ class Collector:
                 found[name] = replace(extent, incomplete=reason, follows=None) if reason else extent
         return found
 
-    def history(self, saved_at: float) -> dict[str, Saved]:
+    def history(self, saved_at: float) -> dict[str, SavedMetric]:
         """The values for a snapshot whose last save was at a unix time."""
         start, found = self._start, {}
         for name, metric in self._metrics.items():

@@ -12,9 +12,9 @@ from array import array
 from collections.abc import Sequence
 from contextlib import suppress
 
-from coordination.reads.experiments.curves import Sample
+from coordination.reads.experiments.curves import ReportedSample
 from p2p.features.experiments.metrics import lightning, tensorboard, trainer_state
-from p2p.features.experiments.metrics.source import Source
+from p2p.features.experiments.metrics.source import MetricSource
 
 RESTORED_SECONDS = 60.0  # of reading, for which the start of an attempt waits at most
 
@@ -23,11 +23,11 @@ def is_metric_file(name: str) -> bool:
     return name in (lightning.FILE, trainer_state.FILE) or tensorboard.IN_NAME in name
 
 
-def update(sources: dict[str, Source | None], paths: Sequence[str], most: int) -> bool:
+def update(sources: dict[str, MetricSource | None], paths: Sequence[str], most: int) -> bool:
     """Adds the sources for `paths`, which are all files that pass `is_metric_file`, oldest first. Returns False if
     there would be more than `most` sources."""
     runs: dict[str, list[str]] = {}
-    new: dict[str, Source] = {}
+    new: dict[str, MetricSource] = {}
     # For a metric that Lightning writes to both, the CSV file wins, because its values have double precision.
     for path in sorted(paths, key=lambda path: not path.endswith(f"/{lightning.FILE}")):
         if path.endswith(f"/{trainer_state.FILE}"):
@@ -46,7 +46,7 @@ def update(sources: dict[str, Source | None], paths: Sequence[str], most: int) -
 
 def checksums(paths: Sequence[str], most: int) -> dict[str, bytes]:
     """The checksums of the samples in restored files, by source. No writer continues an event file. Blocks."""
-    sources: dict[str, Source | None] = {}
+    sources: dict[str, MetricSource | None] = {}
     update(sources, [path for path in paths if tensorboard.IN_NAME not in path.rpartition("/")[2]], most)
     found, until = {key: array("I") for key in sources}, time.monotonic() + RESTORED_SECONDS
     for key, source in sources.items():
@@ -56,13 +56,13 @@ def checksums(paths: Sequence[str], most: int) -> dict[str, bytes]:
     return {key: sums.tobytes() for key, sums in found.items()}
 
 
-class Restored:
+class RestoredSamples:
     """The samples of one source before the attempt started."""
 
     def __init__(self, checksums: bytes) -> None:
         self._checksums, self.skipped = array("I", checksums), 0
 
-    def new_of(self, samples: list[Sample]) -> list[Sample]:
+    def new_of(self, samples: list[ReportedSample]) -> list[ReportedSample]:
         for at, sample in enumerate(samples):
             if self.skipped == len(self._checksums) or self._checksums[self.skipped] != _checksum(sample):
                 del self._checksums[self.skipped :]
@@ -71,5 +71,5 @@ class Restored:
         return []
 
 
-def _checksum(sample: Sample) -> int:
+def _checksum(sample: ReportedSample) -> int:
     return zlib.crc32(repr(sorted(sample.numbers.items())).encode())

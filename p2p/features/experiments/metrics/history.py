@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from p2p.features.experiments.metrics.series import Point, Series
+from p2p.features.experiments.metrics.series import MetricSeries, Point
 
 VERSION = 1
 NEAR = 5  # steps on each side of an interruption, which show the usual interval
@@ -51,7 +51,7 @@ class Doubts(NamedTuple):
         return ""
 
 
-class Saved(NamedTuple):
+class SavedMetric(NamedTuple):
     """One metric of a snapshot, whose last save was at the unix time `saved_at`."""
 
     points: list[Point]
@@ -74,10 +74,10 @@ class Saved(NamedTuple):
         return min(max(kept, sure + 1), len(points))
 
 
-History = Mapping[str, Saved]
+History = Mapping[str, SavedMetric]
 
 
-class Continued(NamedTuple):
+class ContinuedMetric(NamedTuple):
     """All values of a metric, of which the first `inherited` are from the snapshot. `restart` is set if the steps have
     started again."""
 
@@ -86,7 +86,9 @@ class Continued(NamedTuple):
     doubts: Doubts = Doubts()
     restart: str = ""
 
-    def doubting(self, incomplete: str = "", kept: Sequence[Point] = (), replaced: Sequence[Point] = ()) -> Continued:
+    def doubting(
+        self, incomplete: str = "", kept: Sequence[Point] = (), replaced: Sequence[Point] = ()
+    ) -> ContinuedMetric:
         known = self.doubts
         doubts = Doubts(
             known.incomplete or incomplete, _ends(known.kept, kept), _ends(known.replaced, replaced), known.overwritten
@@ -109,28 +111,30 @@ def packed(history: History, suspect: tuple[bytes, int] | None = None) -> bytes:
     return bytes(msgpack.packb([VERSION, rows, suspect] if suspect else [VERSION, rows]))
 
 
-def unpacked(raw: bytes) -> dict[str, Saved]:
+def unpacked(raw: bytes) -> dict[str, SavedMetric]:
     """Raises ValueError. A job can write to the copy in its folder."""
     try:
         version, rows, *_ = msgpack.unpackb(raw)
         if version != VERSION:
             raise ValueError(f"they have version {version}")
-        return {str(name): _saved(*row[: len(Saved._fields)]) for name, row in rows.items() if row[0]}
+        return {str(name): _saved(*row[: len(SavedMetric._fields)]) for name, row in rows.items() if row[0]}
     except (TypeError, AttributeError, LookupError, OverflowError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(type(error).__name__) from None
 
 
-def _saved(data: bytes, axis: Any, saved_at: Any, doubts: Any, is_drawn: Any) -> Saved:
+def _saved(data: bytes, axis: Any, saved_at: Any, doubts: Any, is_drawn: Any) -> SavedMetric:
     points = [Point(plain(step), value, int(n), *times) for step, value, n, *times in _POINT.iter_unpack(data)]
     known = Doubts(str(doubts[0]), *(tuple(map(float, values)) for values in doubts[1:4]))
-    return Saved(points, None if axis is None else str(axis), float(saved_at), known, bool(is_drawn))
+    return SavedMetric(points, None if axis is None else str(axis), float(saved_at), known, bool(is_drawn))
 
 
 def plain(step: float) -> float:
     return int(step) if step == int(step) else step
 
 
-def continued(saved: Saved, own: Series, *, has_read: bool | None = None, read_at: float = 0.0) -> Continued:
+def continued(
+    saved: SavedMetric, own: MetricSeries, *, has_read: bool | None = None, read_at: float = 0.0
+) -> ContinuedMetric:
     """Joins an attempt's `own` values with those of its snapshot. `has_read` is whether it has read a checkpoint, or
     None if that is unknown, usually because the snapshot has none. `read_at` is when that checkpoint was saved."""
     resumed_at = min(read_at or math.inf, saved.saved_at)
@@ -145,14 +149,14 @@ def continued(saved: Saved, own: Series, *, has_read: bool | None = None, read_a
     return joined.doubting(replaced=replaced)
 
 
-def _joined(saved: Saved, kept: int, own: Sequence[Point], *, is_counted: bool = False) -> Continued:
+def _joined(saved: SavedMetric, kept: int, own: Sequence[Point], *, is_counted: bool = False) -> ContinuedMetric:
     before = saved.points[:kept]
     shift = (before[-1].number if before else 0) + 1 - (own[0].number if own else 1)
     after = [Point(n + shift if is_counted else step, value, n + shift, *times) for step, value, n, *times in own]
-    return Continued(before + after, kept, saved.doubts if kept else Doubts())
+    return ContinuedMetric(before + after, kept, saved.doubts if kept else Doubts())
 
 
-def _by_values(saved: Saved, own: Series, has_read: bool | None, resumed_at: float) -> Continued:
+def _by_values(saved: SavedMetric, own: MetricSeries, has_read: bool | None, resumed_at: float) -> ContinuedMetric:
     """A deterministic program repeats the values after its checkpoint, or all if it starts again."""
     points, is_counted, sure = saved.points, own.axis is None, saved.before(resumed_at)
     for start in (*(() if has_read else (0,)), *range(len(points) - 1, sure - 1, -1)):
@@ -169,7 +173,7 @@ def _by_values(saved: Saved, own: Series, has_read: bool | None, resumed_at: flo
     return joined.doubting(kept=[point for point in unsure if point.at > resumed_at + ROUNDING_SECONDS])
 
 
-def _by_steps(saved: Saved, own: list[Point], has_read: bool | None, resumed_at: float) -> Continued:
+def _by_steps(saved: SavedMetric, own: list[Point], has_read: bool | None, resumed_at: float) -> ContinuedMetric:
     points, steps, not_lost = saved.points, _steps(saved.points), saved.not_lost(resumed_at)
     if own[0].step <= steps[0] < steps[-1] and steps == sorted(steps):
         # Many programs evaluate once before they know their step. Only the next step shows whether this one resumed.
@@ -179,7 +183,7 @@ def _by_steps(saved: Saved, own: list[Point], has_read: bool | None, resumed_at:
         if later and later[0].step - steps[0] > 1.5 * (steps[1] - steps[0]):
             own = later
         elif (later or has_read is False) and points[saved.not_lost(saved.saved_at) - 1].step > own[0].step:
-            return Continued(own, restart=f"its {saved.axis} went back from {steps[-1]:,} to {own[0].step:,}")
+            return ContinuedMetric(own, restart=f"its {saved.axis} went back from {steps[-1]:,} to {own[0].step:,}")
     kept = _before(points, own[0].step, not_lost)
     joined = _joined(saved, kept, own)
     if kept:

@@ -12,8 +12,8 @@ from collections import Counter
 from typing import NamedTuple
 
 from coordination.jobs.experiments.number_text import is_number_like, number_in_cell
-from coordination.reads.experiments.curves import STEPS, Sample, step_name
-from p2p.features.experiments.metrics.source import LONGEST_LINE, TOO_LONG, Lines, Unreadable
+from coordination.reads.experiments.curves import STEPS, ReportedSample, step_name
+from p2p.features.experiments.metrics.source import LONGEST_LINE, TOO_LONG, GrowingFileLines, UnreadableSource
 
 FILE = "metrics.csv"
 MOST_TITLES = 100  # lines before the header
@@ -37,14 +37,14 @@ _SPELLINGS = {name.replace("_", ""): name for name in STEPS} | {
 _INDEX = ("", "Unnamed: 0")  # the first column, as pandas writes it
 
 
-class Header(NamedTuple):
+class CsvHeader(NamedTuple):
     names: list[str]  # empty for a column that is not read
     delimiter: str
     step: str  # one of `STEPS`
     is_indexed: bool  # the steps are only the numbers of the rows
 
 
-def header_in(line: str) -> Header | None:
+def header_in(line: str) -> CsvHeader | None:
     """None unless the line names a step column and another one."""
     for delimiter in sorted(DELIMITERS, key=line.count, reverse=True):
         names = [cell.strip(" \t'\"") for cell in cells_of(line.lstrip("# "), delimiter)]
@@ -58,7 +58,7 @@ def header_in(line: str) -> Header | None:
             elif names[0] in _INDEX and names[1]:
                 step, names[0], is_indexed = "step", "step", True
         if step is not None:
-            return Header(["" if name in _INDEX else name for name in names], delimiter, step, is_indexed)
+            return CsvHeader(["" if name in _INDEX else name for name in names], delimiter, step, is_indexed)
     return None
 
 
@@ -79,10 +79,10 @@ class MetricsCsv:
     kind = "csv"
 
     def __init__(self, path: str) -> None:
-        self._lines = Lines(path, may_be_utf_16=True)
+        self._lines = GrowingFileLines(path, may_be_utf_16=True)
         self.problems: dict[str, None] = {}
         self._kinds: set[str] = set()  # of the problems
-        self._header: Header | None = None
+        self._header: CsvHeader | None = None
         self._titles, self._is_ignored = 0, False
         self._row = 0  # rows read of this version of the file
         self._returned = 0  # rows returned of any version
@@ -91,14 +91,14 @@ class MetricsCsv:
         self._words: dict[str, str] = {}  # the first one of each column
         self._labels: tuple[float | None, dict[str, str]] = (None, {})  # the step and the words of the last row
 
-    def read(self, *, final: bool) -> list[Sample] | None:
+    def read(self, *, final: bool) -> list[ReportedSample] | None:
         try:
             return None if self._is_ignored else self._read(final)
         except _OtherTable as error:  # unlike Unreadable, it does not make the metrics of other files incomplete
             self.problems[str(error)], self._is_ignored = None, True
             return None
 
-    def _read(self, final: bool) -> list[Sample] | None:
+    def _read(self, final: bool) -> list[ReportedSample] | None:
         if (lines := self._lines.read(final=final)) is None:
             if final:
                 self._check_end()
@@ -107,7 +107,7 @@ class MetricsCsv:
             self._header, self._row, self._titles = None, 0, 0
         if self._lines.has_skipped:
             if self._header is None:
-                raise Unreadable(f"was not read, because its header is longer than {LONGEST_LINE >> 20} MiB")
+                raise UnreadableSource(f"was not read, because its header is longer than {LONGEST_LINE >> 20} MiB")
             self.problems[TOO_LONG] = None
         samples, cut = [], len(lines) - 1 if self._lines.is_unterminated else None
         for n, line in enumerate(map(_decoded, lines)):
@@ -118,7 +118,7 @@ class MetricsCsv:
                 if self._titles > MOST_TITLES:
                     raise _OtherTable(NO_STEP)
             elif (numbers := self._numbers(self._header, line, may_be_cut=n == cut)) and self._is_new(numbers):
-                samples.append(Sample(self._lines.written_at, numbers))
+                samples.append(ReportedSample(self._lines.written_at, numbers))
         for name in sorted(self._numeric.intersection(self._words)):
             self._warn_of_text(name, self._words[name])
         return samples
@@ -136,7 +136,7 @@ class MetricsCsv:
         is_new, self._returned = self._row > self._returned, max(self._row, self._returned)
         return is_new
 
-    def _numbers(self, header: Header, line: str, *, may_be_cut: bool) -> dict[str, float]:
+    def _numbers(self, header: CsvHeader, line: str, *, may_be_cut: bool) -> dict[str, float]:
         cells, numbers, texts = cells_of(line, header.delimiter), {}, {}
         for name, cell in zip(header.names, cells, strict=False):
             if name and cell:
@@ -158,7 +158,7 @@ class MetricsCsv:
         self._numeric.update(numbers)
         return numbers
 
-    def _is_usable(self, header: Header, cells: list[str], *, may_be_cut: bool) -> bool:
+    def _is_usable(self, header: CsvHeader, cells: list[str], *, may_be_cut: bool) -> bool:
         """For a row with another number of cells than the header."""
         if any(map(str.strip, cells[len(header.names) :])):
             self._warn("long", "has rows with more cells than its header, which were skipped")
@@ -170,7 +170,7 @@ class MetricsCsv:
             self._warn("short", "has rows with fewer cells than its header, which were read as its first columns")
         return True
 
-    def _add_texts(self, header: Header, texts: dict[str, str], numbers: dict[str, float]) -> bool:
+    def _add_texts(self, header: CsvHeader, texts: dict[str, str], numbers: dict[str, float]) -> bool:
         """Adds the cells that are numbers in another notation, and returns whether the row is usable."""
         labels = {}
         for name, text in texts.items():

@@ -10,14 +10,14 @@ from coordination.jobs.experiments import direction
 from coordination.jobs.experiments.metric_summary import Extent
 from coordination.reads.experiments.results import HELD_OUT
 from p2p.features.experiments.metrics import history
-from p2p.features.experiments.metrics.history import Continued, Saved
+from p2p.features.experiments.metrics.history import ContinuedMetric, SavedMetric
 from p2p.features.experiments.metrics.patterns import Patterns
-from p2p.features.experiments.metrics.series import Series, extent_of, thinned
+from p2p.features.experiments.metrics.series import MetricSeries, extent_of, thinned
 
 STARTS_LATE = "the values of an earlier attempt are missing"
 
 
-class Start(NamedTuple):
+class AttemptStart(NamedTuple):
     """What is known about the start of an attempt. See the fields of `LocalJob`."""
 
     is_retry: bool = False
@@ -35,32 +35,32 @@ class Metric:
 
     name: str
     kind: str = ""
-    own: Series = field(default_factory=Series)
-    saved: Saved | None = None
+    own: MetricSeries = field(default_factory=MetricSeries)
+    saved: SavedMetric | None = None
     is_drawn: bool = True
-    _cached: tuple[tuple[int, Start], Continued, Extent | None] | None = None
+    _cached: tuple[tuple[int, AttemptStart], ContinuedMetric, Extent | None] | None = None
 
     @property
     def axis(self) -> str | None:
         return self.saved.axis if self.saved is not None and not self.own.count else self.own.axis
 
-    def values(self, start: Start) -> Continued:
+    def values(self, start: AttemptStart) -> ContinuedMetric:
         return self._computed(start)[0]
 
-    def extent(self, start: Start) -> Extent | None:
+    def extent(self, start: AttemptStart) -> Extent | None:
         """None without values."""
         return self._computed(start)[1]
 
-    def _computed(self, start: Start) -> tuple[Continued, Extent | None]:
+    def _computed(self, start: AttemptStart) -> tuple[ContinuedMetric, Extent | None]:
         if self._cached is None or self._cached[0] != (self.own.count, start):
             values = self._continued(start)
             self._cached = (self.own.count, start), values, self._extent(values, start) if values.points else None
         return self._cached[1:]
 
-    def _continued(self, start: Start) -> Continued:
+    def _continued(self, start: AttemptStart) -> ContinuedMetric:
         """Without steps, only the files show whether the program has resumed."""
         if self.saved is None or (start.replaced_unread and self.saved.axis is None):
-            return Continued(list(self.own.points))
+            return ContinuedMetric(list(self.own.points))
         values = history.continued(self.saved, self.own, has_read=start.has_read, read_at=start.read_at)
         if start.replaced_best and self.judges_models and (best := self._unbeaten(values)) is not None:
             return values._replace(doubts=values.doubts._replace(overwritten=(best,)))
@@ -70,7 +70,7 @@ class Metric:
     def judges_models(self) -> bool:
         return self.kind == Patterns.kind or HELD_OUT.search(self.name.lower()) is not None
 
-    def _unbeaten(self, values: Continued) -> float | None:
+    def _unbeaten(self, values: ContinuedMetric) -> float | None:
         """The best value, if this attempt has reported only worse ones."""
         numbers = [point.value for point in values.points]
         earlier, own = (
@@ -82,7 +82,7 @@ class Metric:
             return max(earlier) if max(earlier) > max(own) else None
         return min(earlier) if min(earlier) < min(own) else None
 
-    def _extent(self, values: Continued, start: Start) -> Extent:
+    def _extent(self, values: ContinuedMetric, start: AttemptStart) -> Extent:
         extent = replace(extent_of(values.points), incomplete=values.doubts.in_words(values.points))
         if self.saved is not None or not start.is_retry or start.replaced_unread:
             return extent
@@ -93,7 +93,7 @@ class Metric:
             follows = step - 1.5 * interval if (step := values.points[0].step) > 1.5 * interval else math.nan
         return extent if math.isnan(follows) else replace(extent, incomplete=STARTS_LATE, follows=follows)
 
-    def to_save(self, start: Start, saved_at: float, incomplete: str) -> Saved | None:
+    def to_save(self, start: AttemptStart, saved_at: float, incomplete: str) -> SavedMetric | None:
         """For a snapshot whose last save was at a unix time. `incomplete` is a reason that the sources know."""
         values, extent = self._computed(start)
         if extent is None:
@@ -102,4 +102,4 @@ class Metric:
             return self.saved
         why = incomplete or (extent.incomplete if extent.follows is not None else "")
         doubts = values.doubting(why).doubts
-        return Saved(thinned(values.points, self.own.head), self.axis, saved_at, doubts, self.is_drawn)
+        return SavedMetric(thinned(values.points, self.own.head), self.axis, saved_at, doubts, self.is_drawn)

@@ -9,14 +9,14 @@ from coordination.job_warnings import NOT_COMPARED, JobWarning
 from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_patterns import similar
 from coordination.wording import few
-from p2p.features.experiments.metrics.collector import Collector
+from p2p.features.experiments.metrics.collector import MetricCollector
 from p2p.worker.attempt.local_job import LocalJob
 
 PATIENCE_SECONDS = 600.0
 MOST_NAMED = 20
 
 
-def while_running(job: LocalJob, collector: Collector) -> list[JobWarning]:
+def while_running(job: LocalJob, collector: MetricCollector) -> list[JobWarning]:
     """Most programs report other metrics long before their first validation, so at first only a similar name counts."""
     if not (text := job.spec.stop_early):
         return []
@@ -25,7 +25,7 @@ def while_running(job: LocalJob, collector: Collector) -> list[JobWarning]:
     return [_missing("has not", metric, names)] if metric not in names and (is_late or similar(metric, names)) else []
 
 
-def at_end(job: LocalJob, collector: Collector) -> list[JobWarning]:
+def at_end(job: LocalJob, collector: MetricCollector) -> list[JobWarning]:
     """For an attempt that ran to its end. A later attempt may have had only a few reports left to make."""
     if not (text := job.spec.stop_early):
         return []

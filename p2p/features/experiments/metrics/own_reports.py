@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from coordination.jobs.experiments.number_text import unread_in, with_numbers
-from coordination.reads.experiments.curves import TOTALS, Sample, numbers_of, step_name
-from p2p.features.experiments.metrics.source import TOO_LONG, Lines
+from coordination.reads.experiments.curves import TOTALS, ReportedSample, numbers_of, step_name
+from p2p.features.experiments.metrics.source import TOO_LONG, GrowingFileLines
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.report_file import REPORTS, looks_valid, parse
 from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
@@ -22,14 +22,17 @@ class OwnReports:
     kind = "reports"
 
     def __init__(self, folder: str) -> None:
-        self._reports, self._logged = Lines(f"{folder}/{REPORTS}"), Lines(f"{folder}/{progress_log.FILE}")
+        self._reports, self._logged = (
+            GrowingFileLines(f"{folder}/{REPORTS}"),
+            GrowingFileLines(f"{folder}/{progress_log.FILE}"),
+        )
         self._progress_path = f"{folder}/{progress_log.PROGRESS}"
         self.problems: dict[str, None] = {}
         self._has_reports = False
         self._progress_ms = 0  # the time of the newest progress that was returned
         self._last_progress: Mapping[str, float] | None = None
 
-    def read(self, *, final: bool) -> list[Sample] | None:
+    def read(self, *, final: bool) -> list[ReportedSample] | None:
         if (lines := self._reports.read(final=final)) is not None:
             return self._reported(lines)
         if self._has_reports:
@@ -42,7 +45,7 @@ class OwnReports:
             return self._reported(lines)
         return samples or None
 
-    def _reported(self, lines: list[bytes]) -> list[Sample]:
+    def _reported(self, lines: list[bytes]) -> list[ReportedSample]:
         samples = []
         for line in lines:
             try:
@@ -64,14 +67,14 @@ class OwnReports:
                 del samples[0]
         return samples
 
-    def _logged_progress(self, line: bytes) -> list[Sample]:
+    def _logged_progress(self, line: bytes) -> list[ReportedSample]:
         try:
             at_ms, numbers = parse(line)
             return self._progress(at_ms, numbers) if at_ms > self._progress_ms else []
         except (ValueError, TypeError):
             return []
 
-    def _current_progress(self) -> list[Sample]:
+    def _current_progress(self) -> list[ReportedSample]:
         try:
             at_ms = os.lstat(self._progress_path).st_mtime_ns // 1_000_000
             body = read_json(self._progress_path, MAX_PROGRESS_BYTES)
@@ -79,7 +82,7 @@ class OwnReports:
             return []  # absent or half-written
         return self._progress(at_ms, with_numbers(json.loads(body or b"null")))
 
-    def _progress(self, at_ms: int, report: Any) -> list[Sample]:
+    def _progress(self, at_ms: int, report: Any) -> list[ReportedSample]:
         samples = _samples(report, at_ms / 1000)
         if not samples or (at_ms <= self._progress_ms and samples[0].numbers == self._last_progress):
             return []
@@ -87,9 +90,9 @@ class OwnReports:
         return samples
 
 
-def _samples(report: Any, at: float) -> list[Sample]:
+def _samples(report: Any, at: float) -> list[ReportedSample]:
     """The report as one sample or none."""
     numbers = numbers_of(report, finite=False, most=None)
     if step_name(numbers) is not None:
         numbers = {name: value for name, value in numbers.items() if name not in TOTALS}
-    return [Sample(at, numbers)] if numbers else []
+    return [ReportedSample(at, numbers)] if numbers else []

@@ -16,7 +16,7 @@ MOST_UNPAIRED = 20_000  # steps of a stream, and values of a metric
 OTHER = {"stdout": "stderr", "stderr": "stdout"}
 
 
-class Steps:
+class PrintedSteps:
     def __init__(self) -> None:
         self._steps = {stream: deque[float](maxlen=MOST_UNPAIRED) for stream in OTHER}
         self._counts: Counter[str] = Counter()  # of steps, by stream

@@ -68,7 +68,7 @@ class _Report:
     lines: int = 1
 
 
-class Copies:
+class RankDuplicates:
     def __init__(self, metric: str, ranks: Ranks) -> None:
         self._metric, self._ranks = metric, ranks
         self._by_rank: Counter[int] = Counter()  # values that were read before the first one of rank 0

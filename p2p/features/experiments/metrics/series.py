@@ -31,7 +31,7 @@ class Point(NamedTuple):
 
 
 @dataclass(slots=True)
-class Series:
+class MetricSeries:
     """`axis` is the name of its step, if it has one. The first `head` points are never thinned."""
 
     head: int = 1

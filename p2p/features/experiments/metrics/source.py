@@ -6,7 +6,7 @@ import codecs
 import os
 from typing import Protocol
 
-from coordination.reads.experiments.curves import Sample
+from coordination.reads.experiments.curves import ReportedSample
 from p2p.worker.reports.report_file import CHECKED_BYTES
 from p2p.worker.reports.small_files import opened
 
@@ -16,20 +16,20 @@ TOO_LONG = f"has a line of more than {LONGEST_LINE >> 20} MiB, which was skipped
 _UTF_16 = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 
 
-class Source(Protocol):
+class MetricSource(Protocol):
     kind: str  # a metric is taken only from sources of the kind that reported it first
     problems: dict[str, None]  # what was skipped or guessed, in order; a warning is the source's name and such a text
 
-    def read(self, *, final: bool) -> list[Sample] | None:
+    def read(self, *, final: bool) -> list[ReportedSample] | None:
         """The samples of the next block, or None if there is nothing new. Values may be NaN. With `final`, the job has
         exited and an unterminated line is complete. Raises Unreadable."""
 
 
-class Unreadable(Exception):
+class UnreadableSource(Exception):
     """A source cannot be read any further. The warning is its name and this text."""
 
 
-class Lines:
+class GrowingFileLines:
     """The lines of a growing file. If the file is rewritten, reading starts again from its beginning."""
 
     def __init__(self, path: str, *, may_be_utf_16: bool = False) -> None:

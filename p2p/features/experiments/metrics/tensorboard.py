@@ -14,8 +14,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from coordination.reads.experiments.curves import Sample
-from p2p.features.experiments.metrics.source import BLOCK_BYTES, Unreadable
+from coordination.reads.experiments.curves import ReportedSample
+from p2p.features.experiments.metrics.source import BLOCK_BYTES, UnreadableSource
 from p2p.transfer.content import read_fully
 from p2p.worker.reports.small_files import opened
 
@@ -42,7 +42,7 @@ class EventFile:
         self.problems: dict[str, None] = {}
         self._placeholders = Placeholders()
 
-    def read(self, *, final: bool) -> list[Sample] | None:
+    def read(self, *, final: bool) -> list[ReportedSample] | None:
         with opened(self._path) as handle:
             events = self._next_events(handle) if handle is not None else None
         scalars: list[Scalar] = []
@@ -54,16 +54,16 @@ class EventFile:
             self.problems[f"has only a placeholder for {tags[0]!r}, which was skipped"] = None
         return self._samples(scalars) if scalars or events is not None else None
 
-    def _samples(self, scalars: list[Scalar]) -> list[Sample]:
+    def _samples(self, scalars: list[Scalar]) -> list[ReportedSample]:
         """Writers use one event for each scalar, so those of one step are joined."""
-        samples: list[Sample] = []
+        samples: list[ReportedSample] = []
         numbers: dict[str, float] = {}
         for at, step, tag, value in scalars:
             if (name := metric_name(self._folder, tag)) == "step":
                 continue
             if numbers.get("step") != step or name in numbers:
-                samples.append(Sample(at, numbers := {"step": step}))
-            numbers[name], samples[-1] = value, Sample(at, numbers)
+                samples.append(ReportedSample(at, numbers := {"step": step}))
+            numbers[name], samples[-1] = value, ReportedSample(at, numbers)
         return samples
 
     def _next_events(self, handle: int) -> list[bytes] | None:
@@ -75,7 +75,7 @@ class EventFile:
             if checksum != _checksum(length):
                 if at:
                     break
-                raise Unreadable(f"is corrupt after {start:,} bytes")
+                raise UnreadableSource(f"is corrupt after {start:,} bytes")
             at += _HEADER.size
             if start + at + length + _CHECKSUM_BYTES > size:
                 break

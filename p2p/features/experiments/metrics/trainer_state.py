@@ -12,8 +12,8 @@ import time
 from typing import Any
 
 from coordination.jobs.experiments.number_text import with_numbers
-from coordination.reads.experiments.curves import Sample, numbers_of
-from p2p.features.experiments.metrics.source import Unreadable
+from coordination.reads.experiments.curves import ReportedSample, numbers_of
+from p2p.features.experiments.metrics.source import UnreadableSource
 from p2p.system.parsing import loads
 from p2p.transfer.content import read_fully
 from p2p.worker.reports.small_files import opened
@@ -42,7 +42,7 @@ class TrainerStates:
         self._returned = 0
         self._pending: list[Any] = []
 
-    def read(self, *, final: bool) -> list[Sample] | None:
+    def read(self, *, final: bool) -> list[ReportedSample] | None:
         if not self._pending:
             self._pending = self._newest_history()[self._returned :]
             self._returned += len(self._pending)
@@ -52,7 +52,7 @@ class TrainerStates:
             return None
         entries, self._pending, now = self._pending[:STEP_ENTRIES], self._pending[STEP_ENTRIES:], time.time()
         reports = (with_numbers(entry) for entry in entries if isinstance(entry, dict))
-        return [Sample(now, numbers_of(report, finite=False, most=None)) for report in reports]
+        return [ReportedSample(now, numbers_of(report, finite=False, most=None)) for report in reports]
 
     def _newest_history(self) -> list[Any]:
         """The history in the newest complete file, or nothing if that file has been read before."""
@@ -73,7 +73,7 @@ class TrainerStates:
             if self._versions.get(path) == (status.st_size, status.st_mtime_ns):
                 return None
             if status.st_size > MOST_BYTES:
-                raise Unreadable(f"has a {FILE} that is larger than {MOST_BYTES >> 20} MiB")
+                raise UnreadableSource(f"has a {FILE} that is larger than {MOST_BYTES >> 20} MiB")
             self._versions[path] = (status.st_size, status.st_mtime_ns)
             data = read_fully(handle, status.st_size, 0)
         try:

@@ -22,7 +22,7 @@ from coordination.jobs.states import JobState
 from coordination.reads.experiments.curves import (
     Chart,
     Curve,
-    Sample,
+    ReportedSample,
     continues,
     has_too_many,
     laid_over,
@@ -43,7 +43,7 @@ from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.worker.agent.logs.log_trees import CURVES
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.progress_log import Reported
-from p2p.worker.reports.report_file import TOO_MANY, ReportFiles, Window
+from p2p.worker.reports.report_file import TOO_MANY, ReportFiles, SampleWindow
 
 routes = Routes()
 
@@ -145,7 +145,7 @@ async def progress(request: web.Request) -> web.Response:
     ?limit= samples ?after= a time, or with ?thinned=1 enough for a chart."""
     check_query(request, "after", "limit", "thinned")
     after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)
-    wanted = None if "thinned" in request.query else Window.of(after, limit)
+    wanted = None if "thinned" in request.query else SampleWindow.of(after, limit)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     if not JOB_ID.fullmatch(job):
         raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # the id is used as a folder name
@@ -190,7 +190,7 @@ def attempts_of(job: AnyRecord) -> list[tuple[int, str]]:
 
 
 async def reported(
-    request: web.Request, job: str, attempt: int, node: str, wanted: Window | None = None
+    request: web.Request, job: str, attempt: int, node: str, wanted: SampleWindow | None = None
 ) -> Reported | str:
     """Returns an attempt's reports, or why they are unavailable. Without a window, the samples may be thinned for a
     chart. A node of an earlier release always returns all samples."""
@@ -205,7 +205,9 @@ async def reported(
     return f"{problems[_from_node]}, and {problems[_from_copy]}"
 
 
-async def _from_copy(request: web.Request, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+async def _from_copy(
+    request: web.Request, job: str, attempt: int, node: str, wanted: SampleWindow | None
+) -> Reported | str:
     node_context = context(request)
     try:
         copy = await stored_logs.find(node_context, job, attempt, node)
@@ -226,7 +228,9 @@ class _Sent(TypedDict):
     gaps: list[str]
 
 
-async def _from_node(request: web.Request, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+async def _from_node(
+    request: web.Request, job: str, attempt: int, node: str, wanted: SampleWindow | None
+) -> Reported | str:
     node_context = context(request)
     if node == node_context.settings.node_id:
         return await _reported_here(request, job, attempt, wanted) or "it is not kept any more"
@@ -240,7 +244,7 @@ async def _from_node(request: web.Request, job: str, attempt: int, node: str, wa
             if error.status != 422:
                 raise
             response = await ask(node_context, node, path, seconds=ASK_SECONDS, shape=_Sent)  # an earlier release
-        samples = [Sample(at, numbers) for at, numbers in response["samples"]]
+        samples = [ReportedSample(at, numbers) for at, numbers in response["samples"]]
         return Reported(samples, response["last"], tuple(response.get("gaps", ())))
     except PeerRefused:
         return "it is not kept any more"
@@ -248,7 +252,7 @@ async def _from_node(request: web.Request, job: str, attempt: int, node: str, wa
         return "the node is unreachable"
 
 
-async def _reported_here(request: web.Request, job: str, attempt: int, wanted: Window | None) -> Reported | None:
+async def _reported_here(request: web.Request, job: str, attempt: int, wanted: SampleWindow | None) -> Reported | None:
     """Returns the reports of a local attempt, or None if its folder is gone or has less than the stored copy."""
     node_context = context(request)
     is_over = node_context.attempt_runs(job, attempt) is False
@@ -258,7 +262,7 @@ async def _reported_here(request: web.Request, job: str, attempt: int, wanted: W
     return await asyncio.to_thread(progress_log.read, folder, request.app[REPORT_FILES], wanted)
 
 
-def _query(wanted: Window | None) -> str:
+def _query(wanted: SampleWindow | None) -> str:
     if wanted is None:
         return "thinned=1"
     return urlencode({"limit": wanted.limit} | ({"after": repr(wanted.after)} if wanted.after >= 0 else {}))

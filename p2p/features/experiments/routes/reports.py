@@ -19,7 +19,7 @@ from p2p.api.server.operation import Json, integer, number, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.features.experiments.routes.curves import MissingAttempt, attempts_of, reported
 from p2p.worker.reports.progress_log import Reported
-from p2p.worker.reports.report_file import Window
+from p2p.worker.reports.report_file import SampleWindow
 
 routes = Routes()
 
@@ -54,7 +54,7 @@ async def reports(request: web.Request) -> Json[Reports]:
     job = await find_one(node_context, id, "reports")
     attempts = attempts_of(job)
     limit = LIMIT.of(request)
-    wanted = Window.of(AFTER.of(request), limit + 1)  # one more shows whether there are more
+    wanted = SampleWindow.of(AFTER.of(request), limit + 1)  # one more shows whether there are more
     found = await asyncio.gather(*(reported(request, id, attempt, node, wanted) for attempt, node in attempts))
     rows: list[Report] = []
     missing: list[MissingAttempt] = []

@@ -16,8 +16,8 @@ from coordination.jobs.values.indexes import MAX_MEMBERS
 from coordination.leader.files.reports import missing_of_job
 from coordination.operations import check_text
 from coordination.reads.experiments.metric_order import DisplayOrder, for_display, objectives_of
-from coordination.reads.experiments.results import ResultPage, Table
-from coordination.reads.experiments.runs import Span, Stored, runs_to_come
+from coordination.reads.experiments.results import ResultCollector, ResultPage
+from coordination.reads.experiments.runs import JobNumberSpan, StoredSpan, runs_to_come
 from coordination.reads.files.owners import OUTPUTS
 from coordination.reads.reader import QueueReader
 from coordination.responses import AsOf, says
@@ -74,7 +74,9 @@ async def results(request: web.Request) -> Json[Results]:
     node_context, sort, desc = context(request), SORT.of(request), DESC.of(request)
     if desc and sort is None:
         raise InvalidInput("desc", "requires sort")
-    table = Table(sort, desc=desc, metrics=ids_in(METRICS.of(request) or ""), most_metrics=MOST_METRICS.of(request))
+    table = ResultCollector(
+        sort, desc=desc, metrics=ids_in(METRICS.of(request) or ""), most_metrics=MOST_METRICS.of(request)
+    )
     as_of = await node_context.read_point(request)
     spans, now_ms = await _spans(node_context, JOBS.of(request) or ""), node_context.dispatcher.now_ms()
     live, deleted, cut_short = node_context.dispatcher.reports.live_metrics(), 0, 0
@@ -101,7 +103,7 @@ async def results(request: web.Request) -> Json[Results]:
     return answer(request, {**body, "display_order": display_order, "deleted": deleted, "as_of": as_of}, as_of=as_of)
 
 
-def _display_order(page: ResultPage, spans: list[Span], *, are_named: bool) -> list[str]:
+def _display_order(page: ResultPage, spans: list[JobNumberSpan], *, are_named: bool) -> list[str]:
     """Metrics that the request names keep its order."""
     names = [metric["name"] for metric in page["metrics"]]
     if are_named:
@@ -112,11 +114,11 @@ def _display_order(page: ResultPage, spans: list[Span], *, are_named: bool) -> l
     return for_display(names, objectives)
 
 
-def _read(span: Span, now_ms: int, live: dict[int, bytes], reader: QueueReader) -> Stored:
+def _read(span: JobNumberSpan, now_ms: int, live: dict[int, bytes], reader: QueueReader) -> StoredSpan:
     return reader.runs.stored(span, now_ms, live)
 
 
-async def _spans(node_context: Context, text: str) -> list[Span]:
+async def _spans(node_context: Context, text: str) -> list[JobNumberSpan]:
     """Raises InvalidInput and Refused (404)."""
     ids = ids_in(text)
     if not 0 < len(ids) <= MOST_IDS:

@@ -16,7 +16,7 @@ import aiohttp
 from config import submitter
 from coordination.http.endpoint import bearer
 from p2p.cli.client import PATIENCE_SECONDS, PAUSE_SECONDS, Client
-from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, TargetUnreachable
 from p2p.system.tasks import in_thread
 
 HANDSHAKE_SECONDS = 20.0
@@ -24,7 +24,7 @@ ENTER_SECONDS = 90.0  # the job's node gives up earlier
 CLOSE_SECONDS = 2.0
 
 
-class Connection:
+class InteractiveConnection:
     """One task may read while another writes. A broken connection reads as its end."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse, job: str) -> None:
@@ -49,7 +49,7 @@ class Connection:
         received = b""
         while b"\n" not in received:
             if not (data := await self.read()):
-                raise Unreachable(f"the connection to job {self.job} was closed")
+                raise TargetUnreachable(f"the connection to job {self.job} was closed")
             received += data
         line, _, self._unread = received.partition(b"\n")
         if problem := json.loads(line):
@@ -59,7 +59,7 @@ class Connection:
 @asynccontextmanager
 async def connect(
     client: Client, job: str, program: str, *, rank: int | None = None, patience: float = PATIENCE_SECONDS
-) -> AsyncIterator[Connection]:
+) -> AsyncIterator[InteractiveConnection]:
     """Starts one of `p2p.features.interactive.protocol.PROGRAMS` in the job with this whole id. If a node responds, a
     temporary problem is retried for `patience` seconds. Raises CliError."""
     until = time.monotonic() + patience
@@ -77,10 +77,12 @@ async def connect(
 
 
 def is_temporary(error: CliError) -> bool:
-    return isinstance(error, Unreachable) or (isinstance(error, Failed) and error.status in (502, 503, 504))
+    return isinstance(error, TargetUnreachable) or (isinstance(error, Failed) and error.status in (502, 503, 504))
 
 
-async def _connect(stack: AsyncExitStack, client: Client, job: str, program: str, rank: int | None) -> Connection:
+async def _connect(
+    stack: AsyncExitStack, client: Client, job: str, program: str, rank: int | None
+) -> InteractiveConnection:
     query = "" if rank is None else f"?rank={rank}"
     found = await in_thread(client.get, f"/jobs/{quote(job, safe='')}/entrance{query}")
     node = client.connection.node  # it has just responded
@@ -91,12 +93,12 @@ async def _connect(stack: AsyncExitStack, client: Client, job: str, program: str
         async with asyncio.timeout(HANDSHAKE_SECONDS):
             closing = aiohttp.ClientWSTimeout(ws_close=CLOSE_SECONDS)
             socket = await session.ws_connect(url, headers=headers, ssl=node.tls or True, timeout=closing)
-        connection = Connection(await stack.enter_async_context(socket), found["job"])
+        connection = InteractiveConnection(await stack.enter_async_context(socket), found["job"])
         async with asyncio.timeout(ENTER_SECONDS):
             await connection.confirm()
     except aiohttp.WSServerHandshakeError as error:
         hint = "a proxy in front of the node must pass WebSockets on" if error.status <= HTTPStatus.BAD_REQUEST else ""
         raise Failed(f"{node.url} rejected the connection (HTTP {error.status})", hint, status=error.status) from None
     except (TimeoutError, OSError, aiohttp.ClientError) as error:
-        raise Unreachable(f"the node at {node.url} does not respond: {str(error) or 'timed out'}") from None
+        raise TargetUnreachable(f"the node at {node.url} does not respond: {str(error) or 'timed out'}") from None
     return connection

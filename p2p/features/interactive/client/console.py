@@ -16,7 +16,7 @@ from p2p.cli.output.open_line import STDERR_LINE
 from p2p.cli.output.terminal import log_writer, write_bytes
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client import keyboard
-from p2p.features.interactive.client.connection import Connection, connect, is_temporary
+from p2p.features.interactive.client.connection import InteractiveConnection, connect, is_temporary
 from p2p.system.errors import CliError
 from p2p.system.tasks import cancel_all, spawn
 from p2p.worker.steps import wire
@@ -27,7 +27,7 @@ COMMAND_SILENCE = 120.0  # giving up hangs the command up, so this outlasts a sh
 CTRL_C = b"\x03"
 
 
-class Outcome(NamedTuple):
+class ConsoleExit(NamedTuple):
     code: int
     detached: bool = False  # the person left, and the terminal is still there
 
@@ -43,7 +43,7 @@ def run(client: Client, job: str, argv: Sequence[str], *, terminal: bool, rank: 
     return asyncio.run(_Console(client, job, rank, terminal=terminal).run(argv)).code
 
 
-def attach(client: Client, job: str) -> Outcome:
+def attach(client: Client, job: str) -> ConsoleExit:
     """Joins the terminal of an interactive job, and reconnects for as long as the job runs. Raises CliError, which is
     Failed with the status 409 if the job has finished meanwhile."""
     add_other_nodes(client)
@@ -53,7 +53,7 @@ def attach(client: Client, job: str) -> Outcome:
 class _Console:
     def __init__(self, client: Client, job: str, rank: int | None, *, terminal: bool) -> None:
         self._client, self._job, self._rank, self._has_terminal = client, job, rank, terminal
-        self._connection: Connection | None = None  # while it accepts input
+        self._connection: InteractiveConnection | None = None  # while it accepts input
         self._offset: int | None = None  # in the terminal's output
         self._untaken = 0
         self._changed = asyncio.Event()  # of the connection, or of `_untaken`
@@ -62,16 +62,16 @@ class _Console:
         self._tasks: set[asyncio.Task[None]] = set()
         self._stack = ExitStack()
 
-    async def run(self, argv: Sequence[str] | None) -> Outcome:
+    async def run(self, argv: Sequence[str] | None) -> ConsoleExit:
         working = asyncio.create_task(self._attach() if argv is None else self._command(argv))
         leaving = asyncio.create_task(self._leaving.wait())
         with self._stack:
             try:
                 await asyncio.wait([working, leaving], return_when=asyncio.FIRST_COMPLETED)
                 if working.done():
-                    return Outcome(working.result())
+                    return ConsoleExit(working.result())
                 self._say("disconnected")
-                return Outcome(0, detached=True) if argv is None else Outcome(protocol.CONNECTION_FAILED)
+                return ConsoleExit(0, detached=True) if argv is None else ConsoleExit(protocol.CONNECTION_FAILED)
             finally:
                 await cancel_all([working, leaving, *self._tasks])
 
@@ -101,7 +101,7 @@ class _Console:
                     raise
             await asyncio.sleep(PAUSE_SECONDS)
 
-    async def _converse(self, connection: Connection, request: Message, silence: float) -> int | None:
+    async def _converse(self, connection: InteractiveConnection, request: Message, silence: float) -> int | None:
         """Returns the exit code, or None if the connection breaks first."""
         terminal = keyboard.describe()._asdict() if self._has_terminal else None
         await connection.write(wire.encode({**request, "terminal": terminal}))
@@ -117,7 +117,7 @@ class _Console:
             self._connection = None
         return None
 
-    def _handle(self, connection: Connection, message: Message, data: bytes) -> None:
+    def _handle(self, connection: InteractiveConnection, message: Message, data: bytes) -> None:
         match message["op"]:
             case "output":
                 log_writer(message["stream"])(data)
@@ -144,11 +144,11 @@ class _Console:
         self._stack.enter_context(_handling("SIGTERM", self._leaving.set))  # so that the terminal is restored
         self._stack.enter_context(_handling("SIGWINCH", self._resize))
         self._resize()
-        spawn(self._tasks, self._type() if self._is_raw else self._feed(keyboard.Input().read))
+        spawn(self._tasks, self._type() if self._is_raw else self._feed(keyboard.KeyboardInput().read))
 
     async def _type(self) -> None:
         """Keys are read even while they cannot be sent, so that the person can always leave."""
-        keys, escape, waiting = keyboard.Input(), keyboard.Escape(), asyncio.Queue[bytes]()
+        keys, escape, waiting = keyboard.KeyboardInput(), keyboard.Escape(), asyncio.Queue[bytes]()
         spawn(self._tasks, self._feed(waiting.get))
         while typed := await keys.read():
             data = escape.filter(typed)
@@ -191,15 +191,15 @@ class _Console:
             write_bytes(2, (f"\r\n{line}\r\n" if self._is_raw else f"{start}{line}\n").encode())
 
 
-async def _messages(connection: Connection, silence: float) -> AsyncGenerator[tuple[Message, bytes], None]:
+async def _messages(connection: InteractiveConnection, silence: float) -> AsyncGenerator[tuple[Message, bytes], None]:
     """Ends when the connection closes or is silent."""
-    decoder = wire.Decoder()
+    decoder = wire.StepDecoder()
     while data := await _read(connection, silence):
         for message in decoder.feed(data):
             yield message
 
 
-async def _read(connection: Connection, silence: float) -> bytes:
+async def _read(connection: InteractiveConnection, silence: float) -> bytes:
     for _ in range(2):  # one timer would expire before the waiting data is read, if this process was suspended
         with suppress(TimeoutError):
             async with asyncio.timeout(silence / 2):

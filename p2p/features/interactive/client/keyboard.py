@@ -49,7 +49,7 @@ def raw_mode() -> Iterator[None]:
             termios.tcsetattr(0, termios.TCSADRAIN, before)
 
 
-class Input:
+class KeyboardInput:
     """Reads standard input on a thread, because an event loop cannot wait for a file or for a Windows console."""
 
     def __init__(self) -> None:

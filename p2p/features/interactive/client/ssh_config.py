@@ -28,17 +28,17 @@ _HOST = re.compile(r"(?P<job>.+?)(\.rank(?P<rank>[0-9]{1,9}))?\.[^.]+")
 _ACCEPT_KEY = "KnownHostsCommand /bin/echo %H %t %K"  # lists the key that the server has just presented
 
 
-class Host(NamedTuple):
+class JobSshHost(NamedTuple):
     job: str
     rank: int | None
 
 
-def parse_host(name: str) -> Host:
+def parse_host(name: str) -> JobSshHost:
     """Parses ``JOB.DOMAIN`` or ``JOB.rankN.DOMAIN``. Raises Usage."""
     match = _HOST.fullmatch(name)
     if match is None:
         raise Usage(f"{name[:80]!r} is not the host name of a job", "use JOB.p2p, or JOB.rank1.p2p for rank 1")
-    return Host(match["job"], int(match["rank"]) if match["rank"] else None)
+    return JobSshHost(match["job"], int(match["rank"]) if match["rank"] else None)
 
 
 def stanza(domain: str, options: Sequence[str]) -> list[str]:

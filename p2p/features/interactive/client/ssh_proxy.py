@@ -11,7 +11,7 @@ from p2p.cli.client import Client
 from p2p.cli.output.terminal import write_bytes
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client import keyboard
-from p2p.features.interactive.client.connection import Connection, connect
+from p2p.features.interactive.client.connection import InteractiveConnection, connect
 from p2p.system import portable
 from p2p.system.tasks import cancel_all
 
@@ -32,9 +32,9 @@ async def relay(client: Client, job: str, rank: int | None) -> None:
         await cancel_all(directions)
 
 
-async def _send(connection: Connection) -> None:
+async def _send(connection: InteractiveConnection) -> None:
     if portable.WINDOWS:  # its event loop cannot wait for an inherited pipe
-        read = keyboard.Input().read
+        read = keyboard.KeyboardInput().read
     else:
         reader = asyncio.StreamReader(CHUNK_BYTES)
         await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
@@ -44,7 +44,7 @@ async def _send(connection: Connection) -> None:
             await connection.write(data)
 
 
-async def _receive(connection: Connection) -> None:
+async def _receive(connection: InteractiveConnection) -> None:
     """A write blocks only briefly, because ssh always reads from its proxy."""
     with suppress(OSError):
         while data := await connection.read():

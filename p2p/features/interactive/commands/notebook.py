@@ -22,7 +22,7 @@ from p2p.cli.call import Call, JsonObject, argument, command, option, with_optio
 from p2p.cli.client import Client, add_other_nodes, ignoring
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
-from p2p.cli.jobs.logs import Interrupted
+from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.features.interactive import protocol
@@ -125,7 +125,7 @@ def _address(client: Client, id: str) -> JsonObject | None:
 
 async def _output(client: Client, id: str, argv: list[str]) -> bytes:
     """The standard output of a command in the job."""
-    output, decoder = b"", wire.Decoder()
+    output, decoder = b"", wire.StepDecoder()
     async with connect(client, id, protocol.COMMAND) as connection:
         await connection.write(wire.encode({"op": "start", "argv": argv, "terminal": None}))
         while received := await connection.read():
@@ -156,9 +156,9 @@ def _show_log(client: Client, id: str, from_start: bool) -> None:
             terminal.err(terminal.plain(line))
 
     with suppress(CliError):  # the caller follows the record too, and reports it
-        part = follow.Part(tail=None if from_start else 0)
-        follow.Output(client, id, {follow.Source("stderr"): show}, say, part).follow(strict=False)
+        part = follow.LogSelection(tail=None if from_start else 0)
+        follow.JobOutput(client, id, {follow.JobLogStream("stderr"): show}, say, part).follow(strict=False)
 
 
-def _left(record: AnyRecord) -> Interrupted:
-    return Interrupted(sessions.left_running(record, "notebook"))
+def _left(record: AnyRecord) -> WaitInterrupted:
+    return WaitInterrupted(sessions.left_running(record, "notebook"))

@@ -16,7 +16,7 @@ from coordination.wording import files_of, size_of, span
 from p2p.cli import follow
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client, ignoring
-from p2p.cli.jobs.logs import Interrupted
+from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
@@ -114,13 +114,13 @@ def wait_for_start(client: Client, id: str, *, is_new: bool) -> AnyRecord:
     return record
 
 
-def cancelled(client: Client, id: str) -> Interrupted:
+def cancelled(client: Client, id: str) -> WaitInterrupted:
     """Cancels a job that was never used, and returns the error to raise."""
     try:
         client.post_once(f"/jobs/{id}/cancel", {"reason": "interrupted before it was used"})
     except CliError as error:
-        return Interrupted(f"interrupted, but {id} is not cancelled: {error.sentence}", f"run p2pctl cancel {id}")
-    return Interrupted(f"interrupted; {id} is cancelled")
+        return WaitInterrupted(f"interrupted, but {id} is not cancelled: {error.sentence}", f"run p2pctl cancel {id}")
+    return WaitInterrupted(f"interrupted; {id} is cancelled")
 
 
 def lifetime(record: AnyRecord) -> str:
@@ -154,7 +154,7 @@ def attach(client: Client, id: str, *, is_new: bool) -> int:
                     say(left_running(record, "shell"))
                     return 0
         except KeyboardInterrupt:
-            raise Interrupted(left_running(record, "shell")) from None
+            raise WaitInterrupted(left_running(record, "shell")) from None
     return report_end(client, id)
 
 
@@ -163,7 +163,7 @@ def report_end(client: Client, id: str) -> int:
     try:
         record = follow.wait(client, id, follow.Contact(say))
     except KeyboardInterrupt:
-        raise Interrupted(f"{id} is still saving its files", f"download them later: p2pctl fetch {id}") from None
+        raise WaitInterrupted(f"{id} is still saving its files", f"download them later: p2pctl fetch {id}") from None
     lines = (outcome.sentence(record), *outcome.warning_lines(record), _files(record), _earlier_files(record))
     for line in filter(None, lines):
         say(line)

@@ -11,7 +11,7 @@ import typer.core
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
-from p2p.cli.call import Answer, Call, argument, command, flag, option, with_options
+from p2p.cli.call import Call, CommandResult, argument, command, flag, option, with_options
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
@@ -45,7 +45,7 @@ def shell(
         bool, flag("--detach", "Print the new job's id once it runs, instead of attaching to it.")
     ] = False,
     **options: Any,
-) -> Answer:
+) -> CommandResult:
     """Open a shell in a new job or in an existing one, and return its exit code.
 
     Without JOB, a new interactive job is allocated. It starts in an empty directory unless you give --working-dir or
@@ -70,7 +70,7 @@ def shell(
         sessions.reject_options(options, record["id"])
         if detach:
             raise Usage(f"--detach: applies to a new job, and {record['id']} exists already")
-        return Answer({}, (), _enter(client, record, argv, rank))
+        return CommandResult({}, (), _enter(client, record, argv, rank))
     if rank is not None:
         raise Usage("--rank: requires a running job")
     if record is None:
@@ -78,9 +78,9 @@ def shell(
     else:
         id = _reopen(client, record, options, argv)
     if not detach:
-        return Answer({}, (), sessions.attach(client, id, is_new=True))
+        return CommandResult({}, (), sessions.attach(client, id, is_new=True))
     started = sessions.wait_for_start(client, id, is_new=True)
-    return Answer(started, [id], sessions.report_end(client, id) if outcome.is_over(started) else 0)
+    return CommandResult(started, [id], sessions.report_end(client, id) if outcome.is_over(started) else 0)
 
 
 def _split(words: list[str]) -> tuple[str | None, list[str]]:

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, argument, command, option, warn
+from p2p.cli.call import Call, CommandResult, argument, command, option, warn
 from p2p.cli.ids import full_id
 from p2p.features.interactive.client import ssh_config
 from p2p.system.errors import Usage
@@ -23,7 +23,7 @@ TOKEN_FILE = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"  # noqa: S105 - the name of a va
 def print_ssh_config(
     call: Call,
     domain: Annotated[str, option("--domain", "NAME", "Last part of the host names, to tell clusters apart.")] = "p2p",
-) -> Answer:
+) -> CommandResult:
     """Print the lines for ~/.ssh/config with which `ssh JOB.p2p` enters a running job.
 
     scp, sftp, rsync and editors then accept the same host name. JOB is a name, a number or an id, and
@@ -47,9 +47,9 @@ def print_ssh_config(
     lines = ssh_config.stanza(domain, ssh_config.cluster_options(target, token_file))
     text = "\n".join(["", *lines])  # the file that it is appended to may lack its last line break
     if call.as_json:
-        return Answer({"config": text})
+        return CommandResult({"config": text})
     print(text)  # noqa: T201 - it must not be wrapped
-    return Answer(None)
+    return CommandResult(None)
 
 
 @command(app, ssh_config.PROXY)

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 
 from p2p.features.interactive import protocol
 from p2p.features.interactive.in_job import entry
-from p2p.features.interactive.in_job.process import NotStarted, Process, login_command
+from p2p.features.interactive.in_job.process import CommandNotStarted, InteractiveProcess, login_command
 from p2p.features.interactive.protocol import Terminal
 from p2p.runner.linux.processes import host_folder, peer_of
 from p2p.system.exit_codes import as_shell
@@ -38,7 +38,7 @@ async def serve(connection: socket.socket) -> None:
         connection.close()
         return
     reader, writer = await asyncio.open_unix_connection(sock=connection)
-    client = Client(reader, writer)
+    client = CommandConnection(reader, writer)
     with closing(writer):
         if request["op"] == "start":
             await client.run(request)
@@ -61,7 +61,7 @@ async def _hand_over(connection: socket.socket, request: Message) -> bool:
     return False
 
 
-class Client:
+class CommandConnection:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
         self._input = asyncio.Queue[bytes]()
@@ -70,8 +70,10 @@ class Client:
         """Runs the command until it exits. Hangs up if the client disconnects first."""
         terminal = request.get("terminal")
         try:
-            process = Process(request.get("argv") or login_command(), Terminal.of(terminal) if terminal else None)
-        except NotStarted as error:
+            process = InteractiveProcess(
+                request.get("argv") or login_command(), Terminal.of(terminal) if terminal else None
+            )
+        except CommandNotStarted as error:
             await self.finish(error.code, str(error))
             return
         entry.note_input()
@@ -90,7 +92,7 @@ class Client:
             while await self._reader.read(wire.CHUNK_BYTES):
                 pass
 
-    async def _listen(self, process: Process) -> None:
+    async def _listen(self, process: InteractiveProcess) -> None:
         while (received := await wire.read(self._reader)) is not None:
             message, data = received
             if message["op"] == "input":
@@ -104,13 +106,13 @@ class Client:
         process.hang_up()
         self._input.put_nowait(b"")
 
-    async def _feed(self, process: Process) -> None:
+    async def _feed(self, process: InteractiveProcess) -> None:
         while data := await self._input.get():
             await process.write(data)
             await self._send("taken", size=len(data))
         await process.close_input()
 
-    async def _relay(self, process: Process, stream: int) -> None:
+    async def _relay(self, process: InteractiveProcess, stream: int) -> None:
         async for data in process.output(stream):
             await self._send("output", data, stream=stream)
 

@@ -26,7 +26,7 @@ _DISABLED = 255  # a control character that is turned off, which is 0 on Linux
 IUTF8 = 0o40000  # `termios` has it only from Python 3.13
 
 
-class NotStarted(Exception):
+class CommandNotStarted(Exception):
     """The message is for the user, and `code` is the exit code that a shell would give."""
 
     def __init__(self, program: str, error: OSError) -> None:
@@ -34,7 +34,7 @@ class NotStarted(Exception):
         self.code = of_failed_start(error)
 
 
-class Process:
+class InteractiveProcess:
     """A command in a session of its own. The calling process must `processes.supervise`. Raises NotStarted.
 
     `variables` are added to the job's, and `modes` are the terminal modes of an ssh client. Read each of `streams` to
@@ -57,7 +57,7 @@ class Process:
                     _apply_modes(modes, streams[0])
                 self.pid = processes.start(argv, env, None, streams, terminal=self.has_terminal)
             except OSError as error:
-                raise NotStarted(argv[0], error) from None
+                raise CommandNotStarted(argv[0], error) from None
             ours.pop_all()
         os.set_blocking(self._input, False)
         self.streams = tuple(self._outputs)  # 1, and 2 without a terminal

@@ -16,7 +16,7 @@ from contextlib import closing, suppress
 
 from p2p.features.interactive import protocol
 from p2p.features.interactive.in_job import entry
-from p2p.features.interactive.in_job.process import NotStarted, Process, login_command
+from p2p.features.interactive.in_job.process import CommandNotStarted, InteractiveProcess, login_command
 from p2p.features.interactive.protocol import Terminal
 from p2p.runner.linux.processes import host_folder, peer_of
 from p2p.system.exit_codes import TERMINATED, as_shell
@@ -51,7 +51,7 @@ class Scrollback:
 class SharedTerminal:
     def __init__(self, command: Sequence[str]) -> None:
         self._command, self._scrollback = command, Scrollback()
-        self._process: Process | None = None
+        self._process: InteractiveProcess | None = None
         self._exit: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         self._clients: set[asyncio.StreamWriter] = set()
         self._serving: set[asyncio.Task[None]] = set()
@@ -119,14 +119,14 @@ class SharedTerminal:
 
     def _start(self, terminal: Terminal) -> None:
         try:
-            self._process = Process(self._command or login_command(), terminal)
-        except NotStarted as error:
+            self._process = InteractiveProcess(self._command or login_command(), terminal)
+        except CommandNotStarted as error:
             sys.stderr.write(f"p2p-interactive: {error}\n")
             self._finish(error.code, str(error))
         else:
             spawn(self._tasks, self._relay(self._process))
 
-    async def _relay(self, process: Process) -> None:
+    async def _relay(self, process: InteractiveProcess) -> None:
         async for data in process.output(1):
             self._scrollback.add(data)
             clients = list(self._clients)
@@ -179,7 +179,7 @@ def _receive(messenger: socket.socket) -> tuple[socket.socket, Message] | None:
     return None
 
 
-async def _redraw(process: Process, terminal: Terminal) -> None:
+async def _redraw(process: InteractiveProcess, terminal: Terminal) -> None:
     """A full-screen program draws its screen again only if the size changes."""
     process.resize(terminal.rows + 1, terminal.columns)
     await asyncio.sleep(REDRAW_SECONDS)

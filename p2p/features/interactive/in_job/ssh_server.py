@@ -19,7 +19,7 @@ with warnings.catch_warnings():
     from asyncssh.constants import MSG_IGNORE
 
 from p2p.features.interactive.in_job import entry
-from p2p.features.interactive.in_job.ssh_session import Session
+from p2p.features.interactive.in_job.ssh_session import SshSession
 
 # OpenSSH's client reports that its output is closed, as in `ssh JOB yes | head`, only to servers with this prefix.
 VERSION = "OpenSSH_compatible_p2p"
@@ -57,9 +57,9 @@ class Server(asyncssh.SSHServer):
     def begin_auth(self, username: str) -> bool:
         return False
 
-    def session_requested(self) -> tuple[asyncssh.SSHServerChannel[bytes], Session]:
+    def session_requested(self) -> tuple[asyncssh.SSHServerChannel[bytes], SshSession]:
         channel = self._connection.create_server_channel(encoding=None, window=WINDOW_BYTES, max_pktsize=PACKET_BYTES)
-        return channel, Session(channel)
+        return channel, SshSession(channel)
 
     def connection_requested(self, dest_host: str, dest_port: int, orig_host: str, orig_port: int) -> bool:
         return True

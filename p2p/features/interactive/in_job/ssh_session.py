@@ -15,7 +15,7 @@ import asyncssh
 from asyncssh.stream import SSHServerStreamSession
 
 from p2p.features.interactive.in_job import entry
-from p2p.features.interactive.in_job.process import NotStarted, Process, login_command
+from p2p.features.interactive.in_job.process import CommandNotStarted, InteractiveProcess, login_command
 from p2p.features.interactive.protocol import Terminal
 from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all
@@ -25,13 +25,13 @@ _SCP = re.compile(r"scp( -[dprv])* -[ft] ")  # as a client starts it; a user's o
 _RSYNC = re.compile(r"\S*rsync --server ")
 
 
-class Session(SSHServerStreamSession[bytes]):
+class SshSession(SSHServerStreamSession[bytes]):
     """The base class buffers the streams, and serves sftp and scp."""
 
     def __init__(self, channel: asyncssh.SSHServerChannel[bytes]) -> None:
-        super().__init__(self._run, lambda _: Files(channel), sftp_version=3)
+        super().__init__(self._run, lambda _: JobSftpServer(channel), sftp_version=3)
         self._channel = channel
-        self._process: Process | None = None
+        self._process: InteractiveProcess | None = None
         self._is_transfer = False
         self._output_unwanted = asyncio.Event()
         # asyncssh finds the handler of a request by this name, and has none for OpenSSH's "end of write".
@@ -79,7 +79,7 @@ class Session(SSHServerStreamSession[bytes]):
             return
         try:
             process = self._process = self._start()
-        except NotStarted as error:
+        except CommandNotStarted as error:
             stderr.write(f"p2p: {error}\r\n".encode())
             self._channel.exit(error.code)
             return
@@ -94,25 +94,25 @@ class Session(SSHServerStreamSession[bytes]):
                 stderr.write(b"p2p: the job has ended, and this session with it\r\n")
         self._exit(code)
 
-    def _start(self) -> Process:
+    def _start(self) -> InteractiveProcess:
         channel, shell = self._channel, login_command()
         argv = shell if (command := channel.get_command()) is None else [*shell, "-c", command]
         variables = {name: value for name, value in channel.get_environment().items() if "=" not in name}
         if agent := channel.get_agent_path():
             variables["SSH_AUTH_SOCK"] = agent
         if (name := channel.get_terminal_type()) is None:
-            return Process(argv, None, variables)
+            return InteractiveProcess(argv, None, variables)
         columns, rows, *_ = channel.get_terminal_size()
-        return Process(argv, Terminal(rows, columns, name), variables, channel.get_terminal_modes())
+        return InteractiveProcess(argv, Terminal(rows, columns, name), variables, channel.get_terminal_modes())
 
-    async def _feed(self, process: Process, stdin: asyncssh.SSHReader[bytes]) -> None:
+    async def _feed(self, process: InteractiveProcess, stdin: asyncssh.SSHReader[bytes]) -> None:
         with suppress(asyncssh.Error, OSError):
             while data := await stdin.read(INPUT_BYTES):
                 await process.write(data)
         if not process.has_terminal:  # sshd sends no Ctrl-D either
             await process.close_input()
 
-    async def _relay(self, process: Process, stream: int, writer: asyncssh.SSHWriter[bytes]) -> None:
+    async def _relay(self, process: InteractiveProcess, stream: int, writer: asyncssh.SSHWriter[bytes]) -> None:
         """Closes the command's stream when the client has gone."""
         with suppress(asyncssh.Error, OSError):
             async with aclosing(cast(AsyncGenerator[bytes, None], process.output(stream))) as output:
@@ -133,7 +133,7 @@ class Session(SSHServerStreamSession[bytes]):
             self._channel.exit(as_shell(code))
 
 
-class Files(asyncssh.SFTPServer):
+class JobSftpServer(asyncssh.SFTPServer):
     """The file access of sftp and scp, which needs no program in the job's image. Relative paths start at the job's
     working directory. The calls block, which delays only the other channels of the same ssh connection."""
 

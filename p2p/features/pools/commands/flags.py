@@ -27,7 +27,7 @@ _OWN_CERTIFICATE = "or pass a key and its certificate in one PEM file: --node-op
 
 
 @dataclass(frozen=True)
-class Given:
+class PoolFlags:
     """None stands for an option that was not given."""
 
     resources: Annotated[Path | None, option("--resources", "FILE", "YAML file that describes each machine.")] = None
@@ -66,7 +66,7 @@ class Given:
         return {"up": self.up, "down": self.down, "list": self.list_script}
 
 
-OPTIONS = inspect.signature(Given).parameters.values()
+OPTIONS = inspect.signature(PoolFlags).parameters.values()
 
 
 def check_name(name: str) -> None:
@@ -75,7 +75,7 @@ def check_name(name: str) -> None:
         raise Usage(f"{name[:80]!r} is not a valid name: a pool's name has {rule}")
 
 
-def body(call: Call, name: str, given: Given, *, is_new: bool) -> dict[str, Any]:
+def body(call: Call, name: str, given: PoolFlags, *, is_new: bool) -> dict[str, Any]:
     """Raises Usage."""
     conversions: list[tuple[str, str, Any, Callable[[Any], Any]]] = [
         ("resources", "--resources", given.resources, _resources),

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from p2p.cli.call import Answer, Call, JsonObject, command, option
+from p2p.cli.call import Call, CommandResult, JsonObject, command, option
 from p2p.cli.client import Client
 from p2p.cli.commands import gpus as core
 from p2p.cli.output.gpus import Shown, period
@@ -36,7 +36,7 @@ def gpus(
     ] = None,
     days: core.Days = 7,
     limit: Annotated[int, option("--limit", "N", "Maximum number of rows of costs for --usage, up to 10,000.")] = 50,
-) -> Answer:
+) -> CommandResult:
     with_costs = partial(_usage, by=usage, days=days, limit=limit) if usage else None
     return core.report(call, by, timeline, hours, with_costs)
 
@@ -45,12 +45,12 @@ gpus.__doc__ = core.gpus.__doc__
 command(app, "gpus")(gpus)
 
 
-def _usage(client: Client, by: str, days: int, limit: int) -> Answer:
+def _usage(client: Client, by: str, days: int, limit: int) -> CommandResult:
     """The nodes report GPU hours even without a leader, so a failure to get the costs does not hide them."""
     path = f"/costs?by={by}&days={days}&limit={limit}"
     if by in ("pool", "job"):
         costs = client.get(path)
-        return Answer(costs, cost_table(costs))
+        return CommandResult(costs, cost_table(costs))
     hours = core.gpu_hours(client, by, days)
     try:
         costs = client.get(path)
@@ -59,9 +59,9 @@ def _usage(client: Client, by: str, days: int, limit: int) -> Answer:
             raise
         # 404 is from a release without pools.
         note = [] if error.status == 404 else [plain(f"warning: the cost of pools is not shown: {error}")]
-        return Answer({**hours.data, "costs": None}, [*hours.shown, *note])
+        return CommandResult({**hours.data, "costs": None}, [*hours.shown, *note])
     table = ["", *cost_table(costs)] if costs["idle"] else []
-    return Answer({**hours.data, "costs": costs}, [*hours.shown, *table])
+    return CommandResult({**hours.data, "costs": costs}, [*hours.shown, *table])
 
 
 def cost_table(data: JsonObject) -> Shown:

@@ -9,11 +9,11 @@ from typing import Annotated, Any
 import typer
 
 from coordination.wording import count, span
-from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option, with_options
+from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option, with_options
 from p2p.cli.output.shapes import plain
 from p2p.cli.output.terminal import Table
 from p2p.features.pools.commands import flags
-from p2p.features.pools.commands.flags import Given
+from p2p.features.pools.commands.flags import PoolFlags
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Add nodes from Slurm, Kubernetes or a cloud while jobs wait, and release them when idle.")
@@ -27,7 +27,7 @@ Name = Annotated[str, argument("NAME", "Name of the pool.")]
 
 @listing(app)
 @command(app, "list")
-def pools(call: Call) -> Answer:
+def pools(call: Call) -> CommandResult:
     """List the pools with their machines and spending."""
     return _shown(call.client().get("/pools"))
 
@@ -39,14 +39,14 @@ def add(
     name: Name,
     provider: Annotated[str | None, option("--provider", "KIND", "slurm, kubernetes or command.")] = None,
     **options: Any,
-) -> Answer:
+) -> CommandResult:
     """Add a pool. The leader requests its machines when pending jobs need them.
 
     Example: p2pctl nodes pools add campus --provider slurm --resources a100.yaml --max 8 --wall-time 4h. The scripts of
     the command provider are stored in the cluster, and run on the leader. The machines are untrusted by default if the
     cluster confines its members' jobs.
     """
-    given = Given(**options)
+    given = PoolFlags(**options)
     required = {"--provider": provider, "--resources": given.resources, "--max": given.max_nodes}
     if provider == "command":
         required |= {f"--{which}": path for which, path in given.scripts.items()}
@@ -59,22 +59,22 @@ def add(
 
 @command(app, "set")
 @with_options(flags.OPTIONS)
-def set_it(call: Call, name: Name, **options: Any) -> Answer:
+def set_it(call: Call, name: Name, **options: Any) -> CommandResult:
     """Change settings of a pool. The others stay as they are, except that --secret replaces all secrets."""
-    if not (body := flags.body(call, name, Given(**options), is_new=False)):
+    if not (body := flags.body(call, name, PoolFlags(**options), is_new=False)):
         raise Usage("there is no setting to change", "see p2pctl nodes pools set --help")
     call.client().post(_path(name), body)
     return _once_listed(call, name)
 
 
 @command(app, "pause")
-def pause(call: Call, name: Name) -> Answer:
+def pause(call: Call, name: Name) -> CommandResult:
     """Stop requesting machines. The pool's nodes stay until they are idle."""
     return _shown(call.client().post(f"{_path(name)}/pause", {}))
 
 
 @command(app, "resume")
-def resume(call: Call, name: Name) -> Answer:
+def resume(call: Call, name: Name) -> CommandResult:
     """Request machines again. This also ends the wait after a failure, and cancels a removal."""
     return _shown(call.client().post(f"{_path(name)}/resume", {}))
 
@@ -84,20 +84,20 @@ def remove(
     call: Call,
     name: Name,
     force: Annotated[bool, flag("--force", "Forget the pool now, without deleting its machines.")] = False,
-) -> Answer:
+) -> CommandResult:
     """Remove a pool. Its nodes finish their jobs and hand over their files, and are then released."""
     before = [pool for pool in call.client().get("/pools")["pools"] if pool["name"] == name] if force else []
     is_untrusted = any(not machine.get("trusted", True) for pool in before for machine in pool["machines"])
     response = call.client().delete(_path(name) + ("?force=1" if force else ""))
     if abandoned := response.get("abandoned"):
-        return Answer(
+        return CommandResult(
             response, [f"removed {name}; delete these machines yourself: {' '.join(abandoned)}", *_ENDED * is_untrusted]
         )
     if left := next((pool["machines"] for pool in response["pools"] if pool["name"] == name), None):
-        return Answer(
+        return CommandResult(
             response, [f"{name} is removed when its machines are released ({len(left)} left): p2pctl nodes pools"]
         )
-    return Answer(response, [f"removed {name}"])
+    return CommandResult(response, [f"removed {name}"])
 
 
 def _path(name: str) -> str:
@@ -105,7 +105,7 @@ def _path(name: str) -> str:
     return f"/pools/{name}"
 
 
-def _once_listed(call: Call, name: str) -> Answer:
+def _once_listed(call: Call, name: str) -> CommandResult:
     """Waits briefly for the provider's first response, so that a wrong option or script shows now."""
     client, deadline = call.client(), time.monotonic() + CHECK_SECONDS
     while True:
@@ -116,8 +116,8 @@ def _once_listed(call: Call, name: str) -> Answer:
         time.sleep(POLL_SECONDS)
 
 
-def _shown(response: JsonObject) -> Answer:
-    return Answer(response, _lines(response["pools"]))
+def _shown(response: JsonObject) -> CommandResult:
+    return CommandResult(response, _lines(response["pools"]))
 
 
 def _lines(pools: Sequence[JsonObject]) -> list[str | Table]:

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from p2p.deploy.join import Progress
+from p2p.deploy.join import ProgressPrinter
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
 from p2p.features.pools.machine import release_cache
 from p2p.system.disk import write_private
@@ -40,7 +40,7 @@ def join(name: str, arguments: Sequence[str], wheel: bytes, post: Callable[[Json
     plan = post(claim)
     _set_environment(plan["env"])
     try:
-        with contextlib.ExitStack() as on_failure, contextlib.redirect_stdout(Progress()):
+        with contextlib.ExitStack() as on_failure, contextlib.redirect_stdout(ProgressPrinter()):
             folder = _create(_expanded(given.folder or plan["folder"] or DEFAULT_FOLDER) / name)
             on_failure.callback(shutil.rmtree, folder, ignore_errors=True)
             cache = _expanded(plan["cache"]) if plan["cache"] else None

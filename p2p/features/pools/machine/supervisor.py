@@ -27,16 +27,16 @@ from p2p.deploy.onhost.protocol import JsonObject, OrderError
 from p2p.features.pools.machine import node_files, release_cache
 from p2p.features.pools.machine.install import PLAN, STOP_SIGNALS
 from p2p.runner.linux import processes
-from p2p.startup.respawn import CLUSTER_LOST, Rule, Supervisor, rotate
+from p2p.startup.respawn import CLUSTER_LOST, NodeSupervisor, RestartRule, rotate
 
-RULE = Rule(pause_seconds=lambda exits: exits - 1, max_exits=5)
+RULE = RestartRule(pause_seconds=lambda exits: exits - 1, max_exits=5)
 POLL_SECONDS, CHORE_SECONDS = 0.1, 600.0
 READY_SECONDS, RUNNER_SECONDS, KILL_SECONDS, ON_LOST_SECONDS = 180.0, 10.0, 10.0, 600.0
 KEPT_LINES = 20
 FLUSH_SECONDS = 5.0
 
 
-class MachineSupervisor(Supervisor):
+class MachineSupervisor(NodeSupervisor):
     """`log` is the file of the standard streams in the background. It is kept if the node fails."""
 
     def __init__(self, host: LocalHost, on_lost: str | None, log: Path | None) -> None:

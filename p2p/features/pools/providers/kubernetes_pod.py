@@ -11,7 +11,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from config import documents
 from coordination.jobs.field_types import Seconds, StrictModel, Text
-from coordination.pools.records import Pool, Resources
+from coordination.pools.records import OfferedResources, Pool
 
 Object = dict[str, Any]
 
@@ -171,7 +171,7 @@ def _script(wall_seconds: float | None) -> str:
     return "; ".join([*lines, """eval "exec $join" '"$@"'"""])
 
 
-def _resources(resources: Resources) -> Object:
+def _resources(resources: OfferedResources) -> Object:
     """The disk has no limit, because Kubernetes enforces one by evicting the Pod and the node cannot detect it."""
     limits = {"cpu": f"{math.ceil(round(resources.cpus * 1_000, 6))}m"}
     limits |= {"memory": f"{resources.memory_mb}Mi"} if resources.memory_mb else {}

@@ -144,7 +144,7 @@ def _output(name: str) -> str:
     return f'"$outputs"/{shlex.quote(name)}.out'
 
 
-class Allocation(NamedTuple):
+class SlurmAllocation(NamedTuple):
     id: str
     state: str
     partition: str
@@ -170,8 +170,8 @@ class Allocation(NamedTuple):
         return Listed(Presence.QUEUED, message, may_be_stuck=not _PASSES.fullmatch(self.reason))
 
 
-def parse_squeue(text: str) -> dict[str, Allocation]:
+def parse_squeue(text: str) -> dict[str, SlurmAllocation]:
     """The jobs by name. Of several with one name, an unfinished one is returned."""
-    rows = (line.split("|", len(Allocation._fields) - 1) for line in text.splitlines())
-    jobs = [Allocation(*row) for row in rows if len(row) == len(Allocation._fields)]
+    rows = (line.split("|", len(SlurmAllocation._fields) - 1) for line in text.splitlines())
+    jobs = [SlurmAllocation(*row) for row in rows if len(row) == len(SlurmAllocation._fields)]
     return {job.name: job for job in sorted(jobs, key=lambda job: not job.is_finished)}

@@ -31,7 +31,7 @@ _OF_THE_FILE_SYSTEM = re.compile(
 )
 
 
-class Exported(NamedTuple):
+class ExportedVariables(NamedTuple):
     """The variables to send, and the names of those that are held back or cannot be stored."""
 
     variables: dict[str, str]
@@ -48,7 +48,7 @@ def words_of(text: str | None) -> list[str]:
 
 def exported(
     words: Collection[str], environ: Mapping[str, str], *, read_by_script: Collection[str], shares_files: bool
-) -> Exported:
+) -> ExportedVariables:
     """`words` are the items of ``--export``: keywords, ``NAME`` and ``NAME=VALUE``."""
     found = {word: environ[word] for word in words if word in environ and word not in KEYWORDS}
     found |= {name: value for name, _, value in (word.partition("=") for word in words if "=" in word)}
@@ -63,7 +63,7 @@ def exported(
             invalid.append(name)
         else:
             found[name] = value
-    return Exported(found, credentials, invalid)
+    return ExportedVariables(found, credentials, invalid)
 
 
 def _is_private(name: str, value: str, environ: Mapping[str, str]) -> bool:

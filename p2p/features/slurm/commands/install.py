@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.values.slurm import PROGRAMS
-from p2p.cli.call import Answer, Call, argument, command
+from p2p.cli.call import Call, CommandResult, argument, command
 from p2p.startup.import_path import isolated_command
 from p2p.system import portable
 from p2p.system.errors import CliError
@@ -25,7 +25,7 @@ HEADER = b"#!/bin/sh\n# Written by `p2pctl slurm install`, which may replace thi
 def install(
     call: Call,
     folder: Annotated[Path, argument("DIR", "Directory for the programs, created if missing.")],
-) -> Answer:
+) -> CommandResult:
     """Write sbatch, srun, squeue, scancel, sinfo, sacct, sacctmgr, scontrol and sshare into a directory.
 
     Each program runs the p2pctl command of the same name with this installation's Python. If the directory has another
@@ -48,7 +48,7 @@ def install(
     if not all((found := shutil.which(name)) and folder.samefile(Path(found).parent) for name in PROGRAMS):
         lines += ["to use them, add this line to your shell's startup file:"]
         lines += [f'  export PATH={shlex.quote(str(folder))}:"$PATH"']
-    return Answer({"directory": str(folder), "programs": list(PROGRAMS)}, lines)
+    return CommandResult({"directory": str(folder), "programs": list(PROGRAMS)}, lines)
 
 
 def _is_foreign(path: Path) -> bool:

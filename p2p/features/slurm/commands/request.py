@@ -16,8 +16,8 @@ from coordination.jobs.values import notify
 from coordination.jobs.values.indexes import parse
 from coordination.jobs.values.slurm import array_variables
 from p2p.features.slurm.commands import exports
-from p2p.features.slurm.commands.layout import MEMORY_OPTIONS, Layout, Machines, layout_of
-from p2p.features.slurm.commands.options import Given, Options
+from p2p.features.slurm.commands.layout import MEMORY_OPTIONS, Machines, TaskLayout, layout_of
+from p2p.features.slurm.commands.options import GivenOptions, JobOptions
 from p2p.features.slurm.in_job import lists, values
 from p2p.features.slurm.notation import CLUSTER, PARTITION
 
@@ -39,18 +39,18 @@ _MAIL_EVENTS = {"BEGIN": ("begin",), "END": ("end",), "FAIL": ("fail",), "ALL": 
 
 
 @dataclass(slots=True)
-class Request:
+class SlurmJobRequest:
     """The job's flags, the Slurm variables that are known before placement, and warnings for the user."""
 
     flags: dict[str, Any] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
-    start_by: int = 0  # see `Batch`
+    start_by: int = 0  # see `SubmittedScript`
 
 
-def request_of(job: Options, name: str, now: datetime, machines: Machines) -> Request:
+def request_of(job: JobOptions, name: str, now: datetime, machines: Machines) -> SlurmJobRequest:
     """Convert the options. `name` is the default job name. Raises Usage, with the line number."""
-    request = Request()
+    request = SlurmJobRequest()
     _add_place(request, job)
     _add_size(request, job, layout_of(job, machines, request.notes))
     _add_schedule(request, job, now)
@@ -68,7 +68,7 @@ def request_of(job: Options, name: str, now: datetime, machines: Machines) -> Re
     return request
 
 
-def _output_path(given: Given, pattern: str, job_name: str) -> str:
+def _output_path(given: GivenOptions, pattern: str, job_name: str) -> str:
     """Fills in those of Slurm's file name patterns whose values are known at submission. Raises Usage."""
     known = {"%a": "{array_index}", "%x": job_name, "%%": "%"}
 
@@ -80,7 +80,7 @@ def _output_path(given: Given, pattern: str, job_name: str) -> str:
     return re.sub(r"%[0-9]*[A-Za-z%]", value, pattern)
 
 
-def _add_size(request: Request, job: Options, layout: Layout) -> None:
+def _add_size(request: SlurmJobRequest, job: JobOptions, layout: TaskLayout) -> None:
     request.flags |= {
         "nodes": layout.nodes if layout.nodes > 1 else None,
         "cpus": layout.cpus[0],
@@ -109,7 +109,7 @@ def _variable(option: str) -> str:
     return f"SLURM_{option.upper().replace('-', '_')}"
 
 
-def labels_of(job: Options) -> list[str]:
+def labels_of(job: JobOptions) -> list[str]:
     """The labels that ``--constraint`` requires. Raises Usage."""
     features = job.text("constraint") or ""
     if set(features) & set("|[]*"):
@@ -117,7 +117,7 @@ def labels_of(job: Options) -> list[str]:
     return [one.strip() for one in features.replace(",", "&").split("&") if features]
 
 
-def _add_place(request: Request, job: Options) -> None:
+def _add_place(request: SlurmJobRequest, job: JobOptions) -> None:
     if job.has("clusters") and not {CLUSTER, "all"} & set((job.text("clusters") or "").split(",")):
         job.ignore("clusters", f"the job runs on this cluster, which is named {CLUSTER}; --context selects another")
     partition = (job.text("partition") or "").partition(",")[0]  # any node is in every partition
@@ -136,7 +136,7 @@ def _add_place(request: Request, job: Options) -> None:
         request.flags["anti-affinity"] = EXCLUSIVE
 
 
-def _add_schedule(request: Request, job: Options, now: datetime) -> None:
+def _add_schedule(request: SlurmJobRequest, job: JobOptions, now: datetime) -> None:
     limit = job.read("time", values.seconds)
     request.flags["time-limit"] = str(limit) if limit is not None else None
     begin = job.read("begin", lambda text: values.moment(text, now))
@@ -152,7 +152,7 @@ def _add_schedule(request: Request, job: Options, now: datetime) -> None:
     request.flags["no-retry-on"] = ANY_CODE
 
 
-def _add_priority(request: Request, job: Options) -> None:
+def _add_priority(request: SlurmJobRequest, job: JobOptions) -> None:
     """Slurm's nice values have 31 bits and our priorities end at 100, so each doubling is one step."""
     priority, nice = job.read_or_ignore("priority", _priority), job.read_or_ignore("nice", _nice)
     if priority is None and nice is None:
@@ -175,7 +175,7 @@ def _nice(text: str) -> int:
     return int(text or USUAL_NICE)
 
 
-def _add_array(request: Request, job: Options) -> None:
+def _add_array(request: SlurmJobRequest, job: JobOptions) -> None:
     indexes = job.read("array", parse)
     if indexes is None:
         return
@@ -183,7 +183,7 @@ def _add_array(request: Request, job: Options) -> None:
     request.variables |= array_variables(indexes)
 
 
-def _add_step_defaults(request: Request, job: Options) -> None:
+def _add_step_defaults(request: SlurmJobRequest, job: JobOptions) -> None:
     """The variables from which ``srun`` takes its defaults, where they differ from the text of the option."""
     if distribution := job.text("distribution"):
         if re.split("[:,]", distribution)[0] in ("block", "cyclic", "*"):
@@ -197,7 +197,7 @@ def _add_step_defaults(request: Request, job: Options) -> None:
         request.variables["SLURM_EXPORT_ENV"] = ",".join(names)  # without values, because job records show it
 
 
-def _notify(job: Options, notes: list[str]) -> list[str]:
+def _notify(job: JobOptions, notes: list[str]) -> list[str]:
     """The field `notify`, from ``--mail-type`` and ``--mail-user``. Scripts often have placeholders in these options,
     so a value that cannot be used adds a warning to `notes`, and is never an error."""
     # As in Slurm, repeated --mail-type options add up.

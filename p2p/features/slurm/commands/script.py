@@ -23,19 +23,19 @@ _VARIABLE = re.compile(r"\$\{?([A-Za-z_][A-Za-z0-9_]*)")
 _TYPED_DASH = re.compile("[\u2010-\u2015\u2212]")
 
 
-class Line(NamedTuple):
+class SbatchLine(NamedTuple):
     """The words of one ``#SBATCH`` line."""
 
     number: int
     words: list[str]
 
 
-class Script(NamedTuple):
+class ParsedScript(NamedTuple):
     """`late` has the numbers of ``#SBATCH`` lines after the first command, which Slurm ignores. `mistyped` lines are
     indented or not in capitals, and `foreign` ones are for another scheduler. `recoded` comments were not UTF-8."""
 
     text: str
-    lines: list[Line]
+    lines: list[SbatchLine]
     late: list[int]
     mistyped: Sequence[int] = ()
     foreign: Sequence[int] = ()
@@ -55,7 +55,7 @@ class Script(NamedTuple):
         return set(_VARIABLE.findall(self.text))
 
 
-def from_bytes(raw: bytes) -> Script:
+def from_bytes(raw: bytes) -> ParsedScript:
     """Like `read`. Comment lines may be in any encoding, because a shell does not read them."""
     try:
         text = decode(raw)
@@ -70,12 +70,12 @@ def from_bytes(raw: bytes) -> Script:
     return read(decode(b"".join(valid)))._replace(recoded=recoded)
 
 
-def read(text: str) -> Script:
+def read(text: str) -> ParsedScript:
     """Raises Unreadable, with the line."""
     text = _with_line_feeds(text)
     if re.match(r"#![^\S\n]*[^\s]", text) is None:
         raise Unreadable("is not a batch script: its first line must name an interpreter, such as #!/bin/bash", 1)
-    lines: list[Line] = []
+    lines: list[SbatchLine] = []
     late: list[int] = []
     mistyped: list[int] = []
     foreign: list[int] = []
@@ -85,13 +85,13 @@ def read(text: str) -> Script:
             if has_begun:
                 late.append(number)
             else:
-                lines.append(Line(number, _words(row.removeprefix(MARK), number)))
+                lines.append(SbatchLine(number, _words(row.removeprefix(MARK), number)))
         elif _MISTYPED_MARK.match(row):
             (late if has_begun else mistyped).append(number)
         elif _FOREIGN_MARK.match(row) and not has_begun:
             foreign.append(number)
         has_begun = has_begun or _is_command(row)
-    return Script(text, lines, late, mistyped, foreign)
+    return ParsedScript(text, lines, late, mistyped, foreign)
 
 
 def _with_line_feeds(text: str) -> str:

@@ -17,8 +17,8 @@ from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.submit.submission import MAX_STDIN_BYTES
-from p2p.features.slurm.commands.options import GLOBAL, OF_THE_STEP, Given, Options
-from p2p.features.slurm.in_job.getopt import InvalidOption, Value
+from p2p.features.slurm.commands.options import GLOBAL, OF_THE_STEP, GivenOptions, JobOptions
+from p2p.features.slurm.in_job.getopt import InvalidOption, ValueRule
 from p2p.features.slurm.in_job.srun_options import StepOptions
 from p2p.system.errors import Usage
 
@@ -38,10 +38,10 @@ _NEED_NO_TERMINAL = (
 )
 
 
-def take_step_options(line: Given) -> dict[str, str]:
+def take_step_options(line: GivenOptions) -> dict[str, str]:
     """Removes the options that concern only the step from `line`, and returns them. Raises Usage."""
     step = {name: line.values.pop(name) for name in list(line.values) if name in OF_THE_STEP}
-    step = {name: value for name, value in step.items() if value or OF_THE_STEP[name].value is not Value.REQUIRED}
+    step = {name: value for name, value in step.items() if value or OF_THE_STEP[name].value is not ValueRule.REQUIRED}
     words = [f"--{name}={value}" if value else f"--{name}" for name, value in step.items()]
     try:
         StepOptions([*words, "true"], {})  # so that the job does not wait in the queue only to fail
@@ -84,7 +84,7 @@ def _is_readable() -> bool:
         return True
 
 
-def take_pty_options(line: Given) -> dict[str, Any]:
+def take_pty_options(line: GivenOptions) -> dict[str, Any]:
     """Removes the options that do not describe the allocation, and returns the job's further fields. Raises Usage."""
     for name in line.values.keys() & {*_NEED_NO_TERMINAL, "array", "requeue"}:
         raise line.wrong(name, "cannot be combined with --pty")
@@ -92,14 +92,14 @@ def take_pty_options(line: Given) -> dict[str, Any]:
         say(f"ignored with --pty: {', '.join(ignored)}")
     if any(line.values.get(name, "1") != "1" for name in ("nodes", "ntasks", "ntasks-per-node")):
         say("--pty runs the command once, on the first node; call srun there to start the tasks")
-    idle = Options([line]).read("idle-timeout", units.seconds)
+    idle = JobOptions([line]).read("idle-timeout", units.seconds)
     for name in (*OF_THE_STEP, "pty", "idle-timeout"):
         line.values.pop(name, None)
     line.values["output"] = NOWHERE
     return {"interactive": True} | ({} if idle is None else {"idle_seconds": idle})
 
 
-def enter(client: Client, line: Given, command: Sequence[str]) -> int:
+def enter(client: Client, line: GivenOptions, command: Sequence[str]) -> int:
     """Runs the command in the job of ``--jobid``, with all its resources. Returns the exit code."""
     from p2p.features.interactive.client import console
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coordination.jobs.received import as_submitted
-from coordination.jobs.values.slurm import NOWHERE, PROGRAM, Batch
+from coordination.jobs.values.slurm import NOWHERE, PROGRAM, SubmittedScript
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
@@ -20,10 +20,10 @@ from p2p.cli.submit.command import job_of, with_folder
 from p2p.cli.submit.output_options import InvalidOutput
 from p2p.features.slurm import job_copy
 from p2p.features.slurm.commands import exports
-from p2p.features.slurm.commands.layout import Machine
-from p2p.features.slurm.commands.options import Options
-from p2p.features.slurm.commands.request import Request, labels_of
-from p2p.features.slurm.commands.script import Script
+from p2p.features.slurm.commands.layout import NodeSize
+from p2p.features.slurm.commands.options import JobOptions
+from p2p.features.slurm.commands.request import SlurmJobRequest, labels_of
+from p2p.features.slurm.commands.script import ParsedScript
 from p2p.features.slurm.in_job import file_names, lists, values
 from p2p.system.errors import CliError, Failed
 from p2p.transfer.sending import git_state
@@ -41,17 +41,17 @@ OPTIONS_OF_FIELDS = {
 }  # fmt: skip
 
 
-class Source(NamedTuple):
+class ScriptSource(NamedTuple):
     """A script with its default job name, its name in error messages, its path and the job's input."""
 
-    script: Script
+    script: ParsedScript
     name: str
     shown: str
     path: str = ""
     stdin: str | None = None
 
 
-def machines_of(client: Client, job: Options) -> list[Machine]:
+def machines_of(client: Client, job: JobOptions) -> list[NodeSize]:
     """The nodes that the job's options allow. Raises CliError."""
     named, excluded = job.read("nodelist", lists.hosts), job.read("exclude", lists.hosts) or []
     labels, found = labels_of(job), []
@@ -60,7 +60,7 @@ def machines_of(client: Client, job: Options) -> list[Machine]:
         is_allowed = name not in excluded and (not named or name in named)
         is_there = node["state"] in ("alive", "suspect") and has and has["cpus"]
         if is_allowed and is_there and all(has["labels"].get(label) == "true" for label in labels):
-            found.append(Machine(has["cpus"], len(has["gpus"]), has["memory_mb"]))
+            found.append(NodeSize(has["cpus"], len(has["gpus"]), has["memory_mb"]))
     return found
 
 
@@ -72,7 +72,7 @@ def unknown_nodes(client: Client, excluded: Sequence[str]) -> list[str]:
 
 
 def body_of(
-    client: Client, job: Options, request: Request, source: Source, arguments: Sequence[str] = ()
+    client: Client, job: JobOptions, request: SlurmJobRequest, source: ScriptSource, arguments: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Upload the working directory, if any, and return the body of the job. Raises CliError."""
     flags = request.flags
@@ -80,7 +80,7 @@ def body_of(
     upload = job.text("working-dir")
     here = submission.folder_of(None, no_cwd=False, has_command=True) if upload is None else None
     origin = {"SLURM_SUBMIT_HOST": socket.gethostname()} | ({"SLURM_SUBMIT_DIR": here} if here is not None else {})
-    batch = Batch(
+    batch = SubmittedScript(
         script=source.script.text,
         path=source.path,
         start_by=request.start_by,
@@ -100,7 +100,7 @@ def body_of(
     return body
 
 
-def _refer_to_copy(body: dict[str, Any], source: Source, top: Path) -> None:
+def _refer_to_copy(body: dict[str, Any], source: ScriptSource, top: Path) -> None:
     """Notes where the script and the current directory are in the job's copy of the uploaded directory."""
     batch = body["slurm"]
     if here := job_copy.submit_dir(top, body.get("cwd")):
@@ -111,7 +111,7 @@ def _refer_to_copy(body: dict[str, Any], source: Source, top: Path) -> None:
         say(f"{source.shown} is outside --working-dir, so Command= of scontrol leads out of the job's copy")
 
 
-def _environment(job: Options, flags: dict[str, Any], script: Script, *, shares_files: bool) -> dict[str, str]:
+def _environment(job: JobOptions, flags: dict[str, Any], script: ParsedScript, *, shares_files: bool) -> dict[str, str]:
     """The variables for the script. Adds those that the node must see, and the secrets among them, to `flags`."""
     from_file = job.read("export-file", _assignments)
     words = exports.words_of(job.text("export") or ("ALL" if from_file is None else "NONE"))
@@ -145,7 +145,7 @@ def _assignments(name: str) -> list[str]:
     return words
 
 
-def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
+def _placed(client: Client, job: JobOptions, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
     """The body of the job, with the directory in which it starts."""
     if (upload := job.text("working-dir")) is not None:
         flags["cwd"] = job.text("chdir")
@@ -156,9 +156,9 @@ def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[s
     return body
 
 
-def _files(job: Options, here: str | None, *, uploaded: bool) -> dict[str, Any]:
-    """The fields of `Batch` for its files. An uploaded working directory is deleted with the job, so its logs go to
-    $P2P_OUTPUT_DIR."""
+def _files(job: JobOptions, here: str | None, *, uploaded: bool) -> dict[str, Any]:
+    """The fields of `SubmittedScript` for its files. An uploaded working directory is deleted with the job, so its logs
+    go to $P2P_OUTPUT_DIR."""
     usual = file_names.ARRAY if job.text("array") is not None else file_names.JOB
     if here is not None and submission.is_in_job_folder(Path(here, job.text("chdir") or "")):
         usual = NOWHERE  # a job may not write into the folder of another; `p2pctl logs` has the output
@@ -174,8 +174,8 @@ def _files(job: Options, here: str | None, *, uploaded: bool) -> dict[str, Any]:
     }
 
 
-def _warning(job: Options) -> dict[str, Any]:
-    """The fields of `Batch` for the time limit and the signal before it."""
+def _warning(job: JobOptions) -> dict[str, Any]:
+    """The fields of `SubmittedScript` for the time limit and the signal before it."""
     signal, limit = job.read("signal", values.signal), job.read("time", values.seconds)
     if signal is not None and limit is None:
         say("--signal has no effect without a time limit: add --time")
@@ -187,7 +187,7 @@ def _warning(job: Options) -> dict[str, Any]:
     return {"time_limit": limit, "signal": number, "signal_seconds": signal.seconds, "signal_script": signal.to_script}
 
 
-def _dependencies(client: Client, job: Options, name: str) -> list[str]:
+def _dependencies(client: Client, job: JobOptions, name: str) -> list[str]:
     """The ids for which the job waits."""
     found: list[str] = []
     for one in job.read("dependency", values.dependencies) or ():

@@ -17,7 +17,7 @@ class Impossible(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class StepRequest:
     """What a step asks for. Nodes are named by their position in the job."""
 
     tasks: int
@@ -38,7 +38,7 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class NodeShare:
     """Resources on one node. GPUs are named by their position among the job's GPUs there."""
 
     node: int
@@ -49,11 +49,11 @@ class Share:
 
 
 @dataclass(slots=True)
-class Allocation:
-    total: Sequence[Share]
-    _held: dict[int, list[Share]] = field(default_factory=dict)  # by step
+class StepAllocator:
+    total: Sequence[NodeShare]
+    _held: dict[int, list[NodeShare]] = field(default_factory=dict)  # by step
 
-    def take(self, step: int, request: Request) -> list[Share] | None:
+    def take(self, step: int, request: StepRequest) -> list[NodeShare] | None:
         """Gives the step its shares, or returns None if it has to wait. Raises Impossible."""
         alone = _place(request, self.total, self.total)
         if request.overlap:
@@ -67,16 +67,16 @@ class Allocation:
     def release(self, step: int) -> None:
         self._held.pop(step, None)
 
-    def _free(self) -> list[Share]:
+    def _free(self) -> list[NodeShare]:
         free = list(self.total)
         for used in itertools.chain.from_iterable(self._held.values()):
             left = free[used.node]
             gpus = tuple(gpu for gpu in left.gpus if gpu not in used.gpus)
-            free[used.node] = Share(used.node, left.cpus - used.cpus, gpus, left.memory_mb - used.memory_mb)
+            free[used.node] = NodeShare(used.node, left.cpus - used.cpus, gpus, left.memory_mb - used.memory_mb)
         return free
 
 
-def _place(request: Request, free: Sequence[Share], total: Sequence[Share]) -> list[Share]:
+def _place(request: StepRequest, free: Sequence[NodeShare], total: Sequence[NodeShare]) -> list[NodeShare]:
     """Raises Impossible if the step does not fit into `free`."""
     allowed = [left for left in free if left.node not in request.excluded]
     if len(allowed) < request.nodes or set(request.required) & set(request.excluded):
@@ -92,12 +92,12 @@ def _place(request: Request, free: Sequence[Share], total: Sequence[Share]) -> l
         raise Impossible("Invalid generic resource (gres) specification")
     gpus = _gpu_counts(request, tasks, free)
     return [
-        Share(node, _cpus(request, many, free[node]), free[node].gpus[: gpus[node]], request.memory_mb, many)
+        NodeShare(node, _cpus(request, many, free[node]), free[node].gpus[: gpus[node]], request.memory_mb, many)
         for node, many in tasks.items()
     ]
 
 
-def _cpu_room(request: Request, free: Share, total: Share) -> int:
+def _cpu_room(request: StepRequest, free: NodeShare, total: NodeShare) -> int:
     """How many tasks the node's CPUs and memory allow."""
     if free.cpus < (1 if request.exact else total.cpus) or (total.memory_mb and free.memory_mb < request.memory_mb):
         return 0
@@ -105,7 +105,7 @@ def _cpu_room(request: Request, free: Share, total: Share) -> int:
     return min(most, request.tasks_per_node or most)
 
 
-def _gpu_room(request: Request, free: Share, total: Share) -> int:
+def _gpu_room(request: StepRequest, free: NodeShare, total: NodeShare) -> int:
     """How many tasks the node's GPUs allow."""
     many = len(free.gpus)
     if request.gpus_per_task:
@@ -119,7 +119,7 @@ def _gpu_room(request: Request, free: Share, total: Share) -> int:
     return request.tasks if many >= needed else 0
 
 
-def _choose(request: Request, room: dict[int, int]) -> dict[int, int] | None:
+def _choose(request: StepRequest, room: dict[int, int]) -> dict[int, int] | None:
     """The number of tasks on each chosen node. The first nodes are preferred, unless only larger ones suffice."""
     if not all(room[node] for node in request.required):
         return None
@@ -146,11 +146,11 @@ def in_turn(counts: dict[int, int]) -> Iterator[int]:
     return (node for turn in range(max(counts.values())) for node, count in counts.items() if turn < count)
 
 
-def _cpus(request: Request, tasks: int, free: Share) -> int:
+def _cpus(request: StepRequest, tasks: int, free: NodeShare) -> int:
     return min(tasks * request.cpus_per_task, free.cpus) if request.exact else free.cpus
 
 
-def _gpu_counts(request: Request, tasks: dict[int, int], free: Sequence[Share]) -> dict[int, int]:
+def _gpu_counts(request: StepRequest, tasks: dict[int, int], free: Sequence[NodeShare]) -> dict[int, int]:
     if request.gpus is not None:
         return _deal(request.gpus, {node: len(free[node].gpus) for node in tasks})
     if request.gpus_per_task:

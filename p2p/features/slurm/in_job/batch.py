@@ -22,10 +22,10 @@ from pathlib import Path
 from typing import NoReturn
 
 from coordination.jobs.values import slurm
-from coordination.jobs.values.slurm import NOWHERE, Batch
-from p2p.features.engines.job import Member
+from coordination.jobs.values.slurm import NOWHERE, SubmittedScript
+from p2p.features.engines.job import EngineMember
 from p2p.features.slurm.in_job import control, file_names, job_variables, lists
-from p2p.features.slurm.in_job.allocation import Allocation, Share
+from p2p.features.slurm.in_job.allocation import NodeShare, StepAllocator
 from p2p.features.slurm.in_job.controller import Controller
 from p2p.features.slurm.in_job.log_files import LogFile, write_all
 from p2p.features.slurm.in_job.member import describe, follow, prepare, this_member
@@ -48,7 +48,9 @@ LAST_WORDS_SECONDS = 2.0  # for processes that outlive the script, such as the t
 class FirstNode:
     """Waits for the other nodes, runs the script and serves its steps."""
 
-    def __init__(self, batch: slurm.Batch, member: Member, protected: Sequence[str], stopping: asyncio.Event) -> None:
+    def __init__(
+        self, batch: slurm.SubmittedScript, member: EngineMember, protected: Sequence[str], stopping: asyncio.Event
+    ) -> None:
         self._batch, self._member, self._protected, self._stopping = batch, member, protected, stopping
         self._began = time.monotonic()
         self._port = _free_port() if member.size > 1 else None
@@ -56,12 +58,12 @@ class FirstNode:
         self._hosts: dict[int, Send] = {}
         self._connected: set[int] = set()
         self._changed = asyncio.Event()
-        self._script: Script | None = None
+        self._script: ScriptRunner | None = None
         self._controller: Controller | None = None
 
     async def run(self, arguments: Sequence[str]) -> int:
         env = await prepare(self._batch, self._member, self._port, self._serve)
-        self._script = script = Script(self._batch, env, self._protected)
+        self._script = script = ScriptRunner(self._batch, env, self._protected)
         host = TaskHost(lambda message, data: controller.from_host(0, message, data), self._stopping)
         self._nodes[0], self._hosts[0] = describe(env, env.get("HOME", "")), host.handle
         if 0 < self._batch.start_by < time.time():
@@ -89,7 +91,7 @@ class FirstNode:
         announcing.cancel()
         return code
 
-    async def _gather(self, script: Script) -> None:
+    async def _gather(self, script: ScriptRunner) -> None:
         """Waits until all nodes have joined, or the job is stopped."""
         from p2p.features.slurm.in_job import gang
 
@@ -109,7 +111,7 @@ class FirstNode:
         ranks, cpus = range(self._member.size), lists.counts(env["SLURM_JOB_CPUS_PER_NODE"])
         nodes = [self._nodes[rank] for rank in ranks]
         gpus = [int(node["env"].get("SLURM_GPUS_ON_NODE", 0)) for node in nodes]
-        total = [Share(rank, cpus[rank], tuple(range(gpus[rank])), self._member.memory_mb) for rank in ranks]
+        total = [NodeShare(rank, cpus[rank], tuple(range(gpus[rank])), self._member.memory_mb) for rank in ranks]
         job = {
             "nodes": nodes,
             "names": job_variables.host_names(os.environ),
@@ -117,9 +119,9 @@ class FirstNode:
             "protected": self._protected,
             "into_outputs": self._batch.into_outputs,
         }
-        return Controller(job, Allocation(total), [self._hosts[rank] for rank in ranks], self._stopping.is_set)
+        return Controller(job, StepAllocator(total), [self._hosts[rank] for rank in ranks], self._stopping.is_set)
 
-    async def _announce_stop(self, script: Script, env: dict[str, str]) -> None:
+    async def _announce_stop(self, script: ScriptRunner, env: dict[str, str]) -> None:
         await self._stopping.wait()
         self._changed.set()
         limit = self._batch.time_limit
@@ -178,8 +180,8 @@ async def _run(protected: Sequence[str], arguments: Sequence[str]) -> NoReturn:
     processes.supervise(stopping)
     try:
         stored = json.loads((member.folder / slurm.FILE).read_bytes())
-        known = {field.name for field in dataclasses.fields(slurm.Batch)}
-        batch = slurm.Batch(**{name: value for name, value in stored.items() if name in known})
+        known = {field.name for field in dataclasses.fields(slurm.SubmittedScript)}
+        batch = slurm.SubmittedScript(**{name: value for name, value in stored.items() if name in known})
         if member.rank:
             code = await follow(batch, member, stopping)
         else:
@@ -201,14 +203,14 @@ def main() -> None:
     asyncio.run(_run([os.path.realpath(folder) for folder in folders], sys.argv[split + 2 :]))
 
 
-class Script:
+class ScriptRunner:
     """Runs the batch script, and copies its output to Slurm's files and to the job's log.
 
     If stdout and stderr share a file, they also share a pipe. That keeps their order, and puts both into the stdout
     of the job's log.
     """
 
-    def __init__(self, batch: Batch, env: Mapping[str, str], protected: Sequence[str]) -> None:
+    def __init__(self, batch: SubmittedScript, env: Mapping[str, str], protected: Sequence[str]) -> None:
         """Opens the output files. Raises OSError, whose `strerror` is the complete message."""
         self._batch, self._env = batch, env
         self.append = batch.open_mode == "append" or (not batch.open_mode and "SLURM_RESTART_COUNT" in env)

@@ -1,6 +1,6 @@
 """Grants steps to the ``srun`` processes of a job, and routes messages between them and the nodes' task hosts.
 
-A client sends ``job`` and gets the job's description. It then sends ``step`` with an `allocation.Request`, and gets
+A client sends ``job`` and gets the job's description. It then sends ``step`` with an `allocation.StepRequest`, and gets
 ``refused`` or ``granted``, with one ``busy`` before that if it has to wait. All later messages are those of
 `p2p.worker.steps.wire`, with the position of their ``node`` in place of ``group``. Closing the connection kills the
 step.
@@ -14,7 +14,7 @@ import signal
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
 
-from p2p.features.slurm.in_job.allocation import Allocation, Impossible, Request
+from p2p.features.slurm.in_job.allocation import Impossible, StepAllocator, StepRequest
 from p2p.worker.steps import wire
 from p2p.worker.steps.host import Send
 from p2p.worker.steps.wire import Message
@@ -23,7 +23,7 @@ from p2p.worker.steps.wire import Message
 @dataclass(slots=True, eq=False)
 class _Step:
     client: asyncio.StreamWriter
-    request: Request
+    request: StepRequest
     running: set[int] = field(default_factory=set)  # the nodes that have its tasks
     granted: bool = False
     connected: bool = True
@@ -33,7 +33,9 @@ class Controller:
     """`job` is the description for clients. `hosts` send to the task host of each node, and `stopping` tells whether
     the job is being stopped."""
 
-    def __init__(self, job: Message, allocation: Allocation, hosts: list[Send], stopping: Callable[[], bool]) -> None:
+    def __init__(
+        self, job: Message, allocation: StepAllocator, hosts: list[Send], stopping: Callable[[], bool]
+    ) -> None:
         self._job, self._allocation, self._hosts, self._stopping = job, allocation, hosts, stopping
         self._steps: dict[int, _Step] = {}  # in order of arrival
         self._keys, self._numbers = itertools.count(), itertools.count()
@@ -44,7 +46,7 @@ class Controller:
         writer.write(wire.encode(self._job))
         if (asked := await wire.read(reader)) is None:
             return
-        key, step = next(self._keys), _Step(writer, Request(**asked[0]["request"]))
+        key, step = next(self._keys), _Step(writer, StepRequest(**asked[0]["request"]))
         self._steps[key] = step
         try:
             if not self._offer(key, step):
@@ -97,7 +99,7 @@ class Controller:
         if step.connected or step.running or self._steps.pop(key, None) is None:
             return
         self._allocation.release(key)
-        blocked: list[Request] = []  # equal requests need not be tried again
+        blocked: list[StepRequest] = []  # equal requests need not be tried again
         for other_key, other in self._steps.items():
             if not other.granted and other.request not in blocked and not self._offer(other_key, other):
                 blocked.append(other.request)

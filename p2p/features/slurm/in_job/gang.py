@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 
 from p2p.features.engines import meeting
 from p2p.features.engines.credentials import meeting_context
-from p2p.features.engines.job import Member
+from p2p.features.engines.job import EngineMember
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 CONNECT_SECONDS = 10.0
@@ -20,7 +20,7 @@ _KEEP_ALIVE = {"idle_seconds": 30, "interval_seconds": 30, "probes": 30}
 
 
 async def serve(
-    member: Member, handle: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+    member: EngineMember, handle: Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 ) -> asyncio.Server:
     """Accepts connections on the first node. Raises ConnectionError if the port is in use."""
     listener = meeting.listen(member)
@@ -28,7 +28,7 @@ async def serve(
     return await asyncio.start_server(handle, sock=listener, ssl=meeting_context(member.key, server=True))
 
 
-async def connect(member: Member, slow: Callable[[str], None] = lambda reason: None) -> Streams:
+async def connect(member: EngineMember, slow: Callable[[str], None] = lambda reason: None) -> Streams:
     """Connects to the first node, which may start much later. `slow` gets the error once, after a minute."""
     context, loop = meeting_context(member.key, server=False), asyncio.get_running_loop()
     warn_at: float | None = loop.time() + 60

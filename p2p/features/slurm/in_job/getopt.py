@@ -8,15 +8,15 @@ from enum import Enum
 from typing import NamedTuple
 
 
-class Value(Enum):
+class ValueRule(Enum):
     """Whether an option has a value. An optional one must be attached: ``--x=y`` or ``-xy``."""
 
     NONE, REQUIRED, OPTIONAL = range(3)
 
 
-class Option(NamedTuple):
+class GetoptOption(NamedTuple):
     letter: str = ""
-    value: Value = Value.REQUIRED
+    value: ValueRule = ValueRule.REQUIRED
     abbreviated: bool = True  # False keeps this option from making the abbreviations of others ambiguous
 
 
@@ -24,22 +24,24 @@ class InvalidOption(ValueError):
     """The message names the option."""
 
 
-def table_of(text: str) -> dict[str, Option]:
+def table_of(text: str) -> dict[str, GetoptOption]:
     """Reads ``NAME`` or ``NAME/LETTER``, followed by ``=`` if a value is required and by ``?`` if it is optional."""
     table = {}
     for word in text.split():
         name, _, letter = word.rstrip("=?").partition("/")
-        table[name] = Option(letter, {"=": Value.REQUIRED, "?": Value.OPTIONAL}.get(word[-1], Value.NONE))
+        table[name] = GetoptOption(
+            letter, {"=": ValueRule.REQUIRED, "?": ValueRule.OPTIONAL}.get(word[-1], ValueRule.NONE)
+        )
     return table
 
 
-def exact_table_of(text: str) -> dict[str, Option]:
+def exact_table_of(text: str) -> dict[str, GetoptOption]:
     """Like `table_of`, for options that cannot be abbreviated."""
     return {name: option._replace(abbreviated=False) for name, option in table_of(text).items()}
 
 
 def split(
-    words: Sequence[str], table: Mapping[str, Option], warn: Callable[[str], None], *, skip_unknown: bool = False
+    words: Sequence[str], table: Mapping[str, GetoptOption], warn: Callable[[str], None], *, skip_unknown: bool = False
 ) -> tuple[list[tuple[str, str | None]], list[str]]:
     """Returns the long names and values of the leading options, and the remaining words. `skip_unknown` applies only
     to ``--x=y``, because in any other form the next word may be a value or the command. Raises InvalidOption."""
@@ -51,7 +53,7 @@ def split(
             break
         options = _long(word[2:], table, warn, skip_unknown) if word.startswith("--") else _short(word[1:], table)
         for name, value in options:
-            needs_next = value is None and table[name].value is Value.REQUIRED
+            needs_next = value is None and table[name].value is ValueRule.REQUIRED
             if needs_next and not left:
                 raise InvalidOption(f"--{name}: needs a value")
             found.append((name, left.pop() if needs_next else value))
@@ -59,7 +61,7 @@ def split(
 
 
 def _long(
-    word: str, table: Mapping[str, Option], warn: Callable[[str], None], skip_unknown: bool
+    word: str, table: Mapping[str, GetoptOption], warn: Callable[[str], None], skip_unknown: bool
 ) -> list[tuple[str, str | None]]:
     written, equals, value = word.partition("=")
     begun = [name for name, option in table.items() if written and name.startswith(written) and option.abbreviated]
@@ -73,19 +75,19 @@ def _long(
             raise InvalidOption(f"there is no option --{written[:40]}{guess}")
         warn(f"--{written[:40]} is ignored: there is no such option{guess}")
         return []
-    if equals and table[names[0]].value is Value.NONE:
+    if equals and table[names[0]].value is ValueRule.NONE:
         warn(f"--{names[0]} takes no value, so {value[:40]!r} is ignored and the option is on")
         return [(names[0], None)]
     return [(names[0], value if equals else None)]
 
 
-def _short(letters: str, table: Mapping[str, Option]) -> Iterator[tuple[str, str | None]]:
+def _short(letters: str, table: Mapping[str, GetoptOption]) -> Iterator[tuple[str, str | None]]:
     by_letter = {option.letter: name for name, option in table.items()}
     for at, letter in enumerate(letters):
         name = by_letter.get(letter)
         if name is None:
             raise InvalidOption(f"there is no option -{letter}")
-        if table[name].value is not Value.NONE:
+        if table[name].value is not ValueRule.NONE:
             yield name, letters[at + 1 :].removeprefix("=") or None
             return
         yield name, None

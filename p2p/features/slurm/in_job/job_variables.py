@@ -8,7 +8,7 @@ import socket
 from collections.abc import Mapping
 from pathlib import Path
 
-from coordination.jobs.values.slurm import PROGRAMS, Batch
+from coordination.jobs.values.slurm import PROGRAMS, SubmittedScript
 from p2p.features.slurm.in_job import control, lists
 from p2p.startup.import_path import isolated_command
 
@@ -37,7 +37,7 @@ def host_names(node: Mapping[str, str]) -> list[str]:
     return list(names)
 
 
-def of_script(batch: Batch, node: Mapping[str, str], socket_name: str, port: int | None) -> dict[str, str]:
+def of_script(batch: SubmittedScript, node: Mapping[str, str], socket_name: str, port: int | None) -> dict[str, str]:
     """`node` is the environment that the node gave to the job, and `port` is a free port on the job's first node."""
     folder, rank = Path(node["P2P_JOB_DIR"]), int(node.get("NODE_RANK", 0) if "P2P_GANG_NODES" in node else 0)
     env = {name: value for name, value in node.items() if not name.startswith(("SLURM_", "SLURMD_"))}

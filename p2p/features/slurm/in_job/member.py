@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
-from coordination.jobs.values.slurm import Batch
-from p2p.features.engines.job import Member, member_of
+from coordination.jobs.values.slurm import SubmittedScript
+from p2p.features.engines.job import EngineMember, member_of
 from p2p.features.slurm.in_job import control, job_variables
 from p2p.runner.linux.processes import peer_of
 from p2p.system.exit_codes import TERMINATED
@@ -24,13 +24,13 @@ Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]
 FLUSH_SECONDS = 2.0  # for the last messages to the first node
 
 
-def this_member() -> Member:
+def this_member() -> EngineMember:
     """The user's own RANK and WORLD_SIZE mean nothing in a single-node job."""
     is_gang = "P2P_GANG_NODES" in os.environ
     return member_of({**os.environ} | ({} if is_gang else {"RANK": "0", "WORLD_SIZE": "1", "MASTER_PORT": "0"}))
 
 
-async def prepare(batch: Batch, member: Member, port: int | None, handle: Handler) -> dict[str, str]:
+async def prepare(batch: SubmittedScript, member: EngineMember, port: int | None, handle: Handler) -> dict[str, str]:
     """Opens the job's `control` socket, writes its programs, and returns its environment on this node."""
 
     async def admit(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -53,7 +53,7 @@ def describe(env: dict[str, str], first_home: str) -> Message:
     return {"env": env, "places": [folder, str(Path(folder).resolve()), first_home if shared else home]}
 
 
-async def follow(batch: Batch, member: Member, stopping: asyncio.Event) -> int:
+async def follow(batch: SubmittedScript, member: EngineMember, stopping: asyncio.Event) -> int:
     """Runs tasks for the first node until it closes the connection. A failure of the job is the first node's to report:
     if this process failed with it, a job whose first node has died would not be retried."""
     from p2p.features.slurm.in_job import gang

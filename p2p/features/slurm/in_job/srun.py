@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import BinaryIO
 
 from p2p.features.slurm.in_job import control, lists, task_variables, values
-from p2p.features.slurm.in_job.allocation import Share
+from p2p.features.slurm.in_job.allocation import NodeShare
 from p2p.features.slurm.in_job.getopt import InvalidOption
 from p2p.features.slurm.in_job.log_files import write_all
 from p2p.features.slurm.in_job.srun_options import StepOptions
-from p2p.features.slurm.in_job.task_streams import Inputs, Outputs
+from p2p.features.slurm.in_job.task_streams import Inputs, TaskOutputs
 from p2p.system.exit_codes import as_shell
 from p2p.worker.steps import wire
 from p2p.worker.steps.wire import Message
@@ -55,26 +55,26 @@ def _say(text: str) -> None:
     write_all(2, os.fsencode(f"srun: {text}\n"))
 
 
-class Step:
+class GrantedStep:
     """A step that was granted. Methods raise InvalidOption and OSError."""
 
     def __init__(self, link: _Link, options: StepOptions, job: Message, here: Message, granted: Message) -> None:
         self._link, self._options, self._job, self._here = link, options, job, here
         self._number: int = granted["step"]
-        self._shares = [Share(**share) for share in granted["shares"]]
+        self._shares = [NodeShare(**share) for share in granted["shares"]]
         self._ids = task_variables.task_ids(self._shares, cyclic=options.is_cyclic())
         self._node_of = {task: node for node, ids in self._ids.items() for task in ids}
         self._starts = [self._start_message(share) for share in self._shares]
         tasks = {task["task"]: start["env"] | task["env"] for start in self._starts for task in start["tasks"]}
         self._limit, self._wait = options.read("time", values.seconds), options.number("wait", 0)
-        self._outputs = Outputs(options, job, here["env"], tasks)
+        self._outputs = TaskOutputs(options, job, here["env"], tasks)
         self._inputs = Inputs(options.text("input"), tasks, self._send_input)
         self._running = set(self._ids)  # nodes
         self._codes: dict[int, int] = {}  # by task
         self._killing = False
         self._grace = float(here["env"]["P2P_GRACE_SECONDS"])
 
-    def _start_message(self, share: Share) -> Message:
+    def _start_message(self, share: NodeShare) -> Message:
         options, job, node = self._options, self._job, self._job["nodes"][share.node]
         translate = task_variables.translator(self._here, node)
         env = task_variables.without_gpus(task_variables.carried(os.environ, options.text("export"), self._here, node))
@@ -201,7 +201,7 @@ def _run(words: Sequence[str], env: Mapping[str, str]) -> int:
             note(f"Step created for job {number}")
     if reply["op"] == "refused":
         raise InvalidOption(f"Unable to create step for job {number}: {reply['reason']}")
-    step = Step(link, options, job, here, reply)
+    step = GrantedStep(link, options, job, here, reply)
     for warning in options.warnings:
         _say(f"Warning: {warning}")
     return step.run()

@@ -8,8 +8,8 @@ from typing import TypeVar
 
 from config.units import InvalidValue, mib
 from p2p.features.slurm.in_job import lists, values
-from p2p.features.slurm.in_job.allocation import Request
-from p2p.features.slurm.in_job.getopt import InvalidOption, Option, Value, exact_table_of, split, table_of
+from p2p.features.slurm.in_job.allocation import StepRequest
+from p2p.features.slurm.in_job.getopt import GetoptOption, InvalidOption, ValueRule, exact_table_of, split, table_of
 
 T = TypeVar("T")
 MOST_TASKS_PER_NODE = 512  # Slurm's default
@@ -56,7 +56,7 @@ _TABLE = (
     exact_table_of(" ".join([*_IGNORED_REASONS, "job="]))
     | IMPLEMENTED
     | HARMLESS
-    | {name: Option("", Value.OPTIONAL, abbreviated=name != "environment") for name in REJECTED}
+    | {name: GetoptOption("", ValueRule.OPTIONAL, abbreviated=name != "environment") for name in REJECTED}
 )
 _SAME = {"tasks-per-node": "ntasks-per-node", "job": "job-name"}
 _GPU_OPTIONS = ("gpus-per-task", "ntasks-per-gpu", "gres", "gpus-per-node", "gpus")
@@ -123,7 +123,7 @@ class StepOptions:
 
     def request(
         self, names: Sequence[Sequence[str]], cpus: Sequence[int], gpus: int, warn: Callable[[str], None]
-    ) -> Request:
+    ) -> StepRequest:
         """`names` and `cpus` describe each node of the job, and `gpus` is the number on each."""
         required, excluded = (self._nodes_named(name, names) for name in ("nodelist", "exclude"))
         excluded += range(self.number("relative", 0) or 0)
@@ -147,7 +147,7 @@ class StepOptions:
             raise InvalidOption(f"a step may have at most {MOST_TASKS_PER_NODE} tasks on each node")
         per_cpu = (self.read("mem-per-cpu", mib) or 0) * cpus_per_task * math.ceil(tasks / nodes)
         exact = self.is_set("exact") or "exclusive" in self.given or self.text("cpus-per-task") is not None
-        return Request(
+        return StepRequest(
             tasks=tasks,
             nodes=nodes,
             most_nodes=max(min(most or nodes, tasks, len(names)), nodes),
@@ -184,7 +184,7 @@ class StepOptions:
             for other in others:
                 self.warn(f"--gres={other[:40]} is ignored: the only generic resource is gpu")
             return {} if others and not asked else {"gpus-per-node": asked.many if asked else 0}
-        many = (self.read(name, values.gpus) or values.Gpus(0, None)).many
+        many = (self.read(name, values.gpus) or values.GpuRequest(0, None)).many
         if name == "gpus" and name not in self.given:  # the job's total, of which a smaller step gets a part
             many = min(many, on_node * nodes)
         return {name if many else "gpus-per-node": many}

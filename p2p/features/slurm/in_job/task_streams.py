@@ -21,7 +21,7 @@ Write = Callable[[bytes], None]
 Tasks = Mapping[int, Mapping[str, str]]  # the environment of each task
 
 
-class Outputs:
+class TaskOutputs:
     """Writes whole lines, so that those of different tasks do not mix."""
 
     def __init__(self, options: StepOptions, job: Message, env: Mapping[str, str], tasks: Tasks) -> None:

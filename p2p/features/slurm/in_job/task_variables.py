@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 
 from p2p.features.slurm.in_job import lists
-from p2p.features.slurm.in_job.allocation import Share, in_turn
+from p2p.features.slurm.in_job.allocation import NodeShare, in_turn
 from p2p.features.slurm.in_job.srun_options import StepOptions
 from p2p.worker.steps.wire import Message
 
@@ -42,7 +42,7 @@ def carried(env: Mapping[str, str], export: str | None, source: Message, target:
     return job | found
 
 
-def task_ids(shares: Sequence[Share], *, cyclic: bool) -> dict[int, list[int]]:
+def task_ids(shares: Sequence[NodeShare], *, cyclic: bool) -> dict[int, list[int]]:
     """The numbers of the tasks on each node."""
     counts = {share.node: share.tasks for share in shares}
     order = in_turn(counts) if cyclic else (node for node, count in counts.items() for _ in range(count))
@@ -52,7 +52,9 @@ def task_ids(shares: Sequence[Share], *, cyclic: bool) -> dict[int, list[int]]:
     return ids
 
 
-def of_node(options: StepOptions, job: Message, step: int, shares: Sequence[Share], share: Share) -> dict[str, str]:
+def of_node(
+    options: StepOptions, job: Message, step: int, shares: Sequence[NodeShare], share: NodeShare
+) -> dict[str, str]:
     """The variables that the step's tasks on one node have in common."""
     tasks, per_node = str(sum(one.tasks for one in shares)), lists.counts_text(one.tasks for one in shares)
     env = {
@@ -78,7 +80,7 @@ def of_node(options: StepOptions, job: Message, step: int, shares: Sequence[Shar
     }
 
 
-def of_task(options: StepOptions, node: Message, share: Share, ids: Sequence[int], local: int) -> dict[str, str]:
+def of_task(options: StepOptions, node: Message, share: NodeShare, ids: Sequence[int], local: int) -> dict[str, str]:
     """The variables of the task with this index on its node."""
     chosen, own = _bound_gpus(options, share, local), node["env"]
     devices, indexes = own.get("CUDA_VISIBLE_DEVICES", "").split(","), own.get("SLURM_JOB_GPUS", "").split(",")
@@ -101,7 +103,7 @@ def without_gpus(env: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in env.items() if name not in _NODE_OWNED}
 
 
-def _bound_gpus(options: StepOptions, share: Share, local: int) -> Sequence[int]:
+def _bound_gpus(options: StepOptions, share: NodeShare, local: int) -> Sequence[int]:
     """Those of the step's GPUs on the node that a task sees."""
     if binding := (options.text("gpu-bind") or "").removeprefix("verbose").strip(","):
         if (chosen := _bind(binding, share.gpus, local)) is not None:
@@ -129,7 +131,7 @@ def _bind(binding: str, gpus: Sequence[int], local: int) -> Sequence[int] | None
     return None
 
 
-def of_rank(env: Mapping[str, str], job: Message, shares: Sequence[Share], share: Share) -> dict[str, str]:
+def of_rank(env: Mapping[str, str], job: Message, shares: Sequence[NodeShare], share: NodeShare) -> dict[str, str]:
     """PyTorch's variables for a task of a multi-node step, whose other variables are `env`. The script's own values
     take precedence. A step on one node gets none, because such steps are usually independent programs."""
     if len(shares) == 1:

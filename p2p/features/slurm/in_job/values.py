@@ -49,22 +49,22 @@ def seconds(text: str) -> int | None:
     return found or None
 
 
-class Gpus(NamedTuple):
+class GpuRequest(NamedTuple):
     many: int
     model: str | None
 
 
-def gpus(text: str) -> Gpus:
+def gpus(text: str) -> GpuRequest:
     """``2``, ``a100``, ``a100:2`` of ``--gpus``."""
     match = _GPUS.fullmatch(text.strip())
     if match is None or not text.strip():
         if "," in text:
             raise InvalidValue("names several models, but a job can request only one")
         raise InvalidValue(f"must be a count with an optional model, such as 2 or a100:2, not {text[:40]!r}")
-    return Gpus(int(match[2] or 1), match[1].replace("_", "-") if match[1] else None)
+    return GpuRequest(int(match[2] or 1), match[1].replace("_", "-") if match[1] else None)
 
 
-def gres(text: str) -> tuple[Gpus | None, list[str]]:
+def gres(text: str) -> tuple[GpuRequest | None, list[str]]:
     """The GPUs of ``gpu:a100:2,lscratch:100``, and the names of the other resources."""
     found, others = None, []
     for part in filter(None, text.split(",")):
@@ -87,7 +87,7 @@ def whole(text: str, least: int = 1) -> int:
     return int(first)
 
 
-class Signal(NamedTuple):
+class TimeLimitSignal(NamedTuple):
     """A signal that is sent `seconds` before the time limit, to the script or to its ``srun`` tasks."""
 
     name: str
@@ -95,12 +95,12 @@ class Signal(NamedTuple):
     to_script: bool
 
 
-def signal(text: str) -> Signal:
+def signal(text: str) -> TimeLimitSignal:
     """``USR1@90``, ``B:TERM@300``."""
     match = _SIGNAL.fullmatch(text.strip())
     if match is None:
         raise InvalidValue(f"must be a signal such as USR1@90 or B:TERM@300, not {text[:40]!r}")
-    return Signal(match[2].upper(), int(match[3] or 60), "B" in (match[1] or "").upper())
+    return TimeLimitSignal(match[2].upper(), int(match[3] or 60), "B" in (match[1] or "").upper())
 
 
 def dependencies(text: str) -> list[str]:

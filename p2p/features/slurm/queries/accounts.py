@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, argument, flag, option
+from p2p.cli.call import Call, CommandResult, argument, flag, option
 from p2p.features.slurm.queries import querying
 from p2p.system.errors import Usage
 
@@ -25,7 +25,7 @@ def sacctmgr(
     parsable2: Parsable = False,
     associations: Annotated[bool, flag("--associations -s", "Include associations.")] = False,
     version: querying.Version = False,
-) -> Answer:
+) -> CommandResult:
     """Print an empty list of accounts, for programs that check an account with Slurm's sacctmgr.
 
     Only `list` and `show` of accounts, associations and users are supported. Jobs may name any account.
@@ -49,11 +49,11 @@ def sshare(
     parsable2: Parsable = False,
     users: Annotated[bool, flag("--Users -U", "Only the associations of users.")] = False,
     version: querying.Version = False,
-) -> Answer:
+) -> CommandResult:
     """Print an empty list of accounts, for programs that check an account with Slurm's sshare."""
     return _empty(format, headed=not noheader, parsable=parsable2)
 
 
-def _empty(format: str, *, headed: bool, parsable: bool) -> Answer:
+def _empty(format: str, *, headed: bool, parsable: bool) -> CommandResult:
     headings = [word.partition("%")[0].capitalize() for word in querying.words([format or "account,user"])]
-    return Answer({"accounts": []}, [("|" if parsable else " ").join(headings)] if headed else [])
+    return CommandResult({"accounts": []}, [("|" if parsable else " ").join(headings)] if headed else [])

@@ -28,24 +28,26 @@ class Field(NamedTuple):
     is_whole: bool = False  # never truncated
 
 
-class Column(NamedTuple):
+class FormatColumn(NamedTuple):
     field: Field
     size: str  # such as ``9``, or ``.9`` to align right; ``#`` fits the widest value
     suffix: str
 
 
-class Format(NamedTuple):
+class OutputFormat(NamedTuple):
     prefix: str
-    columns: list[Column]
+    columns: list[FormatColumn]
 
 
-def by_codes(text: str, fields: Sequence[Field]) -> Format:
+def by_codes(text: str, fields: Sequence[Field]) -> OutputFormat:
     """Parses ``-o``. Raises Usage."""
     prefix = _PREFIX.match(text)
     assert prefix is not None
     found = _CODE.findall(text, prefix.end())
-    columns = [Column(coded(code, fields, "--format"), size, rest.replace("%%", "%")) for size, code, rest in found]
-    return Format(prefix[0].replace("%%", "%"), columns)
+    columns = [
+        FormatColumn(coded(code, fields, "--format"), size, rest.replace("%%", "%")) for size, code, rest in found
+    ]
+    return OutputFormat(prefix[0].replace("%%", "%"), columns)
 
 
 def coded(code: str, fields: Sequence[Field], option: str) -> Field:
@@ -56,7 +58,7 @@ def coded(code: str, fields: Sequence[Field], option: str) -> Field:
     raise Usage(f"{option}: %{code[:20]} is not supported", f"use {codes}")
 
 
-def by_names(text: str, fields: Sequence[Field]) -> Format:
+def by_names(text: str, fields: Sequence[Field]) -> OutputFormat:
     """Parses ``-O``. Raises Usage."""
     known = {name.lower(): field for field in fields for name in field.names.split()}
     columns = []
@@ -65,18 +67,18 @@ def by_names(text: str, fields: Sequence[Field]) -> Format:
         assert match is not None
         if (field := known.get(match[1].strip().lower())) is None:
             raise unknown("--Format", match[1], [name for field in fields for name in field.names.split()])
-        columns.append(Column(field, str(USUAL_WIDTH) if match[2] is None else match[2], match[3] or ""))
-    return Format("", columns)
+        columns.append(FormatColumn(field, str(USUAL_WIDTH) if match[2] is None else match[2], match[3] or ""))
+    return OutputFormat("", columns)
 
 
-def chosen(codes: str | None, names: str | None, fields: Sequence[Field], usual: str) -> Format:
+def chosen(codes: str | None, names: str | None, fields: Sequence[Field], usual: str) -> OutputFormat:
     """The format of ``-o`` or ``-O``, or else the `usual` one. Raises Usage."""
     if codes and names:
         raise Usage("--format: cannot be combined with --Format")
     return by_names(names, fields) if names else by_codes(codes or usual, fields)
 
 
-def lines(format: Format, rows: Iterable[Row], value: Callable[[Row, str], str], *, headed: bool) -> list[str]:
+def lines(format: OutputFormat, rows: Iterable[Row], value: Callable[[Row, str], str], *, headed: bool) -> list[str]:
     """Formats the rows. `value` returns the text of a row for a field's key."""
     fields = [column.field for column in format.columns]
     table = [[terminal.plain(value(row, field.key)) or field.absent for field in fields] for row in rows]
@@ -91,6 +93,6 @@ def lines(format: Format, rows: Iterable[Row], value: Callable[[Row, str], str],
     ]
 
 
-def _cell(text: str, column: Column, width: int) -> str:
+def _cell(text: str, column: FormatColumn, width: int) -> str:
     text = text[:width] if width and not column.field.is_whole else text
     return (text.rjust(width) if column.size.startswith(".") else text.ljust(width)) + column.suffix

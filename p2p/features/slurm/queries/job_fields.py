@@ -1,7 +1,7 @@
 """The fields of a job in Slurm's notation, for ``squeue``, ``sacct`` and ``scontrol``, and filters on them.
 
-A field is a property of `Job`, or in `_DERIVED` if it is only printed. It is empty if the job has no such value; each
-command then prints a placeholder.
+A field is a property of `SlurmJobRow`, or in `_DERIVED` if it is only printed. It is empty if the job has no such
+value; each command then prints a placeholder.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from p2p.features.slurm import job_copy, states
 from p2p.features.slurm.in_job import file_names, lists
 from p2p.features.slurm.notation import CLUSTER, PARTITION, clock, date, memory, ranges
 from p2p.features.slurm.queries.querying import Several, words
-from p2p.features.slurm.selection import Row
+from p2p.features.slurm.selection import SelectedRecord
 from p2p.system.errors import Usage
 
 _FAILURES = {
@@ -34,10 +34,10 @@ _FAILURES = {
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class SlurmJobRow:
     """A row of `p2p.features.slurm.selection` at the time `now`."""
 
-    row: Row
+    row: SelectedRecord
     now: float
 
     def text(self, field: str) -> str:
@@ -247,7 +247,7 @@ class Job:
         return show_jobs.short_why(self.row | {"state": "pending"})
 
 
-_DERIVED: dict[str, Callable[[Job], object]] = {
+_DERIVED: dict[str, Callable[[SlurmJobRow], object]] = {
     "partition": lambda job: str(job.row.get("group") or PARTITION),
     "cluster": lambda job: CLUSTER,
     "account": lambda job: job.variable("SLURM_JOB_ACCOUNT"),
@@ -278,12 +278,12 @@ _DERIVED: dict[str, Callable[[Job], object]] = {
 }
 
 
-def jobs_of(rows: Sequence[AnyRecord]) -> list[Job]:
+def jobs_of(rows: Sequence[AnyRecord]) -> list[SlurmJobRow]:
     now = time.time()
-    return [Job(cast(Row, row), now) for row in rows]
+    return [SlurmJobRow(cast(SelectedRecord, row), now) for row in rows]
 
 
-def matching(jobs: Iterable[Job], nodes: Several, **fields: Several) -> list[Job]:
+def matching(jobs: Iterable[SlurmJobRow], nodes: Several, **fields: Several) -> list[SlurmJobRow]:
     """The jobs that have one of the given values in each field, and one of the `nodes`. Raises Usage."""
     wanted = {field: set(words(values)) for field, values in fields.items() if values}
     found = [job for job in jobs if all(job.text(field) in values for field, values in wanted.items())]

@@ -18,7 +18,7 @@ STATES = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Node:
+class SlurmNodeRow:
     """A node's record, and the resources that its jobs requested."""
 
     name: str
@@ -73,7 +73,7 @@ class Node:
         return self.record.get("resources") or {}
 
 
-def read(client: Client) -> tuple[JsonObject, list[Node]]:
+def read(client: Client) -> tuple[JsonObject, list[SlurmNodeRow]]:
     """The response of ``/nodes``, and its nodes sorted by name. Raises CliError."""
     response = client.get("/nodes")
     used: dict[str, Counter[str]] = {name: Counter() for name in response["nodes"]}
@@ -82,5 +82,7 @@ def read(client: Client) -> tuple[JsonObject, list[Node]]:
             asked = {"cpus": 1, **(job.row.get("requires") or {})}
             for name in used.keys() & job.nodes:
                 used[name].update({key: asked.get(key, 0) for key in ("cpus", "memory_mb", "gpus")})
-    nodes = [Node(name=name, record=response["nodes"][name], used=used[name]) for name in sorted(used, key=natural)]
+    nodes = [
+        SlurmNodeRow(name=name, record=response["nodes"][name], used=used[name]) for name in sorted(used, key=natural)
+    ]
     return response, nodes

@@ -12,12 +12,12 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from p2p.cli.call import Answer, Call, flag, option
+from p2p.cli.call import Call, CommandResult, flag, option
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
 from p2p.features.slurm.queries import querying
-from p2p.features.slurm.queries.job_fields import Job, jobs_of, matching
+from p2p.features.slurm.queries.job_fields import SlurmJobRow, jobs_of, matching
 from p2p.features.slurm.queries.querying import Several, words
 from p2p.system.errors import Usage
 
@@ -27,8 +27,8 @@ BRIEF = "JobID,State,ExitCode"
 LONG = "JobID,JobIDRaw,JobName,Partition,MaxRSS,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,ReqTRES,AllocTRES"
 
 
-class Column(NamedTuple):
-    """`key` is a field of `Job`, and `absent` replaces an empty value. A negative width aligns left."""
+class SacctColumn(NamedTuple):
+    """`key` is a field of `SlurmJobRow`, and `absent` replaces an empty value. A negative width aligns left."""
 
     heading: str
     key: str
@@ -37,24 +37,24 @@ class Column(NamedTuple):
 
 
 COLUMNS = (
-    Column("Account", "account"), Column("AllocCPUS", "cpus"), Column("AllocNodes", "allocated_nodes"),
-    Column("AllocTRES", "allocated_resources"), Column("Cluster", "cluster"), Column("Comment", "comment", 14),
-    Column("Constraints", "features", 19), Column("CPUTime", "cpu_time"), Column("CPUTimeRAW", "cpu_seconds"),
-    Column("DerivedExitCode", "", 15, "0:0"), Column("Elapsed", "elapsed"), Column("ElapsedRaw", "seconds"),
-    Column("Eligible", "eligible", 19, "Unknown"), Column("End", "ended", 19, "Unknown"),
-    Column("ExitCode", "exit_code", 8), Column("JobID", "id", -12), Column("JobIDRaw", "number", -12),
-    Column("JobName", "name"), Column("NCPUS", "cpus"), Column("NNodes", "node_count", 8),
-    Column("NodeList", "node_list", 15, "None assigned"), Column("NTasks", "", 8), Column("Partition", "partition"),
-    Column("Priority", "priority"), Column("QOS", "qos"), Column("Reason", "reason", 22), Column("ReqCPUS", "cpus", 8),
-    Column("ReqMem", "memory"), Column("ReqNodes", "node_count", 8), Column("ReqTRES", "resources"),
-    Column("Restarts", "restarts", 8), Column("Start", "started", 19, "Unknown"), Column("State", "state"),
-    Column("StdErr", "stderr", 20), Column("StdIn", "stdin", 20), Column("StdOut", "stdout", 20),
-    Column("Submit", "submitted", 19), Column("Timelimit", "padded_limit"), Column("TimelimitRaw", "limit_minutes"),
-    Column("User", "user", 9), Column("WorkDir", "directory", 20),
+    SacctColumn("Account", "account"), SacctColumn("AllocCPUS", "cpus"), SacctColumn("AllocNodes", "allocated_nodes"),
+    SacctColumn("AllocTRES", "allocated_resources"), SacctColumn("Cluster", "cluster"), SacctColumn("Comment", "comment", 14),
+    SacctColumn("Constraints", "features", 19), SacctColumn("CPUTime", "cpu_time"), SacctColumn("CPUTimeRAW", "cpu_seconds"),
+    SacctColumn("DerivedExitCode", "", 15, "0:0"), SacctColumn("Elapsed", "elapsed"), SacctColumn("ElapsedRaw", "seconds"),
+    SacctColumn("Eligible", "eligible", 19, "Unknown"), SacctColumn("End", "ended", 19, "Unknown"),
+    SacctColumn("ExitCode", "exit_code", 8), SacctColumn("JobID", "id", -12), SacctColumn("JobIDRaw", "number", -12),
+    SacctColumn("JobName", "name"), SacctColumn("NCPUS", "cpus"), SacctColumn("NNodes", "node_count", 8),
+    SacctColumn("NodeList", "node_list", 15, "None assigned"), SacctColumn("NTasks", "", 8), SacctColumn("Partition", "partition"),
+    SacctColumn("Priority", "priority"), SacctColumn("QOS", "qos"), SacctColumn("Reason", "reason", 22), SacctColumn("ReqCPUS", "cpus", 8),
+    SacctColumn("ReqMem", "memory"), SacctColumn("ReqNodes", "node_count", 8), SacctColumn("ReqTRES", "resources"),
+    SacctColumn("Restarts", "restarts", 8), SacctColumn("Start", "started", 19, "Unknown"), SacctColumn("State", "state"),
+    SacctColumn("StdErr", "stderr", 20), SacctColumn("StdIn", "stdin", 20), SacctColumn("StdOut", "stdout", 20),
+    SacctColumn("Submit", "submitted", 19), SacctColumn("Timelimit", "padded_limit"), SacctColumn("TimelimitRaw", "limit_minutes"),
+    SacctColumn("User", "user", 9), SacctColumn("WorkDir", "directory", 20),
     # Usage is not recorded. Slurm prints the same for an allocation without its steps.
-    *(Column(name, "") for name in ("AveCPU", "AveRSS", "AveVMSize", "MaxRSS", "MaxVMSize")),
-    *(Column(name, "", 12) for name in ("MaxDiskRead", "MaxDiskWrite")),
-    *(Column(name, "", 10, "00:00:00") for name in ("SystemCPU", "TotalCPU", "UserCPU")),
+    *(SacctColumn(name, "") for name in ("AveCPU", "AveRSS", "AveVMSize", "MaxRSS", "MaxVMSize")),
+    *(SacctColumn(name, "", 12) for name in ("MaxDiskRead", "MaxDiskWrite")),
+    *(SacctColumn(name, "", 10, "00:00:00") for name in ("SystemCPU", "TotalCPU", "UserCPU")),
 )  # fmt: skip
 _COLUMN = re.compile(r"(.*?)(?:%(-?[0-9]{1,4}))?", re.DOTALL)
 _STEP = re.compile(r"[0-9_]+\.(?:[0-9]+|batch|extern)")
@@ -94,14 +94,14 @@ def sacct(
     allclusters: Annotated[bool, flag("--allclusters -L", "The same as --clusters all.")] = False,
     clusters: querying.Clusters = None,
     version: querying.Version = False,
-) -> Answer:
+) -> CommandResult:
     """List finished and unfinished jobs in the format of Slurm's sacct.
 
     Without -j, this lists your jobs since midnight. Filters take values separated by commas. A time is written like
     2031-01-31T08:00, 08:00 or now-2hours. Steps have no rows.
     """
     if helpformat:
-        return Answer({"fields": [one.heading for one in COLUMNS]}, [one.heading for one in COLUMNS])
+        return CommandResult({"fields": [one.heading for one in COLUMNS]}, [one.heading for one in COLUMNS])
     asked = ",".join([*[BRIEF] * brief, *[LONG] * long, *(format or ())]) or os.environ.get("SACCT_FORMAT") or USUAL
     layout = [_column(word) for word in re.split(r"[,\s]+", asked) if word]
     wanted = states.named(words(state) or ["all"], "--state")
@@ -129,7 +129,7 @@ def sacct(
     return querying.printed(call, {"jobs": [job.row for job in shown]}, lines)
 
 
-def _column(word: str) -> Column:
+def _column(word: str) -> SacctColumn:
     """``state%20``. As in Slurm, a prefix selects the first field that has it."""
     match = _COLUMN.fullmatch(word)
     assert match is not None
@@ -139,12 +139,12 @@ def _column(word: str) -> Column:
     return begun[0]._replace(width=int(match[2] or 0) or begun[0].width)
 
 
-def _is_in(job: Job, since: float, until: float) -> bool:
+def _is_in(job: SlurmJobRow, since: float, until: float) -> bool:
     finished = job.row.get("finished_at") if job.row["state"] in states.FINISHED else None
     return bool(int(job.row.get("created_at") or 0) <= until and (finished or math.inf) >= since)
 
 
-def _value(job: Job, column: Column, *, is_named: bool) -> str:
+def _value(job: SlurmJobRow, column: SacctColumn, *, is_named: bool) -> str:
     if column.key == "state" and job.state == "CONFIGURING":
         return "RUNNING"  # Slurm's sacct never prints CONFIGURING, and submitit would take it for a final state
     if column.key == "number" and not is_named and _is_last_member(job):
@@ -154,15 +154,15 @@ def _value(job: Job, column: Column, *, is_named: bool) -> str:
     return terminal.plain(job.text(column.key)) or column.absent
 
 
-def _is_last_member(job: Job) -> bool:
+def _is_last_member(job: SlurmJobRow) -> bool:
     place = job.row.get("array")
     return bool(place and int(job.number) == int(job.array_number) + place["size"])
 
 
-def _aligned(layout: Sequence[Column], table: list[list[str]], *, headed: bool) -> list[str]:
+def _aligned(layout: Sequence[SacctColumn], table: list[list[str]], *, headed: bool) -> list[str]:
     """Columns of fixed width. ``+`` marks a truncated value."""
 
-    def cell(text: str, column: Column) -> str:
+    def cell(text: str, column: SacctColumn) -> str:
         width = abs(column.width)
         text = text if len(text) <= width else f"{text[: width - 1]}+"
         return f"{text.ljust(width) if column.width < 0 else text.rjust(width)} "

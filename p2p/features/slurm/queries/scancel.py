@@ -12,7 +12,7 @@ import typer
 from coordination.jobs.received import AnyRecord, job_path
 from coordination.jobs.values.indexes import parse
 from coordination.wording import count
-from p2p.cli.call import Answer, Call, argument, command, flag, option
+from p2p.cli.call import Call, CommandResult, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import LISTING, full_id
@@ -59,7 +59,7 @@ def scancel(
     full: Annotated[bool, flag("--full -f", "Signal the batch script, its child processes and the tasks.")] = False,
     quiet: Annotated[bool, flag("--quiet -Q", "Do not report unknown or finished jobs.")] = False,
     clusters: Annotated[str, option("--clusters -M", "all", "Only `all` is accepted; see --context.")] = "all",
-) -> Answer:
+) -> CommandResult:
     """Cancel or signal jobs, arrays or their runs, by number or by filter.
 
     Cancelled jobs get SIGTERM, then SIGKILL after the grace period. `--signal KILL` cancels too. Other signals leave
@@ -72,7 +72,7 @@ def scancel(
         raise Usage("--clusters: only `all` is supported", "choose a cluster with --context")
     number = _signal_number(signal or "KILL")
     cancels = number == SIGNALS["KILL"]
-    selection = Selection(
+    selection = CancelFilters(
         states=_states(states or "all"),
         users=[*sorted(_words(user)), *[None] * me],
         names=_words(name),
@@ -93,7 +93,7 @@ def scancel(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Selection:
+class CancelFilters:
     """The filters of a command line. Empty ones match every job, except `states`. The user None is the caller."""
 
     states: list[str]
@@ -187,7 +187,7 @@ class _Run:
         else:
             self._errors.append((label, INVALID_ID if error.status == NOT_FOUND else error.sentence))
 
-    def answer(self, verb: str, *, quiet: bool, must_own: bool) -> Answer:
+    def answer(self, verb: str, *, quiet: bool, must_own: bool) -> CommandResult:
         """Print the errors. With `must_own`, the job of another user makes the command fail."""
         shown = [one for one in self._errors if not quiet or one[1] != INVALID_ID]
         messages = [f"Kill job error on job id {label[:80]}: {message}" for label, message in shown]
@@ -198,8 +198,8 @@ class _Run:
         data = {"cancelled": [], verb: self._done}
         if shown or (self._errors and self._is_strict) or (self._denied and must_own):
             failure = {"error": messages[0] if messages else INVALID_ID, "hint": LISTING, "exit_code": Failed.code}
-            return Answer(data | failure, code=Failed.code)
-        return Answer(data)
+            return CommandResult(data | failure, code=Failed.code)
+        return CommandResult(data)
 
 
 def _signal_number(text: str) -> int:

@@ -14,13 +14,13 @@ from urllib.parse import quote
 import typer
 
 from coordination.jobs.values.indexes import MAX_MEMBERS
-from p2p.cli.call import Answer, Call, argument, flag
+from p2p.cli.call import Call, CommandResult, argument, flag
 from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
 from p2p.features.slurm.notation import CLUSTER, PARTITION, VERSION, date, host_list, natural
 from p2p.features.slurm.queries import node_fields, querying
-from p2p.features.slurm.queries.job_fields import Job, hosts, jobs_of
-from p2p.features.slurm.queries.node_fields import Node
+from p2p.features.slurm.queries.job_fields import SlurmJobRow, hosts, jobs_of
+from p2p.features.slurm.queries.node_fields import SlurmNodeRow
 from p2p.features.slurm.queries.querying import words
 from p2p.system.errors import CliError, Usage
 
@@ -28,7 +28,7 @@ app = typer.Typer()
 SUPPORTED = "use show job, show node, show partition, show config, show hostnames, show hostlist or requeue"
 MIN_JOB_AGE = 300  # seconds for which `show job` lists finished jobs without being given their numbers
 Record = list[str]  # lines of KEY=VALUE pairs
-# A field of `Job` in braces, with the text for an empty value after a bar. A line without any value is left out.
+# A field of `SlurmJobRow` in braces, with the text for an empty value after a bar. A line without any value is left out.
 JOB = (
     "UserId={user}",
     "Priority={priority} Account={account|(null)} QOS={qos}",
@@ -65,7 +65,7 @@ def scontrol(
     every: Annotated[bool, flag("--all -a", "Include all partitions, which is the default.")] = False,
     clusters: querying.Clusters = None,
     version: querying.Version = False,
-) -> Answer:
+) -> CommandResult:
     """Show jobs, nodes and host lists, or requeue jobs, like Slurm's scontrol.
 
     The commands are: show job, show node, show partition, show config, show hostnames, show hostlist, show
@@ -79,7 +79,7 @@ def scontrol(
         entity, names = entity.lower().removesuffix("s"), [*filter(None, [value]), *rest[1:]]
         if entity in _LISTS:
             lines = _LISTS[entity](names)
-            return Answer({"lines": lines}, lines)
+            return CommandResult({"lines": lines}, lines)
         if entity in _RECORDS:
             records = [[terminal.plain(line) for line in record] for record in _RECORDS[entity](call, names)]
             lines = [" ".join(record) if oneliner else "\n   ".join(record) + "\n" for record in records]
@@ -88,7 +88,7 @@ def scontrol(
     raise Usage(f"scontrol {given[:60]} is not supported" if verb else "scontrol needs a command", SUPPORTED)
 
 
-def _requeue(call: Call, names: list[str]) -> Answer:
+def _requeue(call: Call, names: list[str]) -> CommandResult:
     if not names:
         raise Usage("there is no job to requeue", "p2pctl slurm scontrol requeue 12")
     client = call.client()
@@ -103,7 +103,7 @@ def _requeue(call: Call, names: list[str]) -> Answer:
             signal.signal(signal.SIGTERM, signal.SIG_IGN)  # the node stops this job, but the caller expects exit code 0
         action = "rerun" if job["state"] in states.FINISHED else "release"
         client.post_once(f"/jobs/{quote(job['id'], safe='')}/{action}", {"reason": "scontrol requeue"})
-    return Answer({"requeued": [job["id"] for job in jobs]})
+    return CommandResult({"requeued": [job["id"] for job in jobs]})
 
 
 def _host_names(lists: list[str]) -> list[str]:
@@ -135,7 +135,7 @@ def _jobs(call: Call, names: list[str]) -> Iterable[Record]:
     return map(_job, jobs_of(found.rows()))
 
 
-def _job(job: Job) -> Record:
+def _job(job: SlurmJobRow) -> Record:
     array = f" ArrayJobId={job.array_number} ArrayTaskId={job.index}" if job.index else ""
     lines = (_FIELD.sub(lambda match: job.text(match[1]) or match[2], line) for line in JOB)
     return [f"JobId={job.number}{array} JobName={job.name}", *(line for line in lines if line.partition("=")[2])]
@@ -151,7 +151,7 @@ def _nodes(call: Call, names: list[str]) -> Iterable[Record]:
     return map(_node, [known[name] for name in wanted] or nodes)
 
 
-def _node(node: Node) -> Record:
+def _node(node: SlurmNodeRow) -> Record:
     state = {"drain": "IDLE+DRAIN", "drng": "MIXED+DRAIN"}.get(node.state, node_fields.STATES[node.state].upper())
     cpus = math.ceil(node.used["cpus"])
     return [

@@ -10,12 +10,12 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, flag, option
+from p2p.cli.call import Call, CommandResult, flag, option
 from p2p.features.slurm.notation import PARTITION, date
 from p2p.features.slurm.queries import columns, node_fields, querying
 from p2p.features.slurm.queries.columns import Field
 from p2p.features.slurm.queries.job_fields import hosts
-from p2p.features.slurm.queries.node_fields import Node
+from p2p.features.slurm.queries.node_fields import SlurmNodeRow
 from p2p.features.slurm.queries.querying import Several, words
 from p2p.system.errors import Usage
 
@@ -82,7 +82,7 @@ def sinfo(
     every: Annotated[bool, flag("--all -a", "Include all partitions, which is the default.")] = False,
     clusters: querying.Clusters = None,
     version: querying.Version = False,
-) -> Answer:
+) -> CommandResult:
     """List nodes by state in the format of Slurm's sinfo.
 
     There is one partition, because every group may use all nodes. `p2pctl nodes` shows each node's resources.
@@ -93,7 +93,7 @@ def sinfo(
     wanted, named = _states(words(state) or ["all"]), set(hosts(names, "--nodes"))
     response, nodes = node_fields.read(call.client())
     nodes = [node for node in nodes if node.state in wanted and (not names or node.name in named)]
-    groups: dict[tuple[str, ...], tuple[dict[str, str], list[Node]]] = {}
+    groups: dict[tuple[str, ...], tuple[dict[str, str], list[SlurmNodeRow]]] = {}
     for group in words(partition) or [PARTITION]:
         for node in (node for node in nodes if not (reasons and node.is_available)):
             own = _of_node(node, group)
@@ -115,7 +115,7 @@ def _states(names: Sequence[str]) -> set[str]:
     return found
 
 
-def _of_node(node: Node, partition: str) -> dict[str, str]:
+def _of_node(node: SlurmNodeRow, partition: str) -> dict[str, str]:
     """The values of one node. Nodes share a row if they agree in those that the format shows."""
     return {
         "address": node.address,
@@ -137,7 +137,7 @@ def _of_node(node: Node, partition: str) -> dict[str, str]:
     }
 
 
-def _of_nodes(nodes: Sequence[Node]) -> dict[str, str]:
+def _of_nodes(nodes: Sequence[SlurmNodeRow]) -> dict[str, str]:
     """The totals of a row. Slurm counts allocated, idle, other and all."""
     busy, idle = sum(node.state in ("mix", "alloc", "drng") for node in nodes), sum(n.state == "idle" for n in nodes)
     cpus = [(node, node.total("cpus"), min(math.ceil(node.used["cpus"]), node.total("cpus"))) for node in nodes]

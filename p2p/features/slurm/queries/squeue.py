@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination.jobs.received import AnyRecord
-from p2p.cli.call import Answer, Call, flag, option
+from p2p.cli.call import Call, CommandResult, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.jobs import pages
@@ -19,7 +19,7 @@ from p2p.features.slurm.in_job import values
 from p2p.features.slurm.notation import natural
 from p2p.features.slurm.queries import columns, querying
 from p2p.features.slurm.queries.columns import Field
-from p2p.features.slurm.queries.job_fields import Job, jobs_of, matching
+from p2p.features.slurm.queries.job_fields import SlurmJobRow, jobs_of, matching
 from p2p.features.slurm.queries.querying import Several, words
 
 app = typer.Typer()
@@ -103,7 +103,7 @@ def squeue(
     every: Annotated[bool, flag("--all -a", "Include all partitions, which is the default.")] = False,
     clusters: querying.Clusters = None,
     version: querying.Version = False,
-) -> Answer:
+) -> CommandResult:
     """List unfinished jobs in the format of Slurm's squeue.
 
     Filters take values separated by commas. Array members that have not started share a row. `p2pctl jobs` shows more
@@ -129,7 +129,7 @@ def squeue(
         shown.sort(key=partial(_rank, key), reverse=is_reversed)
     dated = [time.ctime()] if long and not noheader else []
     data = {"jobs": [{**job.row, "number": job.id} for job in shown]}
-    return querying.printed(call, data, dated + columns.lines(layout, shown, Job.text, headed=not noheader))
+    return querying.printed(call, data, dated + columns.lines(layout, shown, SlurmJobRow.text, headed=not noheader))
 
 
 def _names(client: Client, users: selection.People) -> list[str]:
@@ -138,7 +138,7 @@ def _names(client: Client, users: selection.People) -> list[str]:
     return [user or own.get("user") or "" for user in users]
 
 
-def _rank(key: str, job: Job) -> Any:
+def _rank(key: str, job: SlurmJobRow) -> Any:
     text = job.text(key)
     if key in ("time_used", "time_left", "time_limit"):
         return (text == "UNLIMITED", values.seconds(text) or 0)

@@ -17,8 +17,8 @@ from typing import Protocol
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, stop_before_delay
 from tenacity import wait_random_exponential as jittered
 
-from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
-from p2p.monitoring.alerting.delivery.outbox import Outbox, Outcome
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, DeliveryFailed
+from p2p.monitoring.alerting.delivery.outbox import NoticeOutbox, NoticeOutcome
 from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
@@ -32,13 +32,13 @@ class Sink(Protocol):
 
     name: str
 
-    async def send(self, notice: Notice) -> None:
+    async def send(self, notice: AlertNotice) -> None:
         """Raises DeliveryFailed."""
 
     async def close(self) -> None: ...
 
 
-class Channel:
+class AlertChannel:
     """Not thread-safe. `run` continues until `finish` is called or it is cancelled."""
 
     def __init__(
@@ -46,11 +46,11 @@ class Channel:
         sink: Sink,
         *,
         give_up_seconds: float,
-        on_settled: Callable[[Notice], None],
+        on_settled: Callable[[AlertNotice], None],
         stats: Counter[str],
         pause_seconds: float = FIRST_PAUSE_SECONDS,
     ) -> None:
-        self.sink, self.outbox = sink, Outbox()
+        self.sink, self.outbox = sink, NoticeOutbox()
         self._give_up_seconds, self._on_settled, self._stats = give_up_seconds, on_settled, stats
         self._jitter = jittered(multiplier=pause_seconds, max=LONGEST_PAUSE_SECONDS)
         self._wake, self._closing = asyncio.Event(), asyncio.Event()
@@ -58,7 +58,7 @@ class Channel:
         self._pause_seconds, self._requested_seconds = self._postponed_pauses[0], 0.0
         self._given_up, self._unreachable = 0, False  # since the receiver last responded
 
-    def put(self, notice: Notice) -> None:
+    def put(self, notice: AlertNotice) -> None:
         dropped = self.outbox.dropped
         self.outbox.put(notice)
         if self.outbox.dropped > dropped:
@@ -87,7 +87,7 @@ class Channel:
             except asyncio.CancelledError:
                 self.outbox.put_back()
                 raise
-            if outcome is not Outcome.DELIVERED and self._closing.is_set():
+            if outcome is not NoticeOutcome.DELIVERED and self._closing.is_set():
                 self.outbox.put_back()
                 return
             if outcome is not None:
@@ -102,7 +102,7 @@ class Channel:
             self._pause_seconds = min(2 * self._pause_seconds, self._postponed_pauses[1])
             self.outbox.resume(one=True)
 
-    async def _deliver(self, notice: Notice) -> Outcome | None:
+    async def _deliver(self, notice: AlertNotice) -> NoticeOutcome | None:
         """Returns None if the notice was postponed."""
         remaining_seconds = max(notice.at + self._give_up_seconds - time.time(), 0.0)
         maybe_delivered, out_of_time = False, stop_before_delay(remaining_seconds)
@@ -137,13 +137,13 @@ class Channel:
             self._given_up, self._unreachable = 0, False
             self._pause_seconds, self._requested_seconds = self._postponed_pauses[0], 0.0
         self.outbox.resume()
-        return Outcome.DELIVERED
+        return NoticeOutcome.DELIVERED
 
-    def _failed(self, notice: Notice, error: DeliveryFailed, maybe_delivered: bool) -> Outcome | None:
+    def _failed(self, notice: AlertNotice, error: DeliveryFailed, maybe_delivered: bool) -> NoticeOutcome | None:
         if self._closing.is_set():
-            return Outcome.UNDELIVERED
+            return NoticeOutcome.UNDELIVERED
         if notice.void:
-            return Outcome.DELIVERED if maybe_delivered else Outcome.UNDELIVERED
+            return NoticeOutcome.DELIVERED if maybe_delivered else NoticeOutcome.UNDELIVERED
         first_failure = not self._unreachable and not self._given_up
         if error.retry and notice.state != "standing":
             self._stats["alerts_put_off"] += 1
@@ -156,7 +156,7 @@ class Channel:
         if first_failure:
             log.error("%s: gave up reporting that %s is %s: %s", self.sink.name, notice.key, notice.state, error)
         self._given_up += 1
-        return Outcome.DELIVERED if maybe_delivered else Outcome.UNDELIVERED
+        return NoticeOutcome.DELIVERED if maybe_delivered else NoticeOutcome.UNDELIVERED
 
     def _pause(self, state: RetryCallState) -> float:
         error = state.outcome.exception() if state.outcome is not None else None

@@ -11,7 +11,7 @@ import json
 import os
 from collections.abc import Sequence
 
-from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, DeliveryFailed
 from p2p.system.tasks import kill_group
 
 RETRY_EXIT_CODE = 75
@@ -24,7 +24,7 @@ class Command:
         program = os.path.expanduser(command[0])  # noqa: PTH111 - a Path would drop the dot of ./program
         self._command, self._timeout_seconds = [program, *command[1:]], timeout_seconds
 
-    async def send(self, notice: Notice) -> None:
+    async def send(self, notice: AlertNotice) -> None:
         fields = notice.as_json()
         environment = {name: value for name, value in os.environ.items() if name not in _SECRETS}
         environment |= {f"P2P_ALERT_{name.upper()}": _as_variable(value) for name, value in fields.items()}

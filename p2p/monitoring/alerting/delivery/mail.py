@@ -20,7 +20,7 @@ from email.utils import formatdate
 
 from config.settings import SmtpSettings
 from coordination.wording import plain
-from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, DeliveryFailed
 
 MAX_SUBJECT_CHARS = 300
 MAX_RESPONSE_CHARS = 200
@@ -36,7 +36,7 @@ class Mail:
         self.name = f"e-mail to {recipient}"
         self._settings, self._recipient, self._timeout_seconds = settings, recipient, timeout_seconds
 
-    async def send(self, notice: Notice) -> None:
+    async def send(self, notice: AlertNotice) -> None:
         """Raises DeliveryFailed."""
         await asyncio.to_thread(self._send, compose(notice, self._settings.sender or "", self._recipient))
 
@@ -112,7 +112,7 @@ def _rejection(error: smtplib.SMTPException, said: str, name: str) -> str:
     return f"responded with {said}"
 
 
-def compose(notice: Notice, sender: str, recipient: str) -> str:
+def compose(notice: AlertNotice, sender: str, recipient: str) -> str:
     """The message. Its Message-ID is the same on every try and node, so that mail programs drop duplicates."""
     subject, body = _of_job(notice) if notice.job else _of_alert(notice)
     message = MIMEText(body.encode(errors="replace").decode(), "plain", "utf-8")
@@ -132,11 +132,11 @@ def _as_text(subject: str) -> str:
     return Header(subject.encode(errors="replace"), "utf-8", header_name="Subject").encode()
 
 
-def _of_job(notice: Notice) -> tuple[str, str]:
+def _of_job(notice: AlertNotice) -> tuple[str, str]:
     return str(notice.job["subject"]), f"{notice.message}\n\n    {notice.job['command']}\n"
 
 
-def _of_alert(notice: Notice) -> tuple[str, str]:
+def _of_alert(notice: AlertNotice) -> tuple[str, str]:
     state = {"raised": notice.severity, "standing": f"still {notice.severity}"}.get(notice.state, notice.state)
     subject = f"{state}: {notice.alert} on {notice.node}"
     return subject, f"{subject}\n\n{notice.message}\n\nRaised: {formatdate(notice.since, usegmt=True)}\n"

@@ -16,7 +16,7 @@ CLUSTER = "cluster/"  # key prefix of the alerts that the leader reports
 
 
 @dataclass(slots=True, eq=False)
-class Notice:
+class AlertNotice:
     """`key` identifies the alert across its notices and, for cluster alerts, across leaders. `was` is the previous
     severity if the alert has escalated. `open` counts the channels that have not settled the notice. `void` means that
     another node is now responsible for it. `job` has the further fields of a notice about a job."""
@@ -36,7 +36,7 @@ class Notice:
     job: dict[str, str | int] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, state: State, fields: Mapping[str, Any], node: str, at: float) -> Notice:
+    def of(cls, state: State, fields: Mapping[str, Any], node: str, at: float) -> AlertNotice:
         """Builds a notice from an event's fields or from a row of the active alerts."""
         name, source = str(fields["alert"]), str(fields["source"])
         key = f"{CLUSTER if source in SHARED else f'{node}/'}{name}"
@@ -56,7 +56,7 @@ class Notice:
         return self.state == "raised" and not self.was
 
     @classmethod
-    def of_event(cls, event: Event, node: str) -> Notice | None:
+    def of_event(cls, event: Event, node: str) -> AlertNotice | None:
         if event.type is E.ALERT_RAISED:
             return cls.of("raised", event.fields, node, event.at_ms / 1000)
         if event.type is E.ALERT_CLEARED:

@@ -15,10 +15,10 @@ from typing import Any
 
 from config.settings import AlertSettings, SmtpSettings
 from coordination.events import Event
-from p2p.monitoring.alerting.delivery.channel import FIRST_PAUSE_SECONDS, Channel, Sink
+from p2p.monitoring.alerting.delivery.channel import FIRST_PAUSE_SECONDS, AlertChannel, Sink
 from p2p.monitoring.alerting.delivery.command import Command
 from p2p.monitoring.alerting.delivery.mail import Mail
-from p2p.monitoring.alerting.delivery.notice import OF_ALERTS, Notice, rank
+from p2p.monitoring.alerting.delivery.notice import OF_ALERTS, AlertNotice, rank
 from p2p.monitoring.alerting.delivery.webhook import Webhook
 from p2p.system.tasks import cancel_all
 
@@ -45,7 +45,7 @@ class AlertNotifier:
         self._on_settled, self._standing = on_settled, standing
         self.stats: Counter[str] = Counter()
         self._channels = [
-            Channel(
+            AlertChannel(
                 sink,
                 give_up_seconds=settings.give_up_seconds,
                 on_settled=self._settled,
@@ -66,7 +66,7 @@ class AlertNotifier:
         """An EventBus listener. May be called on any thread."""
         events = [event for _, event in batch if event.type in OF_ALERTS]
         ours = [event for event in events if event.fields.get("leader", self._node) == self._node]
-        notices = [notice for event in ours if (notice := Notice.of_event(event, self._node)) is not None]
+        notices = [notice for event in ours if (notice := AlertNotice.of_event(event, self._node)) is not None]
         if not notices or self._loop is None:
             return
         try:
@@ -98,7 +98,7 @@ class AlertNotifier:
         for channel in self._channels:
             await channel.sink.close()
 
-    def _distribute(self, notices: list[Notice]) -> None:
+    def _distribute(self, notices: list[AlertNotice]) -> None:
         for notice in notices:
             if rank(notice.severity) < rank(self._settings.min_severity) or not self._channels:
                 self._delivered(notice)
@@ -115,12 +115,12 @@ class AlertNotifier:
             for channel in self._channels:
                 self._loop.call_soon_threadsafe(channel.outbox.void_cluster_alerts)
 
-    def _settled(self, notice: Notice) -> None:
+    def _settled(self, notice: AlertNotice) -> None:
         notice.open -= 1
         if notice.open == 0 and not notice.void:
             self._delivered(notice)
 
-    def _delivered(self, notice: Notice) -> None:
+    def _delivered(self, notice: AlertNotice) -> None:
         if notice.state != "cleared":
             self._on_settled(notice.alert, notice.since, notice.severity)
 
@@ -129,7 +129,7 @@ class AlertNotifier:
             await asyncio.sleep(seconds)
             now = time.time()
             rows = [row for row in self._standing() if now - row["since"] >= seconds / 2]
-            self._distribute([Notice.of("standing", row, self._node, now) for row in rows])
+            self._distribute([AlertNotice.of("standing", row, self._node, now) for row in rows])
 
 
 def webhook_sinks(settings: AlertSettings) -> list[Sink]:

@@ -12,30 +12,30 @@ from collections.abc import Iterable
 from enum import Enum
 
 from coordination.alert_catalogue import SHARED
-from p2p.monitoring.alerting.delivery.notice import CLUSTER, Notice
+from p2p.monitoring.alerting.delivery.notice import CLUSTER, AlertNotice
 
 LIMIT = 1_000
 
 
-class Outcome(Enum):
+class NoticeOutcome(Enum):
     """UNDELIVERED means that the notice certainly did not arrive and will not be retried."""
 
     DELIVERED = "delivered"
     UNDELIVERED = "undelivered"
 
 
-class Outbox:
+class NoticeOutbox:
     """`settled` collects the notices that have left the queue, whatever their outcome."""
 
     def __init__(self, limit: int = LIMIT) -> None:
         self._limit = limit
-        self._waiting: deque[Notice] = deque()
-        self._postponed: deque[Notice] = deque()  # either all notices of an alert are here, or none
-        self.current: Notice | None = None  # being sent now
+        self._waiting: deque[AlertNotice] = deque()
+        self._postponed: deque[AlertNotice] = deque()  # either all notices of an alert are here, or none
+        self.current: AlertNotice | None = None  # being sent now
         self._undelivered: set[str] = set()  # active alerts that the receiver certainly has not seen
         self._maybe_delivered: set[str] = set()  # alerts that it may have seen without confirming them
         self.dropped = 0
-        self.settled: list[Notice] = []
+        self.settled: list[AlertNotice] = []
 
     def __len__(self) -> int:
         return len(self._waiting) + len(self._postponed) + (self.current is not None)
@@ -44,7 +44,7 @@ class Outbox:
     def postponed(self) -> int:
         return len(self._postponed)
 
-    def put(self, notice: Notice) -> None:
+    def put(self, notice: AlertNotice) -> None:
         """Adds a notice, unless there is no need to send it."""
         if notice.state == "cleared" and self._cancel_out(notice):
             return
@@ -57,14 +57,14 @@ class Outbox:
         self._waiting.append(notice)
         if len(self._waiting) + len(self._postponed) > self._limit:
             self.dropped += 1
-            self._settle((self._postponed or self._waiting).popleft(), Outcome.UNDELIVERED)
+            self._settle((self._postponed or self._waiting).popleft(), NoticeOutcome.UNDELIVERED)
 
-    def begin(self) -> Notice | None:
+    def begin(self) -> AlertNotice | None:
         assert self.current is None, "notices must be sent one at a time, in order"
         self.current = self._waiting.popleft() if self._waiting else None
         return self.current
 
-    def end(self, outcome: Outcome) -> None:
+    def end(self, outcome: NoticeOutcome) -> None:
         """Settles the notice that `begin` returned: it was delivered, or given up."""
         assert self.current is not None
         notice, self.current = self.current, None
@@ -115,15 +115,15 @@ class Outbox:
             self._waiting.appendleft(self.current)
             self.current = None
 
-    def _settle(self, notice: Notice, outcome: Outcome) -> None:
-        if outcome is Outcome.DELIVERED:
+    def _settle(self, notice: AlertNotice, outcome: NoticeOutcome) -> None:
+        if outcome is NoticeOutcome.DELIVERED:
             self._undelivered.discard(notice.key)
         elif notice.begins and notice.key not in self._maybe_delivered:
             self._undelivered.add(notice.key)
         self._maybe_delivered.discard(notice.key)
         self.settled.append(notice)
 
-    def _cancel_out(self, cleared: Notice) -> bool:
+    def _cancel_out(self, cleared: AlertNotice) -> bool:
         """Whether a clearing need not be sent, because the raising was still queued or was never delivered."""
         queue = self._postponed if self._of(cleared.key, self._postponed) else self._waiting
         for last in reversed(self._of(cleared.key, queue)):
@@ -150,5 +150,5 @@ class Outbox:
         return bool(self._of(key, held))
 
     @staticmethod
-    def _of(key: str, notices: Iterable[Notice]) -> list[Notice]:
+    def _of(key: str, notices: Iterable[AlertNotice]) -> list[AlertNotice]:
         return [notice for notice in notices if notice.key == key]

@@ -18,7 +18,7 @@ from yarl import URL
 
 from config.settings import is_loopback
 from config.urls import USER_AGENT
-from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, DeliveryFailed
 from p2p.system.retry_after import seconds_of
 
 MAX_TEXT = 2_000  # the limit of Discord; Slack accepts more
@@ -39,7 +39,7 @@ class Webhook:
         self._proxy_auth = aiohttp.BasicAuth.from_url(URL(proxy)) if proxy is not None else None
         self._session: aiohttp.ClientSession | None = None
 
-    async def send(self, notice: Notice) -> None:
+    async def send(self, notice: AlertNotice) -> None:
         """Raises DeliveryFailed, whose message omits the URL and the response body, which may contain the URL."""
         if self._session is None:
             self._session = aiohttp.ClientSession(
@@ -88,14 +88,14 @@ def proxy_of(url: str) -> str | None:
     return proxy if urlsplit(proxy).scheme in ("http", "https") else None  # aiohttp does not support SOCKS
 
 
-def body(notice: Notice) -> dict[str, object]:
+def body(notice: AlertNotice) -> dict[str, object]:
     return {
         "text": text(notice, late_seconds=time.time() - notice.at),
         "metadata": {"event_type": f"p2p_alert_{notice.state}", "event_payload": notice.as_json()},
     }
 
 
-def text(notice: Notice, *, late_seconds: float = 0.0) -> str:
+def text(notice: AlertNotice, *, late_seconds: float = 0.0) -> str:
     """A human-readable line. A message that was delayed states its age."""
     where = f"`{escaped(notice.alert)}` on {escaped(notice.node)}"
     ago = f" ({duration(late_seconds)} ago)" if late_seconds >= LATE_SECONDS else ""

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2p.worker.snapshots.doubts.open_files import OpenFiles
-from p2p.worker.snapshots.doubts.rhythm import Rhythm
+from p2p.worker.snapshots.doubts.rhythm import SaveRhythm
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.places import Listing
 
@@ -23,7 +23,7 @@ class Doubt(NamedTuple):
     drafts: frozenset[bytes] = frozenset()
 
 
-class End(NamedTuple):
+class ProcessEnd(NamedTuple):
     """How a process exited. `was_asked` means that it was signalled to stop, `was_killed` that it died of a signal, and
     `is_unsynced` that its machine restarted, so its last writes may be lost.
 
@@ -53,14 +53,14 @@ class Stop(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Evidence:
+class SaveEvidence:
     """The observers among these fields are only queried, which reads no file and no clock."""
 
     now: float
     listing: Listing
     previous: Listing  # of the last snapshot
     tops: Listing  # the places' own directories
-    rhythm: Rhythm
+    rhythm: SaveRhythm
     growth: Growth
     open_files: OpenFiles
     checked_scan_at: float  # the start of the last scan after which the open files were checked
@@ -68,5 +68,5 @@ class Evidence:
     steady: Set[bytes]  # the series whose files had the same size in two successive snapshots
     scan_seconds: float  # the least time between two scans
     stop: Stop | None
-    end: End | None  # None while the job runs
+    end: ProcessEnd | None  # None while the job runs
     caches: Set[bytes] = frozenset()  # see `Places.caches`

@@ -7,16 +7,16 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator
 
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.doubts.evidence import Doubt, Evidence
+from p2p.worker.snapshots.doubts.evidence import Doubt, SaveEvidence
 from p2p.worker.snapshots.formats import FEW_BYTES
-from p2p.worker.snapshots.names import Role, is_weights, parent_of
+from p2p.worker.snapshots.names import FileRole, is_weights, parent_of
 from p2p.worker.snapshots.places import Listing, user_path
 
 MOST_JUDGED = 200  # of the changed files, the newest
 SMALLER = 0.9  # of the size that the previous save had
 
 
-def signs(evidence: Evidence, drafts: Collection[bytes]) -> Iterator[Doubt]:
+def signs(evidence: SaveEvidence, drafts: Collection[bytes]) -> Iterator[Doubt]:
     """Compares the files with those of the last snapshot. Drafts, logs and streams are not part of a save."""
     growth, before = evidence.growth, evidence.previous
     listing = {path: stamp for path, stamp in evidence.listing.items() if not (path in drafts or growth.is_log(path))}
@@ -41,7 +41,7 @@ def signs(evidence: Evidence, drafts: Collection[bytes]) -> Iterator[Doubt]:
         yield Doubt(f"{user_path(path)} was saved without {user_path(found[1])}", path)
 
 
-def _incidental(evidence: Evidence, changed: Collection[bytes]) -> set[bytes]:
+def _incidental(evidence: SaveEvidence, changed: Collection[bytes]) -> set[bytes]:
     """The changed files whose size says nothing about a save: status files, logs that were started again, and
     pictures, texts and results of varying size that accompany weights."""
     rhythm, listing = evidence.rhythm, evidence.listing
@@ -51,7 +51,7 @@ def _incidental(evidence: Evidence, changed: Collection[bytes]) -> set[bytes]:
     if any(map(is_weights, files)):
         others = (path for path in files if not names.may_be_weights(path))
         texts = {path for path in files if names.suffix(path) in (b"txt", b"json")}
-        found.update(texts, (path for path in others if names.role_of(path) <= Role.RESULT))
+        found.update(texts, (path for path in others if names.role_of(path) <= FileRole.RESULT))
     return {path for path in found if names.series_of(path) not in evidence.steady or names.is_log(path)}
 
 
@@ -77,7 +77,7 @@ def _was_moved(path: bytes, listing: Listing) -> bool:
     return False
 
 
-def not_known_whole(evidence: Evidence, paths: Collection[bytes]) -> Iterator[bytes]:
+def not_known_whole(evidence: SaveEvidence, paths: Collection[bytes]) -> Iterator[bytes]:
     """Those of these files that neither their format nor a rename shows to be complete."""
     listing = evidence.listing
     sizes = {(names.series_of(path), stamp.size) for path, stamp in evidence.previous.items()}
@@ -89,7 +89,7 @@ def not_known_whole(evidence: Evidence, paths: Collection[bytes]) -> Iterator[by
             yield path
 
 
-def _may_be_renamed(evidence: Evidence, path: bytes) -> bool:
+def _may_be_renamed(evidence: SaveEvidence, path: bytes) -> bool:
     """`_was_moved` misses a rename in the clock tick of the last write. The file is then new, and no younger than its
     directory. One that ends in zeros may only have been allocated."""
     stamp, old = evidence.listing[path], evidence.previous.get(path)
@@ -132,7 +132,7 @@ def _sparser(directories: Collection[bytes], listing: Listing) -> Iterator[Doubt
         has, had = _contents(path, listing), _contents(previous, listing)
         lacking = sorted(name for name in had.keys() - has.keys() if had[name])
         if any(map(is_weights, has)):  # an evaluation may add its results later
-            lacking = [name for name in lacking if names.may_be_weights(name) or names.role_of(name) >= Role.STATE]
+            lacking = [name for name in lacking if names.may_be_weights(name) or names.role_of(name) >= FileRole.STATE]
         if has.keys() < had.keys() and lacking:
             name = lacking[0].decode(errors="backslashreplace")
             yield Doubt(f"{user_path(path)} lacks {name!r}, which the previous save has", path)

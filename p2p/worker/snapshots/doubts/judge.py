@@ -7,16 +7,16 @@ from collections.abc import Collection, Iterator
 
 from p2p.worker.snapshots import names, timing
 from p2p.worker.snapshots.doubts import half_saves, temporary
-from p2p.worker.snapshots.doubts.evidence import Doubt, End, Evidence
+from p2p.worker.snapshots.doubts.evidence import Doubt, ProcessEnd, SaveEvidence
 from p2p.worker.snapshots.places import user_path
 
 
-def doubt_about(evidence: Evidence) -> Doubt | None:
+def doubt_about(evidence: SaveEvidence) -> Doubt | None:
     """Why the job may be in the middle of a save, or may have exited during one."""
     return next((doubt for doubt in _doubts(evidence) if doubt.path not in evidence.caches), None)
 
 
-def _doubts(evidence: Evidence) -> Iterator[Doubt]:
+def _doubts(evidence: SaveEvidence) -> Iterator[Doubt]:
     """Drafts come last, because a doubt about them means that there is no other."""
     if evidence.end is None:
         for series in evidence.rhythm.unsettled(evidence.now):
@@ -36,7 +36,7 @@ def _doubts(evidence: Evidence) -> Iterator[Doubt]:
         yield Doubt(f"{user_path(min(drafts))} is waiting for a rename", min(drafts), drafts=frozenset(drafts))
 
 
-def _while_running(evidence: Evidence, drafts: Collection[bytes]) -> Iterator[Doubt]:
+def _while_running(evidence: SaveEvidence, drafts: Collection[bytes]) -> Iterator[Doubt]:
     """A program may change what it saves, so a doubt that is not certain expires."""
     rhythm = evidence.rhythm
     is_always_saving = bool(rhythm.unsettled(evidence.now))
@@ -52,7 +52,7 @@ def _while_running(evidence: Evidence, drafts: Collection[bytes]) -> Iterator[Do
             yield doubt
 
 
-def _after_exit(evidence: Evidence, end: End, drafts: Collection[bytes]) -> Iterator[Doubt]:
+def _after_exit(evidence: SaveEvidence, end: ProcessEnd, drafts: Collection[bytes]) -> Iterator[Doubt]:
     signs = list(half_saves.signs(evidence, drafts))
     yield from (doubt for doubt in signs if doubt.is_certain)
     if end.was_killed:
@@ -61,7 +61,7 @@ def _after_exit(evidence: Evidence, end: End, drafts: Collection[bytes]) -> Iter
         yield from signs
 
 
-def stopped_between_saves(evidence: Evidence, end: End) -> bool:
+def stopped_between_saves(evidence: SaveEvidence, end: ProcessEnd) -> bool:
     """Whether the job was signalled to stop while it was not saving, so that any later save was deliberate."""
     stop = evidence.stop
     if end.trusted_until < math.inf:
@@ -71,11 +71,11 @@ def stopped_between_saves(evidence: Evidence, end: End) -> bool:
     return not end.was_killed or end.graceful_from < math.inf or _is_settled(evidence)
 
 
-def _is_settled(evidence: Evidence) -> bool:
+def _is_settled(evidence: SaveEvidence) -> bool:
     return evidence.rhythm.is_settled(evidence.now, evidence.open_files.streams)
 
 
-def _killed_while_writing(evidence: Evidence, end: End) -> Iterator[Doubt]:
+def _killed_while_writing(evidence: SaveEvidence, end: ProcessEnd) -> Iterator[Doubt]:
     listing, rhythm, stop = evidence.listing, evidence.rhythm, evidence.stop
     sizes = evidence.open_files.saving.items()
     left_open = [path for path, size in sizes if path in listing and listing[path].size == size]

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from p2p.worker.snapshots import names, timing
-from p2p.worker.snapshots.names import Role
+from p2p.worker.snapshots.names import FileRole
 
 
 class Opened(NamedTuple):
@@ -63,4 +63,4 @@ def is_model(path: bytes) -> bool:
     name = names.name_of(path)
     if names.has_temporary_suffix(name):
         name = name.rpartition(b".")[0]
-    return names.is_weights(name) and names.role_of(name) is Role.WEIGHTS
+    return names.is_weights(name) and names.role_of(name) is FileRole.WEIGHTS

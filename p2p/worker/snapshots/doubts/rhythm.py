@@ -30,7 +30,7 @@ MOST_SHORTENING = 4  # of the quiet time
 REWRITES = 3  # of one file in a row, whose pauses replace the earlier ones
 
 
-class Change(NamedTuple):
+class PathChange(NamedTuple):
     """`is_repeat`: the path has been rewritten or deleted, and had already changed since the last snapshot."""
 
     path: bytes
@@ -40,7 +40,7 @@ class Change(NamedTuple):
 
 
 @dataclass(slots=True)
-class Series:
+class FileSeries:
     """The files that share one name pattern."""
 
     pattern: bytes
@@ -94,31 +94,31 @@ class Series:
         return self.pause < STATUS_SECONDS and not names.may_be_weights(self.pattern)
 
 
-class Rhythm:
+class SaveRhythm:
     """The changes of one attempt since its last snapshot."""
 
     def __init__(self, started: float, *, is_followed: bool = False) -> None:
         self._started, self._longest_quiet = started, FOLLOWED_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS
         self._least_quiet = FIRST_QUIET_SECONDS if is_followed else LONGEST_QUIET_SECONDS  # see `taken`
-        self._series: dict[bytes, Series] = {}
+        self._series: dict[bytes, FileSeries] = {}
         self._newcomers: dict[tuple[bytes, bytes], float] = {}  # by directory and suffix: when a series last appeared
-        self.changed: dict[bytes, Series] = {}
+        self.changed: dict[bytes, FileSeries] = {}
         self._changed_since = started
 
     def paths(self) -> Iterator[bytes]:
         """The paths that differ from the last snapshot."""
         return (path for series in self.changed.values() for path in series.paths)
 
-    def saves(self) -> list[Series]:
+    def saves(self) -> list[FileSeries]:
         """The series of files that have ever changed, without status files if there are others."""
         files = [series for series in self._series.values() if not series.is_directory]
         return [series for series in files if not series.is_rapid] or files
 
-    def pending_saves(self, streams: Set[bytes]) -> list[Series]:
+    def pending_saves(self, streams: Set[bytes]) -> list[FileSeries]:
         """The changed series, without those that change all the time."""
         return [series for series in self.changed.values() if not (series.is_rapid or series.pattern in streams)]
 
-    def unsettled(self, at: float) -> list[Series]:
+    def unsettled(self, at: float) -> list[FileSeries]:
         return [series for series in self.changed.values() if series.settles_at > at]
 
     def is_settled(self, at: float, streams: Set[bytes] = frozenset()) -> bool:
@@ -144,9 +144,9 @@ class Rhythm:
         series = self.changed.get(names.series_of(path))
         return series is not None and path in series.paths
 
-    def note(self, changes: Iterable[Change], *, looked: float, now: float, is_due: bool) -> None:
+    def note(self, changes: Iterable[PathChange], *, looked: float, now: float, is_due: bool) -> None:
         """Records the changes since the scan at `looked`. `is_due` means that a snapshot is waiting."""
-        grouped = defaultdict[bytes, list[Change]](list)
+        grouped = defaultdict[bytes, list[PathChange]](list)
         for change in sorted(changes, key=lambda change: change.at):
             grouped[names.series_of(change.path)].append(change)
         self._changed_since = self._changed_since if self.changed else now
@@ -164,7 +164,7 @@ class Rhythm:
                 series.pause, series.inner_pause, series.since = series.inner_pause, 0.0, now
                 series.revisions, series.has_repeated = series.revisions + 1, True
 
-    def _add(self, pattern: bytes, change: Change) -> Series:
+    def _add(self, pattern: bytes, change: PathChange) -> FileSeries:
         """The time before a first save includes the program's start, so half of it is taken as the pause. Where new
         names keep appearing, it is the time since the previous one."""
         kind = (names.parent_of(pattern), names.suffix(pattern))
@@ -174,7 +174,7 @@ class Rhythm:
         if before is not None and (is_overdue or change.at - self._oldest_change(change.at) >= pause):
             pause = min(pause, change.at - before)
         self._newcomers[kind] = change.at
-        series = Series(pattern, change.is_directory, change.at, pause, self._longest_quiet, since=change.at)
+        series = FileSeries(pattern, change.is_directory, change.at, pause, self._longest_quiet, since=change.at)
         self._series[pattern] = series
         series.paths.add(change.path)
         return series
@@ -183,7 +183,7 @@ class Rhythm:
         return next((series.last for series in self.changed.values()), default)
 
     @staticmethod
-    def _note(series: Series, change: Change, pause: float, *, is_measured: bool) -> None:
+    def _note(series: FileSeries, change: PathChange, pause: float, *, is_measured: bool) -> None:
         if not series.paths:
             series.pause, series.inner_pause, series.since = pause, 0.0, change.at
         else:
@@ -214,7 +214,9 @@ class Rhythm:
             if (series := self.changed.get(names.series_of(path))) is not None:
                 series.last = now
 
-    def missing_partner(self, streams: Set[bytes] = frozenset(), *, after_crash: bool) -> tuple[Series, bytes] | None:
+    def missing_partner(
+        self, streams: Set[bytes] = frozenset(), *, after_crash: bool
+    ) -> tuple[FileSeries, bytes] | None:
         """A series that has changed, and one that has not although it always changed with it, like the optimizer's
         state with the model's."""
         ignored = self.status_files() | streams
@@ -228,7 +230,7 @@ class Rhythm:
                     return series, partner
         return None
 
-    def _belong_together(self, series: Series, partner: bytes, *, after_crash: bool) -> bool:
+    def _belong_together(self, series: FileSeries, partner: bytes, *, after_crash: bool) -> bool:
         """A best model has a rhythm of its own. A partner from only one snapshot must have followed closely."""
         if partner.count(b"best") != series.pattern.count(b"best"):
             return False

@@ -9,11 +9,11 @@ from collections import defaultdict
 from collections.abc import Collection
 
 from p2p.worker.snapshots import names, timing
-from p2p.worker.snapshots.doubts.evidence import Evidence
+from p2p.worker.snapshots.doubts.evidence import SaveEvidence
 from p2p.worker.snapshots.places import Listing
 
 
-def drafts_in(evidence: Evidence) -> tuple[set[bytes], set[bytes]]:
+def drafts_in(evidence: SaveEvidence) -> tuple[set[bytes], set[bytes]]:
     """The drafts, with everything below them, and the recent folders that may be either a draft or the only save."""
     drafts: set[bytes] = set()
     uncertain: set[bytes] = set()
@@ -60,7 +60,7 @@ def _is_like_sibling(path: bytes, files: Collection[bytes], listing: Listing) ->
     return any(all(other + file.removeprefix(path) in listing for file in files) for other in finished)
 
 
-def _is_in_use(evidence: Evidence, path: bytes, files: Collection[bytes], has_target: bool) -> bool:
+def _is_in_use(evidence: SaveEvidence, path: bytes, files: Collection[bytes], has_target: bool) -> bool:
     """Whether the program keeps working in it, instead of writing it once."""
     growth = evidence.growth
     if evidence.listing[path].is_file:
@@ -72,15 +72,15 @@ def _is_in_use(evidence: Evidence, path: bytes, files: Collection[bytes], has_ta
     return has_several_saves or any(map(growth.is_rewritten, files))
 
 
-def _is_unfinished(evidence: Evidence, path: bytes) -> bool:
+def _is_unfinished(evidence: SaveEvidence, path: bytes) -> bool:
     return path in evidence.open_files.saving or evidence.growth.is_whole(path) is False
 
 
-def _is_recent(evidence: Evidence, paths: Collection[bytes]) -> bool:
+def _is_recent(evidence: SaveEvidence, paths: Collection[bytes]) -> bool:
     return evidence.now - max(map(evidence.rhythm.changed_at, paths)) < timing.LONGEST_QUIET_SECONDS
 
 
-def _is_rotated_save(evidence: Evidence, path: bytes, files: Collection[bytes]) -> bool:
+def _is_rotated_save(evidence: SaveEvidence, path: bytes, files: Collection[bytes]) -> bool:
     """Whether ``step-2.tmp`` has come after a ``step-1.tmp`` that was deleted, and never renamed to ``step-1``."""
     growth = evidence.growth
     if not files or not all(growth.is_rotated(file) and not _is_unfinished(evidence, file) for file in files):

@@ -15,7 +15,7 @@ UNPAUSED_SECONDS = 2.0  # at least, from the first failed try to the last
 TRIES_PAUSED = 5  # then the node has nothing better to try
 
 
-class Failures:
+class CaptureFailures:
     """Those since the last capture."""
 
     def __init__(self, writers: JobWriters) -> None:

@@ -17,7 +17,7 @@ from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.writers import JobWriters
 
 
-class Suspicion(IntEnum):
+class WriterSuspicion(IntEnum):
     """Why a process may be changing the files, the strongest reason first."""
 
     HOLDS = 0
@@ -35,7 +35,7 @@ class _Counters(NamedTuple):
 class PauseChoice:
     def __init__(self, writers: JobWriters) -> None:
         self._writers = writers
-        self._weakest = Suspicion.HOLDS  # that still leads to a pause
+        self._weakest = WriterSuspicion.HOLDS  # that still leads to a pause
         self._earlier: dict[tuple[int, int], _Counters] = {}  # by pid and start time
         self.known: list[int] = []  # the pids among which it has last chosen
 
@@ -44,29 +44,33 @@ class PauseChoice:
 
     def widen(self) -> None:
         """The files have changed during the last pause."""
-        self._weakest = min(Suspicion(self._weakest + 1), Suspicion.HAS_RUN)
+        self._weakest = min(WriterSuspicion(self._weakest + 1), WriterSuspicion.HAS_RUN)
 
     def processes(self, changing: Listing) -> list[Stat]:
         writers = self._writers.at_present()
         self.known = [process.pid for process in writers.processes()]
         mappers, holders = set[int]().union(*writers.mapped_files(changing).values()), writers.holders(changing)
         suspicions = {process: self._suspicion(process, mappers, holders) for process in writers.processes()}
-        strongest = min(suspicions.values(), default=Suspicion.NONE)
-        weakest = min(max(self._weakest, strongest), Suspicion.HAS_RUN)
+        strongest = min(suspicions.values(), default=WriterSuspicion.NONE)
+        weakest = min(max(self._weakest, strongest), WriterSuspicion.HAS_RUN)
         return [process for process, suspicion in suspicions.items() if suspicion <= weakest]
 
-    def _suspicion(self, process: Stat, mappers: set[int], holders: set[int]) -> Suspicion:
+    def _suspicion(self, process: Stat, mappers: set[int], holders: set[int]) -> WriterSuspicion:
         """Only a pause proves that a process does not write through its map, however idle it seems."""
         if process.pid in mappers:
-            return Suspicion.HOLDS
+            return WriterSuspicion.HOLDS
         earlier, now = self._earlier.get((process.pid, process.start)), self._counters(process)
         if earlier == now:
-            return Suspicion.NONE
+            return WriterSuspicion.NONE
         if process.pid in holders:
-            return Suspicion.HOLDS
+            return WriterSuspicion.HOLDS
         if self._writers.may_be_foreign(process.pid):
-            return Suspicion.NONE
-        return Suspicion.HAS_WRITTEN if earlier is None or earlier.written != now.written else Suspicion.HAS_RUN
+            return WriterSuspicion.NONE
+        return (
+            WriterSuspicion.HAS_WRITTEN
+            if earlier is None or earlier.written != now.written
+            else WriterSuspicion.HAS_RUN
+        )
 
     def _counters(self, process: Stat) -> _Counters:
         folder = Path(f"/proc/{process.pid}")

@@ -10,29 +10,29 @@ from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.runner.confinement.behalf import by_node
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
 from p2p.worker.snapshots import timing
-from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.drafts import tick_ns
-from p2p.worker.snapshots.instant.subject import Subject
+from p2p.worker.snapshots.instant.subject import CaptureSubject
 from p2p.worker.snapshots.pausing import Pause
 from p2p.worker.snapshots.places import Listing
-from p2p.worker.snapshots.storing.capture import Capture, Reservation
-from p2p.worker.snapshots.storing.files import Files
-from p2p.worker.snapshots.storing.mirror import Copier
+from p2p.worker.snapshots.storing.capture import Capture, UncopiedFiles
+from p2p.worker.snapshots.storing.files import SnapshotContents
+from p2p.worker.snapshots.storing.mirror import MirrorCopier
 
 T = TypeVar("T")
 PINNED = 100  # this many of the newest files are opened at the instant, so the job can replace them during the copy
 
 
-class Reading:
+class InstantReading:
     """Fills in `files`, and collects in `changed` the paths that it could not prove. The caller sets `pause`."""
 
     def __init__(
         self,
-        activity: Activity,
+        activity: FileActivity,
         capture: Capture,
-        subject: Subject,
-        files: Files,
-        reservation: Reservation,
+        subject: CaptureSubject,
+        files: SnapshotContents,
+        reservation: UncopiedFiles,
         is_busy: Callable[[bytes], bool],
     ) -> None:
         self._activity = activity
@@ -42,7 +42,7 @@ class Reading:
         self._reservation = reservation
         self._is_busy = is_busy
         self._sources = capture.sources(files)
-        self._copier = Copier(capture.mirror, self._sources, skips_damaged=True)
+        self._copier = MirrorCopier(capture.mirror, self._sources, skips_damaged=True)
         self.changed = self._copier.changed
         self.pause = Pause()
         self._at_instant: Listing = {}  # the busy files
@@ -85,7 +85,7 @@ class Reading:
     def refresh(self) -> None:
         self._act(self._copier.refresh, self._busy)
 
-    def prepare_pause(self, scratch: Files) -> None:
+    def prepare_pause(self, scratch: SnapshotContents) -> None:
         """The last try has refreshed the other copies. Doing that again would miss the moment that was chosen."""
         self._subject.pieces.prepare(scratch)
         self._act(self._copier.refresh, [path for path in self._busy if path not in self._capture.mirror.copies])
@@ -112,7 +112,7 @@ class Reading:
         self._files.listing = self._files.listing | stamps
         outlast_tick(stamps)
 
-    def find_instant(self, scratch: Files) -> None:
+    def find_instant(self, scratch: SnapshotContents) -> None:
         """Afterwards the listing has the stamps of the instant."""
         pieces = self._subject.pieces
         if not self.pause.pids:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.places import Listing
-from p2p.worker.snapshots.storing.files import Files
+from p2p.worker.snapshots.storing.files import SnapshotContents
 
 
 class Postponed(Exception):
@@ -19,11 +19,11 @@ class Pieces:
     """Files that belong to the same instant, but that the caller stores in pieces instead of copying them whole. New
     pieces are staged in `scratch`. This base class has no such files. A subclass may block, and raise OSError."""
 
-    def prepare(self, scratch: Files) -> None:
+    def prepare(self, scratch: SnapshotContents) -> None:
         """Reads ahead, so that a pause is short."""
 
     @contextmanager
-    def reading(self, scratch: Files) -> Iterator[None]:
+    def reading(self, scratch: SnapshotContents) -> Iterator[None]:
         """Reads the files. The instant is inside the block."""
         yield
 
@@ -31,11 +31,11 @@ class Pieces:
         """Is called in that block, after the instant. Returns the paths that may not have been as they were read."""
         return set()
 
-    def add_to(self, files: Files, scratch: Files) -> None:
+    def add_to(self, files: SnapshotContents, scratch: SnapshotContents) -> None:
         """Adds what was read to the rest of the capture."""
 
 
-class Subject(NamedTuple):
+class CaptureSubject(NamedTuple):
     """`choose` judges the activity's last scan, and returns what is to be copied, or raises Postponed.
 
     The other two take a path and its stamp in the second scan. A busy file that `may_advance` is captured as it is at

@@ -7,15 +7,15 @@ from collections.abc import Callable, Iterator, Set
 from contextlib import ExitStack, contextmanager
 
 from p2p.worker.snapshots import timing
-from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.instant.failures import Failures
-from p2p.worker.snapshots.instant.reading import Reading
-from p2p.worker.snapshots.instant.subject import Postponed, Subject
+from p2p.worker.snapshots.activity import FileActivity
+from p2p.worker.snapshots.instant.failures import CaptureFailures
+from p2p.worker.snapshots.instant.reading import InstantReading
+from p2p.worker.snapshots.instant.subject import CaptureSubject, Postponed
 from p2p.worker.snapshots.pace import Budget
 from p2p.worker.snapshots.pausing import LIMIT_SECONDS, Pause
 from p2p.worker.snapshots.places import Listing
-from p2p.worker.snapshots.storing.capture import Capture, Reservation
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.capture import Capture, UncopiedFiles
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 from p2p.worker.snapshots.writers import JobWriters
 
 PAUSE_AGAIN_SECONDS = 0.2
@@ -27,14 +27,19 @@ class Instants:
     """The tries to capture one folder. Pauses take at most `pause_share` of the time."""
 
     def __init__(
-        self, activity: Activity, capture: Capture, writers: JobWriters, clock: Callable[[], float], pause_share: float
+        self,
+        activity: FileActivity,
+        capture: Capture,
+        writers: JobWriters,
+        clock: Callable[[], float],
+        pause_share: float,
     ) -> None:
         self._activity = activity
         self._capture = capture
         self._writers = writers
         self._clock = clock
         self._pauses = Budget(pause_share, PAUSE_AGAIN_SECONDS)
-        self._failures = Failures(writers)
+        self._failures = CaptureFailures(writers)
         self._tried_at = -math.inf
         self._scan_seconds = 0.0
 
@@ -45,7 +50,7 @@ class Instants:
 
     def start_over(self) -> None:
         """Forgets the failed tries, and deletes their copies."""
-        self._failures = Failures(self._writers)
+        self._failures = CaptureFailures(self._writers)
         self._capture.mirror.discard()
 
     def tidy(self) -> None:
@@ -54,11 +59,11 @@ class Instants:
             self._capture.mirror.discard()
 
     @contextmanager
-    def captured(self, subject: Subject, *, accepts_flaws: bool = False) -> Iterator[Files]:
+    def captured(self, subject: CaptureSubject, *, accepts_flaws: bool = False) -> Iterator[SnapshotContents]:
         """Makes one try. Within the block, call `Capture.keep`. Raises Postponed, Changed, BadTree and OSError.
 
         With `accepts_flaws`, files that do not fit are left out. So is the proof for those that keep changing, once
-        pauses have not helped either. `Files.flaws` then names them."""
+        pauses have not helped either. `SnapshotContents.flaws` then names them."""
         capture, failures = self._capture, self._failures
         listing = subject.choose()
         pauses = failures.needs_pause
@@ -66,7 +71,7 @@ class Instants:
             raise Postponed(failures.obstacle)
         reservation = self._reserve(listing, accepts_flaws=accepts_flaws)
         with capture.of({}) as scratch, capture.of(listing) as files:
-            reading = Reading(self._activity, capture, subject, files, reservation, self._is_busy)
+            reading = InstantReading(self._activity, capture, subject, files, reservation, self._is_busy)
             try:
                 self._read(reading, scratch, pauses=pauses, must_prove=not (accepts_flaws and failures.is_exhausted))
             finally:
@@ -83,7 +88,7 @@ class Instants:
             capture.distrust([*reading.too_recent, *files.flaws.keys() & files.entries.keys()])
         self.start_over()
 
-    def _read(self, reading: Reading, scratch: Files, *, pauses: bool, must_prove: bool) -> None:
+    def _read(self, reading: InstantReading, scratch: SnapshotContents, *, pauses: bool, must_prove: bool) -> None:
         """Raises Changed if a file has changed that it `must_prove`."""
         failures, began = self._failures, self._clock()
 
@@ -122,12 +127,12 @@ class Instants:
             failures.note(reading.changed, self._clock())
             raise Changed(failures.obstacle, reading.changed)
 
-    def _scan_again(self, reading: Reading) -> None:
+    def _scan_again(self, reading: InstantReading) -> None:
         began = self._clock()
         reading.scan_again()
         self._scan_seconds = self._clock() - began
 
-    def _reserve(self, listing: Listing, *, accepts_flaws: bool) -> Reservation:
+    def _reserve(self, listing: Listing, *, accepts_flaws: bool) -> UncopiedFiles:
         """A mapped file that has not changed needs no new copy. None may be lent."""
         capture, mapped = self._capture, self._activity.mapped
         capture.distrust(capture.differing(mapped))

@@ -25,21 +25,21 @@ from p2p.worker.snapshots.restore import Contents, Restore, contents_of, read_ob
 _DATABASE_FILES = (b"-wal", b"-shm", b"-journal", b"")  # the suffixes of files that are valid only together
 
 
-class Earlier(NamedTuple):
+class RunToContinue(NamedTuple):
     """`roots` are by rank. The `edited` paths are relative to the top of the project."""
 
     roots: Mapping[int, str]
     edited: Collection[bytes]
 
 
-def earlier_of(job: LocalJob) -> Earlier | None:
+def earlier_of(job: LocalJob) -> RunToContinue | None:
     uploaded = project_manifest.of(job) if job.spec.continues else None
     if uploaded is None:
         return None
     index = str(job.spec.array["index"] if job.spec.array else 0)
     for roots, edited in uploaded.continued:
         if index in roots:
-            return Earlier({rank: root for rank, root in enumerate(roots[index]) if root}, edited)
+            return RunToContinue({rank: root for rank, root in enumerate(roots[index]) if root}, edited)
     return None
 
 

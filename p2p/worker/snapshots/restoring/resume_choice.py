@@ -25,28 +25,28 @@ MOST_LINKS = 8  # in a chain
 _NEEDS_QUOTES = re.compile(r"[=,()\[\]{}]")  # in a value of Hydra, and Lightning's names have "="
 
 
-class Choice(NamedTuple):
+class ResumeChoice(NamedTuple):
     """The arguments to add. If there are none, `lacks` says what the snapshot lacks and what it has."""
 
     arguments: list[str]
     lacks: str = ""
 
 
-def choose(words: Sequence[str], outputs: Collection[str], cwd: str | None, saved: SavedFiles) -> Choice:
+def choose(words: Sequence[str], outputs: Collection[str], cwd: str | None, saved: RestoredSaves) -> ResumeChoice:
     """The arguments still contain their variables, whose values differ between the members of a gang."""
     paths = [resume_arguments.path_in(word, outputs, cwd) for word in words]
     if not saved.files:
-        return Choice([])
+        return ResumeChoice([])
     arguments = list(words)
     wanted = [(at, path, path.steps) for at, path in enumerate(paths) if path is not None and path.steps is not None]
     for at, path, steps in wanted:
         if (found := saved.newest(OF_VARIABLE[path.variable], steps)) is None:
-            return Choice([], f"no {(path.top + '/'.join(steps))[:200]!r}, only {saved.in_words()}")
+            return ResumeChoice([], f"no {(path.top + '/'.join(steps))[:200]!r}, only {saved.in_words()}")
         if found != steps:
             arguments[at] = _with_match(path, "/".join(found))
     if not wanted and not any(map(_may_be_checkpoint, saved.files)):
-        return Choice([], f"no checkpoint, only {saved.in_words()}")
-    return Choice(arguments)
+        return ResumeChoice([], f"no checkpoint, only {saved.in_words()}")
+    return ResumeChoice(arguments)
 
 
 def _with_match(path: PathWord, found: str) -> str:
@@ -60,7 +60,7 @@ def _may_be_checkpoint(path: bytes) -> bool:
     return is_declared or not names.precedes_checkpoints(path)
 
 
-class SavedFiles:
+class RestoredSaves:
     """The files that earlier attempts have saved, with their modification times. `links` has the targets of those that
     are links. Paths are those of a listing (`places`)."""
 

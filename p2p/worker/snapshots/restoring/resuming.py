@@ -16,7 +16,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.reports.small_files import opened
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.restoring.resume_choice import SavedFiles, choose
+from p2p.worker.snapshots.restoring.resume_choice import RestoredSaves, choose
 from p2p.worker.workspace.image_layout import program_folder
 
 
@@ -58,7 +58,7 @@ def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, byt
         job.outcome.restore_warnings.append(warning)
 
 
-def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> SavedFiles:
+def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> RestoredSaves:
     """In a directory of the host, only its age shows that a file is not the job's."""
     places = Places(job)
     on_host = [place for place in places.declared if not places.is_private(place)]
@@ -70,4 +70,4 @@ def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, byte
         return 0 < time_ns < submitted_ns and any(place.holds(path) for place in on_host)
 
     files = {path: time for path, time in contents.newest.items() if not is_initial(path, time)}
-    return SavedFiles(files, {path: entry.content for path, entry in contents.entries.items() if entry.is_link})
+    return RestoredSaves(files, {path: entry.content for path, entry in contents.entries.items() if entry.is_link})

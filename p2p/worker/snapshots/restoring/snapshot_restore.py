@@ -37,7 +37,7 @@ from p2p.worker.snapshots.places import UNRETURNED, Place, Places, user_path
 from p2p.worker.snapshots.received import NOTHING, Received
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
 from p2p.worker.snapshots.restoring import continuing, member_trees, shortfalls
-from p2p.worker.snapshots.volume import Given, Volume, check, locations
+from p2p.worker.snapshots.volume import AttemptVolume, GivenAttributes, check, locations
 
 log = logging.getLogger(__name__)
 
@@ -126,7 +126,9 @@ async def _continue(files: NodeFiles, job: LocalJob, received: Received) -> Cont
         return Contents()
 
 
-def _lay_out_earlier(files: NodeFiles, job: LocalJob, earlier: continuing.Earlier, received: Received) -> Contents:
+def _lay_out_earlier(
+    files: NodeFiles, job: LocalJob, earlier: continuing.RunToContinue, received: Received
+) -> Contents:
     with ExitStack() as stack:
         trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in earlier.roots.items()}
         contents, writer = continuing.lay_out(job, trees, earlier.edited, files.store, received)
@@ -137,7 +139,7 @@ def _lay_out_earlier(files: NodeFiles, job: LocalJob, earlier: continuing.Earlie
 def _read_back(job: LocalJob, contents: Contents) -> None:
     """See `p2p.worker.snapshots.volume`. A file of an older release's snapshot is writable, unless it was uploaded
     read-only."""
-    volume = Volume(job)
+    volume = AttemptVolume(job)
     written = {}
     links = set()
     for path, location in locations(Places(job), [*contents.directories, *contents.entries]).items():
@@ -150,7 +152,7 @@ def _read_back(job: LocalJob, contents: Contents) -> None:
         if entry is not None and entry.is_link:
             links.add(location)
         if path in contents.times:
-            written[location] = Given(permissions, contents.times[path])
+            written[location] = GivenAttributes(permissions, contents.times[path])
     check(job, written, links)
     volume.note(written)
 

@@ -33,7 +33,7 @@ MOST_RUNS = 64  # paths of an upload that are searched for
 _TABLES = (b"csv", b"tsv", b"jsonl", b"ndjson")  # written like logs, but they may list files that the program reads
 
 
-class Stored(NamedTuple):
+class StoredPaths(NamedTuple):
     named: dict[str, str]  # the paths, the best first, each with a file that contains it
     uploaded: Collection[str]  # the paths that the submitter has listed, whether or not a file names them
 
@@ -45,16 +45,16 @@ class _File(NamedTuple):
     target: bytes | None  # of a link
 
 
-def find(job: LocalJob, contents: Contents) -> Stored:
+def find(job: LocalJob, contents: Contents) -> StoredPaths:
     """Searches the restored files for the paths of earlier attempts, and the uploaded ones for those of other runs."""
     of_attempts = folder_paths.valid(map(os.fsencode, [*contents.own_paths, *contents.other_paths]))
     named = _named(job, of_attempts, _restored(job, contents))
     manifest = project_manifest.of(job)
     if manifest is None:
-        return Stored(named, ())
+        return StoredPaths(named, ())
     of_runs = folder_paths.valid(manifest.paths, MOST_RUNS)
     named |= _named(job, [path for path in of_runs if path not in named], _uploaded(job, manifest.brought))
-    return Stored(dict(islice(named.items(), folder_paths.MOST_PATHS - 1)), of_runs)
+    return StoredPaths(dict(islice(named.items(), folder_paths.MOST_PATHS - 1)), of_runs)
 
 
 def _named(job: LocalJob, paths: Sequence[str], files: Iterable[_File]) -> dict[str, str]:
@@ -71,7 +71,7 @@ def _restored(job: LocalJob, contents: Contents) -> Iterator[_File]:
     """The newest first, and caches last. Results are skipped, because a retry writes them again."""
     places = Places(job)
     paths = [path for path in contents.entries if places.of(path) and not _is_record(path)]
-    paths = [path for path in paths if names.role_of(path) is not names.Role.RESULT or places.is_for_resuming(path)]
+    paths = [path for path in paths if names.role_of(path) is not names.FileRole.RESULT or places.is_for_resuming(path)]
     for path in sorted(paths, key=lambda path: (path in contents.unreturned, -contents.times.get(path, 0))):
         if (entry := contents.entries[path]).is_link or entry.is_file:
             yield _File(user_path(path), places.locate(path), entry.size, entry.content if entry.is_link else None)

@@ -19,12 +19,12 @@ from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_scan import Stamp, read_manifest
 from p2p.worker.reports.report_file import FLAGS
 from p2p.worker.snapshots.metrics import SnapshotMetrics
-from p2p.worker.snapshots.names import Role, role_of
+from p2p.worker.snapshots.names import FileRole, role_of
 from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_check import advice, roles
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
-from p2p.worker.snapshots.resume_check.restored import RestoredFiles, Verdict, Version
+from p2p.worker.snapshots.resume_check.restored import RestoredFile, RestoredFiles, ResumeVerdict
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ MANIFEST = "restored.manifest"  # in the attempt's folder, so that it outlasts a
 CPU_SHARE = 0.005  # of one core, for a running attempt without a verdict: large directories lengthen the interval
 
 
-class Details(NamedTuple):
+class ResumeWarningDetails(NamedTuple):
     """What a warning names. `restored_from` is an attempt or 0, `checkpoint` is from `advice.suggest`, and `saved` is
     the file that was written although no checkpoint was read. Without `has_checkpoint`, the restored files are
     results, and replacing them is no reason for a warning."""
@@ -49,7 +49,7 @@ class _Check:
     is_loaded: bool = False
     files: RestoredFiles | None = None  # until the verdict is final
     present: Collection[bytes] = ()  # the paths that existed at the start; likewise
-    details: Details = field(default_factory=Details)
+    details: ResumeWarningDetails = field(default_factory=ResumeWarningDetails)
     look_at: float = 0.0  # monotonic
     has_resumed: Callable[[], bool] = lambda: False  # from a file that is not observed here
 
@@ -69,8 +69,9 @@ class ResumeChecks:
         metrics: SnapshotMetrics,
         has_resumed: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Call this after the node's last read of the restored files, and before `Watcher.start_from`. An interactive
-        job is not checked, because a person decides what it reads. Nor is one that resumes from ``checkpoint.json``."""
+        """Call this after the node's last read of the restored files, and before `SnapshotWatcher.start_from`. An
+        interactive job is not checked, because a person decides what it reads. Nor is one that resumes from
+        ``checkpoint.json``."""
         if job.attempt == 1 or not contents.entries or job.spec.interactive or job.spec.checkpoint is not None:
             return
         places, uploaded = Places(job), _uploaded(job, store)
@@ -84,7 +85,7 @@ class ResumeChecks:
         check = self._checks.setdefault(job.key, _Check())
         check.has_resumed = has_resumed
         job.resumption.has_own_checkpoint = any(
-            role_of(path) >= Role.ARRAYS or places.is_for_resuming(path) for path in checkpoints
+            role_of(path) >= FileRole.ARRAYS or places.is_for_resuming(path) for path in checkpoints
         )
 
         def observe() -> None:
@@ -98,7 +99,7 @@ class ResumeChecks:
             is_training = bool(job.spec.resume_with) or metrics.has_series(contents)
             has_checkpoint = roles.has_checkpoint(paths, is_training=is_training)
             option = advice.suggest(job.spec, paths, check.present) if has_checkpoint else ""
-            check.details = Details(restored_from, option, has_checkpoint=has_checkpoint)
+            check.details = ResumeWarningDetails(restored_from, option, has_checkpoint=has_checkpoint)
             job.resumption.has_read_restored = False if versions else None
             for path in roles.essential(paths)[:1]:
                 job.resumption.newest_checkpoint_at = checkpoints[path].mtime_ns / 1e9
@@ -133,7 +134,7 @@ class ResumeChecks:
             verdict = check.files.look()
             check.look_at = time.monotonic() + (thread_time() - cpu) / CPU_SHARE
             if verdict.is_final or has_ended:
-                _settle(job, check, Verdict(True) if verdict.saved and check.has_resumed() else verdict)
+                _settle(job, check, ResumeVerdict(True) if verdict.saved and check.has_resumed() else verdict)
 
     def _load(self, job: LocalJob, check: _Check) -> None:
         """Continues after a restart of the node. The job may have put anything in the manifest's place."""
@@ -141,8 +142,8 @@ class ResumeChecks:
             noted, has_read, read_at, present, rows = read_manifest(job.folder / MANIFEST)
             restored_from, checkpoint, saved, has_checkpoint = noted
             places, restored_from = Places(job), min(abs(int(restored_from)), job.attempt)
-            details = Details(restored_from, str(checkpoint), str(saved), bool(has_checkpoint))
-            versions = [Version(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
+            details = ResumeWarningDetails(restored_from, str(checkpoint), str(saved), bool(has_checkpoint))
+            versions = [RestoredFile(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
             if versions and all(places.of(version.path) for version in versions):
                 check.present = set(present)
                 check.files = RestoredFiles(places, self._events, check.present, versions)
@@ -157,9 +158,9 @@ class ResumeChecks:
         check = self._checks.get(job.key)
         return _may_be_restored(job) and (check is None or not check.is_loaded or check.files is not None)
 
-    def details(self, job: LocalJob) -> Details:
+    def details(self, job: LocalJob) -> ResumeWarningDetails:
         check = self._checks.get(job.key)
-        return Details() if check is None else check.details
+        return ResumeWarningDetails() if check is None else check.details
 
     @property
     def attempts(self) -> list[Key]:
@@ -195,15 +196,15 @@ def _checkpoints(
             continue
         if path in contents.unreturned and not places.is_for_resuming(path):
             continue
-        may_be_checkpoint = role_of(path) > (Role.LOG if places.is_for_resuming(path) else Role.RECORD)
+        may_be_checkpoint = role_of(path) > (FileRole.LOG if places.is_for_resuming(path) else FileRole.RECORD)
         if may_be_checkpoint and not metrics.is_metric_file(os.fsdecode(name)):
             found[path] = stamp
-    if job.spec.service and Role.WEIGHTS not in map(role_of, found):
+    if job.spec.service and FileRole.WEIGHTS not in map(role_of, found):
         return {}  # a server rewrites its status files at every start
     return found
 
 
-def _settle(job: LocalJob, check: _Check, verdict: Verdict) -> None:
+def _settle(job: LocalJob, check: _Check, verdict: ResumeVerdict) -> None:
     if verdict.saved and check.files is not None:
         option = advice.suggest(job.spec, [file.path for file in check.files.versions], check.present, verdict.saved)
         check.details = check.details._replace(checkpoint=option, saved=user_path(verdict.saved))

@@ -15,7 +15,7 @@ _READS = inotify.ACCESS | inotify.CLOSE_NOWRITE  # a memory map causes only the 
 _MASK = _READS | inotify.MODIFY | inotify.DELETE_SELF | inotify.DONT_FOLLOW | inotify.MASK_CREATE | inotify.ONESHOT
 
 
-class Access(enum.Enum):
+class AccessKind(enum.Enum):
     NONE = enum.auto()
     READ = enum.auto()
     WRITTEN = enum.auto()
@@ -29,7 +29,7 @@ class FirstAccess:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._inotify = inotify.Inotify()
-        self._watches: dict[int, Access] = {}
+        self._watches: dict[int, AccessKind] = {}
 
     def watch(self, location: bytes) -> int | None:
         """Returns None if the file cannot be watched, for example because the user's limit is reached."""
@@ -38,7 +38,7 @@ class FirstAccess:
             watch = self._inotify.watch(location, _MASK)
             if watch is None or watch in self._watches:
                 return None
-            self._watches[watch] = Access.NONE
+            self._watches[watch] = AccessKind.NONE
             return watch
 
     def collect(self) -> None:
@@ -47,15 +47,15 @@ class FirstAccess:
             for watch, mask, _ in self._inotify.events():
                 affected = list(self._watches) if mask & inotify.Q_OVERFLOW else [watch]
                 for number in affected:
-                    if self._watches.get(number) is Access.NONE:
+                    if self._watches.get(number) is AccessKind.NONE:
                         self._watches[number] = _access(mask)
 
-    def of(self, watch: int | None) -> Access:
-        return Access.UNKNOWN if watch is None else self._watches.get(watch, Access.UNKNOWN)
+    def of(self, watch: int | None) -> AccessKind:
+        return AccessKind.UNKNOWN if watch is None else self._watches.get(watch, AccessKind.UNKNOWN)
 
     def forget(self, watch: int | None) -> None:
         with self._lock:
-            if watch is not None and self._watches.pop(watch, None) in (Access.NONE, Access.UNKNOWN):
+            if watch is not None and self._watches.pop(watch, None) in (AccessKind.NONE, AccessKind.UNKNOWN):
                 self._inotify.unwatch(watch)
 
     def close_if_unused(self) -> None:
@@ -64,9 +64,9 @@ class FirstAccess:
                 self._inotify.close()
 
 
-def _access(mask: int) -> Access:
+def _access(mask: int) -> AccessKind:
     if mask & _READS:
-        return Access.READ
+        return AccessKind.READ
     if mask & inotify.MODIFY:
-        return Access.WRITTEN
-    return Access.DELETED if mask & inotify.DELETE_SELF else Access.UNKNOWN
+        return AccessKind.WRITTEN
+    return AccessKind.DELETED if mask & inotify.DELETE_SELF else AccessKind.UNKNOWN

@@ -16,16 +16,16 @@ from typing import NamedTuple
 
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.growth import TAIL_BYTES
-from p2p.worker.snapshots.names import Role, parent_of, role_of
+from p2p.worker.snapshots.names import FileRole, parent_of, role_of
 from p2p.worker.snapshots.places import Listing, Places
 from p2p.worker.snapshots.resume_check import roles
-from p2p.worker.snapshots.resume_check.first_access import Access, FirstAccess
+from p2p.worker.snapshots.resume_check.first_access import AccessKind, FirstAccess
 
 MOST_FILES = 500  # of an attempt are observed: the newest of those that look most like checkpoints
 MOST_HELD = 32  # descriptors of an attempt, which keep the access times of deleted files
 
 
-class Version(NamedTuple):
+class RestoredFile(NamedTuple):
     """A file as it was restored. `atime_ns` is None if reads do not change its access time."""
 
     path: bytes
@@ -34,7 +34,7 @@ class Version(NamedTuple):
     atime_ns: int | None
 
 
-class Verdict(NamedTuple):
+class ResumeVerdict(NamedTuple):
     """`has_read` is None if that cannot be observed. `saved` is the path that was written although nothing was read.
     `read_at` is the time of the checkpoint that was read, if the program probably continues from it."""
 
@@ -49,7 +49,7 @@ class Verdict(NamedTuple):
 
 @dataclass(slots=True)
 class _File:
-    version: Version
+    version: RestoredFile
     watch: int | None = None
     held: int | None = None
     is_appended: bool = False
@@ -64,7 +64,7 @@ class RestoredFiles:
     """`present` are all paths that existed at the start. Not thread-safe. Use it with the job user's permissions."""
 
     def __init__(
-        self, places: Places, events: FirstAccess, present: Collection[bytes], versions: Iterable[Version] = ()
+        self, places: Places, events: FirstAccess, present: Collection[bytes], versions: Iterable[RestoredFile] = ()
     ) -> None:
         self._places, self._events = places, events
         self._files = {version.path: _File(version) for version in versions}  # newest first
@@ -72,7 +72,7 @@ class RestoredFiles:
         self._records_reads: dict[int, bool] = {}  # by device
 
     @property
-    def versions(self) -> list[Version]:
+    def versions(self) -> list[RestoredFile]:
         return [file.version for file in self._files.values()]
 
     def observe(self, checkpoints: Listing, captured: Collection[bytes]) -> None:
@@ -88,7 +88,7 @@ class RestoredFiles:
                 if watch is None and version.atime_ns is not None:
                     self._hold(file, path)
 
-    def _try_out(self, path: bytes) -> tuple[Version, bool]:
+    def _try_out(self, path: bytes) -> tuple[RestoredFile, bool]:
         """Reads the file to see whether inotify reports that. The first read fills the cache, as the restore has."""
         location, watch = self._places.locate(path), None
         try:
@@ -100,7 +100,7 @@ class RestoredFiles:
                 self._events.collect()
                 status = os.fstat(handle)
                 atime_ns = status.st_atime_ns if self._shows_read(handle, location) else None
-                return Version(path, Stamp.of(status), tail, atime_ns), self._events.of(watch) is Access.READ
+                return RestoredFile(path, Stamp.of(status), tail, atime_ns), self._events.of(watch) is AccessKind.READ
         finally:
             self._events.forget(watch)
 
@@ -117,9 +117,9 @@ class RestoredFiles:
     def was_read(self) -> bool:
         """Whether inotify has reported a read. Unlike `look`, this lists no files."""
         self._events.collect()
-        return any(self._events.of(file.watch) is Access.READ for file in self._files.values())
+        return any(self._events.of(file.watch) is AccessKind.READ for file in self._files.values())
 
-    def look(self) -> Verdict:
+    def look(self) -> ResumeVerdict:
         # In this order, the events include every read that preceded a change in the listing.
         listing = self._places.list()
         self._events.collect()
@@ -128,19 +128,19 @@ class RestoredFiles:
         for file in self._files.values():
             try:
                 if not file.is_replaced and self._is_read(file, listing, by_identity):
-                    return Verdict(True, read_at=self._resumed_at(file.version))
+                    return ResumeVerdict(True, read_at=self._resumed_at(file.version))
             except _Unobservable:
                 is_known = False
         if not is_known:
-            return Verdict(None)
+            return ResumeVerdict(None)
         essential = roles.essential([path for path, file in self._files.items() if not file.is_appended])
         replaced = next((path for path in essential if self._files[path].is_replaced), None)
-        return Verdict(False, replaced or self._new_run(listing))
+        return ResumeVerdict(False, replaced or self._new_run(listing))
 
-    def _resumed_at(self, read: Version) -> float:
+    def _resumed_at(self, read: RestoredFile) -> float:
         """A program may also look at its best model, or at a file that is no checkpoint."""
         is_checkpoint = b"best" not in read.path and read.path in roles.essential(list(self._files))
-        return read.stamp.mtime_ns / 1e9 if is_checkpoint and role_of(read.path) > Role.UNKNOWN else 0.0
+        return read.stamp.mtime_ns / 1e9 if is_checkpoint and role_of(read.path) > FileRole.UNKNOWN else 0.0
 
     def _is_read(self, file: _File, listing: Listing, by_identity: Mapping[tuple[int, int], bytes]) -> bool:
         """If it is not, notes whether the file was replaced or appended to."""
@@ -148,14 +148,14 @@ class RestoredFiles:
         now, access = listing.get(path), self._events.of(file.watch)
         is_in_place = now is not None and now.inode == stamp.inode
         found = by_identity.get(_identity(stamp)) or (path if is_in_place else None)
-        if access is Access.READ:
+        if access is AccessKind.READ:
             # A snapshot reads a file again after a rename or a chmod. Only the access time tells that from the program.
             is_moved = _identity(stamp) in by_identity and now != stamp
             if not is_moved or atime_ns is None:
                 return True
-            access = Access.UNKNOWN
-        has_grown = is_in_place and access is not Access.DELETED and self._has_grown(file.version, listing[path])
-        if access is Access.UNKNOWN or (access is Access.WRITTEN and has_grown):
+            access = AccessKind.UNKNOWN
+        has_grown = is_in_place and access is not AccessKind.DELETED and self._has_grown(file.version, listing[path])
+        if access is AccessKind.UNKNOWN or (access is AccessKind.WRITTEN and has_grown):
             self._events.forget(file.watch)
             file.watch = None
             if atime_ns is None:
@@ -164,7 +164,7 @@ class RestoredFiles:
                 self._hold(file, found)
             if self._atime_ns(file, found) != atime_ns:
                 return True
-        elif access is Access.NONE:
+        elif access is AccessKind.NONE:
             if found is not None and atime_ns is not None:
                 with suppress(_Unobservable):  # it was deleted just now
                     if self._is_mapped(file, found):
@@ -182,7 +182,7 @@ class RestoredFiles:
         has_changed = self._atime_ns(file, path) != file.version.atime_ns
         if has_changed:
             self._events.collect()
-        return has_changed and self._events.of(file.watch) in (Access.NONE, Access.READ)
+        return has_changed and self._events.of(file.watch) in (AccessKind.NONE, AccessKind.READ)
 
     def _hold(self, file: _File, path: bytes) -> None:
         if file.held is None and sum(other.held is not None for other in self._files.values()) < MOST_HELD:
@@ -197,8 +197,8 @@ class RestoredFiles:
                 return os.lstat(self._places.locate(path)).st_atime_ns
         raise _Unobservable
 
-    def _has_grown(self, version: Version, now: Stamp) -> bool:
-        if now.size <= version.stamp.size or role_of(version.path) is Role.WEIGHTS:
+    def _has_grown(self, version: RestoredFile, now: Stamp) -> bool:
+        if now.size <= version.stamp.size or role_of(version.path) is FileRole.WEIGHTS:
             return False
         with suppress(OSError), open_quietly(self._places.locate(version.path)) as handle:
             return _ends_with(handle, version.stamp.size, version.tail)

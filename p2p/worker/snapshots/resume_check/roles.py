@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.names import Role, name_of, parent_of, role_of
+from p2p.worker.snapshots.names import FileRole, name_of, parent_of, role_of
 
 _COUNTER_WORDS = frozenset(b"checkpoint ckpt chkpt model weight state snapshot epoch step iter iteration".split())
 _TIME = rb"(?<!\d)(?:20[2-9]\d[-_.]?(?:0[1-9]|1[0-2])[-_.]?[0-3]\d|\d\d[-:_]\d\d[-:_]\d\d(?!\d)|1[6-9]\d{8})"
@@ -25,15 +25,15 @@ _VERSION, _LAST_NUMBER, _NUMBER = re.compile(rb"-v\d+(?=\.ckpt$)"), re.compile(r
 
 def has_checkpoint(paths: Iterable[bytes], *, is_training: bool) -> bool:
     """Whether one of these files is meant for resuming. A job that is no training may rewrite ``table.npy``."""
-    return any(role_of(path) >= (Role.UNKNOWN if is_training else Role.STATE) for path in paths)
+    return any(role_of(path) >= (FileRole.UNKNOWN if is_training else FileRole.STATE) for path in paths)
 
 
 def essential(newest_first: Sequence[bytes]) -> Sequence[bytes]:
     """The files that a resuming program would not replace before it has read one. If no name is a hint, that is the
     newest file, because a program writes its state last and notes about its start first."""
-    best = max(map(role_of, newest_first), default=Role.UNKNOWN)
+    best = max(map(role_of, newest_first), default=FileRole.UNKNOWN)
     paths = [path for path in newest_first if role_of(path) == best]
-    return paths if best > Role.UNKNOWN else paths[:1]
+    return paths if best > FileRole.UNKNOWN else paths[:1]
 
 
 def _is_counter(name: bytes) -> bool:
@@ -70,7 +70,7 @@ class EarlierSaves:
 
 
 def _is_save(path: bytes) -> bool:
-    return role_of(path) >= Role.STATE
+    return role_of(path) >= FileRole.STATE
 
 
 def _name_pattern(path: bytes) -> bytes:

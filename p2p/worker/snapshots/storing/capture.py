@@ -33,11 +33,11 @@ from p2p.worker.snapshots.project_manifest import describe
 from p2p.worker.snapshots.storing import lending, staging
 from p2p.worker.snapshots.storing.before_linking import BeforeLinking
 from p2p.worker.snapshots.storing.data_sizes import DataSizes
-from p2p.worker.snapshots.storing.files import Changed, Files, StagingFolder
-from p2p.worker.snapshots.storing.mirror import Copier, Mirror
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents, StagingFolder
+from p2p.worker.snapshots.storing.mirror import Mirror, MirrorCopier
 from p2p.worker.snapshots.storing.saves import Saves
 from p2p.worker.snapshots.storing.sources import DAMAGE, Sources, is_as_listed
-from p2p.worker.snapshots.volume import Volume
+from p2p.worker.snapshots.volume import AttemptVolume
 
 STAGING = "staging"  # in the store's folder
 DISTRUSTED = -1  # in place of a ctime, so that no listing matches the stamp
@@ -45,8 +45,8 @@ NO_ROOM_HERE = "did not fit on its host's disk"
 NO_ROOM_ELSEWHERE = "did not fit on any other node's disk"
 
 
-class Reservation(NamedTuple):
-    """The files that are not copied. Each that is `left_out` has a phrase for `Files.flaws`."""
+class UncopiedFiles(NamedTuple):
+    """The files that are not copied. Each that is `left_out` has a phrase for `SnapshotContents.flaws`."""
 
     lent: set[bytes]
     left_out: dict[bytes, str]
@@ -79,10 +79,12 @@ class Capture:
         return True
 
     @contextmanager
-    def of(self, listing: Listing) -> Iterator[Files]:
+    def of(self, listing: Listing) -> Iterator[SnapshotContents]:
         """Within it, call `collect` or `link`, and then `keep` for each tree."""
         places, staged = self._places, StagingFolder(f"{self.store.folder}/{STAGING}")
-        files = Files(listing, staged, places.job.seen_paths, places.omitted.changed, places.atimes, places.unreturned)
+        files = SnapshotContents(
+            listing, staged, places.job.seen_paths, places.omitted.changed, places.atimes, places.unreturned
+        )
         try:
             yield files
         except OSError as error:
@@ -95,7 +97,7 @@ class Capture:
                 self.store.loans.release([folder.name])
                 delete(folder)
 
-    def sources(self, files: Files) -> Sources:
+    def sources(self, files: SnapshotContents) -> Sources:
         return Sources(self._places, files, lambda: self.is_aborted)
 
     def unknown(self, listing: Listing) -> list[bytes]:
@@ -106,7 +108,7 @@ class Capture:
     def _is_known(self, path: bytes, stamp: Stamp) -> bool:
         return path in self.known and self.known[path][0] == stamp
 
-    def reserve(self, listing: Listing, is_busy: Callable[[bytes], bool], *, may_leave_out: bool) -> Reservation:
+    def reserve(self, listing: Listing, is_busy: Callable[[bytes], bool], *, may_leave_out: bool) -> UncopiedFiles:
         """Makes room for the changed files, except for those that are lent. A file `is_busy` if it is open or grows.
         Raises OSError if there is no room. May query the leader."""
         self._forget_recalled()
@@ -124,7 +126,7 @@ class Capture:
         self.reusable = [entry for path, (stamp, entry) in self.known.items() if listing.get(path) == stamp]
         while True:
             try:
-                return Reservation(self._make_room_for(changed, lent, lent_if_full), left_out)
+                return UncopiedFiles(self._make_room_for(changed, lent, lent_if_full), left_out)
             except OSError:
                 largest = max(changed.keys() - lent_if_full, key=lambda path: changed[path].size, default=None)
                 if not may_leave_out or largest is None or changed[largest].size < LARGE_BYTES:
@@ -188,7 +190,7 @@ class Capture:
         copied = [(stamp, entry) for stamp, entry in large if store.content.size(entry.object)]
         return bool(copied) and self._places.job.act(lending.lend, self._places, store, copied, roots, by_path)
 
-    def link(self, files: Files) -> None:
+    def link(self, files: SnapshotContents) -> None:
         """Reads the files of a finished job. Those in its own folder are hard-linked and become read-only, unless they
         are few and small. The others are copied, or lent if they do not fit. Raises Changed for concurrent writes other
         than appends, OSError, and BadTree if there is no space for files that stay on the host anyway."""
@@ -212,7 +214,9 @@ class Capture:
             self._copy_finished(files, sources, others, shared)
         self.collect(files)
 
-    def _copy_finished(self, files: Files, sources: Sources, others: list[bytes], shared: list[Place]) -> None:
+    def _copy_finished(
+        self, files: SnapshotContents, sources: Sources, others: list[bytes], shared: list[Place]
+    ) -> None:
         job, copied = self._places.job, self.sizes.without_holes({path: files.listing[path] for path in others})
         try:
             lendable = lending.lendable(self._places, copied, self.store.loans, lambda path: not self.other_nodes)
@@ -224,12 +228,12 @@ class Capture:
         if lent:
             job_folders.protect(self._places.folder)
             _raise_if_any(job.act(sources.open_lent, lent))
-        copier = Copier(self.mirror, sources)
+        copier = MirrorCopier(self.mirror, sources)
         job.act(copier.copy_unpaused, [path for path in others if path not in lent], writes=self.mirror.folder.path())
         _raise_if_any(copier.changed)
         files.grown |= copier.grown
 
-    def collect(self, files: Files) -> None:
+    def collect(self, files: SnapshotContents) -> None:
         """Finds the entries of the files that are known, staged, in the mirror or lent. Raises BadTree and Changed."""
         known = ((path, stamp) for path, stamp in files.listing.items() if self._is_known(path, stamp))
         files.entries |= {path: self.known[path][1] for path, _ in known}
@@ -249,7 +253,7 @@ class Capture:
         if self._places.job.spec.project:
             self._places.job.act(self._describe, files)
 
-    def _hash(self, files: Files, folder: Path, paths: Mapping[bytes, bytes]) -> None:
+    def _hash(self, files: SnapshotContents, folder: Path, paths: Mapping[bytes, bytes]) -> None:
         """`paths` has those of the listing, by the names of their copies in the folder."""
         scanned = scan(folder, paths)
         files.sources |= scanned.files
@@ -260,10 +264,10 @@ class Capture:
                 self.store.own(entry, scanned.files[entry.object])
 
     @cached_property
-    def _volume(self) -> Volume:
-        return Volume(self._places.job)
+    def _volume(self) -> AttemptVolume:
+        return AttemptVolume(self._places.job)
 
-    def _describe(self, files: Files) -> None:
+    def _describe(self, files: SnapshotContents) -> None:
         files.corrected = self._volume.corrections(self._places, files.listing)
         for path, stamp in files.corrected.items():
             if stamp.is_file and path in files.entries:
@@ -271,7 +275,7 @@ class Capture:
         if self._places.is_whole_job:
             files.project = describe(self._places, files.listing | files.corrected, files.outside_links, self._volume)
 
-    def _lend(self, files: Files, path: bytes) -> Entry:
+    def _lend(self, files: SnapshotContents, path: bytes) -> Entry:
         stamp, handle = files.listing[path], files.lent[path]
         try:
             size, digests = lending.hash_lent(handle, lambda: self.is_aborted)
@@ -299,7 +303,7 @@ class Capture:
                     return set(tree.entries)
         return set()
 
-    def _is_unreadable(self, files: Files, path: bytes) -> bool:
+    def _is_unreadable(self, files: SnapshotContents, path: bytes) -> bool:
         """Whether a file that was not read may still exist."""
         if path in files.listing:
             return files.listing[path].is_file
@@ -309,7 +313,7 @@ class Capture:
             return error.errno in (errno.EACCES, errno.EIO, errno.ESTALE)
         return False
 
-    def keep(self, files: Files, trees: Iterable[Tree]) -> None:
+    def keep(self, files: SnapshotContents, trees: Iterable[Tree]) -> None:
         """Raises Changed, BadPart and OSError."""
         contents = files.contents | files.sources
         try:

@@ -20,7 +20,7 @@ from p2p.transfer.times import Times
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest
-from p2p.worker.snapshots.manifest import Flaw, Manifest, Status
+from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import (
     CHECKPOINTS,
@@ -62,7 +62,7 @@ class StagingFolder:
 
 
 @dataclass
-class Files:
+class SnapshotContents:
     """The contents of a listing. `skipped` has a message for each path that a tree cannot hold. `earlier` has the last
     snapshot's version of the files that cannot be read now, because a snapshot loses only what the job has deleted.
 
@@ -72,7 +72,7 @@ class Files:
     listing: Listing
     folder: StagingFolder
     seen_paths: Callable[[], Sequence[str]] = tuple  # of the attempt's folder, for the manifest
-    omitted: Callable[[], Sequence[bytes]] = tuple  # likewise; see `Omitted.changed`
+    omitted: Callable[[], Sequence[bytes]] = tuple  # likewise; see `OmittedFiles.changed`
     atimes: Callable[[], Mapping[bytes, int]] = dict  # likewise
     find_unreturned: Callable[[Collection[bytes]], Set[bytes]] = lambda paths: set()  # see `Places.unreturned`
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
@@ -88,10 +88,10 @@ class Files:
     contents: dict[str, bytes] = field(default_factory=dict)  # likewise, of the files that are staged in memory
     project: ProjectManifest | None = None
     drafts: Collection[bytes] = ()  # created after the state that the listing shows
-    open: dict[bytes, bool] = field(default_factory=dict)  # see `Manifest`
+    open: dict[bytes, bool] = field(default_factory=dict)  # see `SnapshotManifest`
     received: Sequence[Entry] = ()  # see `Received`
     returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
-    corrected: Listing = field(default_factory=dict)  # see `Volume.corrections`
+    corrected: Listing = field(default_factory=dict)  # see `AttemptVolume.corrections`
     before_linking: Unlinked = field(default_factory=dict)
 
     @property
@@ -109,7 +109,7 @@ class Files:
         unreadable = [path for path, stamp in stamps if stamp.is_file or stamp.is_directory]
         return dict.fromkeys([*unreadable, *self.earlier], UNREADABLE) | self.flaws
 
-    def before(self, drafts: Collection[bytes], listing: Listing, contents: Mapping[bytes, bytes]) -> Files:
+    def before(self, drafts: Collection[bytes], listing: Listing, contents: Mapping[bytes, bytes]) -> SnapshotContents:
         """The contents of the earlier `listing`, which lacks the `drafts` and may have shorter files. Raises Changed
         unless each file that is cut back then has the chunk digests in `contents`."""
         entries = {path: entry for path, entry in self.entries.items() if path in listing or path in self.returned}
@@ -199,7 +199,7 @@ class Files:
         entries += [entry._replace(path=RECEIVED + entry.path) for entry in self.received]
         return tree_of([*entries, *(self.entry(path, data) for path, data in added.items() if data)])
 
-    def _manifest(self) -> Manifest:
+    def _manifest(self) -> SnapshotManifest:
         stamps = self.listing | {path: stamp for path, (stamp, _) in self.earlier.items()}
         times = {path: self._corrected(path, stamp).mtime_ns for path, stamp in stamps.items()}
         links = {path: target for path, target in self.outside_links.items() if path in self.listing}
@@ -211,7 +211,7 @@ class Files:
         }
         for path in _folders_above(self.earlier) & statuses.keys():  # or the next attempt's snapshots would lose them
             statuses[path] = statuses[path]._replace(mode=statuses[path].mode | stat.S_IRUSR | stat.S_IXUSR)
-        return Manifest(
+        return SnapshotManifest(
             times,
             links,
             self.seen_paths(),
@@ -228,10 +228,10 @@ class Files:
         corrected = self.corrected.get(path, stamp)
         return corrected if corrected.last_change == stamp.last_change else stamp._replace(mode=corrected.mode)
 
-    def _status_of(self, path: bytes, stamp: Stamp, atime_ns: int) -> Status:
+    def _status_of(self, path: bytes, stamp: Stamp, atime_ns: int) -> FileStatus:
         first, atime_ns = self.before_linking.get(path, (stamp, atime_ns))
         mode = self._corrected(path, stamp).mode if first.mode == stamp.mode else first.mode
-        return Status(stat.S_IMODE(mode), first.ctime_ns if first.ctime_ns > 0 else first.mtime_ns, atime_ns)
+        return FileStatus(stat.S_IMODE(mode), first.ctime_ns if first.ctime_ns > 0 else first.mtime_ns, atime_ns)
 
     def _hard_links(self) -> list[list[bytes]]:
         by_stamp = defaultdict[Stamp, list[bytes]](list)

@@ -54,7 +54,7 @@ class Mirror:
             self.folder.created = None
 
 
-class Copier:
+class MirrorCopier:
     """One try. Call its methods on the job's behalf. They add to `changed` the files whose copies are not proven.
 
     With `skips_damaged`, a file whose disk reports an error counts as unreadable. Otherwise they raise OSError."""

@@ -12,7 +12,7 @@ from p2p.transfer.sending.scan import scan
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, Places
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 
 DAMAGE = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # a file system reports a failed checksum in one of these ways
 _REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO)  # the last two: by a link, or by a socket
@@ -21,7 +21,7 @@ _REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO)  # the last 
 class Sources:
     """Notes in `files` what cannot be kept."""
 
-    def __init__(self, places: Places, files: Files, is_aborted: Callable[[], bool]) -> None:
+    def __init__(self, places: Places, files: SnapshotContents, is_aborted: Callable[[], bool]) -> None:
         self._places = places
         self._files = files
         self._is_aborted = is_aborted

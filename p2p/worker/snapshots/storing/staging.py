@@ -11,18 +11,18 @@ from contextlib import suppress
 
 from p2p.transfer.content import read_fully
 from p2p.worker.snapshots.places import Places
-from p2p.worker.snapshots.storing.files import Changed, Files
+from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
 from p2p.worker.snapshots.storing.sources import Sources
 
 MEMORY_FILES = 16
 MEMORY_BYTES = 128 << 10  # of these files together
 
 
-def fits_in_memory(files: Files, paths: Collection[bytes]) -> bool:
+def fits_in_memory(files: SnapshotContents, paths: Collection[bytes]) -> bool:
     return len(paths) <= MEMORY_FILES and sum(files.listing[path].size for path in paths) <= MEMORY_BYTES
 
 
-def read_into_memory(files: Files, sources: Sources, path: bytes) -> bool:
+def read_into_memory(files: SnapshotContents, sources: Sources, path: bytes) -> bool:
     """Returns False if the file has changed since it was listed. Call it on the job's behalf."""
     listed = files.listing[path]
     with suppress(Changed), sources.opened(path) as source:
@@ -35,7 +35,7 @@ def read_into_memory(files: Files, sources: Sources, path: bytes) -> bool:
     return False
 
 
-def link(places: Places, files: Files, sources: Sources, path: bytes) -> bool:
+def link(places: Places, files: SnapshotContents, sources: Sources, path: bytes) -> bool:
     """Returns whether that is possible. A file that has other hard links may be the user's own, which must stay
     writable. A restricted job could keep a file open, and change it in the store."""
     if places.job.is_restricted or len(sources.ctimes_of(files.listing[path].inode)) > 1:

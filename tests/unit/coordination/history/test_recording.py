@@ -10,7 +10,7 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.monitoring.history.recorder import IDLE_MS, FleetHistoryLoop
-from p2p.monitoring.history.troubles import NodeAlerts, Troubles
+from p2p.monitoring.history.troubles import CurrentTroubles, NodeAlerts
 from tests.unit.coordination.drive import DAY, MINUTE
 from tests.unit.coordination.history.recorded import history_of
 from tests.unit.coordination.leader.series.conftest import LEARNING, LearningFleet, root_of
@@ -38,7 +38,7 @@ class RecordingFleet(LearningFleet):
         self.alerts = AlertBook(self.bus, calm_seconds=600, monotonic=lambda: self.clock.mono / 1000)
         self.alerts.replace_shadow(shared)
         self.alerts.on_leadership_gained(self.clock.now)
-        troubles = Troubles(
+        troubles = CurrentTroubles(
             self.dispatcher,
             self.alerts,
             "n1",

@@ -12,7 +12,7 @@ from coordination.errors import NodeUnreachable, OutcomeUnknown, Refused
 from coordination.http import connection
 from coordination.work_queue import get_work_queue
 from p2p import Client
-from p2p.client.watcher import Watcher
+from p2p.client.watcher import JobWatcher
 from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE
 from tests.support.inside import p2pctl
 from tests.support.ports import free_port
@@ -29,7 +29,7 @@ def fast_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each pause between retries takes no time and advances the layer's clock by ten seconds."""
     pauses: list[float] = []
     monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=lambda: 10.0 * len(pauses), sleep=pauses.append))
-    monkeypatch.setattr(Watcher, "add", lambda *arguments, **options: None)
+    monkeypatch.setattr(JobWatcher, "add", lambda *arguments, **options: None)
 
 
 @pytest.fixture(params=["p2pctl", "Client", "work_queue"])

@@ -12,16 +12,18 @@ from pydantic import ValidationError
 from coordination.jobs.compound_fields import SlurmBatch
 from coordination.jobs.features import FEATURES
 from coordination.jobs.job import JobSpec
-from coordination.jobs.values.slurm import Batch
+from coordination.jobs.values.slurm import SubmittedScript
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.jobs.test_features import Leader, leader  # noqa: F401 - a fixture
 
-BATCH = asdict(Batch(script="#!/bin/sh\necho private \\{array_index} é", environment={"A": "private {array_index}"}))
+BATCH = asdict(
+    SubmittedScript(script="#!/bin/sh\necho private \\{array_index} é", environment={"A": "private {array_index}"})
+)
 
 
 def test_api_and_runtime_agree_on_fields_and_defaults() -> None:
-    assert SlurmBatch(script="x").model_dump() == asdict(Batch(script="x"))
+    assert SlurmBatch(script="x").model_dump() == asdict(SubmittedScript(script="x"))
 
 
 async def test_worker_gets_the_script_unchanged_and_records_omit_it(leader: Leader) -> None:  # noqa: F811

@@ -11,8 +11,16 @@ from config.settings import ROOT
 from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import TrainingLoop
-from coordination.leader.auto_submit.iterations import LastJob, Progress, Step, jobs_of, next_step, tags_of, weights_of
-from coordination.reads.files.names import Version
+from coordination.leader.auto_submit.iterations import (
+    IterationStep,
+    LastJob,
+    Progress,
+    jobs_of,
+    next_step,
+    tags_of,
+    weights_of,
+)
+from coordination.reads.files.names import NameVersion
 
 A, B = "a" * 64, "b" * 64
 JOB = {"command": ["train"]}
@@ -22,8 +30,8 @@ def loop(*jobs: dict[str, Any], until: dict[str, float] | None = None) -> Traini
     return TrainingLoop.model_validate({"jobs": list(jobs) or [JOB], "until": until or {}})
 
 
-def state(tags: str, *, version: int = 3, root: str = A) -> Version:
-    return Version("loops/x", version, root, 5, 1, "loop", tags, 0, 0)
+def state(tags: str, *, version: int = 3, root: str = A) -> NameVersion:
+    return NameVersion("loops/x", version, root, 5, 1, "loop", tags, 0, 0)
 
 
 def last(state: str = "running", *, iteration: int = 3, root: str = A, result: Any = None) -> LastJob:
@@ -33,37 +41,43 @@ def last(state: str = "running", *, iteration: int = 3, root: str = A, result: A
 @pytest.mark.parametrize(
     ("tags", "newest", "step"),
     [
-        pytest.param(None, None, Step.START, id="first iteration"),
-        pytest.param(None, last(iteration=1, root=""), Step.UNDER_WAY, id="first iteration is running"),
-        pytest.param("iteration-2", last("completed", iteration=2, root=B), Step.START, id="output is stored"),
+        pytest.param(None, None, IterationStep.START, id="first iteration"),
+        pytest.param(None, last(iteration=1, root=""), IterationStep.UNDER_WAY, id="first iteration is running"),
+        pytest.param("iteration-2", last("completed", iteration=2, root=B), IterationStep.START, id="output is stored"),
         *[
             pytest.param("iteration-2", last(of), step, id=of)
             for of, step in {
-                "waiting": Step.UNDER_WAY,
-                "pending": Step.UNDER_WAY,
-                "claimed": Step.UNDER_WAY,
-                "running": Step.UNDER_WAY,
-                "completed": Step.KEEP,
-                "failed": Step.PAUSED,
-                "cancelled": Step.PAUSED,
+                "waiting": IterationStep.UNDER_WAY,
+                "pending": IterationStep.UNDER_WAY,
+                "claimed": IterationStep.UNDER_WAY,
+                "running": IterationStep.UNDER_WAY,
+                "completed": IterationStep.KEEP,
+                "failed": IterationStep.PAUSED,
+                "cancelled": IterationStep.PAUSED,
             }.items()
         ],
-        pytest.param(None, last(), Step.START, id="the state was dropped"),
-        pytest.param("iteration-2", last(root=B), Step.START, id="another state was put in its place"),
-        pytest.param("", None, Step.START, id="a state from elsewhere"),
-        pytest.param("iteration-9", last("completed", iteration=9), Step.OVER, id="enough iterations"),
-        pytest.param("iteration-5 accuracy-0.9", last("completed", iteration=5), Step.OVER, id="good enough"),
-        pytest.param("iteration-5 accuracy-0.89", last("completed", iteration=5), Step.START, id="not good enough"),
-        pytest.param("iteration-5 done", last("completed", iteration=5), Step.START, id="until was raised since"),
+        pytest.param(None, last(), IterationStep.START, id="the state was dropped"),
+        pytest.param("iteration-2", last(root=B), IterationStep.START, id="another state was put in its place"),
+        pytest.param("", None, IterationStep.START, id="a state from elsewhere"),
+        pytest.param("iteration-9", last("completed", iteration=9), IterationStep.OVER, id="enough iterations"),
+        pytest.param("iteration-5 accuracy-0.9", last("completed", iteration=5), IterationStep.OVER, id="good enough"),
+        pytest.param(
+            "iteration-5 accuracy-0.89", last("completed", iteration=5), IterationStep.START, id="not good enough"
+        ),
+        pytest.param(
+            "iteration-5 done", last("completed", iteration=5), IterationStep.START, id="until was raised since"
+        ),
     ],
 )
-def test_next_step_depends_on_the_state_and_the_last_job(tags: str | None, newest: LastJob | None, step: Step) -> None:
+def test_next_step_depends_on_the_state_and_the_last_job(
+    tags: str | None, newest: LastJob | None, step: IterationStep
+) -> None:
     made = loop(until={"iteration": 9, "accuracy": 0.9})
     assert next_step(made, Progress.of(made, None if tags is None else state(tags)), newest) is step
 
 
 def test_dropped_first_state_is_not_stored_again() -> None:
-    assert next_step(loop(), Progress(), last("completed", iteration=1, root=""), kept="j") is Step.START
+    assert next_step(loop(), Progress(), last("completed", iteration=1, root=""), kept="j") is IterationStep.START
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 from coordination.errors import InvalidInput, Refused
 from coordination.leader import attempt_ends
 from coordination.pools import demand
-from coordination.pools.backlog import Backlog, free_soon
+from coordination.pools.backlog import PoolBacklog, free_soon
 from coordination.pools.facts import Room
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -337,7 +337,7 @@ async def test_pool_rents_machines_for_all_components_or_none(
     planner, now = cluster.dispatcher.rounds.planner, cluster.clock.mono
     cluster.add_node("template", gpus=1)
     template = Room(Node.of(cluster.workers["template"].total), 8)
-    backlog = Backlog().look(planner, [template], now, 0)
+    backlog = PoolBacklog().look(planner, [template], now, 0)
     found = demand.plan(backlog, {"a": free_soon(planner, "a", now, 0)}, [demand.Supply("pool", template, allowed)])
     assert found.new["pool"] == rented
 

@@ -21,7 +21,7 @@ from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
-from coordination.reads.specs import Stored, body_of
+from coordination.reads.specs import SpecInQueue, body_of
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cli.output.jobs import _attempts, why
 from p2p.loops.job_reaper import JobReaperLoop
@@ -269,7 +269,7 @@ async def test_job_of_an_earlier_release_keeps_its_limit_and_backoff(leader: Lea
 
 @pytest.mark.parametrize("body", [{}, {"max_attempts": 3}, {"retry_backoff_seconds": 10}, {"kind": "twice"}])
 def test_rerun_keeps_what_was_given(body: dict[str, Any]) -> None:
-    again = job_of(**body_of(Stored(job_of(**body), None, {}), KINDS))
+    again = job_of(**body_of(SpecInQueue(job_of(**body), None, {}), KINDS))
     assert json.loads(again.spec)["given"] == json.loads(job_of(**body).spec)["given"]
 
 

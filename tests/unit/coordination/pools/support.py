@@ -6,8 +6,8 @@ import json
 from dataclasses import replace
 
 from coordination.pools.decision import Decider
-from coordination.pools.facts import Facts, Listing, NodeFacts, Room, Waiting
-from coordination.pools.records import Listed, Pool, Presence, Resources, State
+from coordination.pools.facts import Facts, NodeFacts, ProviderListing, Room, Waiting
+from coordination.pools.records import Listed, OfferedResources, Pool, Presence, State
 from coordination.pools.template import template
 from coordination.pools.troubles import Troubles
 from coordination.scheduling.fit import need_of
@@ -16,7 +16,7 @@ LABEL = "0a1b2c3d"
 
 
 def pool(name="a", *, cpus=4, gpus=0, **fields):
-    resources = Resources(cpus=cpus, gpus=gpus, gpu_memory_mb=24_000 if gpus else 0)
+    resources = OfferedResources(cpus=cpus, gpus=gpus, gpu_memory_mb=24_000 if gpus else 0)
     return Pool(**{"name": name, "provider": "slurm", "resources": resources, "max_nodes": 8, "label": LABEL, **fields})
 
 
@@ -47,7 +47,7 @@ class Leader:
 
     def turn(self, seconds=1.0, **changes):
         facts = self.facts = replace(self.facts, now_ms=self.facts.now_ms + round(seconds * 1000), **changes)
-        facts.listings = {name: Listing(facts.now_ms, dict(self.listed)) for name in facts.pools}
+        facts.listings = {name: ProviderListing(facts.now_ms, dict(self.listed)) for name in facts.pools}
         decision = self.decider.decide(facts)
         pools = {**facts.pools, **{one.name: one for one in decision.pools}}
         facts.pools = {name: one for name, one in pools.items() if name not in decision.dropped_pools}

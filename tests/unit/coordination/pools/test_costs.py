@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.pools.costs import Allocation, divide, total
+from coordination.pools.costs import BilledAttempt, divide, total
 from coordination.pools.records import HOUR_MS, Machine
 
 
@@ -21,11 +21,11 @@ def machine(start: float | None, end: float | None, *, name: str = "m", pool: st
     )
 
 
-def held(job: str, start: float, end: float, *, user: str | None = "ann", **requires: float) -> Allocation:
-    return Allocation("m", int(start * HOUR_MS), int(end * HOUR_MS), job, user, "g", "k", json.dumps(requires))
+def held(job: str, start: float, end: float, *, user: str | None = "ann", **requires: float) -> BilledAttempt:
+    return BilledAttempt("m", int(start * HOUR_MS), int(end * HOUR_MS), job, user, "g", "k", json.dumps(requires))
 
 
-def divided(one: Machine, *allocations: Allocation, by: str = "job", since: int = 0) -> dict:
+def divided(one: Machine, *allocations: BilledAttempt, by: str = "job", since: int = 0) -> dict:
     """(cost, node hours, GPU hours) by key, in the first ten hours."""
     costs = divide([one], {"m": allocations}, by=by, since_ms=since * HOUR_MS, until_ms=10 * HOUR_MS)
     amounts = {**costs.used, "idle": total(costs.idle.values())}

@@ -14,7 +14,7 @@ from coordination.queue.tables import attempt_snapshots
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
-from p2p.transfer.fetching.results import Choice, Nothing, left_by, why_nothing
+from p2p.transfer.fetching.results import AttemptChoice, NothingToFetch, left_by, why_nothing
 from tests.unit.coordination.drive import connection, new_job
 from tests.unit.coordination.queue.test_files_of_jobs import FileQueue
 
@@ -70,9 +70,9 @@ class Job(FileQueue):
 
     def fetch(self, attempt, **options):
         """The tree that ``fetch --attempt`` downloads, or its message."""
-        record, choice = self.record("a"), Choice(attempt, **options)
+        record, choice = self.record("a"), AttemptChoice(attempt, **options)
         if (left := left_by(record, Path(), choice)) is None:
-            return why_nothing([Nothing.of(record, attempt)], choice)[0][0]
+            return why_nothing([NothingToFetch.of(record, attempt)], choice)[0][0]
         assert left.parts[0].root in self.wanted
         return left.parts[0].root
 

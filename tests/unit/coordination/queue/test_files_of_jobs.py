@@ -14,7 +14,7 @@ from coordination.leader.submitting.named_files import LARGE_BYTES
 from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.tables.files import KEPT, Outputs, Saved
-from coordination.reads.files.names import Version
+from coordination.reads.files.names import NameVersion
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import need_of
 from tests.unit.coordination.drive import Queue, new_job
@@ -299,7 +299,7 @@ def test_unknown_fields_in_a_description_are_ignored(running: FileQueue) -> None
 
 
 def test_large_inputs_affect_placement_but_are_hidden_from_requires(queue: FileQueue) -> None:
-    versions = {"data/a": Version("data/a", 1, A, LARGE_BYTES, 9, "data", "", 0, 0)}
+    versions = {"data/a": NameVersion("data/a", 1, A, LARGE_BYTES, 9, "data", "", 0, 0)}
     submission = Submission(Kinds({}, {}), queue.now, batch=False)
     submission.add({"command": ["train"], "inputs": ["data/a"]})
     ((job,), _) = submission.finish(files=versions)

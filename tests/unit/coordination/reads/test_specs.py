@@ -9,7 +9,7 @@ from coordination.access.callers import CALLER, Caller, Role
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.submitting.submission import Submission
 from coordination.reads.masking import masked_body
-from coordination.reads.specs import Stored, body_of
+from coordination.reads.specs import SpecInQueue, body_of
 
 TRAIN = {"command": ["train", "{lr}"], "params": {"lr": 1}, "priority": 70, "preemptible": False}
 
@@ -18,7 +18,7 @@ def again(body: dict[str, Any], then: dict[str, Any], now: dict[str, Any]) -> di
     """Submits a job of the kind `then`, and reads it when the kind is `now`."""
     submission = Submission(Kinds({"train": Kind(**then)}, {}), 0, batch=False)
     submission.add(body)
-    return body_of(Stored(submission.finish()[0][0], None, {}), Kinds({"train": Kind(**now)}, {}))
+    return body_of(SpecInQueue(submission.finish()[0][0], None, {}), Kinds({"train": Kind(**now)}, {}))
 
 
 def test_job_of_a_kind_has_only_its_own_values() -> None:

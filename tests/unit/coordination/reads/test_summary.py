@@ -10,7 +10,7 @@ import pytest
 from coordination.reads.summary import screen
 from coordination.reads.summary.compute import Present, summarize
 from coordination.reads.summary.layout import COLUMNS
-from coordination.reads.summary.names import CurrentVersion, Role
+from coordination.reads.summary.names import CurrentVersion, NameRole
 from coordination.widths import width
 
 HOUR, DAY = 3_600, 86_400
@@ -95,8 +95,8 @@ def test_week_is_summarized():
         ],
     )
     versions = [
-        CurrentVersion("games", 9, START + 7 * DAY - 30, Role.DATA),
-        CurrentVersion("best", 3, START, Role.PROMOTED),
+        CurrentVersion("games", 9, START + 7 * DAY - 30, NameRole.DATA),
+        CurrentVersion("best", 3, START, NameRole.PROMOTED),
     ]
     assert "\n".join(text(week, versions, ["training"])) == EXPECTED
 
@@ -153,7 +153,7 @@ def test_name_shows_where_its_number_has_clearly_turned(values, current, dropped
         drops=[{"at": START, "name": name, "version": version, "user": None} for version in dropped],
     )
     (row,) = (
-        line for line in text(recorded, [CurrentVersion(name, current, START, Role.PROMOTED)]) if "7 days" in line
+        line for line in text(recorded, [CurrentVersion(name, current, START, NameRole.PROMOTED)]) if "7 days" in line
     )
     assert row.endswith(f"  strength {shown}") and width(row) <= COLUMNS
 
@@ -198,7 +198,7 @@ def test_any_history_fits_on_a_screen_stays_text_and_counts_what_it_omits(seed):
         ],
         left_out=[rng.choice(TEXTS)] * rng.randrange(2),
     )
-    versions = [CurrentVersion(f"name-{n}-{'n' * rng.randrange(190)}", n, START, Role.OTHER) for n in range(names)]
+    versions = [CurrentVersion(f"name-{n}-{'n' * rng.randrange(190)}", n, START, NameRole.OTHER) for n in range(names)]
 
     lines, whole = text(year, versions), text(year, versions, whole=True)
 

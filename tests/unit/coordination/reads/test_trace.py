@@ -150,7 +150,7 @@ def test_traceparent(text: str, sampled: bool | None) -> None:
         assert found is None
         assert trace.context_of(JOB, {"TRACEPARENT": text}) == trace.context_of(JOB, {})
     else:
-        assert found == trace.Context("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331", sampled)
+        assert found == trace.TraceContext("0af7651916cd43dd8448eb211c80319c", "b7ad6b7169203331", sampled)
         assert trace.for_process(JOB, 1, {"TRACEPARENT": text}).endswith("-01" if sampled else "-00")
         assert trace.spans_of(record(*ALL, env={"TRACEPARENT": text}))[0].parent == "b7ad6b7169203331"
 

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.features import FEATURES
 from coordination.jobs.lane import HINTS
-from coordination.scheduling.candidates import Candidate, Candidates
+from coordination.scheduling.candidates import CandidateNode, Candidates
 from coordination.scheduling.fit import Gpu, GpuOffer, Need, Node, Offer, without_hints
-from coordination.scheduling.planner import Key, Lane, Planner, Turn, TurnKind, _Round
+from coordination.scheduling.planner import Key, Lane, LaneTurn, Planner, TurnKind, _Round
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage
 
 NAMES = ("n0", "n1", "n2", "n3")
@@ -208,7 +208,7 @@ class BruteForceCandidates(Candidates):
                 return variant
         return None
 
-    def candidates(self, need: Need) -> Generator[Candidate, None, None]:
+    def candidates(self, need: Need) -> Generator[CandidateNode, None, None]:
         need, found = self.could(need) or need, []
         for name in self.open:
             node = self.nodes[name]
@@ -221,10 +221,10 @@ class BruteForceCandidates(Candidates):
                     detour = 2
                 lacks = sum(not self.has_files(name, root) for root in need.files)
                 cost = -node.total_memory_mb if need.prefer == "memory" else cost
-                found.append(Candidate(detour, 0, lacks, cost, name, node.version, gpus))
+                found.append(CandidateNode(detour, 0, lacks, cost, name, node.version, gpus))
         yield from sorted(found)
 
-    def best(self, need: Need) -> Candidate | None:
+    def best(self, need: Need) -> CandidateNode | None:
         return next(self.candidates(need), None)
 
 
@@ -250,7 +250,7 @@ class BruteForcePlanner(Planner):
         self.usage = self.reserved._usage = _UncachedUsage()
         self.reserved._enough_at = lambda *_: True  # type: ignore[method-assign]
 
-    def _add_all_turns(self, turns: list[Turn], this: _Round) -> None:
+    def _add_all_turns(self, turns: list[LaneTurn], this: _Round) -> None:
         self._add_turns(turns, self.lanes, TurnKind.ANY_NODE, this)
 
     def _add_again(self, *_: Any) -> None:
@@ -263,6 +263,6 @@ class BruteForcePlanner(Planner):
         """Every job is decided separately."""
 
     def _earlier_lanes(self, key: Key, nodes: list[Node], this: _Round) -> Iterator[int]:
-        turns: list[Turn] = []
+        turns: list[LaneTurn] = []
         self._add_all_turns(turns, this)
         return (turn.lane for turn in sorted(turns) if turn.key < key)

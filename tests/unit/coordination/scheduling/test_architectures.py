@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from coordination.pools import demand
-from coordination.pools.backlog import PATIENCE_MS, Backlog, free_soon
+from coordination.pools.backlog import PATIENCE_MS, PoolBacklog, free_soon
 from coordination.pools.template import template
 from coordination.scheduling.fit import Node
 from coordination.scheduling.reasons import tally
@@ -101,7 +101,7 @@ def test_pool_rents_no_machine_that_the_gang_would_not_use(available, rented):
     planner.remove_node("gone")
     cluster.runs("2a6", ONE)
     cluster.jobs(PAIR)
-    backlog = Backlog()
+    backlog = PoolBacklog()
     backlog.look(planner, [template(arm)], 0, 0)
     waiting = backlog.look(planner, [template(arm)], PATIENCE_MS, 0)
     rooms = {name: free_soon(planner, name, 0, 0) for name in cluster.offers}

@@ -12,8 +12,8 @@ from coordination.jobs.kinds import Kind
 from coordination.leader.node_maintenance import AUTOMATIC, FIRST_PAUSE_MS, LACKING_MS
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
-from coordination.reads.tries import HistoryStep, Run, TriedJob, Work
-from coordination.scheduling.blame import JOBS_OF_ONE, WELL_MS, Comparison, is_the_nodes_fault
+from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
+from coordination.scheduling.blame import JOBS_OF_ONE, WELL_MS, FailureComparison, is_the_nodes_fault
 from coordination.scheduling.fit import GpuOffer, Offer
 from tests.unit.coordination.drive import T0
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -199,11 +199,11 @@ async def test_failed_jobs_that_run_longer_elsewhere_count_against_the_node(lead
 
 @pytest.mark.parametrize(("kinds", "found"), [({"selfplay"}, True), (set[str](), False)])
 def test_success_of_a_kind_with_its_own_command_is_evidence_for_other_seeds(kinds: set[str], found: bool) -> None:
-    good, *bad = (Work.of(f"j{n}", "selfplay", b'{"command":["play","%d"]}' % n) for n in range(6))
+    good, *bad = (WorkIdentity.of(f"j{n}", "selfplay", b'{"command":["play","%d"]}' % n) for n in range(6))
     steps = (HistoryStep(T0, "failed", 1, "n1", "exit"),)
     tried = [TriedJob(f"j{n}", work, n, "boom", "{}", steps) for n, work in enumerate(bad)]
-    comparison = Comparison("n1", tried, made_of_kinds=kinds, others_fail=False, now_ms=T0 + 3)
-    evidence = comparison.evidence([Run("j9", "n2", good, T0 + 1, T0 + 1, T0 + 2)])
+    comparison = FailureComparison("n1", tried, made_of_kinds=kinds, others_fail=False, now_ms=T0 + 3)
+    evidence = comparison.evidence([AttemptRun("j9", "n2", good, T0 + 1, T0 + 1, T0 + 2)])
     assert is_the_nodes_fault(evidence, lambda need: True) is found
 
 

@@ -21,7 +21,7 @@ from coordination.jobs.requirements import Requires
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Need, Node, need_of, take, with_defaults
-from coordination.scheduling.planner import Assignment, Lane, Planner, PlanPolicy
+from coordination.scheduling.planner import Lane, PlannedAssignment, Planner, PlanPolicy
 from coordination.scheduling.reasons import misses
 from coordination.scheduling.running_usage import NEVER, StartedAttempt
 from tests.unit.coordination.scheduling import brute_force
@@ -63,7 +63,7 @@ class History:
         self.quotas: dict[str, dict[str, Any]] = {}
         self.lanes = [self._random_lane(number) for number in range(self.dice.choice([1, 6, 12, 24]))]
         self.pending: defaultdict[int, list[Head]] = defaultdict(list)
-        self.running: dict[int, Assignment] = {}
+        self.running: dict[int, PlannedAssignment] = {}
         self.submitted = 0
 
     def _random_lane(self, number: int) -> Lane:
@@ -194,7 +194,7 @@ class History:
         for lane in self.real.lanes.values():
             assert self.real.is_over_quota(lane) != self._is_within_quota(lane)
 
-    def _commit(self, decision: Assignment) -> None:
+    def _commit(self, decision: PlannedAssignment) -> None:
         began = []
         if self.dice.random() < 0.95:  # otherwise the journal has rejected it
             bound = self.lanes[decision.lane].bound_ms

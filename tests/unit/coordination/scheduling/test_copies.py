@@ -12,11 +12,11 @@ from coordination.scheduling.copies import (
     POOL,
     SPOT,
     Completion,
+    CopyNeed,
     CopyNode,
-    Fleet,
     Gap,
-    Need,
-    Verdict,
+    SafetyVerdict,
+    StorageNodes,
     assess,
     completion,
     keepers,
@@ -26,10 +26,10 @@ from coordination.scheduling.copies import (
 def fleet(voters="", **nodes):
     """Each node is on a machine of its own, at the site that its first letter names."""
     described = {name: CopyNode(name, site=name[0])._replace(**fields) for name, fields in nodes.items()}
-    return Fleet(described, frozenset(voters.split()))
+    return StorageNodes(described, frozenset(voters.split()))
 
 
-TWO = Need(2)
+TWO = CopyNeed(2)
 CASES = {
     "one node is safe": ("a1", TWO, fleet(a1={}), None, ""),
     "one site is safe": ("a1 a2", TWO, fleet(a1={}, a2={}, a3={}), None, ""),
@@ -42,11 +42,11 @@ CASES = {
         "b1",
     ),
     "another site follows": ("a1 a2", TWO, fleet(a1={}, a2={}, a3={}, b1={}, c1={}), Gap.SITE, "b1 c1"),
-    "unless one copy is asked for": ("a1", Need(1), fleet(a1={}, b1={}), None, ""),
+    "unless one copy is asked for": ("a1", CopyNeed(1), fleet(a1={}, b1={}), None, ""),
     "or it has only pools": ("a1 a2", TWO, fleet(a1={}, a2={}, b1={"risk": POOL}), None, ""),
     "another machine comes before everything": (
         "a1",
-        Need(2, preferred=frozenset({"a2"})),
+        CopyNeed(2, preferred=frozenset({"a2"})),
         fleet(a1={"risk": SPOT}, a2={"machine": "a1"}, b1={"risk": SPOT, "shortage": 5, "slowness": (True,)}),
         Gap.COPIES,
         "b1",
@@ -67,7 +67,7 @@ CASES = {
     ),
     "every voter": (
         "a1 b1",
-        Need(2, on_voters=True),
+        CopyNeed(2, on_voters=True),
         fleet("a1 a2 c1", a1={}, a2={}, a3={}, b1={}, c1={}),
         Gap.VOTERS,
         "a2",
@@ -88,7 +88,7 @@ def test_gap_that_no_node_will_close_does_not_hold_up_the_next():
 
 
 def test_site_that_accepts_no_copies_keeps_the_gap_open():
-    assert assess(["a1", "a2"], TWO, fleet(a1={}, a2={}, b1={"accepts_copies": False})) == Verdict((Gap.SITE,))
+    assert assess(["a1", "a2"], TWO, fleet(a1={}, a2={}, b1={"accepts_copies": False})) == SafetyVerdict((Gap.SITE,))
 
 
 def test_copy_in_a_pool_does_not_replace_a_lasting_one():
@@ -103,11 +103,11 @@ def test_keepers_of_a_safe_tree_are_safe_and_stay_the_same_while_the_others_dele
             name: CopyNode(f"{site}{machine}", random.choice((0, 0, SPOT, POOL)), site)
             for name, (site, machine) in places.items()
         }
-        need, holders = Need(random.randint(1, 3)), set(random.sample(sorted(nodes), random.randint(1, len(nodes))))
-        while targets := assess(holders, need, Fleet(nodes)).targets:
+        need, holders = CopyNeed(random.randint(1, 3)), set(random.sample(sorted(nodes), random.randint(1, len(nodes))))
+        while targets := assess(holders, need, StorageNodes(nodes)).targets:
             holders.add(targets[0])
         kept = keepers(str(number), {name: nodes[name] for name in holders}, need.copies)
-        assert assess(kept, need, Fleet(nodes)).gaps == ()
+        assert assess(kept, need, StorageNodes(nodes)).gaps == ()
         for gone in holders - kept:
             assert keepers(str(number), {name: nodes[name] for name in holders - {gone}}, need.copies) == kept
 

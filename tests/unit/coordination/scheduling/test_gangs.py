@@ -9,10 +9,10 @@ import pytest
 from coordination.jobs.features import ROUTE_CHECKS
 from coordination.pools import demand
 from coordination.pools.backlog import PATIENCE_MS as POOL_PATIENCE_MS
-from coordination.pools.backlog import Backlog, free_soon
+from coordination.pools.backlog import PoolBacklog, free_soon
 from coordination.pools.template import template
 from coordination.scheduling.gangs import LONG_PATIENCE_MS, PATIENCE_MS, SLOWEST_REPEAT_MS
-from coordination.scheduling.routes import FRESH_MS, Routes
+from coordination.scheduling.routes import FRESH_MS, MeasuredRoutes
 from tests.unit.coordination.pools.support import pool
 from tests.unit.coordination.scheduling.test_planner import PlannedCluster
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, box, need
@@ -146,7 +146,7 @@ def test_gang_returns_to_a_node_where_it_failed_if_no_other_connects():
     ids=["the pool is a site", "the pool is too small", "its machines cannot connect"],
 )
 def test_pool_rents_only_machines_that_the_gang_could_use(rented, machines, new, wanted):
-    cluster, backlog, fresh = Sites("1a", *rented.split()), Backlog(), template(pool("p", cpus=1))
+    cluster, backlog, fresh = Sites("1a", *rented.split()), PoolBacklog(), template(pool("p", cpus=1))
     planner = cluster.planner
     for name in rented.split():
         planner.set_node(cluster.offers[name], cluster.offers[name], 8, pool="p")
@@ -168,7 +168,7 @@ def test_pool_rents_only_machines_that_the_gang_could_use(rented, machines, new,
 
 
 def test_members_get_an_address_that_all_reach_or_else_one_that_each_reaches():
-    routes, names = Routes(), ["a", "b", "c"]
+    routes, names = MeasuredRoutes(), ["a", "b", "c"]
     routes.measurable.update(names)
     routes.measure(names, 0)
     seen = {("b", "a"): ("loopback", "lan"), ("c", "a"): ("lan",), ("a", "c"): ("left",), ("b", "c"): ("right",)}

@@ -14,7 +14,7 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Need, Offer
-from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, PlanPolicy, spared_until
+from coordination.scheduling.planner import Lane, PlacementPlan, PlannedAssignment, Planner, PlanPolicy, spared_until
 from coordination.scheduling.reservations import Reservation
 from coordination.scheduling.running_usage import NEVER, StartedAttempt
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Packed, box, need
@@ -55,7 +55,7 @@ class PlannedCluster:
         self.planner.set_lane(Lane(number=number, need=wanted, heads=made, count=len(made), **lane_fields))
         return heads
 
-    def plan(self, **how: Any) -> Plan:
+    def plan(self, **how: Any) -> PlacementPlan:
         return self.planner.plan(round(self.now * SECOND), **how)
 
     def places(self, **how: Any) -> dict[int, str]:
@@ -66,7 +66,7 @@ class PlannedCluster:
             placed[decision.seq] = " ".join(node for node, _ in decision.members)
         return placed
 
-    def begin(self, decision: Assignment) -> None:
+    def begin(self, decision: PlannedAssignment) -> None:
         lane = self.planner.lanes[decision.lane]
         now = round(self.now * SECOND)
         ends = now + lane.bound_ms if lane.bound_ms else NEVER
@@ -96,7 +96,7 @@ class PlannedCluster:
         return {kept.seq: kept for kept in self.planner.reservations.values()}
 
 
-def gpus_of(decisions: Sequence[Assignment]) -> list[tuple[str, ...]]:
+def gpus_of(decisions: Sequence[PlannedAssignment]) -> list[tuple[str, ...]]:
     return [gpus for decision in decisions for _, gpus in decision.members]
 
 
@@ -613,14 +613,14 @@ def test_gang_reservation_queues_behind_other_reservations() -> None:
 # -- preemption --------------------------------------------------------------------------------------------------------
 
 
-def after(cluster: PlannedCluster, seconds: float) -> Plan:
+def after(cluster: PlannedCluster, seconds: float) -> PlacementPlan:
     """Return the plan after the first job has been blocked for `seconds`."""
     assert cluster.places() == {}
     cluster.now += seconds
     return cluster.plan()
 
 
-def stopped(plan: Plan) -> list[int]:
+def stopped(plan: PlacementPlan) -> list[int]:
     return [int(victim.job) for preemption in plan.preemptions for victim in preemption.victims]
 
 

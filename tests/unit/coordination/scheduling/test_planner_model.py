@@ -16,7 +16,7 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Offer
-from coordination.scheduling.planner import Assignment, Lane, Planner, PlanPolicy
+from coordination.scheduling.planner import Lane, PlannedAssignment, Planner, PlanPolicy
 from coordination.scheduling.running_usage import NEVER, StartedAttempt
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Packed, Truth, box, need
 
@@ -55,7 +55,7 @@ class Machine(RuleBasedStateMachine):
         self.now = 0
         self.jobs: dict[int, tuple[int, int]] = {}  # seq -> lane, priority
         self.pending: dict[int, list[int]] = {}
-        self.committing: list[tuple[Assignment, dict[str, Offer]]] = []
+        self.committing: list[tuple[PlannedAssignment, dict[str, Offer]]] = []
         self.where: dict[int, list[str]] = {}
         self.down: set[str] = set()
         self.words: dict[str, Offer] = {}  # each node's latest capacity report

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.scheduling.candidates import Candidate, Candidates
+from coordination.scheduling.candidates import CandidateNode, Candidates
 from coordination.scheduling.fit import Need, Node
 from coordination.scheduling.scoring import RoomScoring
 from tests.unit.coordination.scheduling.placing import gpu, need, needs, node, nodes
@@ -205,7 +205,7 @@ class History:
             case "arrived":
                 self.scoring.arrived(draw(st.sampled_from(self.needs)), draw(st.integers(1, 50)))
 
-    def check(self, wanted: Need) -> Candidate | None:
+    def check(self, wanted: Need) -> CandidateNode | None:
         """Return the best candidate, after checking that it fits."""
         found = self.candidates.best(wanted)
         fits = every(self.candidates, wanted, self.scoring)

@@ -16,9 +16,9 @@ from coordination.scheduling.scoring import (
     MOST_WAITING,
     PROFILES,
     SURVEY_EVERY,
-    Demand,
     DemandClass,
     GpuKind,
+    RecentDemand,
     RoomScoring,
     Tables,
     demand_of,
@@ -38,7 +38,7 @@ def share(milli: int) -> Need:
 
 
 def tables(counts: dict[Need, int], *cluster: Node) -> Tables:
-    demand = Demand()
+    demand = RecentDemand()
     for wanted, count in counts.items():
         demand.record(wanted, count)
     return survey(demand, cluster)
@@ -319,7 +319,7 @@ def test_every_price_is_finite_and_positive(cluster: list[Node], counts: dict[Ne
 
 
 def test_old_demand_decays() -> None:
-    demand, old, new = Demand(), demand_of(need(gpus=1)), demand_of(need(gpus=2))
+    demand, old, new = RecentDemand(), demand_of(need(gpus=1)), demand_of(need(gpus=2))
     demand.record(old, MEMORY - 1)
     assert (demand.total, demand.counts) == (MEMORY - 1, {old: MEMORY - 1})
     for _ in range(MEMORY):
@@ -332,14 +332,14 @@ def test_old_demand_decays() -> None:
 
 
 def test_jobs_with_other_inputs_are_the_same_demand() -> None:
-    demand = Demand()
+    demand = RecentDemand()
     for model in ("a", "b", "c"):
         demand.record(need(gpus=1, files=[model], avoid=[f"node-{model}"]))
     assert list(demand.counts.values()) == [3]
 
 
 def test_a_flood_of_arrivals_is_forgotten_like_any_others() -> None:
-    demand = Demand()
+    demand = RecentDemand()
     demand.record(need(gpus=1), 100 * MEMORY)
     assert demand.total == sum(demand.counts.values()) < MEMORY
 

@@ -12,7 +12,7 @@ from coordination.scheduling.reasons import tally
 from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.gpu.nvml import NvmlReader
-from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.gpu.recordings import ReplayedLibrary
 from tests.support.repository import ROOT
 from tests.unit.coordination.scheduling.test_planner import PlannedCluster
 from tests.unit.coordination.scheduling.virtual_cluster import need
@@ -28,7 +28,7 @@ def cluster_of(tmp_path, device, memory_mb=124_610):
     recording = json.loads((ROOT / "tests/data/nvml/gb10.json").read_text())
     recording["devices"][0].update(device)
     (tmp_path / "nvml.json").write_text(json.dumps(recording))
-    reading = NvmlReader(Recorded(tmp_path / "nvml.json")).read()
+    reading = NvmlReader(ReplayedLibrary(tmp_path / "nvml.json")).read()
     total = Allocations("n", Offer(node="n", cpus=8, memory_mb=memory_mb), tmp_path, 8, gpus=lambda: reading).total
     return PlannedCluster(capacity_of(capacity_message(WorkerCapacity(total, total, 8))).total)
 

@@ -18,7 +18,7 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import GpuOffer, Need, Node, Offer, compile_need, with_defaults
-from coordination.scheduling.planner import Assignment, Lane, Planner, PlanPolicy, Preemption, spared_until
+from coordination.scheduling.planner import Lane, PlannedAssignment, Planner, PlanPolicy, Preemption, spared_until
 from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 
 SECOND = 1_000
@@ -174,7 +174,7 @@ class Simulation:
         self.jobs: dict[int, Job] = {}
         self.pending: defaultdict[int, list[int]] = defaultdict(list)  # by lane
         self.promised: dict[int, int] = {}  # job -> its first reserved start time
-        self.decisions: list[Assignment] = []
+        self.decisions: list[PlannedAssignment] = []
         self.preemptions: list[Preemption] = []
         self.on_end: Callable[[Job], None] = lambda job: None
         self._where: dict[int, tuple[str, ...]] = {}
@@ -252,7 +252,7 @@ class Simulation:
         waiting = [(min(seqs), lane) for lane, seqs in self.pending.items() if seqs]
         return [min(waiting)[1]] if waiting else []
 
-    def _begin(self, decision: Assignment) -> None:
+    def _begin(self, decision: PlannedAssignment) -> None:
         job = self.jobs[decision.seq]
         assert decision.seq in self.pending[job.lane], f"job {decision.seq} was placed twice"
         assert len({node for node, _ in decision.members}) == job.need.nodes

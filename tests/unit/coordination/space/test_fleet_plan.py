@@ -7,7 +7,7 @@ import pytest
 from coordination.queue.tables.kept_jobs import FinishedJob
 from coordination.space import fleet_plan
 from coordination.space.amounts import UNLIMITED, Space, StoreSpace, store_space, total
-from coordination.space.fleet_plan import Named, Result, Tree, plan
+from coordination.space.fleet_plan import JobResultTrees, NamedVersion, TreeOnNodes, plan
 from coordination.space.forecast import DAY_MS, usable
 
 HOUR_MS = DAY_MS // 24
@@ -17,7 +17,7 @@ WEEK = 7 * 24
 
 def result(number, at_ms, keep=None):
     job = FinishedJob(at_ms, number, f"job{number}", True, False, False, None, None)
-    return Result(job, [Tree(job.id, SIZE, ("a", "b"))], keep)
+    return JobResultTrees(job, [TreeOnNodes(job.id, SIZE, ("a", "b"))], keep)
 
 
 def stores(stored, capacity):
@@ -100,7 +100,7 @@ def test_a_few_large_results_are_not_a_trend():
 @pytest.mark.parametrize(("keep", "resources"), [(None, ["bytes", "versions"]), (100, [])])
 def test_named_files_are_forecast_but_never_deleted(monkeypatch, keep, resources):
     monkeypatch.setattr(fleet_plan, "MAX_VERSIONS", 200)
-    named = [Named(hour * HOUR_MS, Tree(str(hour), SIZE, ("a", "b")), keep) for hour in range(100)]
+    named = [NamedVersion(hour * HOUR_MS, TreeOnNodes(str(hour), SIZE, ("a", "b")), keep) for hour in range(100)]
     space = stores(total(version.tree.size for version in named), SIZE * 200)
     found = plan(space, [], named, copies=2, now_ms=100 * HOUR_MS)
     assert [forecast.resource for forecast in found.running_out] == resources
@@ -120,8 +120,10 @@ def test_one_large_disk_cannot_hold_both_copies():
 
 @pytest.mark.parametrize("share", [0.2, 0.6])
 def test_one_large_upload_is_not_growth(share):
-    dataset = Tree("dataset", SIZE * 100 * share, ("a", "b"))
-    found = plan(stores(dataset.size + SIZE, SIZE * 100), [result(1, 0)], [Named(0, dataset)], copies=2, now_ms=HOUR_MS)
+    dataset = TreeOnNodes("dataset", SIZE * 100 * share, ("a", "b"))
+    found = plan(
+        stores(dataset.size + SIZE, SIZE * 100), [result(1, 0)], [NamedVersion(0, dataset)], copies=2, now_ms=HOUR_MS
+    )
     assert (found.warn, found.running_out) == ([], [])
 
 

@@ -46,7 +46,7 @@ from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
 from p2p.cluster.membership.member import State
 from p2p.cluster.network import Network
-from p2p.cluster.peer_client import PeerClient, Route, routes
+from p2p.cluster.peer_client import PeerClient, PeerRoute, routes
 from p2p.features.experiments.routes.curves import REPORT_FILES
 from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.routes import ENTRIES
@@ -126,7 +126,7 @@ class FakeCluster:
     def knows(self, node: str | None) -> bool:
         return node in self.ways
 
-    def routes_to(self, node: str) -> list[Route]:
+    def routes_to(self, node: str) -> list[PeerRoute]:
         return routes(node, *self.ways[node], has_tunnel=self.name in self.anchors.get(node, ()))
 
     def capabilities_of(self, node: str) -> dict[str, Any] | None:

@@ -11,7 +11,7 @@ import pytest
 
 from coordination.leader.dispatcher import Dispatcher
 from p2p.access import cluster_token, untrusted
-from p2p.access.records import Change
+from p2p.access.records import RecordChange
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from tests.support.worker_scope import ENV, IMAGE, SECRET, Subject, room
 from tests.unit.p2p.api.boxes import TOKEN, Answer, Box, Boxes, boxes
@@ -73,7 +73,7 @@ async def rented(tmp_path: Path) -> AsyncIterator[Rented]:
         for box in (nodes.a, nodes.b):
             box.files.leader = DispatcherClient(box.name, box.dispatcher, box.leadership, box.peers)
         record = {"digest": cluster_token.digest(CREDENTIAL), "pool": "far", "labels": {"site": "far"}}
-        await nodes.a.context.access.change(Change(untrusted.KIND, "rented", record))
+        await nodes.a.context.access.change(RecordChange(untrusted.KIND, "rented", record))
         made = Rented(nodes, tmp_path)
         await made.admin("POST", "/secrets/KEY?shared=1", {"value": SECRET})
         job = {"env": {"A": ENV}, "secrets": ["KEY"], "image": "train:1", "array": "1", "stop_early": "loss"}

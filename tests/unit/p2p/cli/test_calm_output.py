@@ -22,7 +22,7 @@ from p2p.cli.output import results, terminal
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import jobs_file, project_file
 from p2p.cli.top import picture
-from p2p.system.errors import Failed, Unreachable
+from p2p.system.errors import Failed, TargetUnreachable
 from tests.support.ports import free_port
 
 ID, OTHER = "1mb7dwenn7zc385fgn8b5", "1mb7e405c18s4gt87cgnq"
@@ -115,7 +115,7 @@ def test_retry_of_an_array_names_the_option_for_its_runs(monkeypatch: pytest.Mon
 @pytest.mark.usefixtures("on_terminal")
 def test_id_stays_if_its_number_is_unavailable() -> None:
     def unreachable(path: str) -> Any:
-        raise Unreachable("no node responds")
+        raise TargetUnreachable("no node responds")
 
     assert job_numbers.numbering(unreachable)(f"{ID} failed") == f"{ID} failed"
 

@@ -8,7 +8,7 @@ from p2p.cli import follow
 from p2p.cli.client import Client
 from p2p.cli.commands import nodes
 from p2p.cli.jobs import logs
-from p2p.system.errors import Failed, Unreachable
+from p2p.system.errors import Failed, TargetUnreachable
 from tests.support.ports import free_port
 from tests.support.servers.scripted_node import reply, scripted
 
@@ -18,7 +18,7 @@ def test_wait_warns_then_gives_up_on_an_unreachable_node(
 ) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 2.6)
     said: list[str] = []
-    with pytest.raises(Unreachable, match="no node responds"):
+    with pytest.raises(TargetUnreachable, match="no node responds"):
         follow.wait(Client(f"http://127.0.0.1:{free_port()}", None), "x", follow.Contact(said.append))
     assert len(said) == 1
     assert said[0] == "no node responds: Connection refused; retrying"
@@ -28,11 +28,11 @@ def test_response_resets_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 1.0)
     monkeypatch.setattr(follow, "AGAIN_SECONDS", 0.05)
     contact = follow.Contact(lambda text: None)
-    gone = Unreachable("no node responds")
+    gone = TargetUnreachable("no node responds")
     for _ in range(25):
         contact.failed(gone)
         contact.answered()
-    with pytest.raises(Unreachable):
+    with pytest.raises(TargetUnreachable):
         while True:
             contact.failed(gone)
 
@@ -124,15 +124,18 @@ def test_waiting_for_a_job_prints_once_why_it_has_not_started(
 
 def test_reading_logs_without_follow_fails_quickly_if_they_are_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "BRIEF_SECONDS", 0.5)
-    found: dict[follow.Source, list[bytes]] = {follow.Source("stdout"): [], follow.Source("stderr"): []}
+    found: dict[follow.JobLogStream, list[bytes]] = {
+        follow.JobLogStream("stdout"): [],
+        follow.JobLogStream("stderr"): [],
+    }
     sinks = {source: got.append for source, got in found.items()}
     unavailable = reply(503, detail="node n1 is unreachable")
     with scripted(unavailable) as node, pytest.raises(Failed, match="node n1 is unreachable"):
-        follow.Output(Client(node.url, None), "x", sinks, lambda text: None, follow.Part()).copy()
+        follow.JobOutput(Client(node.url, None), "x", sinks, lambda text: None, follow.LogSelection()).copy()
 
 
 def test_drain_wait_fails_if_the_node_is_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 0.5)
     gone = Client(f"http://127.0.0.1:{free_port()}", None)
-    with pytest.raises(Unreachable, match="no node responds"):
+    with pytest.raises(TargetUnreachable, match="no node responds"):
         nodes._until_drained(gone, "n1", {"draining": True}, None)

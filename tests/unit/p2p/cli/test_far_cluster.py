@@ -23,8 +23,8 @@ def test_node_that_falls_silent_again_is_reported_again(monkeypatch):
 
     monkeypatch.setattr(follow, "AGAIN_SECONDS", 0)
     said = []
-    source = follow.Source("stdout")
-    output = follow.Output(None, "job", {source: len}, said.append, follow.Part())
+    source = follow.JobLogStream("stdout")
+    output = follow.JobOutput(None, "job", {source: len}, said.append, follow.LogSelection())
     output._record = {}
     output._copy_log(source, SimpleNamespace(attempt=1, read=read, cut_off=False), follow=True)
     assert said == ["its node does not respond; attempt 1 may be lost"] * 2

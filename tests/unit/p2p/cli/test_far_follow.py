@@ -12,9 +12,9 @@ from coordination.http.link import Address
 from p2p.cli import follow, transfers
 from p2p.cli.client import Client
 from p2p.cli.run import offline
-from p2p.system.errors import Failed, Unreachable
+from p2p.system.errors import Failed, TargetUnreachable
 
-GONE = Unreachable("no node responds")
+GONE = TargetUnreachable("no node responds")
 RUNNING = {"id": "x", "state": "running", "attempt": 1}
 COMPLETED = RUNNING | {"state": "completed"}
 
@@ -46,7 +46,7 @@ def impatient(monkeypatch):
 
 def test_far_client_waits_at_the_node_instead_of_polling():
     client = ScriptedClient(RUNNING, COMPLETED)
-    assert follow.Output(client, "x", {}, print, follow.Part()).follow(strict=False) == COMPLETED
+    assert follow.JobOutput(client, "x", {}, print, follow.LogSelection()).follow(strict=False) == COMPLETED
     assert client.paths == ["/jobs/x", "/jobs/x?wait=1"]
 
 
@@ -78,21 +78,21 @@ def test_each_outage_prints_one_line():
 
 
 def test_script_gives_up(capsys):
-    with pytest.raises(Unreachable):
+    with pytest.raises(TargetUnreachable):
         offline.contact_for(ScriptedClient(), None).failed(GONE)
 
 
 def test_time_limit_ends_the_wait_for_the_cluster():
-    with pytest.raises(Unreachable):
+    with pytest.raises(TargetUnreachable):
         offline.PatientContact(ScriptedClient(GONE), print, until=0).await_cluster()
 
 
 def test_unavailable_files_are_not_awaited_while_a_node_responds():
     def download():
-        raise Unreachable("no node has the files")
+        raise TargetUnreachable("no node has the files")
 
     contact = offline.PatientContact(ScriptedClient(GONE, {}, Failed("unhealthy", status=503)), print, None)
-    with pytest.raises(Unreachable, match="no node has the files"):
+    with pytest.raises(TargetUnreachable, match="no node has the files"):
         contact.across_outages(download)
 
 
@@ -106,7 +106,7 @@ def test_files_may_return_later_than_the_first_node(monkeypatch):
 def test_stopped_download_spares_a_connection_that_it_has_released():
     connection = http.client.HTTPConnection("node")
     connection.sock, peer = socket.socketpair()
-    source = transfers.Source(Address("node", lambda: connection, release=lambda connection: None))
+    source = transfers.DownloadSource(Address("node", lambda: connection, release=lambda connection: None))
     with connection.sock, peer:
         source.address.release(source.address.connect())
         source.stop()

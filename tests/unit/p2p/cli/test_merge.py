@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.ledger import Ledger, note_start, started_ns
+from p2p.cli.ledger import ProjectLedger, note_start, started_ns
 from p2p.cli.run import earlier_runs
-from p2p.cli.run.job_changes import JobChanges
+from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.merge import Merge
 from p2p.cli.run.merging import apply, moved_versions
-from p2p.cli.run.merging.steps import Run
+from p2p.cli.run.merging.steps import RunToMerge
 from p2p.system import portable
-from p2p.transfer.fetching.results import Choice, left_by
+from p2p.transfer.fetching.results import AttemptChoice, left_by
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import choose
 from p2p.transfer.tree import BadTree
@@ -46,12 +46,12 @@ class Project:
         note_start("j", self.top)
 
     def trim(self):
-        with (ledger := Ledger(self.top)).updated():
+        with (ledger := ProjectLedger(self.top)).updated():
             return list(moved_versions.trim(ledger, (), lambda job: self.stored.get(job, ()), str))
 
     def files(self):
         """The versions that were moved aside are below ``moved/``."""
-        tops = {"": self.top, "moved/": Ledger(self.top).earlier}
+        tops = {"": self.top, "moved/": ProjectLedger(self.top).earlier}
         found = ((prefix, top, path) for prefix, top in tops.items() for path in top.rglob("*") if path.is_file())
         found = (item for item in found if item[0] + item[2].name != "moved/.gitignore")
         return {f"{prefix}{path.relative_to(top)}": path.read_bytes() for prefix, top, path in found}
@@ -70,11 +70,11 @@ class Project:
             ],
             **fields,
         }  # fmt: skip
-        changes = JobChanges(record, left_by(record, self.top, Choice()), self.node.address)
-        number, ledger = str(self.jobs), Ledger(self.top)
+        changes = ProjectChanges(record, left_by(record, self.top, AttemptChoice()), self.node.address)
+        number, ledger = str(self.jobs), ProjectLedger(self.top)
         self.stored[number], self.node.sent = [new.entry for new in changes.written.values()], 0
         self.stored[number] += changes.uploaded.values()
-        run = Run(fields.get("id", number), number, "python train.py", 0, changes.start, number, is_apart=False)
+        run = RunToMerge(fields.get("id", number), number, "python train.py", 0, changes.start, number, is_apart=False)
         with ledger.updated():
             merge = Merge(changes, ledger, run._replace(started_ns=started_ns("j", self.top)))
             merge.download(self.node.address, lambda size: lambda done: None)
@@ -83,7 +83,7 @@ class Project:
 
     def upload(self, *arguments, continues=False):
         chosen, command = choose(self.top), ["python", "train.py", *arguments]
-        list(earlier_runs.revise(chosen, Ledger(self.top), command, "", continues=continues))
+        list(earlier_runs.revise(chosen, ProjectLedger(self.top), command, "", continues=continues))
         return sorted(map(os.fsdecode, chosen.sizes))
 
 
@@ -183,7 +183,7 @@ def test_users_ignored_files_among_those_of_a_run_are_named(project):
     assert project.bring({}, {"out/run/model": b"1"}).unseen == ["out/trial"]
     project.write({".p2pignore": b"!/out/raw/", "out/raw/data": b"sent"})
     chosen = choose(project.top)
-    list(earlier_runs.revise(chosen, Ledger(project.top), ["eval"], "", continues=False))
+    list(earlier_runs.revise(chosen, ProjectLedger(project.top), ["eval"], "", continues=False))
     assert [omitted.pattern for omitted in chosen.omitted] == ["out/trial"]
 
 
@@ -225,7 +225,7 @@ def test_results_that_moved_behind_a_link_are_not_uploaded(project, tmp_path):
 
 def test_folder_of_another_clusters_job_is_not_overwritten(project):
     project.bring({}, {"model": b"1"})
-    project.write({Ledger(project.top).earlier / "1/model": b"other"})
+    project.write({ProjectLedger(project.top).earlier / "1/model": b"other"})
     project.bring({}, {"model": b"2"})
     assert project.files() == {"model": b"2", "moved/1/model": b"other", "moved/1~2/model": b"1"}
 
@@ -266,7 +266,7 @@ def test_edit_during_the_download_of_a_file_that_was_equal_is_reported(project):
 
 def test_version_that_cannot_be_moved_stays_and_the_jobs_goes_beside_it(project):
     project.bring({}, {"model": b"1"})
-    Ledger(project.top).earlier.touch()
+    ProjectLedger(project.top).earlier.touch()
     assert [*project.bring({}, {"model": b"2"}).not_moved] == ["model"]
     assert project.files() == {"model": b"1", "p2p-runs/2/model": b"2"}
 
@@ -357,8 +357,8 @@ def test_moved_versions_beyond_the_limit_are_deleted_only_if_the_cluster_has_the
     for number in range(1, 7):
         merged = project.bring({}, {"model": b"run%d" % number}, times={b"model": number * 10**9})
     del project.stored["1"]
-    project.write({Ledger(project.top).earlier / "2/model": b"mine"})
-    with (ledger := Ledger(project.top)).updated():
+    project.write({ProjectLedger(project.top).earlier / "2/model": b"mine"})
+    with (ledger := ProjectLedger(project.top)).updated():
         (line,) = moved_versions.trim(ledger, merged.moved.values(), lambda job: project.stored.get(job, ()), str)
     assert "job 3's" in line
     assert sorted(Path(path).parent.name for path in project.files()) == ["", "1", "2", "4", "5"]
@@ -398,8 +398,8 @@ def test_both_names_of_a_hard_link_are_replaced(project):
 def test_files_that_change_after_the_plan_stay(project, monkeypatch):
     uploaded = project.write({"changed": b"old", "deleted": b"old", "a.db": DB})
     edits = dict.fromkeys(["changed", "deleted", "new", "a.db-wal"], b"mine")
-    original = apply.Applier.apply
-    monkeypatch.setattr(apply.Applier, "apply", lambda self, plan: project.write(edits) and original(self, plan))
+    original = apply.MergeApplier.apply
+    monkeypatch.setattr(apply.MergeApplier, "apply", lambda self, plan: project.write(edits) and original(self, plan))
     left = {"changed": b"job", "new": b"job", "a.db": DB + b"job"}
     assert project.bring(uploaded, left, deleted=[b"deleted"]).not_deleted == ["deleted"]
     assert project.files() == uploaded | edits | {f"p2p-runs/1/{path}": left[path] for path in left}
@@ -424,7 +424,7 @@ def test_database_of_a_trial_moves_aside_with_its_log(project, tmp_path, is_uplo
     trial = project.write(killed_database(tmp_path / "trial", "trial"))
     project.submit()
     project.bring(trial if is_uploaded else {}, killed_database(tmp_path / "job", "job"))
-    for folder, row in ((project.top, "job"), (Ledger(project.top).earlier / "before-1", "trial")):
+    for folder, row in ((project.top, "job"), (ProjectLedger(project.top).earlier / "before-1", "trial")):
         with closing(sqlite3.connect(folder / "study")) as database:
             assert database.execute("SELECT * FROM rows").fetchall() == [(row,)]
 
@@ -475,7 +475,7 @@ def test_repeated_merge_names_the_files_that_an_interrupted_one_has_moved(projec
 
 
 def test_file_without_a_local_copy_is_replaced_only_if_it_was_uploaded(project):
-    project.write({"ignored": b"mine", "sent": b"mine", Ledger(project.top).earlier: b""})
+    project.write({"ignored": b"mine", "sent": b"mine", ProjectLedger(project.top).earlier: b""})
     project.submit()
     assert [*project.bring({"sent": b"mine"}, {"ignored": b"job", "sent": b"job"}).not_moved] == ["ignored", "sent"]
     assert project.files() == {"ignored": b"mine", "sent": b"job", "p2p-runs/1/ignored": b"job"}

@@ -143,8 +143,8 @@ def test_time_limit_ends_the_wait_for_the_log_on_a_dead_node(monkeypatch: pytest
         return log({"offset": "0", "attempt": "1"}, b"")
 
     with scripted(respond) as node:
-        sinks = {follow.Source("stdout"): bytearray().extend}
-        output = follow.Output(Client([node.url]), "j", sinks, (said := []).append, follow.Part())
+        sinks = {follow.JobLogStream("stdout"): bytearray().extend}
+        output = follow.JobOutput(Client([node.url]), "j", sinks, (said := []).append, follow.LogSelection())
         output.follow(strict=False, until=0.0, record=record)
         has_returned.set()
     assert said == ["some of its output is unavailable: its node does not respond"]

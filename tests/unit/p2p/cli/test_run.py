@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.ledger import Brought, Ledger
+from p2p.cli.ledger import Brought, ProjectLedger
 from p2p.cli.run import defaults, earlier_runs
 from p2p.system.errors import Usage
 from p2p.transfer.sending.choose import choose
@@ -71,7 +71,7 @@ def test_setup_names_the_file_that_it_leaves_uninstalled(tmp_path: Path) -> None
 def test_lock_file_that_a_run_brought_back_is_uploaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     (lock := tmp_path / "uv.lock").write_text("1")
-    ledger, chosen = Ledger(tmp_path), choose(tmp_path)
+    ledger, chosen = ProjectLedger(tmp_path), choose(tmp_path)
     ledger.files["uv.lock"] = Brought(1, lock.stat().st_mtime_ns, "7", "uv run train.py", "")
     assert not list(earlier_runs.revise(chosen, ledger, ["uv", "run", "train.py"], "", continues=False))
     assert list(chosen.sizes) == [b"uv.lock"]
@@ -113,7 +113,7 @@ def test_program_gets_its_earlier_files_only_by_naming_them(
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     (model := tmp_path / "out/step-1/model").parent.mkdir(parents=True)
     model.write_text("1")
-    ledger, chosen = Ledger(tmp_path), choose(tmp_path)
+    ledger, chosen = ProjectLedger(tmp_path), choose(tmp_path)
     ledger.files["out/step-1/model"] = Brought(1, model.stat().st_mtime_ns, "7", first, "out")
     (line,) = earlier_runs.revise(chosen, ledger, shlex.split(second), "", continues=False)
     assert "job 7" in line

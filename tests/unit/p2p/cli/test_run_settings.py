@@ -77,5 +77,5 @@ def test_variable_that_an_image_gets_as_an_argument_is_explained() -> None:
 
 
 def test_continue_in_a_job_file_sets_no_field() -> None:
-    (settings := job_keys.Settings()).read({"continue": True, "command": "true"}, Path())
+    (settings := job_keys.JobSettings()).read({"continue": True, "command": "true"}, Path())
     assert settings.body(Path(), ()) == {"command": ["true"]}

@@ -6,12 +6,12 @@ import os
 import threading
 
 from p2p.cli import sinks
-from p2p.cli.sinks import Lines, of_members
+from p2p.cli.sinks import LineSink, of_members
 
 
 def test_lines_are_written_whole_with_their_prefix() -> None:
     told: list[bytes] = []
-    one = Lines(told.append, lambda line: b"1 | " + line)
+    one = LineSink(told.append, lambda line: b"1 | " + line)
     one(b"first\nsec")
     one(b"ond\n\nthi")
     assert told == [b"1 | first\n", b"1 | second\n1 | \n"]
@@ -23,7 +23,7 @@ def test_lines_are_written_whole_with_their_prefix() -> None:
 
 def test_unterminated_line_is_not_buffered_forever() -> None:
     told: list[bytes] = []
-    one = Lines(told.append, lambda line: b"> " + line)
+    one = LineSink(told.append, lambda line: b"> " + line)
     for _ in range(100):
         one(b"x" * 1_000)
     assert sum(map(len, told)) > 100_000 - sinks.LONGEST_LINE

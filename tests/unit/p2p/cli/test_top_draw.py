@@ -12,10 +12,10 @@ from rich.text import Text
 from p2p.cli.output import status_rows
 from p2p.cli.output.status_rows import AlertRow, GpuRow
 from p2p.cli.top import draw, picture
-from p2p.cli.top.fetch import Detail, State
+from p2p.cli.top.fetch import Detail, TopState
 from p2p.cli.top.picture import JobRow, NodeRow, Picture, Sample
 from p2p.cli.top.screen import keys
-from p2p.cli.top.view import JOBS, NODES, Action, View
+from p2p.cli.top.view import JOBS, NODES, Action, TopView
 
 NOW = 1_000.0
 
@@ -73,9 +73,9 @@ def cluster(**more: Any) -> Picture:
 
 
 def shown(
-    found: Picture | None = None, view: View | None = None, width: int = 120, height: int = 30, **state: Any
+    found: Picture | None = None, view: TopView | None = None, width: int = 120, height: int = 30, **state: Any
 ) -> list[Text]:
-    lines = draw.frame(view or View(), State(picture=found, **state), width, height, now=NOW + 0.5)
+    lines = draw.frame(view or TopView(), TopState(picture=found, **state), width, height, now=NOW + 0.5)
     assert len(lines) == height
     assert {line.cell_len for line in lines} == {width}
     return lines
@@ -90,8 +90,14 @@ SIZES = [(width, height) for width in (20, 40, 60, 80, 81, 100, 200) for height 
 
 @pytest.mark.parametrize(("width", "height"), SIZES)
 def test_every_size_is_filled_exactly(width: int, height: int) -> None:
-    views = [View(), View(focus=JOBS), View(help=True), View(looking=("job", "j1")), View(confirming="j1")]
-    states = [State(), State(picture=cluster()), State(picture=cluster(), trouble="it does not answer")]
+    views = [
+        TopView(),
+        TopView(focus=JOBS),
+        TopView(help=True),
+        TopView(looking=("job", "j1")),
+        TopView(confirming="j1"),
+    ]
+    states = [TopState(), TopState(picture=cluster()), TopState(picture=cluster(), trouble="it does not answer")]
     for view in views:
         for state in states:
             lines = draw.frame(view, state, width, height, now=NOW)
@@ -120,14 +126,14 @@ def test_a_small_terminal_shows_what_matters_most() -> None:
 
 
 def test_only_the_focused_pane_is_shown_if_both_do_not_fit() -> None:
-    nodes = text(shown(cluster(), View(focus=NODES), height=12))
-    jobs = text(shown(cluster(), View(focus=JOBS), height=12))
+    nodes = text(shown(cluster(), TopView(focus=NODES), height=12))
+    jobs = text(shown(cluster(), TopView(focus=JOBS), height=12))
     assert ("nodes (5" in nodes, "jobs (8" in nodes) == (True, False)
     assert ("nodes (5" in jobs, "jobs (8" in jobs) == (False, True)
 
 
 def test_unresponsive_node_leaves_the_last_data_with_its_age() -> None:
-    old = draw.frame(View(), State(picture=cluster(), trouble="no node responds"), 100, 24, now=NOW + 83)
+    old = draw.frame(TopView(), TopState(picture=cluster(), trouble="no node responds"), 100, 24, now=NOW + 83)
     assert "NO RESPONSE, 1m23s old" in old[0].plain
     assert any("red" in str(span.style) for span in old[0].spans)
     assert "no node responds; showing the last data received" in text(old)
@@ -194,7 +200,7 @@ def test_text_from_the_network_is_escaped_and_not_parsed_as_markup() -> None:
         alerts=status_rows.alerts({"alerts": [{"node": HOSTILE, "alert": HOSTILE, "message": HOSTILE, "since": 0}]}),
     )
     for focus in (NODES, JOBS):
-        for line in shown(found, View(focus=focus), width=200):
+        for line in shown(found, TopView(focus=focus), width=200):
             assert line.plain.isprintable(), line.plain
     marked = cluster(nodes=(node("[red]n[/]", role="[b]r[/]"),), nodes_in_all=1, message="[red]m[/]", healthy=False)
     marked = replace(marked, jobs=(job("[red]i[/]", name="[red]j[/]", kind="[b]k[/]", node="[b]w[/]", progress=None,
@@ -238,7 +244,7 @@ def test_progress_shows_the_leaders_summary_or_raw_json(told: Any, done: float |
 def test_numbers_are_never_truncated(width: int) -> None:
     row = job("j0", progress=0.41, progress_text="step 1635 of 4000, 12 min left", attempt=12, attempts=100)
     line = next(
-        line.plain for line in shown(cluster(jobs=(row,)), View(focus=JOBS), width=width) if "train" in line.plain
+        line.plain for line in shown(cluster(jobs=(row,)), TopView(focus=JOBS), width=width) if "train" in line.plain
     )
     assert "step 1635 of 4000 " in f"{line} ".replace(",", " ") or "41%" in line or "step" not in line
     assert "12/1 " not in line
@@ -254,13 +260,13 @@ SWEEP = {
 
 def test_an_array_is_one_row_with_a_bar_and_its_figures() -> None:
     found = picture.jobs({"jobs": [SWEEP, {**SWEEP, "id": "b", "why_pending": "no node is free"}]}, 100.0)
-    wide = text(shown(cluster(jobs=found, by_state={"pending": 254, "running": 28}), View(focus=JOBS), width=160))
+    wide = text(shown(cluster(jobs=found, by_state={"pending": 254, "running": 28}), TopView(focus=JOBS), width=160))
     assert "[==x.....] 312 of 900 done, 4 failed, 30 running, 2 h left" in wide
     assert "done, 4 failed" in wide
     assert "unfinished jobs (2, by" in wide, "no other jobs are left out"
-    narrow = text(shown(cluster(jobs=found), View(focus=JOBS), width=80))
+    narrow = text(shown(cluster(jobs=found), TopView(focus=JOBS), width=80))
     assert "312 of 900 done" in narrow
-    view = View(focus=JOBS)
+    view = TopView(focus=JOBS)
     press(view, ["c"], cluster(jobs=found))
     assert "cancel a with all its 900 runs? y: yes" in shown(cluster(jobs=found), view)[-1].plain
 
@@ -283,13 +289,13 @@ def test_a_thousand_nodes_and_a_page_of_jobs_are_drawn() -> None:
 # -- keys ------------------------------------------------------------------------------------------------------------
 
 
-def press(view: View, typed: list[str], found: Picture | None = None) -> list[Action]:
+def press(view: TopView, typed: list[str], found: Picture | None = None) -> list[Action]:
     orders = [view.press(key, found if found is not None else cluster()) for key in typed]
     return [order for order in orders if order is not None]
 
 
 def test_keys_move_the_cursor_and_stop_at_both_ends() -> None:
-    view = View()
+    view = TopView()
     press(view, ["down", "j", "down"])
     assert view.chosen[NODES] == "n4"
     press(view, ["end", "down"])
@@ -298,11 +304,11 @@ def test_keys_move_the_cursor_and_stop_at_both_ends() -> None:
     assert view.chosen[NODES] == "n4"
     press(view, ["g", "up", "tab", "pgdn"])
     assert (view.chosen[NODES], view.focus, view.chosen[JOBS]) == ("n1", JOBS, "j7")
-    assert press(View(), ["down", "enter", "c", "s"], Picture(made=NOW, asked="n1")) == []
+    assert press(TopView(), ["down", "enter", "c", "s"], Picture(made=NOW, asked="n1")) == []
 
 
 def test_cursor_follows_its_row_and_stays_in_place_when_the_row_disappears() -> None:
-    view = View(focus=JOBS)
+    view = TopView(focus=JOBS)
     press(view, ["down", "down"])
     jobs = cluster().jobs
     assert view.row(JOBS, cluster(jobs=tuple(reversed(jobs)))) == 5
@@ -312,23 +318,23 @@ def test_cursor_follows_its_row_and_stays_in_place_when_the_row_disappears() -> 
 
 def test_a_job_is_cancelled_only_after_a_yes() -> None:
     for answer, orders in (("y", [Action("cancel", "j0")]), ("n", []), ("enter", []), ("q", []), ("esc", [])):
-        view = View(focus=JOBS)
+        view = TopView(focus=JOBS)
         press(view, ["c"])
         assert view.confirming == "j0"
         assert "cancel j0?" in shown(cluster(), view)[-1].plain
         assert press(view, [answer]) == orders
         assert view.confirming == ""
     over = cluster(jobs=(job("j0", state="completed"),))
-    view = View(focus=JOBS)
+    view = TopView(focus=JOBS)
     press(view, ["c"], over)
     assert view.confirming == "", "a finished job cannot be cancelled"
-    nodes = View()
+    nodes = TopView()
     press(nodes, ["c"])
     assert nodes.confirming == "", "a node is not cancelled"
 
 
 def test_detail_view_scrolls_and_closes() -> None:
-    view = View(focus=JOBS)
+    view = TopView(focus=JOBS)
     assert press(view, ["enter"]) == [Action("poke")]
     detail = Detail(kind="job", id="j0", lines=tuple(f"line {n}" for n in range(100)))
     assert "line 0" in text(shown(cluster(), view, detail=detail))
@@ -341,12 +347,12 @@ def test_detail_view_scrolls_and_closes() -> None:
     assert press(view, ["q"]) == [Action("quit")]
 
 
-ORDERS: dict[str, Callable[[View], str]] = {"s": lambda v: v.orders[NODES], "f": lambda v: v.jobs_state}
+ORDERS: dict[str, Callable[[TopView], str]] = {"s": lambda v: v.orders[NODES], "f": lambda v: v.jobs_state}
 
 
 @pytest.mark.parametrize("key", ORDERS)
 def test_sort_and_filter_keys_cycle(key: str) -> None:
-    view, seen = View(), []
+    view, seen = TopView(), []
     for _ in range({"s": 5, "f": 6}[key]):
         seen.append(ORDERS[key](view))
         view.focus = NODES
@@ -359,7 +365,7 @@ def test_nodes_are_sorted_by_jobs_cpu_or_trouble() -> None:
     nodes = (node("a", jobs=1), node("b", jobs=9, sample=None), node("c", jobs=5, state="dead"))
     found = cluster(nodes=nodes)
     names = {
-        order: [row.node for row in View(orders={NODES: order, JOBS: "newest"}).nodes(found)]
+        order: [row.node for row in TopView(orders={NODES: order, JOBS: "newest"}).nodes(found)]
         for order in ("jobs", "cpu", "trouble")
     }
     assert names == {"jobs": ["b", "c", "a"], "cpu": ["a", "c", "b"], "trouble": ["c", "a", "b"]}
@@ -430,8 +436,8 @@ def test_finished_job_shows_its_duration() -> None:
 
 def test_ascii_terminal_gets_only_ascii() -> None:
     found = cluster(jobs=(job("j0", name="训练 é"),))
-    for view in (View(), View(help=True), View(looking=("job", "j0"))):
-        lines = draw.frame(view, State(picture=found), 80, 24, now=NOW, style=draw.ASCII)
+    for view in (TopView(), TopView(help=True), TopView(looking=("job", "j0"))):
+        lines = draw.frame(view, TopState(picture=found), 80, 24, now=NOW, style=draw.ASCII)
         assert text(lines).isascii()
         assert {line.cell_len for line in lines} == {80}
 

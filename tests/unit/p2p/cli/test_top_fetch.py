@@ -14,7 +14,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from p2p.cli.top.fetch import MAX_ADDRESSES, MAX_SAMPLED, PACE, Fetcher
-from p2p.system.errors import Unreachable
+from p2p.system.errors import TargetUnreachable
 from tests.support.nodes import wait_until
 
 NODES, JOBS = 1_000, 100_000
@@ -188,7 +188,7 @@ def test_last_data_is_kept_with_an_error_when_no_node_responds(server: FakeClust
     assert fetcher.state.trouble == ""
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))  # reserved but not listening, so connections are refused
-        with pytest.raises(Unreachable):
+        with pytest.raises(TargetUnreachable):
             Fetcher(f"http://127.0.0.1:{closed.getsockname()[1]}", None, interval=1.0).once()
 
 

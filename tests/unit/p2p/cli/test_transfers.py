@@ -14,9 +14,9 @@ import pytest
 from coordination.http import link
 from p2p.cli import transfers
 from p2p.cli.client import Client
-from p2p.system.errors import CliError, Unreachable
+from p2p.system.errors import CliError, TargetUnreachable
 from p2p.transfer.fetching import staging
-from p2p.transfer.fetching.landing import Landed, Wanted
+from p2p.transfer.fetching.landing import Landed, WantedTrees
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.sending.sender import announcement
 from tests.support.patience import HUNG
@@ -38,7 +38,7 @@ def test_ctrl_c_stops_transfers_from_an_unresponsive_node(tmp_path: Path, monkey
         thread.start()
         client = Client(f"http://127.0.0.1:{server.getsockname()[1]}", None, quiet=True)
         with pytest.raises(KeyboardInterrupt):
-            transfers.fetch_all(client, [Wanted({0: ROOT}, tmp_path / "a")], lambda wanted, landed: None)
+            transfers.fetch_all(client, [WantedTrees({0: ROOT}, tmp_path / "a")], lambda wanted, landed: None)
         thread.join(HUNG)
         for one in threading.enumerate():
             if one.name == "fetch":
@@ -49,13 +49,13 @@ def test_ctrl_c_stops_transfers_from_an_unresponsive_node(tmp_path: Path, monkey
 
 def test_failed_transfers_are_reported_in_order_and_leave_nothing(tmp_path: Path) -> None:
     told: list[tuple[str, Landed | CliError]] = []
-    wanted = [Wanted({0: ROOT}, tmp_path / str(n)) for n in range(9)]
+    wanted = [WantedTrees({0: ROOT}, tmp_path / str(n)) for n in range(9)]
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound but not listening
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
         transfers.fetch_all(client, wanted, lambda one, landed: told.append((one.into.name, landed)), patience=0.0)
     assert [name for name, _ in told] == [str(n) for n in range(9)]
-    assert all(isinstance(landed, Unreachable) for _, landed in told)
+    assert all(isinstance(landed, TargetUnreachable) for _, landed in told)
     assert not list(tmp_path.iterdir())
 
 
@@ -110,6 +110,9 @@ def test_unreachable_node_is_reported_before_files_are_read(tmp_path: Path) -> N
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound but not listening
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
-        with pytest.raises(Unreachable, match="no node responds at") as error, transfers.sending(client) as sender:
+        with (
+            pytest.raises(TargetUnreachable, match="no node responds at") as error,
+            transfers.sending(client) as sender,
+        ):
             sender.send(tmp_path / "that is not there")
     assert "p2pctl node start" in error.value.hint

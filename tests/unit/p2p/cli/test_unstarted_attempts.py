@@ -28,9 +28,9 @@ def job(*steps: tuple[str, str | None], **fields: Any) -> Any:
 
 def failure_of_reading(record: Any, response: bytes) -> Failed | None:
     with scripted(lambda request: response if "/logs" in request.path else reply(**record)) as node:
-        sinks = {follow.Source("stdout"): bytearray().extend}
+        sinks = {follow.JobLogStream("stdout"): bytearray().extend}
         try:
-            follow.Output(Client([node.url]), "j", sinks, pytest.fail, follow.Part(attempt=1)).copy()
+            follow.JobOutput(Client([node.url]), "j", sinks, pytest.fail, follow.LogSelection(attempt=1)).copy()
         except Failed as error:
             return error
     return None
@@ -38,8 +38,8 @@ def failure_of_reading(record: Any, response: bytes) -> Failed | None:
 
 def warnings_of_following(record: Any, response: bytes, stream: str = "stdout") -> list[str]:
     with scripted(lambda request: response if "/logs" in request.path else reply(**record)) as node:
-        sinks = {follow.Source(stream): bytearray().extend}
-        output = follow.Output(Client([node.url]), "j", sinks, (said := []).append, follow.Part(attempt=1))
+        sinks = {follow.JobLogStream(stream): bytearray().extend}
+        output = follow.JobOutput(Client([node.url]), "j", sinks, (said := []).append, follow.LogSelection(attempt=1))
         output.follow(strict=True, record=record)
     return said
 

@@ -15,7 +15,7 @@ from p2p.client import folder_watch, pinned_folder
 from p2p.client.own_writes import unrecorded as by_unknown_writer
 from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
 from p2p.transfer.sending import sender
-from p2p.transfer.sending.sender import Sender, Sent
+from p2p.transfer.sending.sender import Sender, SentTree
 
 FILES = {"config.txt": "1", "train.py": "1", "lib/model.py": "1", "conf.yaml": "1", "run.log": "1"}
 
@@ -40,7 +40,7 @@ class Project:
             if entry.object not in self.objects:
                 self.objects[entry.object] = scanned.files[entry.object].read_text()
         self.trees[scanned.tree.root] = {entry.path.decode(): self.objects[entry.object] for entry in files}
-        return Sent(scanned.tree, 0, {})
+        return SentTree(scanned.tree, 0, {})
 
     def job_files(self, executor=None):
         return self.trees[(executor.fields(self.folder) if executor else self.folder.fields())["working_dir"]]

@@ -9,14 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from config.settings import ClusterSettings
-from p2p.cluster.autopilot import Change, decide
-from p2p.cluster.autopilot_facts import Follower, Member, Policy
+from p2p.cluster.autopilot import VoterChange, decide
+from p2p.cluster.autopilot_facts import AutopilotPolicy, Follower, GossipedMember
 from p2p.cluster.voter_admin import policy_of
 from p2p.raft.effects import Config
 from p2p.raft.quorum import majority
 from p2p.system.ids import NodeId, VoterId, node_of, voter_id
 
-POLICY = Policy()
+POLICY = AutopilotPolicy()
 LONG = 10_000.0
 
 
@@ -29,12 +29,12 @@ def vs(names: str) -> tuple[VoterId, ...]:
     return tuple(v(name) for name in names.split())
 
 
-def alive(name: str, seconds: float = LONG, **more: object) -> Member:
+def alive(name: str, seconds: float = LONG, **more: object) -> GossipedMember:
     told = {"dialable": True, "wish": None, "priority": 0, "site": ""} | more
-    return Member(v(name), seconds, 0.0, **told)  # type: ignore[arg-type]
+    return GossipedMember(v(name), seconds, 0.0, **told)  # type: ignore[arg-type]
 
 
-def dead(name: str, seconds: float = LONG, **more: object) -> Member:
+def dead(name: str, seconds: float = LONG, **more: object) -> GossipedMember:
     return alive(name, **more)._replace(alive_for=0.0, dead_for=seconds)
 
 
@@ -47,7 +47,11 @@ def silent(name: str, seconds: float = LONG, **more: object) -> Follower:
 
 
 def decided(
-    voters: str, learners: str, members: list[Member], followers: list[Follower], policy: Policy = POLICY
+    voters: str,
+    learners: str,
+    members: list[GossipedMember],
+    followers: list[Follower],
+    policy: AutopilotPolicy = POLICY,
 ) -> tuple[str, str] | None:
     """Returns the disk names of the (voters, learners) that leader `a` decides on, or None for no change."""
     change = decide(v("a"), Config(vs(voters), vs(learners)), [alive("a"), *members], followers, policy)
@@ -290,7 +294,11 @@ TABLE = [
 
 @pytest.mark.parametrize(("voters", "learners", "members", "followers", "expected"), TABLE)
 def test_next_configuration_change(
-    voters: str, learners: str, members: list[Member], followers: list[Follower], expected: tuple[str, str] | None
+    voters: str,
+    learners: str,
+    members: list[GossipedMember],
+    followers: list[Follower],
+    expected: tuple[str, str] | None,
 ) -> None:
     assert decided(voters, learners, members, followers) == expected
 
@@ -298,7 +306,7 @@ def test_next_configuration_change(
 def test_voter_target_is_exceeded_only_on_request() -> None:
     asking = [alive(name, wish=True) for name in "bcde"]
     followers = [well("b"), well("c")]
-    policy = Policy(standbys=0)
+    policy = AutopilotPolicy(standbys=0)
     assert decided("a b c", "", asking, followers, policy) is None  # four requests: four voters are no safer than three
     change = decide(v("a"), Config(vs("a b c")), [alive("a", wish=True), *asking], followers, policy)  # five requests
     assert change is not None
@@ -308,7 +316,7 @@ def test_voter_target_is_exceeded_only_on_request() -> None:
 def test_leader_gives_up_its_vote_last_and_only_if_a_majority_remains() -> None:
     me, others = alive("a", wish=False), [alive("b"), alive("c")]
 
-    def left(followers: list[Follower]) -> Change | None:
+    def left(followers: list[Follower]) -> VoterChange | None:
         return decide(v("a"), Config(vs("a b c")), [me, *others], followers, POLICY)
 
     change = left([well("b"), well("c")])
@@ -413,7 +421,7 @@ class World:
         here = {machine.voter for machine in self.machines.values() if machine.up}
         return next(voter for voter in self.config.voters if voter in here)
 
-    def second(self) -> Change | None:
+    def second(self) -> VoterChange | None:
         self.now += 1
         for machine in self.machines.values():
             if machine.up:
@@ -422,7 +430,7 @@ class World:
         if leader is None:
             return None
         members = [
-            Member(
+            GossipedMember(
                 machine.voter,
                 self.now - machine.since if machine.up else 0.0,
                 0.0 if machine.up else self.now - machine.since,
@@ -438,7 +446,7 @@ class World:
             for voter in self.config.everyone
             if voter != leader
         ]
-        change = decide(leader, self.config, members, followers, Policy(target=self.target))
+        change = decide(leader, self.config, members, followers, AutopilotPolicy(target=self.target))
         if change is not None:
             self.check(change.config)
             self.config = change.config

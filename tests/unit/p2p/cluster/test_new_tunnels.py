@@ -17,7 +17,7 @@ from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership import anchors
 from p2p.cluster.membership.member import State, first_record
-from p2p.cluster.peer_client import PeerClient, Route
+from p2p.cluster.peer_client import PeerClient, PeerRoute
 from p2p.cluster.transport import tunnel
 from p2p.cluster.transport.streams import NoTunnel
 from p2p.raft.storage import Identity
@@ -55,7 +55,7 @@ async def known(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("open_tunnel", [False, True])
 async def test_new_node_is_reached_through_the_anchors_that_it_will_choose(known, open_tunnel):
-    assert known.cluster.routes_to(HIDDEN, open_tunnel=open_tunnel) == [Route(None, PREFIX)]
+    assert known.cluster.routes_to(HIDDEN, open_tunnel=open_tunnel) == [PeerRoute(None, PREFIX)]
     known.members |= {name: record(name, f"{name}:1") for name in "bcdefgh"}
     known.members |= {name: record(name, f"{name}:1", state=State.DEAD) for name in "stuvwxyz"}
     chosen = {None if name == ANCHOR else f"{name}:1" for name in anchors.choose(HIDDEN, "abcdefgh", 3)}

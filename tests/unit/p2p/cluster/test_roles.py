@@ -24,7 +24,7 @@ from p2p.cluster import formation, voter_admin
 from p2p.cluster.address_book import AddressBook
 from p2p.cluster.cluster import OWN_CONFLICT_SECONDS, Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import Leader, LeaderTracker
-from p2p.cluster.lock_out import LockOut
+from p2p.cluster.lock_out import RemovedNodeGuard
 from p2p.cluster.membership.events import Joined
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.link_report import LinkReport
@@ -149,7 +149,7 @@ class LocalNode(Cluster):
         self._refused_since: dict[str, float] = {}
         self._leaderless = 0
         self.founding: Any = SimpleNamespace(is_unfinished=lambda cluster: False)
-        self.lock_out = LockOut()
+        self.lock_out = RemovedNodeGuard()
         self._durations = StateDurations()
         self.leads: list[bool] = []
         self.alerts: list[tuple[str, ...]] = []

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from p2p.cluster.cluster import Cluster
-from p2p.cluster.peer_client import Route
+from p2p.cluster.peer_client import PeerRoute
 
 PREFIX = "/peer/tunnel/far"
 
@@ -24,16 +24,19 @@ def cluster(*via: str, address: str | None = None, is_open: bool = False, remove
 
 
 def test_node_with_an_address_is_only_contacted_directly() -> None:
-    assert Cluster.routes_to(cluster("me", "a", address="far:1"), "far") == [Route("far:1")]
+    assert Cluster.routes_to(cluster("me", "a", address="far:1"), "far") == [PeerRoute("far:1")]
 
 
 def test_own_tunnel_comes_before_the_other_known_anchors() -> None:
-    assert Cluster.routes_to(cluster("a", "unknown", "me"), "far") == [Route(None, PREFIX), Route("a:1", PREFIX)]
+    assert Cluster.routes_to(cluster("a", "unknown", "me"), "far") == [
+        PeerRoute(None, PREFIX),
+        PeerRoute("a:1", PREFIX),
+    ]
 
 
 def test_open_tunnel_counts_instead_of_the_announced_one_on_request() -> None:
     assert Cluster.routes_to(cluster("me"), "far", open_tunnel=True) == []
-    assert Cluster.routes_to(cluster(is_open=True), "far", open_tunnel=True) == [Route(None, PREFIX)]
+    assert Cluster.routes_to(cluster(is_open=True), "far", open_tunnel=True) == [PeerRoute(None, PREFIX)]
 
 
 def test_removed_node_has_no_route() -> None:

@@ -33,7 +33,7 @@ from p2p.deploy.onhost import service_managers as managers
 from p2p.deploy.onhost import token as tokens
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.ssh.remote import Done
-from p2p.system.errors import Unreachable
+from p2p.system.errors import TargetUnreachable
 from tests.support.nodes import ROOT
 
 NO_PROCESS = 1 << 23  # above any real pid, so that a stray signal reaches no process
@@ -288,7 +288,7 @@ class FakeFleet:
         if node is None:
             raise ConnectionRefusedError(111, "Connection refused")
         if host.ca is not None and not node.https:
-            raise node_client.TlsError("it speaks http", speaks_http=True)
+            raise node_client.TlsConnectionError("it speaks http", speaks_http=True)
         if host.ca is None and node.https:
             return 400, {"detail": "ask for https://"}
         match method, path.split("/")[1:]:
@@ -432,7 +432,7 @@ class FakeRemote:
 
     async def __aenter__(self) -> FakeRemote:
         if self._machine.off:
-            raise Unreachable(f"{self._machine.name}: cannot be reached by ssh", "is it on?")
+            raise TargetUnreachable(f"{self._machine.name}: cannot be reached by ssh", "is it on?")
         return self
 
     async def __aexit__(self, *_: object) -> None:

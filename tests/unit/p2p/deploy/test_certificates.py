@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from p2p.deploy import inventory
 from p2p.deploy.certificates import DAY, Authority, authority_of, names_of
-from p2p.deploy.layout import Secrets
+from p2p.deploy.layout import FleetSecrets
 from p2p.deploy.onhost.inspection import certificates, node_certificate
 from p2p.system.errors import Usage
 from p2p.system.tls import Tls, TlsError
@@ -165,7 +165,7 @@ def test_readable_or_missing_key_makes_a_certificate_due(tmp_path: Path) -> None
 def test_private_keys_and_token_do_not_appear_in_reports_or_reprs(tmp_path: Path) -> None:
     one = made(tmp_path)
     node, _ = put(tmp_path, one.issue("box-1", NAMES), b"")
-    told = f"{node_certificate(node)}{certificates(node)}{one!r}{Secrets(token='a secret', authority=one)!r}"
+    told = f"{node_certificate(node)}{certificates(node)}{one!r}{FleetSecrets(token='a secret', authority=one)!r}"
     assert "BEGIN CERTIFICATE" in told and "PRIVATE KEY" not in told and "Key object" not in told
     assert "a secret" not in told
 

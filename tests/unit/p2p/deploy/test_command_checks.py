@@ -9,7 +9,7 @@ import pytest
 
 from p2p.deploy import orders
 from p2p.deploy.host_pool import HostPool
-from p2p.deploy.rolling import Facts
+from p2p.deploy.rolling import RollingFacts
 from p2p.system.errors import Failed
 
 
@@ -44,7 +44,7 @@ async def test_existing_drain_is_not_overwritten() -> None:
 )
 def test_down_must_keep_a_majority_or_stop_all_voters(stopped: str, dead: str, allowed: bool) -> None:
     """`d` does not vote."""
-    facts = Facts(voters=frozenset("abc"), serving=frozenset("abcd") - set(dead), leader="c")
+    facts = RollingFacts(voters=frozenset("abc"), serving=frozenset("abcd") - set(dead), leader="c")
     if allowed:
         orders._check_majority(facts, set(stopped))
     else:
@@ -53,7 +53,7 @@ def test_down_must_keep_a_majority_or_stop_all_voters(stopped: str, dead: str, a
 
 
 def test_majority_check_passes_without_a_leader() -> None:
-    orders._check_majority(Facts(voters=frozenset(), serving=frozenset("a"), leader=None), {"a"})
+    orders._check_majority(RollingFacts(voters=frozenset(), serving=frozenset("a"), leader=None), {"a"})
 
 
 def known(**versions: str | None) -> dict[str, Any]:

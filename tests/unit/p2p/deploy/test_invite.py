@@ -13,8 +13,8 @@ import pytest
 from coordination.http import authority
 from p2p.access import join_script
 from p2p.deploy import certificates, inventory, invite, join
-from p2p.deploy.layout import Layout, Secrets
-from p2p.deploy.service import Machine
+from p2p.deploy.layout import FleetSecrets, HostLayout
+from p2p.deploy.service import ProbedMachine
 from p2p.system.errors import CliError
 
 HOSTS = "defaults: {labels: {a: b}}\nsettings: {host: 127.0.0.1}\nhosts: {box-1: 127.0.0.1}\n"
@@ -68,8 +68,10 @@ def test_invite_needs_tls_and_the_key_of_the_clusters_ca(file: Path) -> None:
 
 def test_invited_machine_gets_the_files_of_fleet_up(file: Path) -> None:
     listed, plan = inventory.load_with(file, "gpu-7", {})
-    layout = Layout(plan, listed, Machine(home="/home/ann", user="ann", uid=1, python="python3", systemd=None))
-    wanted = layout.files(Secrets(token="t", authority=certificates.authority_of(listed)))
+    layout = HostLayout(
+        plan, listed, ProbedMachine(home="/home/ann", user="ann", uid=1, python="python3", systemd=None)
+    )
+    wanted = layout.files(FleetSecrets(token="t", authority=certificates.authority_of(listed)))
     sent = {
         path.replace(join.HOME, "/home/ann"): (text.replace(join.HOME, "/home/ann").encode(), mode)
         for path, (text, mode) in contents(file)["files"].items()

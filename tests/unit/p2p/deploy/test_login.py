@@ -11,7 +11,7 @@ from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 URLS = tuple(f"https://127.0.0.1:{port}" for port in (20_001, 20_002, 20_003))
 
 
-def current() -> contexts.Context:
+def current() -> contexts.ClusterContext:
     return contexts.load(contexts.current_name())
 
 

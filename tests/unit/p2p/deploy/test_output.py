@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from p2p.deploy.ssh.output import Frame, read
+from p2p.deploy.ssh.output import OutputMarkers, read
 
 
 class Pieces:
@@ -20,7 +20,7 @@ class Pieces:
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
 async def test_markers_are_found_however_the_stream_is_split(size: int) -> None:
-    frame, text = Frame(), "first\n" + "no newline " * 5
+    frame, text = OutputMarkers(), "first\n" + "no newline " * 5
     command = frame.around(f"printf '{text}'; (exit 3)")
     done = subprocess.run(["sh", "-c", f"printf hello; trap 'printf bye' EXIT; {command}"], capture_output=True)
     assert (await read(Pieces(done.stdout, size), None, frame.stdout), done.returncode) == (text, 3)

@@ -13,7 +13,7 @@ import pytest
 from p2p.deploy.inventory import HostPlan
 from p2p.deploy.ssh.probe import machine_of
 from p2p.deploy.ssh.remote import Done
-from p2p.system.errors import CliError, Unreachable
+from p2p.system.errors import CliError, TargetUnreachable
 
 
 class Shell:
@@ -29,7 +29,7 @@ class Shell:
 
 class Hangs:
     async def run(self, *_: Any, seconds: float, **__: Any) -> Done:
-        raise Unreachable(f"h1: no response within {seconds:g} s")
+        raise TargetUnreachable(f"h1: no response within {seconds:g} s")
 
 
 def plan(python: str | Path = sys.executable) -> HostPlan:
@@ -77,5 +77,5 @@ async def test_python_without_venv_is_detected(tmp_path: Path) -> None:
 
 
 async def test_host_that_hangs_after_login_gets_a_distinct_error() -> None:
-    with pytest.raises(Unreachable, match="h1: the login succeeds, but commands hang: no response within 20 s"):
+    with pytest.raises(TargetUnreachable, match="h1: the login succeeds, but commands hang: no response within 20 s"):
         await machine_of(plan(), Hangs())  # type: ignore[arg-type]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from p2p.system.errors import Unreachable
+from p2p.system.errors import TargetUnreachable
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 
@@ -76,7 +76,7 @@ def test_losing_a_host_aborts_the_rolling_restart(fleet: FakeFleet) -> None:
 
     def goes(name: str, op: str) -> None:
         if op == "restart":
-            raise Unreachable(f"{name}: the connection broke")
+            raise TargetUnreachable(f"{name}: the connection broke")
 
     fleet.during = goes
     output = fleet("restart", code=1)

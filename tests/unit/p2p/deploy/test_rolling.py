@@ -11,14 +11,14 @@ from hypothesis import strategies as st
 
 from p2p.deploy import rolling
 from p2p.deploy.host_pool import HostPool
-from p2p.deploy.rolling import Facts, Refusal, Roll, Step, next_step
+from p2p.deploy.rolling import Refusal, RestartStep, Roll, RollingFacts, next_step
 from p2p.raft.quorum import majority
 
 NAMES = [f"n{i}" for i in range(1, 8)]
 
 
-def facts(voters: str, serving: str, leader: str | None, stopped: str = "") -> Facts:
-    return Facts(
+def facts(voters: str, serving: str, leader: str | None, stopped: str = "") -> RollingFacts:
+    return RollingFacts(
         voters=frozenset(voters.split()),
         serving=frozenset(serving.split()),
         leader=leader,
@@ -30,22 +30,24 @@ def facts(voters: str, serving: str, leader: str | None, stopped: str = "") -> F
     ("known", "todo", "step"),
     [
         pytest.param(facts("a b c", "a b c", "a"), "", None, id="nothing-left"),
-        pytest.param(facts("a b c", "a b c", "a"), "a b c", Step("b"), id="a-follower-before-the-leader"),
+        pytest.param(facts("a b c", "a b c", "a"), "a b c", RestartStep("b"), id="a-follower-before-the-leader"),
         pytest.param(
-            facts("a b c", "a b c", "a"), "a", Step("a", hand_over=True), id="the-leader-last-and-handing-over"
+            facts("a b c", "a b c", "a"), "a", RestartStep("a", hand_over=True), id="the-leader-last-and-handing-over"
         ),
-        pytest.param(facts("a b c", "a b c", "b"), "a", Step("a"), id="who-led-before-and-does-not-now"),
-        pytest.param(facts("a b c", "a b c w", "a"), "a b c w", Step("w"), id="without-a-vote-first"),
-        pytest.param(facts("a b c", "a b", "a"), "a b c", Step("c"), id="the-dead-before-all"),
-        pytest.param(facts("a b c", "a b c", "a"), "w b", Step("w"), id="a-dead-worker"),
-        pytest.param(facts("a b c", "a", "a", "c"), "b c", Step("c"), id="the-stopped-before-the-slow"),
-        pytest.param(facts("a b", "a", "a", "b"), "b", Step("b"), id="one-of-two-that-is-stopped"),
-        pytest.param(facts("a b c d e", "b c d e", "a"), "a b", Step("b"), id="a-leader-that-is-slow-is-the-last-too"),
-        pytest.param(facts("a", "a w", "a"), "w a", Step("w"), id="a-worker-of-a-lone-voter"),
-        pytest.param(facts("a b c d e", "a b c d", "a"), "b c d", Step("b"), id="five-of-whom-one-is-dead"),
+        pytest.param(facts("a b c", "a b c", "b"), "a", RestartStep("a"), id="who-led-before-and-does-not-now"),
+        pytest.param(facts("a b c", "a b c w", "a"), "a b c w", RestartStep("w"), id="without-a-vote-first"),
+        pytest.param(facts("a b c", "a b", "a"), "a b c", RestartStep("c"), id="the-dead-before-all"),
+        pytest.param(facts("a b c", "a b c", "a"), "w b", RestartStep("w"), id="a-dead-worker"),
+        pytest.param(facts("a b c", "a", "a", "c"), "b c", RestartStep("c"), id="the-stopped-before-the-slow"),
+        pytest.param(facts("a b", "a", "a", "b"), "b", RestartStep("b"), id="one-of-two-that-is-stopped"),
+        pytest.param(
+            facts("a b c d e", "b c d e", "a"), "a b", RestartStep("b"), id="a-leader-that-is-slow-is-the-last-too"
+        ),
+        pytest.param(facts("a", "a w", "a"), "w a", RestartStep("w"), id="a-worker-of-a-lone-voter"),
+        pytest.param(facts("a b c d e", "a b c d", "a"), "b c d", RestartStep("b"), id="five-of-whom-one-is-dead"),
     ],
 )
-def test_next_step_chooses_the_right_node(known: Facts, todo: str, step: Step | None) -> None:
+def test_next_step_chooses_the_right_node(known: RollingFacts, todo: str, step: RestartStep | None) -> None:
     assert next_step(known, frozenset(todo.split())) == step
 
 
@@ -65,15 +67,15 @@ def test_next_step_chooses_the_right_node(known: Facts, todo: str, step: Step | 
         pytest.param(facts("a b", "a b", "a"), "b", "with 2 voters, writes pause", id="two-voters"),
     ],
 )
-def test_unsafe_restart_is_rejected_with_a_reason(known: Facts, todo: str, says: str) -> None:
+def test_unsafe_restart_is_rejected_with_a_reason(known: RollingFacts, todo: str, says: str) -> None:
     step = next_step(known, frozenset(todo.split()))
     assert isinstance(step, Refusal) and says in step.sentence and step.hint
 
 
 def test_accept_pause_applies_only_to_one_or_two_voters() -> None:
-    assert next_step(facts("a", "a", "a"), frozenset("a"), accept_pause=True) == Step("a")
-    assert next_step(facts("a b", "a b", "a"), frozenset("ab"), accept_pause=True) == Step("b")
-    assert next_step(facts("a b", "a b", "a"), frozenset("a"), accept_pause=True) == Step("a", hand_over=True)
+    assert next_step(facts("a", "a", "a"), frozenset("a"), accept_pause=True) == RestartStep("a")
+    assert next_step(facts("a b", "a b", "a"), frozenset("ab"), accept_pause=True) == RestartStep("b")
+    assert next_step(facts("a b", "a b", "a"), frozenset("a"), accept_pause=True) == RestartStep("a", hand_over=True)
     assert isinstance(next_step(facts("a b c", "a b", "a"), frozenset("ab"), accept_pause=True), Refusal)
 
 
@@ -81,23 +83,23 @@ subsets = st.sets(st.sampled_from(NAMES)).map(frozenset)
 
 
 @st.composite
-def any_facts(draw: st.DrawFn) -> tuple[Facts, frozenset[str]]:
+def any_facts(draw: st.DrawFn) -> tuple[RollingFacts, frozenset[str]]:
     nodes = draw(st.sets(st.sampled_from(NAMES), min_size=1).map(frozenset))
     voters = draw(st.sets(st.sampled_from(sorted(nodes)), min_size=1).map(frozenset))
     serving = draw(st.sets(st.sampled_from(sorted(nodes))).map(frozenset))
     leaders = sorted(voters & serving)
     leader = draw(st.sampled_from([*leaders, None]) if leaders else st.none())
     stopped = draw(subsets) - serving
-    return Facts(voters=voters, serving=serving, leader=leader, stopped=stopped), draw(subsets) & nodes
+    return RollingFacts(voters=voters, serving=serving, leader=leader, stopped=stopped), draw(subsets) & nodes
 
 
 @given(any_facts())
 def test_next_step_always_keeps_a_majority_and_restarts_the_leader_last(
-    known: tuple[Facts, frozenset[str]],
+    known: tuple[RollingFacts, frozenset[str]],
 ) -> None:
     now, todo = known
     step = next_step(now, todo)
-    if not isinstance(step, Step):
+    if not isinstance(step, RestartStep):
         assert (step is None) == (not todo)
         return
     assert step.node in todo and now.leader is not None
@@ -123,7 +125,7 @@ def test_rolling_restart_keeps_a_majority_and_finishes_despite_failures(data: st
         )
         up = sorted(voters - dead)
         leader = data.draw(st.sampled_from(up)) if len(up) >= majority(len(voters)) else None
-        now = Facts(voters=voters, serving=nodes - dead, leader=leader)
+        now = RollingFacts(voters=voters, serving=nodes - dead, leader=leader)
         step = next_step(now, todo)
         if step is None:
             break
@@ -133,9 +135,9 @@ def test_rolling_restart_keeps_a_majority_and_finishes_despite_failures(data: st
             continue
         if step.hand_over:
             others = sorted(voters - dead - {step.node})
-            now = Facts(voters=voters, serving=nodes - dead, leader=data.draw(st.sampled_from(others)))
+            now = RollingFacts(voters=voters, serving=nodes - dead, leader=data.draw(st.sampled_from(others)))
             step = next_step(now, todo)
-            assert isinstance(step, Step | Refusal)
+            assert isinstance(step, RestartStep | Refusal)
             if isinstance(step, Refusal) or step.hand_over:
                 continue
         without = voters - dead - {step.node}
@@ -174,7 +176,7 @@ async def test_new_leader_is_polled_again_before_a_restart_is_rejected(
     tables = [table(a=9_000, b=0, c=0), table(a=9_000, b=9_000, c=0), table(a=9_000, b=9_000, c=9_000)]
     pool.hosts = {name: Ready(name, tables) for name in "abc"}  # type: ignore[misc]
     roll = Roll(pool=pool, todo=frozenset("c"), wait_seconds=1.0)
-    assert await roll._next_step(frozenset("c")) == Step("c")
+    assert await roll._next_step(frozenset("c")) == RestartStep("c")
     pool.hosts = {name: Ready(name, [table(a=9_000, b=0, c=0)]) for name in "abc"}  # type: ignore[misc]
     monkeypatch.setattr(rolling, "SETTLE_SECONDS", 0.05)
     assert isinstance(await roll._next_step(frozenset("c")), Refusal)

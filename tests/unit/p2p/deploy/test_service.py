@@ -9,15 +9,17 @@ from pathlib import Path
 import pytest
 
 from p2p.deploy import service
-from p2p.deploy.service import Machine
+from p2p.deploy.service import ProbedMachine
 from tests.support.platforms.programs import needs
 
 SHIPPED = service.UNIT_FILE.read_text()
 
 
-def machine(*, uid: int = 0, systemd: int | None = 255) -> Machine:
+def machine(*, uid: int = 0, systemd: int | None = 255) -> ProbedMachine:
     home = "/root" if uid == 0 else "/home/ann"
-    return Machine(home=home, user="root" if uid == 0 else "ann", uid=uid, python="/usr/bin/python3", systemd=systemd)
+    return ProbedMachine(
+        home=home, user="root" if uid == 0 else "ann", uid=uid, python="/usr/bin/python3", systemd=systemd
+    )
 
 
 def said(text: str) -> dict[str, str]:

@@ -16,7 +16,7 @@ from p2p.deploy import host_pool, inventory
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.ssh.remote import Done
 from p2p.deploy.uv_python import VERSION
-from p2p.system.errors import Failed, Unreachable
+from p2p.system.errors import Failed, TargetUnreachable
 
 
 class OldHost:
@@ -69,7 +69,7 @@ def old(tmp_path, monkeypatch):
 
     def connect(plan, *_, **__):
         if plan.name == "off":
-            raise Unreachable("off: cannot be reached")
+            raise TargetUnreachable("off: cannot be reached")
         return host
 
     monkeypatch.setattr(host_pool, "Remote", connect)

@@ -17,7 +17,7 @@ from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.http.link import Links
 from coordination.leader.files.holders import FileHolders
-from p2p.filestore.backup.archive import CHUNKS, MANIFESTS, TREES, Archive, Manifest, chunk_key, tree_key
+from p2p.filestore.backup.archive import CHUNKS, MANIFESTS, TREES, BackupArchive, BackupManifest, chunk_key, tree_key
 from p2p.filestore.backup.bucket import BucketError, open_bucket
 from p2p.filestore.backup.prune import prune
 from p2p.filestore.backup.save import STATE, TREE_LIST, FolderSource, Saver
@@ -36,26 +36,26 @@ def folder_with(folder: Path, files: dict[str, str]) -> Scanned:
     return scan(folder)
 
 
-def save(archive: Archive, files: Scanned) -> str:
+def save(archive: BackupArchive, files: Scanned) -> str:
     Saver(archive, Links()).save(FolderSource(files), files.tree.root)
     return files.tree.root
 
 
 @pytest.fixture
-def archive(tmp_path: Path) -> Archive:
+def archive(tmp_path: Path) -> BackupArchive:
     """Two backups that name one output, behind an fsspec driver that lists folder by folder, as SFTP does."""
-    archive = Archive(open_bucket(f"local://{tmp_path}/backup"))
+    archive = BackupArchive(open_bucket(f"local://{tmp_path}/backup"))
     archive.claim("c")
     output = save(archive, folder_with(tmp_path / "output", {"model": "model"}))
     for number in (1, 2):
         queue = folder_with(tmp_path / f"queue{number}", {STATE: str(number), TREE_LIST: f"{output} outputs\n"})
-        archive.publish(Manifest("c", number, number, save(archive, queue), []))
+        archive.publish(BackupManifest("c", number, number, save(archive, queue), []))
     return archive
 
 
 @pytest.mark.parametrize("folder", [MANIFESTS, TREES, MODEL.rpartition("/")[0]])
 def test_failed_listing_is_an_error_and_deletes_nothing(
-    archive: Archive, monkeypatch: pytest.MonkeyPatch, folder: str
+    archive: BackupArchive, monkeypatch: pytest.MonkeyPatch, folder: str
 ) -> None:
     old, ls = archive.manifests()[1:], LocalFileSystem.ls
 
@@ -72,7 +72,7 @@ def test_failed_listing_is_an_error_and_deletes_nothing(
 
 @pytest.mark.parametrize("folder", [MANIFESTS, TREES])
 def test_prune_keeps_needed_chunks_when_a_listing_is_empty(
-    archive: Archive, monkeypatch: pytest.MonkeyPatch, folder: str
+    archive: BackupArchive, monkeypatch: pytest.MonkeyPatch, folder: str
 ) -> None:
     old, keys = archive.manifests()[1:], archive.bucket.keys
     monkeypatch.setattr(archive.bucket, "keys", lambda below: [] if below == folder else keys(below))
@@ -81,13 +81,13 @@ def test_prune_keeps_needed_chunks_when_a_listing_is_empty(
     assert archive.bucket.has(MODEL)
 
 
-def test_prune_accepts_a_tree_that_was_never_saved(archive: Archive, tmp_path: Path) -> None:
+def test_prune_accepts_a_tree_that_was_never_saved(archive: BackupArchive, tmp_path: Path) -> None:
     archive.bucket.delete([tree_key(scan(tmp_path / "output").tree.root)])
     prune(archive, "c", archive.manifests()[1:], Links())
     assert len(archive.bucket.keys(CHUNKS)) == 2
 
 
-def test_file_that_changed_after_its_scan_is_not_uploaded(archive: Archive, tmp_path: Path) -> None:
+def test_file_that_changed_after_its_scan_is_not_uploaded(archive: BackupArchive, tmp_path: Path) -> None:
     files = folder_with(tmp_path / "queue", {STATE: "before"})
     (tmp_path / "queue" / STATE).write_text("after!")
     with pytest.raises(Unavailable):
@@ -96,7 +96,7 @@ def test_file_that_changed_after_its_scan_is_not_uploaded(archive: Archive, tmp_
 
 
 def test_new_small_files_cost_one_request_each_and_saved_ones_are_not_uploaded_again(
-    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    archive: BackupArchive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, has = list[str](), archive.bucket.has
     monkeypatch.setattr(archive.bucket, "has", lambda key: asked.append(key) or has(key))
@@ -111,7 +111,7 @@ def test_new_small_files_cost_one_request_each_and_saved_ones_are_not_uploaded_a
 
 
 async def test_store_that_never_responds_raises_an_alert(
-    archive: Archive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    archive: BackupArchive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_over, alerts = threading.Event(), AlertBook(EventBus())
     monkeypatch.setattr(archive.bucket, "keys", lambda folder: is_over.wait() and [])

@@ -10,13 +10,13 @@ from typing import Any, cast
 import pytest
 
 from coordination.leader.files.holders import ARCHIVE
-from coordination.scheduling.copies import LEAVING, SPOT, CopyNode, Fleet
+from coordination.scheduling.copies import LEAVING, SPOT, CopyNode, StorageNodes
 from p2p.cluster.network import Network
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
 from p2p.filestore.fetching import slowness
 from p2p.filestore.leaving import evacuation
 from p2p.filestore.leaving.evacuation import Evacuation, Shortfall
-from p2p.filestore.storing.store import Held
+from p2p.filestore.storing.store import HeldTree
 
 LONG_LIVED = {"a", "b"}
 
@@ -35,11 +35,11 @@ class Files:
         self._idle = asyncio.Event()
         self.evacuation = Evacuation(cast(Any, self), self._idle.set)
 
-    def held(self) -> list[Held]:
-        return [Held(root, 10, 1, 0.0) for root in self.having]
+    def held(self) -> list[HeldTree]:
+        return [HeldTree(root, 10, 1, 0.0) for root in self.having]
 
     def find(self, root):
-        return Held(root, 10, 1, 0.0)
+        return HeldTree(root, 10, 1, 0.0)
 
     def after_departure(self, staying):
         """The nodes whose names begin with "spot" are spot machines, and those with "far" are at another site."""
@@ -47,7 +47,7 @@ class Files:
         links = slowness.of_targets(self.network, names)
         risks = {name: SPOT * name.startswith("spot") for name in staying} | {"me": LEAVING}
         sites = {name: "there" if name.startswith("far") else "here" for name in names}
-        return Fleet({name: CopyNode(name, risks[name], sites[name], slowness=links[name]) for name in names})
+        return StorageNodes({name: CopyNode(name, risks[name], sites[name], slowness=links[name]) for name in names})
 
     async def needed_files(self, roots: Sequence[str]) -> set[str]:
         return set(roots) - {"unneeded"}

@@ -10,10 +10,10 @@ import pytest
 
 from coordination.http.link import Address
 from p2p.filestore.fetching import fetches
-from p2p.filestore.fetching.fetches import Fetch, Fetches
+from p2p.filestore.fetching.fetches import Fetches, TreeFetch
 from p2p.filestore.storing.store import Store
 from p2p.transfer import download
-from p2p.transfer.download import Pace
+from p2p.transfer.download import BandwidthLimit
 from tests.support.patience import HUNG
 from tests.unit.p2p.transfer.sources import Source, sources
 
@@ -27,10 +27,14 @@ class FetchingNode:
         self.asked, self.arrived = asyncio.Event(), 0
         self.store = Store(folder / "ours")
         self.fetches = Fetches(
-            self.store, Pace(), sources=self._sources, make_room=lambda size: None, on_arrival=self._on_arrival
+            self.store,
+            BandwidthLimit(),
+            sources=self._sources,
+            make_room=lambda size: None,
+            on_arrival=self._on_arrival,
         )
 
-    async def _sources(self, fetch: Fetch) -> Sequence[Address]:
+    async def _sources(self, fetch: TreeFetch) -> Sequence[Address]:
         self.asked.set()
         return self.ways
 

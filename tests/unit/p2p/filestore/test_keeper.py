@@ -18,7 +18,7 @@ from coordination.errors import Refused
 from coordination.space.node_plan import YOUNG_SECONDS
 from p2p.filestore.freeing import keeper
 from p2p.filestore.freeing.job_use import NO_JOBS
-from p2p.filestore.freeing.keeper import SETTLED_SECONDS, Keeper
+from p2p.filestore.freeing.keeper import SETTLED_SECONDS, SpaceKeeper
 from p2p.filestore.freeing.space import FileSpace
 from p2p.filestore.storing.store import Store
 from p2p.loops.file_keeper import FileKeeperLoop
@@ -37,7 +37,7 @@ class KeptStore:
         self.leads, self.later = True, 0.0
         share = room / shutil.disk_usage(folder).total
         settings = FileSettings(disk_share=share, keep_unused_hours=hours)
-        self.keeper = Keeper(self.store, settings, self.ask, now=lambda: time.time() + self.later)
+        self.keeper = SpaceKeeper(self.store, settings, self.ask, now=lambda: time.time() + self.later)
 
     def ask(self, roots: Collection[str]) -> set[str]:
         if not self.leads:

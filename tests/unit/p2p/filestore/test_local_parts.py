@@ -16,7 +16,7 @@ from p2p.filestore.storing.store import Missing, Store
 from p2p.filestore.untrusted.deposits import Deposit, Proofs
 from p2p.transfer import incoming
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.download import Pace
+from p2p.transfer.download import BandwidthLimit
 from p2p.transfer.sending.scan import scan
 from tests.support.patience import HUNG
 from tests.unit.p2p.transfer.sources import serving
@@ -34,7 +34,9 @@ class Node:
 
     def start(self):
         self.store = Store(self.folder / "ours")
-        self.fetches = Fetches(self.store, Pace(), sources=self._sources, make_room=self.room.append, on_arrival=int)
+        self.fetches = Fetches(
+            self.store, BandwidthLimit(), sources=self._sources, make_room=self.room.append, on_arrival=int
+        )
 
     async def _sources(self, fetch):
         return [source.address for source in self.sources if source.tree.root == fetch.root]

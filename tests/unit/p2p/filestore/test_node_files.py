@@ -13,10 +13,10 @@ from config.settings import FileSettings
 from coordination.errors import Refused
 from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.member import State
-from p2p.cluster.peer_client import Route, routes
+from p2p.cluster.peer_client import PeerRoute, routes
 from p2p.filestore import node_files
 from p2p.filestore.fetching import slowness
-from p2p.filestore.fetching.fetches import Fetch
+from p2p.filestore.fetching.fetches import TreeFetch
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing, Store
 from p2p.transfer.sending.scan import scan
@@ -33,7 +33,7 @@ class Cluster(Gossip):
     def put(self, node: str, state: State = State.ALIVE, **meta: bool) -> None:
         super().put(node, state, entries=LEVEL, **meta)
 
-    def routes_to(self, node: str) -> list[Route]:
+    def routes_to(self, node: str) -> list[PeerRoute]:
         anchors = [f"{anchor}:1" for anchor in self.hidden if anchor != "n1"]
         return routes(node, None if node == "hidden" else f"{node}:1", anchors, has_tunnel="n1" in self.hidden)
 
@@ -110,7 +110,7 @@ async def test_copy_from_a_leaving_node_waits_neither_for_the_leader_nor_for_oth
     monkeypatch.setattr(node_files, "BRIEF_SECONDS", 0)
     here.leader.holders = lambda roots: asyncio.Event().wait()
     here.cluster.put("n1", leaving=True)
-    fetch = Fetch("new")
+    fetch = TreeFetch("new")
     fetch.hints["n3"] = None
     async with asyncio.timeout(HUNG):
         assert "n3" in await here.files.spread(here.root)
@@ -197,7 +197,7 @@ async def test_copy_and_download_avoid_a_slow_or_far_node(here, fault):
             network.observe_transfer("n1", f"n{number}", 10_000_000, 10)
             network.observe_transfer(f"n{number}", "n1", 10_000_000, 10)
     assert await here.files.spread(here.root) == ["n1", "n3"]
-    fetch = Fetch("new")
+    fetch = TreeFetch("new")
     here.leader.known = ["n2", "n3"]
     sources = await here.files._sources(fetch)
     assert [source.node for source in sources] == ["n3", "n2"]

@@ -12,7 +12,7 @@ import pytest
 
 from coordination.http.link import Links
 from p2p.filestore.backup import restore
-from p2p.filestore.backup.archive import Archive, chunk_key
+from p2p.filestore.backup.archive import BackupArchive, chunk_key
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.backup.save import FolderSource, Saver
 from p2p.filestore.freeing.keeper import PACKED_SECONDS
@@ -264,7 +264,7 @@ def test_identical_files_beyond_the_link_limit_are_copied(
 
 
 def test_intact_files_of_an_incomplete_backup_are_salvaged_from_their_packs(tmp_path: Path, source: Scanned) -> None:
-    archive, salvaged = Archive(open_bucket(str(tmp_path / "backup"))), tmp_path / "salvaged"
+    archive, salvaged = BackupArchive(open_bucket(str(tmp_path / "backup"))), tmp_path / "salvaged"
     Saver(archive, Links()).save(FolderSource(source), source.tree.root)
     archive.bucket.delete([chunk_key(digest_of(FILES["0/3"]))])
     problem = restore._restore_tree(archive, Store(tmp_path / "store"), source.tree.root, salvaged, lambda size: None)

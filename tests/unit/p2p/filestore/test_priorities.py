@@ -14,7 +14,7 @@ from p2p.filestore.fetching.fetches import Fetches
 from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.storing.store import Store
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.download import Pace
+from p2p.transfer.download import BandwidthLimit
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.test_node_files import here  # noqa: F401
 from tests.unit.p2p.transfer.sources import serving
@@ -26,7 +26,7 @@ class Receiver:
     def __init__(self, folder, urgent, other, monkeypatch):
         self.urgent, self.other, self.go_on, self.paused = urgent, other, threading.Event(), threading.Event()
         self.store = Store(folder / "ours")
-        self.fetches = Fetches(self.store, Pace(), sources=self._sources, make_room=int, on_arrival=int)
+        self.fetches = Fetches(self.store, BandwidthLimit(), sources=self._sources, make_room=int, on_arrival=int)
         is_asked, turn = threading.Event(), Fetches._turn
 
         def send(source, number, data):

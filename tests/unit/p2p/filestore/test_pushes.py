@@ -8,7 +8,7 @@ import pytest
 from coordination.http.link import LinkBroken, LinkRefused
 from p2p.filestore.copying import bundles, outgoing_copies, pushes
 from p2p.filestore.copying.pushes import Pushes
-from p2p.filestore.storing.store import Held
+from p2p.filestore.storing.store import HeldTree
 from p2p.system.tasks import cancel_all
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.test_node_files import here  # noqa: F401
@@ -22,7 +22,7 @@ class Sender:
         self.downloaders = node.given
         self.files = node.files
         self.files.store.has = lambda root: True
-        self.files.store.find = lambda root: Held(root, self.size_bytes, 1, 0.0)
+        self.files.store.find = lambda root: HeldTree(root, self.size_bytes, 1, 0.0)
         self.files._pushes = Pushes(self._send, lambda node: True, lambda: self.now)
         self.files._senders = self.files._senders._replace(pushes=self.files._pushes)
         self.size_bytes = 100

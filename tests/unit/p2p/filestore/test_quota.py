@@ -14,7 +14,7 @@ import pytest
 
 from config.settings import FileSettings
 from coordination.scheduling.fit import Offer
-from p2p.filestore.freeing.keeper import Keeper
+from p2p.filestore.freeing.keeper import SpaceKeeper
 from p2p.filestore.quota import limit, probe
 from p2p.filestore.quota.ballast import BALLAST_BYTES
 from p2p.filestore.quota.limit import Quota
@@ -105,7 +105,7 @@ def test_limit_is_forgotten_when_the_quota_is_raised(volume, no_inodes):
 def test_limit_stays_if_files_are_deleted_during_a_test(volume, monkeypatch):
     volume.fill()
     assert volume.quota.check()
-    monkeypatch.setattr(limit.Meter, "catch_up", lambda *_: (volume.folder / "weights").unlink())
+    monkeypatch.setattr(limit.QuotaMeter, "catch_up", lambda *_: (volume.folder / "weights").unlink())
     assert volume.quota.check()
     assert disk_space.usage(volume.folder).is_learned
 
@@ -141,7 +141,7 @@ def test_loan_on_a_network_volume_lets_the_program_delete_its_folder(volume, tmp
 
 
 def test_learned_limit_deletes_no_results(volume, monkeypatch):
-    keeper = Keeper(Store(volume.folder / "files"), FileSettings(), set, reserve_bytes=MB)
+    keeper = SpaceKeeper(Store(volume.folder / "files"), FileSettings(), set, reserve_bytes=MB)
     folder = volume.folder / "jobs/a.1"
     folder.mkdir(parents=True)
     (folder / "model").write_bytes(bytes(SIZE // 2))

@@ -12,7 +12,7 @@ from contextlib import closing
 import pytest
 
 from p2p.filestore.quota import meter
-from p2p.filestore.quota.changes import Changes
+from p2p.filestore.quota.changes import DirectoryChanges
 from p2p.filestore.quota.meter import LARGE_BYTES, Tally
 
 
@@ -51,7 +51,7 @@ def test_total_equals_du_after_random_changes(tmp_path, monkeypatch, watches):
     if watches < 1000:
         monkeypatch.setattr(meter, "PASS_SECONDS", 0)
     dice = random.Random(watches)
-    with closing(Tally(tmp_path.stat().st_dev, Changes(watches))) as tally:
+    with closing(Tally(tmp_path.stat().st_dev, DirectoryChanges(watches))) as tally:
         for _ in range(30):
             for _ in range(5):
                 change(tmp_path, dice)
@@ -63,7 +63,10 @@ def test_total_equals_du_after_random_changes(tmp_path, monkeypatch, watches):
 def test_only_a_changed_directory_is_read_again(tmp_path, monkeypatch):
     for name in "abc":
         (tmp_path / name).mkdir()
-    with closing(Tally(tmp_path.stat().st_dev, Changes(1000))) as tally, (tmp_path / "b/log").open("wb", 0) as log:
+    with (
+        closing(Tally(tmp_path.stat().st_dev, DirectoryChanges(1000))) as tally,
+        (tmp_path / "b/log").open("wb", 0) as log,
+    ):
         tally.update([str(tmp_path)])
         read = []
         original = meter._list

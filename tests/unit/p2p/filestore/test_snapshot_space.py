@@ -16,7 +16,7 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.space.node_plan import spare_snapshots
-from p2p.filestore.freeing.keeper import Keeper
+from p2p.filestore.freeing.keeper import SpaceKeeper
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.transfer.sending.scan import scan
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -32,7 +32,7 @@ class FullNode(KeptStore):
         self.needed, self.superseded, self.spare = set(self.trees), [], []
         space = SnapshotSpace(self.store, old=self.old, give_up=self.give_up, needed=self.ask)
         settings = FileSettings(disk_share=3_500 / shutil.disk_usage(folder).total)
-        self.keeper = Keeper(self.store, settings, self.ask, snapshots=space)
+        self.keeper = SpaceKeeper(self.store, settings, self.ask, snapshots=space)
         self.keeper.make_room(1)
 
     def old(self):

@@ -9,14 +9,14 @@ import pytest
 
 from coordination.http.link import Links
 from p2p.features.components.delivery import file_updates
-from p2p.features.components.delivery.editions import Content, Piece, Version
-from p2p.filestore.backup.archive import Archive
+from p2p.features.components.delivery.editions import EditionFile, FilePiece, VersionContent
+from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.backup.save import FolderSource, Saver
 from p2p.filestore.fetching import local_parts
 from p2p.filestore.freeing.keeper import NoRoom
 from p2p.filestore.storing.loans import Loan
-from p2p.filestore.storing.store import Incoming, Store
+from p2p.filestore.storing.store import IncomingTree, Store
 from p2p.filestore.storing.unpack import unpack
 from p2p.transfer import incoming
 from p2p.transfer.content import CHUNK_BYTES, digest_of
@@ -34,7 +34,7 @@ def source(tmp_path: Path) -> Scanned:
     return scan(sparse_folder(tmp_path / "source", map_bytes=MAP_BYTES))
 
 
-def write_missing(arrival: Incoming, source: Scanned) -> None:
+def write_missing(arrival: IncomingTree, source: Scanned) -> None:
     for number in arrival.missing():
         part = arrival.parts[number]
         arrival.write(number, part.read_from(source.files[part.object]))
@@ -106,7 +106,7 @@ def test_understated_data_cannot_fill_the_disk(tmp_path: Path, monkeypatch: pyte
 
 
 def test_backup_has_one_chunk_of_zeros_and_restores_holes(tmp_path: Path, source: Scanned) -> None:
-    archive = Archive(open_bucket(str(tmp_path / "backup")))
+    archive = BackupArchive(open_bucket(str(tmp_path / "backup")))
     saver = Saver(archive, Links())
     saver.save(FolderSource(source), source.tree.root)
     assert saver.uploaded_bytes < 13 * CHUNK_BYTES and disk_bytes(tmp_path / "backup") < LITTLE_BYTES
@@ -122,12 +122,14 @@ def test_backup_has_one_chunk_of_zeros_and_restores_holes(tmp_path: Path, source
 def test_delivered_file_of_several_pieces_keeps_holes(tmp_path: Path, start: int) -> None:
     write_pages(tmp_path / "first", CHUNK_BYTES, [PAGE_BYTES])
     chunks = [(tmp_path / "first").read_bytes(), bytes(CHUNK_BYTES)]
-    first, zeros = (Piece(CHUNK_BYTES, digest_of(chunk)) for chunk in chunks)
+    first, zeros = (FilePiece(CHUNK_BYTES, digest_of(chunk)) for chunk in chunks)
     store = Store(tmp_path / "store")
     store.add(
         tree_of([first.entry(b"0"), zeros.entry(b"1")]), {first.object: chunks[0], zeros.object: chunks[1]}, link=False
     )
-    Content(Version((first, zeros, first, zeros), 0o100644, 0), store).write(tmp_path / "delivered", 0, start)
+    VersionContent(EditionFile((first, zeros, first, zeros), 0o100644, 0), store).write(
+        tmp_path / "delivered", 0, start
+    )
     assert (tmp_path / "delivered").read_bytes() == b"".join(chunks * 2)[start:]
     assert max(disk_bytes(tmp_path / "delivered"), store.used_bytes) < LITTLE_BYTES
 

@@ -14,12 +14,12 @@ from p2p.loops import node_history
 from p2p.loops.node_history import NodeHistoryLoop
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.machine import cgroups
-from p2p.worker.machine.usage_history import INTERVAL_SECONDS, SAMPLES, GpuUse, Sample, UsageHistory
+from p2p.worker.machine.usage_history import INTERVAL_SECONDS, SAMPLES, GpuUsageSample, UsageHistory, UsageSample
 
 T0 = 1_700_000_000.0
 
 
-def sample(n: int, **more: Any) -> Sample:
+def sample(n: int, **more: Any) -> UsageSample:
     told = {
         "cpu_percent": 1.5,
         "memory_mb": 64_000,
@@ -28,7 +28,7 @@ def sample(n: int, **more: Any) -> Sample:
         "running_jobs": n,
         "gpus": {},
     }
-    return Sample(at=T0 + n * INTERVAL_SECONDS, **{**told, **more})
+    return UsageSample(at=T0 + n * INTERVAL_SECONDS, **{**told, **more})
 
 
 def filled(count: int) -> UsageHistory:
@@ -65,9 +65,9 @@ def test_a_gpu_that_came_and_went_has_gaps() -> None:
     history = UsageHistory()
     for n, gpus in enumerate(
         [
-            {"B": GpuUse("H100", 80_000, 10.0, 100)},
-            {"A": GpuUse("H200", 141_000, None, 5), "B": GpuUse("H100", 80_000, 20.0, 200)},
-            {"A": GpuUse("H200", 141_000, 99.0, 6)},
+            {"B": GpuUsageSample("H100", 80_000, 10.0, 100)},
+            {"A": GpuUsageSample("H200", 141_000, None, 5), "B": GpuUsageSample("H100", 80_000, 20.0, 200)},
+            {"A": GpuUsageSample("H200", 141_000, 99.0, 6)},
         ]
     ):
         history.add(sample(n, gpus=gpus))

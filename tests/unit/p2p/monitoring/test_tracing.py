@@ -10,14 +10,14 @@ import pytest
 from config.settings import TracingSettings
 from coordination.events import Event
 from coordination.events import EventType as E
-from p2p.monitoring.tracing import Tracer
+from p2p.monitoring.tracing import TraceExporter
 
 
-def tracer(leads: bool = True) -> Tracer:
+def tracer(leads: bool = True) -> TraceExporter:
     def none(jobs: Sequence[str]) -> list[dict[str, Any]]:
         return []
 
-    return Tracer(
+    return TraceExporter(
         TracingSettings(otlp_endpoint="http://127.0.0.1:4318"), "n1", "1.2", leads=lambda: leads, records=none
     )
 

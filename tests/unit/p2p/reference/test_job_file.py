@@ -33,7 +33,7 @@ def test_every_flag_of_submit_is_a_key() -> None:
     assert {"gpus", "from", "not-preemptible", *job_keys.MODIFIERS} <= flags.keys()
     for flag, (kind, _) in flags.items():
         try:
-            job_keys.Settings().read({flag: None}, Path())
+            job_keys.JobSettings().read({flag: None}, Path())
         except job_keys.BadKey as error:
             assert "unknown key" not in str(error)
         if field_of(flag)[1] is not None:

@@ -69,16 +69,16 @@ def _parent() -> socket.socket:
 
 def _begin_late() -> None:
     """Delays the report of each spawned process. The delay is long at first and shrinks with each process."""
-    from p2p.runner.linux.posix_spawn import Process
+    from p2p.runner.linux.posix_spawn import PreparedProcess
 
-    begin, numbers = Process.begin, itertools.count(1)
+    begin, numbers = PreparedProcess.begin, itertools.count(1)
 
-    def late(process: Process, program: str) -> int:
+    def late(process: PreparedProcess, program: str) -> int:
         pid = begin(process, program)
         time.sleep(LATE_SECONDS / next(numbers))
         return pid
 
-    Process.begin = late  # type: ignore[method-assign]
+    PreparedProcess.begin = late  # type: ignore[method-assign]
 
 
 def main() -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from p2p.runner.confinement import door
-from p2p.runner.confinement.link import Link
+from p2p.runner.confinement.link import DoorLink
 from p2p.worker.confinement import gaps, host, layout, paths
 from tests.support import confinement_probe
 from tests.support.patience import HUNG
@@ -161,7 +161,7 @@ def test_door_starts_a_session_without_the_posix_spawn_of_python(monkeypatch):
     monkeypatch.delattr(os, "posix_spawn")
     monkeypatch.setattr(door, "STARTER", f"import os; del os.posix_spawn{door.STARTER}")
     program, name = "import os; os.write(0, b'%d' % (os.getsid(0) == os.getpid()))", secrets.token_hex(8)
-    with closing(Link({})) as link, socket.create_server(f"\0{name}", family=socket.AF_UNIX) as listener:
+    with closing(DoorLink({})) as link, socket.create_server(f"\0{name}", family=socket.AF_UNIX) as listener:
         with link.open() as theirs:
             door.start(theirs.fileno())
         assert link.enter([sys.executable, "-I", "-S", "-c", program, name], {}, "") == ""

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from p2p.runner.client import StartSpec
-from p2p.runner.environment import Added, Environment, entries
-from p2p.runner.linux.posix_spawn import Process
+from p2p.runner.environment import AddedVariables, Environment, entries
+from p2p.runner.linux.posix_spawn import PreparedProcess
 
 SHARED = {"COMMON": "of all", "MINE": "of all", "ODD": "caf\udce9"}
 
@@ -73,11 +73,13 @@ async def test_invalid_shared_variable_fails_each_attempt_that_shares_it(running
 
 def test_prepared_processes_keep_their_variables_when_the_cache_drops_their_shared_layer(tmp_path):
     shared_layers = [{}, SHARED, SHARED, *({"COMMON": str(number) * 100} for number in range(10))]
-    envs = [Environment(shared, Added(f"OWN={number}\0É=\udce9")) for number, shared in enumerate(shared_layers)]
+    envs = [
+        Environment(shared, AddedVariables(f"OWN={number}\0É=\udce9")) for number, shared in enumerate(shared_layers)
+    ]
     logs = [tmp_path / str(number) for number in range(len(envs))]
     with Path(os.devnull).open("rb") as null:
         processes = [
-            Process(["env", "-0"], env, null.fileno(), [str(log), os.devnull], "/")
+            PreparedProcess(["env", "-0"], env, null.fileno(), [str(log), os.devnull], "/")
             for env, log in zip(envs, logs, strict=True)
         ]
         for process in processes:

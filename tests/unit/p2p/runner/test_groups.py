@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from p2p.runner.linux import groups
-from p2p.runner.linux.groups import Group, Groups, Unusable
+from p2p.runner.linux.groups import Group, Groups, UnusableCgroups
 from p2p.runner.linux.kernel_log import KernelLog
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
@@ -27,7 +27,7 @@ def usable() -> str:
     """Returns the reason why cgroups cannot enforce limits here, or "" if they can."""
     try:
         Groups.find(Path("/p2p-test"), print).close()
-    except Unusable as reason:
+    except UnusableCgroups as reason:
         return str(reason)
     return ""
 
@@ -73,7 +73,7 @@ def test_cgroup_delegated_to_a_unit_manager_is_not_used(
     own = tree(tmp_path, unit)
     monkeypatch.setattr(groups, "_is_delegated", lambda path: path == tmp_path / "a")
     monkeypatch.setattr(groups.os, "geteuid", lambda: 1000)
-    with pytest.raises(Unusable, match="not delegated"):
+    with pytest.raises(UnusableCgroups, match="not delegated"):
         groups._parent(tmp_path, own)
     monkeypatch.setattr(groups, "_is_delegated", lambda path: path in (tmp_path / "a", own))
     (own / "node").mkdir()
@@ -84,7 +84,7 @@ def test_cgroup_delegated_to_a_unit_manager_is_not_used(
 def test_a_job_that_runs_a_node_does_not_escape_its_own_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     own = tree(tmp_path, a__b__memory_max="1000000\n")
     monkeypatch.setattr(groups, "_is_delegated", lambda path: path == tmp_path / "a")
-    with pytest.raises(Unusable, match=r"would escape .*/a/b/memory\.max"):
+    with pytest.raises(UnusableCgroups, match=r"would escape .*/a/b/memory\.max"):
         groups._parent(tmp_path, own)
 
 
@@ -93,7 +93,7 @@ def test_root_cgroup_is_not_used_under_systemd(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(groups.os, "geteuid", lambda: 0)
     assert groups._parent(tmp_path, own) == tmp_path
     monkeypatch.setattr(groups, "SYSTEMD", tmp_path)
-    with pytest.raises(Unusable, match="Delegate=yes"):
+    with pytest.raises(UnusableCgroups, match="Delegate=yes"):
         groups._parent(tmp_path, own)
 
 
@@ -125,7 +125,7 @@ def test_cgroup_is_not_used_if_jobs_would_escape_or_it_is_not_delegated(tmp_path
     if not says:
         assert groups._parent(tmp_path, own) == tmp_path
         return
-    with pytest.raises(Unusable, match=says):
+    with pytest.raises(UnusableCgroups, match=says):
         groups._parent(tmp_path, own)
 
 
@@ -158,7 +158,7 @@ def bare() -> Iterator[Path]:
         mount, _ = groups._where()
         path = mount / f"p2p-test-{secrets.token_hex(4)}"
         path.mkdir()
-    except (Unusable, OSError) as error:
+    except (UnusableCgroups, OSError) as error:
         pytest.skip(f"no cgroup can be made: {error}")
     yield path
     with contextlib.suppress(OSError):

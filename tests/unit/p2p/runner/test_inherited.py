@@ -16,7 +16,9 @@ HARD = OWN.limits["nofile"][1]
 @pytest.fixture
 def restart(node, monkeypatch):
     async def connect(umask=OWN.umask, groups=OWN.groups, **limits):
-        monkeypatch.setattr(inherited, "own", lambda: inherited.Inherited({**OWN.limits, **limits}, umask, groups))
+        monkeypatch.setattr(
+            inherited, "own", lambda: inherited.InheritedAttributes({**OWN.limits, **limits}, umask, groups)
+        )
         node.client = node.new_client()
         await node.client.connect()
 

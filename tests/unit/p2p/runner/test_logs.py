@@ -16,10 +16,10 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.runner import background_tasks, logs
-from p2p.runner.attempts import Attempt
+from p2p.runner.attempts import RunnerAttempt
 from p2p.runner.logs import StreamCap, tail
 from p2p.runner.protocol import StartSpec
-from p2p.runner.stream import CHUNK, Cut, Stream
+from p2p.runner.stream import CHUNK, Stream, StreamCut
 from tests.support.patience import HUNG
 
 PAGE = 4096
@@ -177,7 +177,7 @@ def test_trim_between_lookup_and_read_is_detected(tmp_path, monkeypatch):
     written, real, cuts = Written(tmp_path / "stdout", holes=False), Stream._read, []
     written.write(bytes(range(256)) * 1_000)
 
-    def read(stream: Stream, cut: Cut, offset: int, most: int) -> tuple[int, bytes]:
+    def read(stream: Stream, cut: StreamCut, offset: int, most: int) -> tuple[int, bytes]:
         if not cuts:
             cuts.append(written.cap.enforce())
             written.write(bytes(range(256)) * 100)
@@ -237,7 +237,7 @@ def test_file_over_the_maximum_size_is_restarted(tmp_path, monkeypatch):
 def test_interrupted_trim_does_not_block_readers(tmp_path):
     written = Written(tmp_path / "stdout", holes=False)
     written.write(b"here")
-    written.stream.write_cut(Cut(1, 0, 0))
+    written.stream.write_cut(StreamCut(1, 0, 0))
     assert written.stream.read(0, 100) == (0, b"here")
 
 
@@ -259,7 +259,7 @@ def test_log_cap_thread_wakeups_per_iteration(tmp_path, monkeypatch, size, has_e
     slept: list[float] = []
     clock = SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept) * 1.001)  # no sleep is exact
     monkeypatch.setattr(background_tasks, "time", clock)
-    attempt = Attempt.from_spec(StartSpec("job", 1, ["true"], {}, str(tmp_path)), "")
+    attempt = RunnerAttempt.from_spec(StartSpec("job", 1, ["true"], {}, str(tmp_path)), "")
     (tmp_path / "stdout").write_bytes(bytes(size))
     pair = logs.LogPair(attempt.directory, CAP)
     pair.enforce()  # the log does not grow after this

@@ -12,7 +12,7 @@ def on_ack(self, keys):
     for _ in range(20_000):
         os.kill(os.getpid(), signal.SIGCHLD)
     os.kill(os.getpid(), signal.SIGTERM)
-daemon.Daemon.on_ack = on_ack
+daemon.RunnerDaemon.on_ack = on_ack
 """
 
 

@@ -14,23 +14,23 @@ from pathlib import Path
 
 import pytest
 
-from p2p.runner.attempts import Attempt
+from p2p.runner.attempts import RunnerAttempt
 from p2p.runner.linux import posix_spawn
-from p2p.runner.starts import Outcome, Starts
+from p2p.runner.starts import StartOutcome, Starts
 from p2p.runner.stream import Stream
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
 
 # Blocks the thread that spawned the first process until a line is written to a named pipe.
 FIRST_IS_LATE = """
-begin, gates = posix_spawn.Process.begin, [{gate!r}]
+begin, gates = posix_spawn.PreparedProcess.begin, [{gate!r}]
 def begin_late(process, program):
     gate = gates.pop() if gates else os.devnull
     pid = begin(process, program)
     with open(gate) as lines:
         lines.readline()
     return pid
-posix_spawn.Process.begin = begin_late
+posix_spawn.PreparedProcess.begin = begin_late
 """
 LEFTOVERS_MAY_STAY = """
 sys.modules["p2p.runner.supervisor"].LEFTOVER_GRACE_SECONDS = 1e6
@@ -166,10 +166,10 @@ async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_dir
     specs = [node.spec(f"job{number}", "pwd; exit 3", cwd="/usr") for number in range(200)]
     specs[7] = node.spec("job7", "/no/such/program")
     specs[8] = node.spec("job8", "/bin/true", cwd="/no/such/folder")
-    attempts = [Attempt.from_spec(spec, "") for spec in specs]
+    attempts = [RunnerAttempt.from_spec(spec, "") for spec in specs]
     attempts[9].ending = "cancelled"
     starts.add(attempts)
-    outcomes: dict[str, Outcome] = {}
+    outcomes: dict[str, StartOutcome] = {}
     while len(outcomes) < len(attempts):
         await told.wait()
         told.clear()
@@ -187,12 +187,12 @@ async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_dir
 async def test_exit_is_attributed_to_the_newest_process_with_the_pid(node, monkeypatch):
     """On a busy node, the kernel can reuse a pid within seconds."""
     pids = iter([501, 502, 503])
-    monkeypatch.setattr(posix_spawn.Process, "begin", lambda process, program: next(pids))
+    monkeypatch.setattr(posix_spawn.PreparedProcess, "begin", lambda process, program: next(pids))
     starts = Starts(prepare=lambda attempt: None, on_outcomes=lambda urgent: None, threads=0)
     usage = resource.getrusage(resource.RUSAGE_SELF)
 
     def start(name: str) -> None:
-        starts.add([Attempt.from_spec(node.spec(name, "/bin/true"), "")])
+        starts.add([RunnerAttempt.from_spec(node.spec(name, "/bin/true"), "")])
 
     start("runs")
     starts.note_death(502, 0, usage)  # an unrelated child, whose pid the next start reuses

@@ -11,24 +11,24 @@ import pytest
 
 from p2p.runner import recorder as recorder_module
 from p2p.runner import store as store_module
-from p2p.runner.attempts import EXITED, Attempt
+from p2p.runner.attempts import EXITED, RunnerAttempt
 from p2p.runner.protocol import StartSpec
-from p2p.runner.recorder import Recorder
-from p2p.runner.store import Store
+from p2p.runner.recorder import AttemptRecorder
+from p2p.runner.store import RunnerStore
 from tests.support.patience import HUNG
 from tests.support.platforms.small_disks import fill, small_disk
 
 
-def attempt(job: str, state: str = "starting") -> Attempt:
+def attempt(job: str, state: str = "starting") -> RunnerAttempt:
     spec = StartSpec(job=job, attempt=1, argv=["true"], env={}, directory="/tmp/x")
-    made = Attempt.from_spec(spec, "boot")
+    made = RunnerAttempt.from_spec(spec, "boot")
     made.state = state
     return made
 
 
 @pytest.fixture
 def store(tmp_path):
-    store = Store(tmp_path)
+    store = RunnerStore(tmp_path)
     yield store
     store.close()
 
@@ -43,7 +43,7 @@ def test_record_round_trips(store, tmp_path):
     made.error = "caf\udce9"
     commit(store, intents=[made])
     (row,) = store.load()
-    assert Attempt.from_row(row).row() == made.row()
+    assert RunnerAttempt.from_row(row).row() == made.row()
     assert row[6] == "caf?", "the column is for display, so non-UTF-8 bytes are replaced"
 
 
@@ -92,7 +92,7 @@ def test_recording_starts_never_triggers_a_checkpoint(store, monkeypatch):
 
 
 def test_results_are_recorded_on_a_disk_that_stays_full(tmp_path):
-    with small_disk(tmp_path, "size=1m"), closing(Store(tmp_path)) as store:
+    with small_disk(tmp_path, "size=1m"), closing(RunnerStore(tmp_path)) as store:
         jobs = [attempt(f"job{n}", EXITED) for n in range(50)]
         fill(tmp_path / "weights")
         for job in jobs:
@@ -108,7 +108,7 @@ class Listener:
         self.admitted: list[str] = []
         self.refused: list[tuple[str, str | None]] = []
         self.ended: list[str] = []
-        self.all: list[Attempt] = []
+        self.all: list[RunnerAttempt] = []
         self.happened = asyncio.Event()
 
     def on_admitted(self, attempts):
@@ -136,7 +136,7 @@ class Listener:
 class FailingStore:
     """Wraps a real store and raises the errors in `failures` first."""
 
-    def __init__(self, store: Store, failures: list[Exception]) -> None:
+    def __init__(self, store: RunnerStore, failures: list[Exception]) -> None:
         self._store, self._failures = store, failures
 
     def commit(self, **batch):
@@ -154,7 +154,9 @@ async def failing(store, monkeypatch):
     failures: list[Exception] = []
     listener = Listener()
     with ThreadPoolExecutor(1) as thread:
-        made = Recorder(store=FailingStore(store, failures), thread=thread, listener=listener, log=lambda line: None)
+        made = AttemptRecorder(
+            store=FailingStore(store, failures), thread=thread, listener=listener, log=lambda line: None
+        )
         task = asyncio.create_task(made.run())
         yield made, listener, failures
         task.cancel()

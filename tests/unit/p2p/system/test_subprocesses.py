@@ -7,10 +7,10 @@ import asyncio
 import pytest
 
 from p2p.monitoring.alerting.delivery.command import Command
-from p2p.monitoring.alerting.delivery.notice import Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice
 from p2p.runner.launch import launch
 
-NOTICE = Notice("job", "job/a/1", "job_end", "info", "done", "notify", "n1", 1.0, 1.0)
+NOTICE = AlertNotice("job", "job/a/1", "job_end", "info", "done", "notify", "n1", 1.0, 1.0)
 CALLS = {
     "alert": lambda folder: Command(["sleep"], timeout_seconds=600).send(NOTICE),
     "runner": lambda folder: launch(folder, timeout_seconds=600),

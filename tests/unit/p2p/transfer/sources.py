@@ -11,7 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from coordination.http.link import Address, address
-from p2p.filestore.storing.store import Incoming, Store
+from p2p.filestore.storing.store import IncomingTree, Store
 from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.transfer.parts import Parts, ranges
 from p2p.transfer.sending.scan import scan
@@ -43,7 +43,7 @@ class Source(ThreadingHTTPServer):
         self.asked: list[str] = []
         self.sent: list[int] = []
         self.released = threading.Event()
-        self.arrival: Incoming | None = None  # the upload in progress
+        self.arrival: IncomingTree | None = None  # the upload in progress
         self.refuses = ""  # if set, the reason for rejecting uploads
         self.headers: dict[str, str] = {}  # of its responses, except those with parts
 

@@ -13,7 +13,7 @@ import pytest
 
 from coordination.http import link
 from coordination.http.link import Links
-from p2p.filestore.storing.store import Incoming, Store
+from p2p.filestore.storing.store import IncomingTree, Store
 from p2p.transfer import download, listing
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Download, Stopped, Unavailable, fetch_tree
@@ -42,11 +42,11 @@ def two(shared_store: tuple[Store, Tree]) -> Iterator[list[Source]]:
         yield made
 
 
-def begin(folder: Path, source: Source) -> Incoming:
+def begin(folder: Path, source: Source) -> IncomingTree:
     return Store(folder / "ours").receive(fetch_tree(source.tree.root, [source.address]))
 
 
-def complete(arrival: Incoming) -> bool:
+def complete(arrival: IncomingTree) -> bool:
     arrival.finish()
     return arrival._store.verify(arrival.tree.root)
 

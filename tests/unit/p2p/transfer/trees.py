@@ -6,7 +6,7 @@ import stat
 import tempfile
 from pathlib import Path
 
-from p2p.filestore.storing.store import Incoming, Store
+from p2p.filestore.storing.store import IncomingTree, Store
 from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import Entry, Tree, tree_of
@@ -51,7 +51,7 @@ def in_memory(*contents: bytes) -> tuple[Tree, dict[str, bytes]]:
     return tree_of(entries), {digest_of(data).hex(): data for data in contents}
 
 
-def bring(arrival: Incoming, source: Scanned, numbers: list[int] | None = None) -> None:
+def bring(arrival: IncomingTree, source: Scanned, numbers: list[int] | None = None) -> None:
     """Write parts as if they were received from another node."""
     for number in arrival.missing() if numbers is None else numbers:
         part = arrival.parts[number]

@@ -17,7 +17,7 @@ from coordination.jobs.values import resume_arguments
 from coordination.queue.commands import ResumeCheck
 from coordination.reads import resume_warnings
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.snapshots.restoring.resume_choice import SavedFiles, choose
+from p2p.worker.snapshots.restoring.resume_choice import RestoredSaves, choose
 from p2p.worker.snapshots.resume_check.advice import suggest
 from tests.support import advice
 
@@ -143,7 +143,7 @@ def test_suggestion_selects_the_newest_checkpoint_of_another_run(seed, monkeypat
         words = pasted(spec, list(dict.fromkeys(restored[::-1]))[::-1], rng.choice(again))
 
         files, last = files_of(rng, folder, save, values_of_a_job(rng, 1) | values_of_a_run(rng, 2), [9, 10])
-        saved = SavedFiles({os.fsencode(listed + path): at for at, path in enumerate(files)}, {})
+        saved = RestoredSaves({os.fsencode(listed + path): at for at, path in enumerate(files)}, {})
         chosen = [word.removeprefix("./") for word in choose(words, outputs, None, saved).arguments]
         assert chosen == ["--resume", top + last], (words, restored)
 

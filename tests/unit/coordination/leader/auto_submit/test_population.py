@@ -11,13 +11,13 @@ from coordination.leader.auto_submit.population import (
     MAX_ADDED_AT_ONCE,
     KindCounts,
     SeriesState,
-    Wanted,
+    WantedJobs,
     targets,
     wanted_of,
 )
 
 
-def plan(rule: dict[str, Any], *, force: bool = False, totals: dict[str, int] | None = None, **have: Any) -> Wanted:
+def plan(rule: dict[str, Any], *, force: bool = False, totals: dict[str, int] | None = None, **have: Any) -> WantedJobs:
     kind = Kind.model_validate({"command": ["play"], "populate": rule})
     return wanted_of("play", kind, KindCounts(**have), force=force, totals=totals or {})
 

@@ -19,7 +19,7 @@ from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import Applied
 from coordination.queue.tables.files import Outputs
-from coordination.reads.files.names import Version
+from coordination.reads.files.names import NameVersion
 from coordination.unified_queue_populator import EXAMPLES, Populator
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
@@ -81,7 +81,7 @@ class Site(LeaderWithWorkers):
         return self.roots[-1]
 
     @property
-    def versions(self) -> list[Version]:
+    def versions(self) -> list[NameVersion]:
         return self.reader.files.versions("loops/x")
 
     @property

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from config.json_text import Written
+from config.json_text import LiteralFloat
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
@@ -60,7 +60,10 @@ def test_job_is_independent_of_the_previous_job_in_the_batch() -> None:
 
 
 def test_notation_of_a_number_is_not_taken_from_the_previous_job() -> None:
-    bodies = [{"command": ["true"], "env": {"A": number}} for number in (1.1, Written("1.10"), Written("1.100"), 1.1)]
+    bodies = [
+        {"command": ["true"], "env": {"A": number}}
+        for number in (1.1, LiteralFloat("1.10"), LiteralFloat("1.100"), 1.1)
+    ]
     assert made(bodies) == [made([body])[0] for body in bodies]
 
 

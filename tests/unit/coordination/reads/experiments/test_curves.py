@@ -6,7 +6,16 @@ from typing import Any
 
 import pytest
 
-from coordination.reads.experiments.curves import Chart, Curve, Line, Sample, laid_over, numbers_of, of_job, thinned
+from coordination.reads.experiments.curves import (
+    Chart,
+    Curve,
+    CurveLine,
+    ReportedSample,
+    laid_over,
+    numbers_of,
+    of_job,
+    thinned,
+)
 
 
 @pytest.mark.parametrize(
@@ -23,8 +32,8 @@ def test_numbers_are_named_by_their_path(value: Any, numbers: dict[str, float]) 
     assert numbers_of(value) == numbers
 
 
-def reported(*values: dict[str, float], begin: float = 1_000.0) -> list[Sample]:
-    return [Sample(begin + 5 * n, value) for n, value in enumerate(values)]
+def reported(*values: dict[str, float], begin: float = 1_000.0) -> list[ReportedSample]:
+    return [ReportedSample(begin + 5 * n, value) for n, value in enumerate(values)]
 
 
 def test_number_is_plotted_against_the_step_reported_with_it() -> None:
@@ -70,16 +79,16 @@ def test_curves_of_jobs_are_overlaid_by_name_and_most_informative_first() -> Non
     a = [Curve("steps", "step", [(1, 9), (2, 9)]), Curve("loss", "step", [(1, 3), (2, 2)])]
     b = [Curve("loss", "step", [(1, 4)])]
     assert laid_over({"a": a, "b": b}) == [
-        Chart("loss", "step", [Line(["a"], [(1, 3), (2, 2)]), Line(["b"], [(1, 4)])]),
-        Chart("steps", "step", [Line(["a"], [(1, 9), (2, 9)])]),
+        Chart("loss", "step", [CurveLine(["a"], [(1, 3), (2, 2)]), CurveLine(["b"], [(1, 4)])]),
+        Chart("steps", "step", [CurveLine(["a"], [(1, 9), (2, 9)])]),
     ]
 
 
 def test_jobs_with_a_single_value_each_make_one_line() -> None:
     turns = {"b": [Curve("elo", "turn", [(2, 80)])], "a": [Curve("elo", "turn", [(1, 0)])]}
-    assert laid_over(turns) == [Chart("elo", "turn", [Line(["a", "b"], [(1, 0), (2, 80)])])]
+    assert laid_over(turns) == [Chart("elo", "turn", [CurveLine(["a", "b"], [(1, 0), (2, 80)])])]
     sweep = {"b": [Curve("loss", "step", [(100, 3)])], "a": [Curve("loss", "step", [(100, 2)])]}
-    assert laid_over(sweep) == [Chart("loss", "job", [Line(["b", "a"], [(1.0, 3), (2.0, 2)])])]
+    assert laid_over(sweep) == [Chart("loss", "job", [CurveLine(["b", "a"], [(1.0, 3), (2.0, 2)])])]
 
 
 def test_thinning_keeps_the_first_and_last_points() -> None:

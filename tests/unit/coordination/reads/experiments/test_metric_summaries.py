@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from coordination.jobs.experiments import metric_summary
-from coordination.jobs.experiments.objective import Candidate, Objective
+from coordination.jobs.experiments.objective import CandidateRun, Objective
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
@@ -103,7 +103,7 @@ def test_best_member_is_the_first_completed_one_with_the_best_value(tmp_path):
     with closing(QueueReader(queue.state._path)) as reader:
         runs = reader.runs.members("a")
     queue.state.close()
-    members = [Candidate(run["id"], run["metrics"], False) for run in runs if run["state"] == "completed"]
+    members = [CandidateRun(run["id"], run["metrics"], False) for run in runs if run["state"] == "completed"]
     assert Objective("val").best(members)[:2] == ("a.2", 0.5)
     assert Objective.parse("val:max").best(members)[:2] == ("a.2", 9)
     assert Objective("absent").best(members) is None

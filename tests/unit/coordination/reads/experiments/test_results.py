@@ -179,7 +179,7 @@ def summary(values: list) -> dict:
 
 
 def page(some: list[dict], sort: str | None = None, *, desc=False, metrics=(), most=None, offset=0, limit=None) -> dict:
-    table = results.Table(sort, desc=desc, metrics=metrics, most_metrics=most)
+    table = results.ResultCollector(sort, desc=desc, metrics=metrics, most_metrics=most)
     for one in some:
         table.add([dict(one)])
     return table.page(offset, limit)

@@ -11,7 +11,7 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.access import confinement, untrusted
-from p2p.access.records import Change
+from p2p.access.records import RecordChange
 from tests.unit.p2p.api.team import team  # noqa: F401
 
 
@@ -73,7 +73,7 @@ async def test_member_cannot_enter_an_attempt_that_started_unconfined(team):
 
 async def test_trusted_only_secret_is_not_given_to_an_untrusted_node_that_has_the_job(team):
     leader = team.nodes.a
-    await leader.context.access.change(Change(untrusted.KIND, "rented", {"digest": "0"}))
+    await leader.context.access.change(RecordChange(untrusted.KIND, "rented", {"digest": "0"}))
     await team.do("ann", "POST", "/secrets/KEY", {"value": "first value"})
     jobs = {worker: await start(team, "ann", worker, secrets=["KEY"]) for worker in ("rented", "own")}
     await leader.dispatcher.attempts.secrets_of(jobs["rented"], 1, "rented")

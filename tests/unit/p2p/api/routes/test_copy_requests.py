@@ -14,8 +14,8 @@ from p2p.api.routes.files import trees
 from p2p.filestore import node_files
 from p2p.filestore.copying import bundles, pushes
 from p2p.transfer import listing, stripes
-from p2p.transfer.download import Pace
-from p2p.transfer.fetching.landing import Wanted, land
+from p2p.transfer.download import BandwidthLimit
+from p2p.transfer.fetching.landing import WantedTrees, land
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import boxes
 from tests.unit.p2p.api.routes.test_trees import folder_of
@@ -103,7 +103,7 @@ async def test_tree_that_does_not_fit_fails_alone_and_with_its_reason(pair):
 
 
 async def test_bundle_beyond_the_bandwidth_limit_is_not_stored_and_does_not_delay_the_download(pair):
-    pair.target._pace = Pace(1 / HUNG)
+    pair.target._pace = BandwidthLimit(1 / HUNG)
     with pytest.raises(Refused, match="bandwidth_mb"):
         await pair.target.take_bundle(bundles.pack(pair.source.store, [pair.new_tree(1_000)]))
     assert not pair.target.store.held()
@@ -157,7 +157,7 @@ async def test_client_fetches_an_intact_small_tree_in_one_request(pair, tmp_path
     if is_corrupt:
         monkeypatch.setattr(bundles, "_content", lambda store, tree: b"corrupt")
     (address,) = pair.target.addresses(["a"])
-    await asyncio.to_thread(land, address, Wanted({0: pair.new_tree(1_000)}, tmp_path / "fetched"))
+    await asyncio.to_thread(land, address, WantedTrees({0: pair.new_tree(1_000)}, tmp_path / "fetched"))
     assert pair.requests == requests
     assert (tmp_path / "fetched/b").read_bytes() == b"1"
 

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from coordination.reads.files.names import Version
+from coordination.reads.files.names import NameVersion
 from p2p.api.routes.files import names, outputs
 
 NOW = 1_000
@@ -31,6 +31,6 @@ async def test_listing_waits_briefly_for_the_reports_of_new_files(monkeypatch, a
     node.files.settings.copies = 2
     node.files.others.return_value = others
     node.files.leader.holders = AsyncMock(side_effect=[{"root": nodes} for nodes in reports])
-    version = Version("model", 1, "root", 1, 1, "model", "", 0, (NOW - age_seconds) * 1000)
+    version = NameVersion("model", 1, "root", 1, 1, "model", "", 0, (NOW - age_seconds) * 1000)
     (row,) = await names._shown(node, [version])
     assert row["nodes"] == listed

@@ -19,7 +19,7 @@ from coordination.leader.files.holders import FilesReport
 from p2p.api import app
 from p2p.api.routes.files import tree_requests
 from p2p.api.server import file_body
-from p2p.api.server.file_body import Piece
+from p2p.api.server.file_body import ObjectRange
 from p2p.api.server.listener import listen
 from p2p.transfer import packs
 from p2p.transfer.content import CHUNK_BYTES
@@ -211,7 +211,7 @@ async def test_client_that_stops_reading_is_disconnected(
 
 
 def test_small_pieces_are_read_in_batches() -> None:
-    pieces = [Piece("o", n, 100) for n in range(450)]
+    pieces = [ObjectRange("o", n, 100) for n in range(450)]
     assert [len(batch) for batch in file_body._batches(pieces)] == [200, 200, 50]
 
 

@@ -11,9 +11,9 @@ from typing import Any, Protocol, TypeVar
 
 from aiohttp import web
 
-from p2p.cluster.transport.dialer import Timing
+from p2p.cluster.transport.dialer import DialTiming
 from p2p.cluster.transport.handshake import PATH
-from p2p.cluster.transport.links import Links
+from p2p.cluster.transport.links import PeerLinks
 from p2p.system.ids import NodeId, VoterId, node_of
 from tests.support.in_memory.memory_transport import Hub, MemoryTransport
 from tests.support.patience import HUNG
@@ -22,7 +22,7 @@ from tests.support.servers.serving import Served
 T = TypeVar("T")
 CLUSTER = "c1"
 QUICK = replace(
-    Timing(),
+    DialTiming(),
     backoff_min_seconds=0.01,
     backoff_max_seconds=0.05,
     close_seconds=0.2,
@@ -41,10 +41,10 @@ class Inbox:
         self.clones: list[str] = []
         self._news = asyncio.Event()
 
-    def listen(self, transport: Links | MemoryTransport) -> None:
+    def listen(self, transport: PeerLinks | MemoryTransport) -> None:
         transport.on_receive = lambda sender, payload: self._note(self.received, (sender, payload))
         transport.on_link = lambda node, up: self._note(self.hints, (node, up))
-        if isinstance(transport, Links):
+        if isinstance(transport, PeerLinks):
             transport.on_clone = lambda voter: self._note(self.clones, voter)
 
     def _note(self, where: list[Any], what: Any) -> None:
@@ -159,11 +159,11 @@ class OverSockets:
         self._servers: dict[Endpoint, Server] = {}
         self._boots = 0
 
-    def links(self, voter: str, **more: Any) -> Links:
+    def links(self, voter: str, **more: Any) -> PeerLinks:
         """Returns links without a listening server."""
         self._boots += 1
         settings: dict[str, Any] = {"cluster": CLUSTER, "boot": f"boot{self._boots}", "timing": QUICK}
-        return Links(voter=VoterId(voter), resolve=self.addresses.get, **(settings | more))
+        return PeerLinks(voter=VoterId(voter), resolve=self.addresses.get, **(settings | more))
 
     async def start(self, voter: str, *, port: int = 0, hidden: bool = False, **more: Any) -> Endpoint:
         """Starts a listening node. With `hidden`, its address is not published."""

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cluster.transport.dialer import Dialer, Timing, race
+from p2p.cluster.transport.dialer import Dialer, DialTiming, race
 from p2p.cluster.transport.outbox import LIMITS, Outbox
 from tests.support.patience import HUNG
 from tests.unit.p2p.cluster.transport.endpoints import turns
@@ -145,10 +145,10 @@ async def test_cancelled_race_discards_all_connections(steps: int) -> None:
 
 # -- backoff -----------------------------------------------------------------------------------------------------------
 
-TIMING = replace(Timing(), backoff_min_seconds=0.001, backoff_max_seconds=0.004, wanted_seconds=0.03)
+TIMING = replace(DialTiming(), backoff_min_seconds=0.001, backoff_max_seconds=0.004, wanted_seconds=0.03)
 
 
-def dialer(attempt: Callable[[], float], timing: Timing = TIMING) -> Dialer:
+def dialer(attempt: Callable[[], float], timing: DialTiming = TIMING) -> Dialer:
     async def begin(_: Dialer) -> float:
         return attempt()
 
@@ -194,7 +194,7 @@ async def test_hurry_interrupts_the_backoff() -> None:
             twice.set()
         return 0.0
 
-    slow = dialer(attempt, replace(Timing(), backoff_min_seconds=3600.0, backoff_max_seconds=3600.0))
+    slow = dialer(attempt, replace(DialTiming(), backoff_min_seconds=3600.0, backoff_max_seconds=3600.0))
     running = asyncio.create_task(slow.run())
     await turns()
     slow.hurry()
@@ -214,7 +214,7 @@ async def test_queued_payloads_are_dropped_after_a_failed_attempt() -> None:
 @pytest.mark.parametrize(("stood", "most"), [(0.0, 12), (99.0, 1000)], ids=["fails", "stood"])
 async def test_backoff_grows_only_while_links_fail(stood: float, most: int) -> None:
     seen: list[int] = []
-    timing = replace(Timing(), backoff_min_seconds=0.001, backoff_max_seconds=1.0, wanted_seconds=0.5)
+    timing = replace(DialTiming(), backoff_min_seconds=0.001, backoff_max_seconds=1.0, wanted_seconds=0.5)
     await dialer(lambda: seen.append(1) or stood, timing).run()  # type: ignore[func-returns-value]
     assert len(seen) <= most
     assert (len(seen) > 20) is (stood > 0)

@@ -7,8 +7,8 @@ import pytest
 
 from p2p.cluster.transport.hello import (
     MAX_REASON_BYTES,
-    Hello,
     HelloRefused,
+    LinkHello,
     check,
     close_reason,
     decode,
@@ -17,11 +17,11 @@ from p2p.cluster.transport.hello import (
 )
 from p2p.system.ids import VoterId
 
-OURS = Hello(1, "c1", VoterId("a@1"), "", "boot-a", 0)
+OURS = LinkHello(1, "c1", VoterId("a@1"), "", "boot-a", 0)
 
 
-def theirs(**changes: object) -> Hello:
-    return Hello(1, "c1", VoterId("b@1"), "a@1", "boot-b", 0)._replace(**changes)  # type: ignore[arg-type]
+def theirs(**changes: object) -> LinkHello:
+    return LinkHello(1, "c1", VoterId("b@1"), "a@1", "boot-b", 0)._replace(**changes)  # type: ignore[arg-type]
 
 
 def test_hello_round_trips_and_unknown_fields_are_ignored() -> None:
@@ -54,7 +54,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("hello", "ours", "kind", "text"), REFUSED.values(), ids=REFUSED)
-def test_mismatched_hello_is_rejected_with_the_reason(hello: Hello, ours: Hello, kind: str, text: str) -> None:
+def test_mismatched_hello_is_rejected_with_the_reason(hello: LinkHello, ours: LinkHello, kind: str, text: str) -> None:
     with pytest.raises(HelloRefused, match=text) as refused:
         check(hello, ours)
     assert refused.value.kind == kind

@@ -16,11 +16,11 @@ from p2p.cluster.transport.streams import (
     FRAME_COST,
     RESET,
     WINDOW,
-    Stream,
     TunnelBusy,
     TunnelFailed,
     TunnelLost,
     TunnelMisused,
+    TunnelStream,
     reset_error,
 )
 from tests.unit.p2p.cluster.transport.endpoints import turns
@@ -32,9 +32,9 @@ class End:
     def __init__(self) -> None:
         self.frames: list[list[Any]] = []
         self.done = 0
-        self.stream = Stream(1, self.frames.append, self._count)
+        self.stream = TunnelStream(1, self.frames.append, self._count)
 
-    def _count(self, _: Stream) -> None:
+    def _count(self, _: TunnelStream) -> None:
         self.done += 1
 
     @property

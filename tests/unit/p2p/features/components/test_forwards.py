@@ -17,7 +17,7 @@ from aiohttp.test_utils import TestServer
 
 from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, UNKNOWN, NeededPort
 from p2p.api.server.byte_streams import BROKEN, OverWebSocket
-from p2p.features.components.connections import Connection, set_up
+from p2p.features.components.connections import ForwardedConnection, set_up
 from p2p.features.components.forwards import Forward, check_free
 from p2p.system.tasks import cancel_all
 from p2p.worker.inspection.ports import listening
@@ -55,7 +55,7 @@ class Wire:
         if self.refusals < 0:
             with socket.create_connection(self.listener.getsockname()) as local, suppress(*BROKEN):
                 set_up(local)
-                connection = Connection(OverWebSocket(response), local)
+                connection = ForwardedConnection(OverWebSocket(response), local)
                 await connection.accept()
                 await connection.carry()
         return response

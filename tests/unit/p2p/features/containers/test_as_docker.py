@@ -12,7 +12,7 @@ from coordination.jobs.job import JobSpec
 from coordination.jobs.values import output_paths
 from coordination.scheduling.fit import Offer
 from p2p.features.containers import job_copies
-from p2p.features.containers.applied import Applied
+from p2p.features.containers.applied import AppliedImage
 from p2p.runner.containers import entry_points, mount_points
 from p2p.runner.linux.processes import read_stat
 from p2p.worker.attempt.allocations import Allocations
@@ -84,7 +84,7 @@ def job(tmp_path: Path) -> LocalJob:
     allocations = Allocations("n", Offer(node="n"), tmp_path, 9)
     job = allocations.add({"id": "a", "attempt": 1, "image": "a", "cwd": "/app", "output_paths": ["."]})
     job_copies.settle(job, "/app", ())
-    job_copies.make(job, {"/app": tmp_path / "cached"}, Applied(), ())
+    job_copies.make(job, {"/app": tmp_path / "cached"}, AppliedImage(), ())
     return job
 
 

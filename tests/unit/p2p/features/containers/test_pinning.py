@@ -19,7 +19,7 @@ from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.features.containers import tag_checks
 from p2p.features.containers.pinning import Pinning
-from p2p.features.containers.pull_output import Output
+from p2p.features.containers.pull_output import PullOutput
 from p2p.features.containers.pulls import Pulled, PullFailed
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
@@ -44,14 +44,14 @@ class Registry:
 
 @dataclass
 class Engine:
-    """A `Client`. An image's id differs between nodes, as it does between platforms."""
+    """An `ImagePuller`. An image's id differs between nodes, as it does between platforms."""
 
     node: str
     registry: Registry
     has: set[str] = field(default_factory=set)
     own: str = ""  # an image that was built here
     pulls: int = 0
-    output: Output = field(default_factory=Output)
+    output: PullOutput = field(default_factory=PullOutput)
     reference, login = TAG, None
 
     async def pull(self, known: Pin | None = None) -> Pulled:

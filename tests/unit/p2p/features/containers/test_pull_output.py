@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.features.containers.pull_output import Output, cause_of
+from p2p.features.containers.pull_output import PullOutput, cause_of
 
 DOCKER = "\x1b[1A\x1b[2K\r{}: {} [==>     ]  {}\r\x1b[1B"
 A, B = "f40c0892e088", "36bff4205bb3"
@@ -28,7 +28,7 @@ A, B = "f40c0892e088", "36bff4205bb3"
     ],
 )
 def test_progress_is_summed_over_layers(printed: str, progress: str) -> None:
-    output = Output()
+    output = PullOutput()
     for character in printed:
         output.add(character)
     assert (output.progress, list(output.lines)) == (progress, [])
@@ -51,7 +51,7 @@ def test_cause_of_a_failed_pull_is_recognized(message: str, cause: str) -> None:
 
 
 def test_debug_output_of_apptainer_gives_the_digest_and_the_file_but_stays_out_of_errors() -> None:
-    output, start, file = Output(), "   [U=1000,P=8465]   f()          ", "b" * 64
+    output, start, file = PullOutput(), "   [U=1000,P=8465]   f()          ", "b" * 64
     output.add(f"DEBUG{start}docker.GetDigest source image digest for docker://r/m:1 is {'a' * 64}\r\n")
     output.add(f"DEBUG{start}GetManifest digest for docker://r/m:1 is {file}\r\n")
     output.add(f"2026/12/30 04:58:19 debug unpacking entry\r\nFATAL{start}why\r\n")

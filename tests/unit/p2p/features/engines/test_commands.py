@@ -13,8 +13,8 @@ import uv
 
 from p2p.features.engines import ray_cluster, start_torchrun
 from p2p.features.engines.dask_cluster import DaskCluster
-from p2p.features.engines.driver import Driver, lacks, taken_apart
-from p2p.features.engines.job import Member, member_of
+from p2p.features.engines.driver import DriverCommand, lacks, taken_apart
+from p2p.features.engines.job import EngineMember, member_of
 from p2p.features.engines.main import main, torchrun_command, torchrun_environment
 from p2p.features.engines.ray_cluster import RayCluster
 
@@ -37,7 +37,7 @@ def test_the_engine_runs_in_the_python_of_the_driver(
 ) -> None:
     monkeypatch.setenv("PATH", str(Path(uv.find_uv_bin()).parent))
     monkeypatch.setenv("CLICOLOR_FORCE", "1")  # some jobs set it, and it changes uv's help
-    assert taken_apart(command.split()) == Driver(python.split(), program.split())
+    assert taken_apart(command.split()) == DriverCommand(python.split(), program.split())
 
 
 def test_inline_script_dependencies_are_shared_with_the_engine(tmp_path: Path) -> None:
@@ -84,11 +84,11 @@ def options(command: list[str]) -> dict[str, str]:
 def test_an_engine_offers_no_more_than_the_job_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ray_cluster, "LINKS", tmp_path)
     (tmp_path / "p2p-ray-killed").symlink_to("/no/such/folder")
-    driver = Driver(["python"], ["python", "a.py"])
+    driver = DriverCommand(["python"], ["python", "a.py"])
     welcome: dict[str, Any] = {"address": "10.0.0.3:4000", "token": "t"}
     dask = options(DaskCluster(MEMBER, driver).worker(welcome, "10.0.0.4"))
     assert (dask["--nthreads"], dask["--memory-limit"], dask["--resources"]) == ("2", "4000MiB", "GPU=2")
-    mine = Member(**{**{name: getattr(MEMBER, name) for name in Member.__slots__}, "folder": tmp_path})
+    mine = EngineMember(**{**{name: getattr(MEMBER, name) for name in EngineMember.__slots__}, "folder": tmp_path})
     cluster = RayCluster(mine, driver)
     ray = options(cluster.worker(welcome, "10.0.0.4"))
     cluster.clean_up()

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from p2p.features.engines.driver_paths import describe, redirected
-from p2p.features.engines.job import Member
+from p2p.features.engines.job import EngineMember
 
 TASK = """
 import os, pathlib, pickle, shutil, sys
@@ -32,10 +32,10 @@ PARTS = ["deep/er/3", "low/2", "parts/0", "parts/1"]
 
 
 @pytest.fixture
-def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Member:
+def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> EngineMember:
     (work := tmp_path / "own/j.1/work").mkdir(parents=True)
     monkeypatch.chdir(work)
-    return Member(job="j", attempt="1", node="n2", folder=work.parent, rank=1, size=2)
+    return EngineMember(job="j", attempt="1", node="n2", folder=work.parent, rank=1, size=2)
 
 
 def elsewhere(folder: Path, cwd: Path | None = None) -> dict[str, str]:
@@ -52,7 +52,7 @@ def files_in(folder: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("place", ["outputs", "work/out"])
-def test_files_for_an_inaccessible_folder_of_the_driver_go_to_the_members_own(member: Member, place: str) -> None:
+def test_files_for_an_inaccessible_folder_of_the_driver_go_to_the_members_own(member: EngineMember, place: str) -> None:
     theirs = Path("/dev/null/jobs/j.1")  # not even root can create it
     with redirected(member, elsewhere(theirs), {}) as env:
         done = python(env, TASK, theirs / place)
@@ -61,45 +61,47 @@ def test_files_for_an_inaccessible_folder_of_the_driver_go_to_the_members_own(me
     assert done.stderr.count("other nodes cannot read these files") == 1
 
 
-def test_start_directory_in_another_home_is_translated(member: Member) -> None:
+def test_start_directory_in_another_home_is_translated(member: EngineMember) -> None:
     with redirected(member, elsewhere(Path("/dev/null/j.1"), Path("/dev/null/project")), {}) as env:
         assert python(env, TASK, "/dev/null/project/out").returncode == 0
         assert "NotADirectoryError" in python(env, TASK, "/dev/null/project-2").stderr
     assert files_in(Path("out")) == PARTS
 
 
-def test_missing_parent_outside_the_job_is_still_an_error(member: Member, tmp_path: Path) -> None:
+def test_missing_parent_outside_the_job_is_still_an_error(member: EngineMember, tmp_path: Path) -> None:
     with redirected(member, elsewhere(Path("/dev/null/j.1")), {}) as env:
         assert "FileNotFoundError" in python(env, TASK, tmp_path / "typo").stderr
 
 
-def test_native_code_writes_through_a_link_that_is_removed_afterwards(member: Member, tmp_path: Path) -> None:
+def test_native_code_writes_through_a_link_that_is_removed_afterwards(member: EngineMember, tmp_path: Path) -> None:
     theirs = tmp_path / "other/jobs/j.1"
     with redirected(member, elsewhere(theirs), {}):
         subprocess.run(["mkdir", "-p", theirs / "outputs/parts"], check=True)
     assert (member.folder / "outputs/parts").is_dir() and not (tmp_path / "other").exists()
 
 
-def test_member_fails_if_native_code_creates_the_start_directory_of_the_driver(member: Member, tmp_path: Path) -> None:
+def test_member_fails_if_native_code_creates_the_start_directory_of_the_driver(
+    member: EngineMember, tmp_path: Path
+) -> None:
     driver = elsewhere(Path("/dev/null/j.1"), tmp_path / "project")
     with pytest.raises(SystemExit, match="which is not kept"), redirected(member, driver, {}):
         (tmp_path / "project/parts").mkdir(parents=True)
 
 
-def test_shared_folder_of_the_driver_is_used_directly(member: Member, tmp_path: Path) -> None:
+def test_shared_folder_of_the_driver_is_used_directly(member: EngineMember, tmp_path: Path) -> None:
     (shared := tmp_path / "shared/j.1").mkdir(parents=True)
-    driver = describe(Member(job="j", attempt="1", node="n1", folder=shared))
+    driver = describe(EngineMember(job="j", attempt="1", node="n1", folder=shared))
     with redirected(member, driver, {}) as env:
         assert python(env, "import sys; open(sys.argv[1], 'w').close()", shared / "part").returncode == 0
     assert (shared / "part").exists()
 
 
-def test_sitecustomize_of_the_user_still_runs(member: Member, tmp_path: Path) -> None:
+def test_sitecustomize_of_the_user_still_runs(member: EngineMember, tmp_path: Path) -> None:
     (tmp_path / "sitecustomize.py").write_text("print('mine')")
     with redirected(member, elsewhere(Path("/dev/null/j.1")), {"PYTHONPATH": str(tmp_path)}) as env:
         assert python(env, "").stdout == "mine\n"
 
 
-def test_environment_is_unchanged_under_a_rank_0_of_an_older_release(member: Member) -> None:
+def test_environment_is_unchanged_under_a_rank_0_of_an_older_release(member: EngineMember) -> None:
     with redirected(member, None, {"A": "b"}) as env:
         assert env == {"A": "b"}

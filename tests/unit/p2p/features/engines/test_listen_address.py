@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from p2p.features.engines.job import Member
+from p2p.features.engines.job import EngineMember
 from p2p.features.engines.meeting import EVERYWHERE, Door
 
 
@@ -18,5 +18,5 @@ def test_rank_0_listens_on_loopback_only_if_it_is_known_by_a_loopback_address(
     hosts, resolve, create = {"box-1": "127.0.1.1"}, socket.getaddrinfo, socket.create_server
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *a, **k: resolve(hosts.get(host, host), *a, **k))
     monkeypatch.setattr(socket, "create_server", lambda at, **k: create((hosts.get(at[0], at[0]), at[1]), **k))
-    with Door(Member(job="j", attempt="1", node="n1", folder=tmp_path, size=2, address=address)) as door:
+    with Door(EngineMember(job="j", attempt="1", node="n1", folder=tmp_path, size=2, address=address)) as door:
         assert door.host == listens_at

@@ -20,20 +20,20 @@ from p2p import Client
 from p2p.cli.submit import command as submit
 from p2p.features.engines import credentials, ray_cluster, start_ray, start_torchrun
 from p2p.features.engines.dask_cluster import DaskCluster
-from p2p.features.engines.driver import Driver
-from p2p.features.engines.job import Member, member_of
+from p2p.features.engines.driver import DriverCommand
+from p2p.features.engines.job import EngineMember, member_of
 from p2p.features.engines.meeting import Door, is_over, knock
 from tests.support.patience import HUNG
 
-DRIVER = Driver(["python"], ["python", "a.py"])
+DRIVER = DriverCommand(["python"], ["python", "a.py"])
 WELCOME = {"address": "there", "token": "secret"}
 GREETING = b'["j", "1"]\n'
 TORCHRUN = ["p2p-engine", "torchrun", "--", "python", "train.py"]
 
 
 @pytest.fixture
-def member(tmp_path: Path) -> Member:
-    return Member(job="j", attempt="1", node="n1", folder=tmp_path, size=2, key="the key")
+def member(tmp_path: Path) -> EngineMember:
+    return EngineMember(job="j", attempt="1", node="n1", folder=tmp_path, size=2, key="the key")
 
 
 def unverified(context: ssl.SSLContext) -> ssl.SSLContext:
@@ -42,7 +42,7 @@ def unverified(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 @pytest.mark.parametrize("client", ["plain", "no certificate", "another key"])
-def test_rank_0_sends_the_welcome_only_to_members_with_the_key(member: Member, client: str) -> None:
+def test_rank_0_sends_the_welcome_only_to_members_with_the_key(member: EngineMember, client: str) -> None:
     with ThreadPoolExecutor(1) as pool:
         with Door(member) as door:
             assert door.listener is not None
@@ -80,7 +80,7 @@ def test_single_node_job_generates_its_own_key() -> None:
     assert member_of({**environment, "WORLD_SIZE": "2"}).key == ""
 
 
-def test_dask_uses_tls_with_a_private_file_and_serves_http_on_loopback(member: Member) -> None:
+def test_dask_uses_tls_with_a_private_file_and_serves_http_on_loopback(member: EngineMember) -> None:
     cluster = DaskCluster(member, DRIVER)
     head, worker = dict(pairwise(cluster.head("10.0.0.3"))), dict(pairwise(cluster.worker(WELCOME, "10.0.0.3")))
     assert head["--protocol"] == "tls"
@@ -93,14 +93,14 @@ def test_dask_uses_tls_with_a_private_file_and_serves_http_on_loopback(member: M
     assert list(member.folder.iterdir()) == []
 
 
-def test_dask_gang_without_a_key_uses_tcp_like_older_releases(member: Member) -> None:
+def test_dask_gang_without_a_key_uses_tcp_like_older_releases(member: EngineMember) -> None:
     cluster = DaskCluster(replace(member, key=""), DRIVER)
     assert dict(pairwise(cluster.head("10.0.0.3")))["--protocol"] == "tcp"
     assert cluster.driver(WELCOME) == {"DASK_SCHEDULER_ADDRESS": "there"}
 
 
 def test_ray_on_one_machine_gets_the_only_address_that_it_binds_to_loopback(
-    member: Member, monkeypatch: pytest.MonkeyPatch
+    member: EngineMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ray_cluster, "LINKS", member.folder)
     cluster = ray_cluster.RayCluster(member, DRIVER)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.features.environments.failure import Output, cause
+from p2p.features.environments.failure import BuildOutput, cause
 
 UV_BUILD = """\
 error: Failed to build `fast @ file:///x`
@@ -86,10 +86,10 @@ def test_cause_is_found(output, expected):
 
 def test_message_starts_with_the_cause_and_keeps_output_that_was_not_understood():
     rest = "(it failed; the full output is in stderr)"
-    assert Output("no pq.h", UV_BUILD.strip()).message("it failed", is_setup=False) == f"no pq.h {rest}"
-    assert Output("no pq.h", "a\n\nhint: b").message("it failed", is_setup=False) == f"no pq.h {rest}\nhint: b"
-    assert Output("no pq.h", "a\nb").message("it failed", is_setup=True) == f"no pq.h {rest}\na\nb"
-    assert Output("", "a\nb").message("it failed", is_setup=False) == f"b {rest}\na\nb"
+    assert BuildOutput("no pq.h", UV_BUILD.strip()).message("it failed", is_setup=False) == f"no pq.h {rest}"
+    assert BuildOutput("no pq.h", "a\n\nhint: b").message("it failed", is_setup=False) == f"no pq.h {rest}\nhint: b"
+    assert BuildOutput("no pq.h", "a\nb").message("it failed", is_setup=True) == f"no pq.h {rest}\na\nb"
+    assert BuildOutput("", "a\nb").message("it failed", is_setup=False) == f"b {rest}\na\nb"
 
 
 def test_trace_of_micromamba_is_left_out(tmp_path):
@@ -101,6 +101,6 @@ def test_trace_of_micromamba_is_left_out(tmp_path):
         "info     libmamba ****************** Backtrace End ********************\n"
     )
     for is_setup in (False, True):
-        message = Output.read(log).message("it failed", is_setup=is_setup)
+        message = BuildOutput.read(log).message("it failed", is_setup=is_setup)
         assert message.startswith("YAML error in spec file 'environment.yml': yaml-cpp: error at line 3")
         assert "trace" not in message

@@ -11,7 +11,7 @@ import pytest
 
 from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.queue import commands as c
-from coordination.reads.experiments.curves import Sample
+from coordination.reads.experiments.curves import ReportedSample
 from p2p.api.routes import peer
 from p2p.api.routes.jobs.stored_logs import COPY_FROM
 from p2p.api.server.bodies import check_query
@@ -80,7 +80,7 @@ async def test_attempts_of_a_job_form_one_line_on_any_node(led: Boxes) -> None:
 )
 def test_partial_copy_warns_only_if_drawn_points_may_be_missing(axis, copied, later, warns) -> None:
     def reported(steps, *gaps):
-        return progress_log.Reported([Sample(step, {axis: step, "loss": 1}) for step in steps], None, gaps)
+        return progress_log.Reported([ReportedSample(step, {axis: step, "loss": 1}) for step in steps], None, gaps)
 
     warnings = curves._gaps({"a": {1: reported(copied, "other", COPY_FROM), 2: reported(later)}})
     assert warnings == ["a, attempt 1: other"] + [f"a, attempt 1: {COPY_FROM}"] * warns

@@ -17,7 +17,7 @@ def read(reader):
         for final in (False, True):
             while (samples := reader.read(final=final)) is not None:
                 found += [sample.numbers for sample in samples]
-    except source.Unreadable as error:
+    except source.UnreadableSource as error:
         return found, str(error)
     return found, "; ".join(reader.problems)
 

@@ -13,9 +13,9 @@ from coordination.jobs.experiments import metric_summary
 from coordination.reads.experiments.curves import of_job
 from p2p.features.experiments import metric_files, metric_watch
 from p2p.features.experiments.metrics import history, series
-from p2p.features.experiments.metrics.history import Saved
-from p2p.features.experiments.metrics.metric import STARTS_LATE, Metric, Start
-from p2p.features.experiments.metrics.series import Point, Series
+from p2p.features.experiments.metrics.history import SavedMetric
+from p2p.features.experiments.metrics.metric import STARTS_LATE, AttemptStart, Metric
+from p2p.features.experiments.metrics.series import MetricSeries, Point
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry
 from p2p.worker.reports import progress_log
@@ -64,17 +64,17 @@ def saved(values, steps=None, *, saved_at=100):
     """The values came at the times 10, 20 and so on, and each was read within a second."""
     pairs = enumerate(zip(steps or range(1, 99), values, strict=False), 1)
     points = [Point(*one, n, n * 10, n * 10 - 1) for n, one in pairs]
-    return history.unpacked(history.packed({"val": Saved(points, steps and "epoch", saved_at)}))["val"]
+    return history.unpacked(history.packed({"val": SavedMetric(points, steps and "epoch", saved_at)}))["val"]
 
 
 def metric(earlier, values, steps=None):
-    own = Series(axis=steps and "epoch")
+    own = MetricSeries(axis=steps and "epoch")
     for at, value in enumerate(values):
         own.add(steps and steps[at], value, 0, 0)
     return Metric("val", "patterns", own, earlier)
 
 
-RESUMED = Start(is_retry=True, has_history=True, has_checkpoint=True, has_read=True)
+RESUMED = AttemptStart(is_retry=True, has_history=True, has_checkpoint=True, has_read=True)
 CASES = {
     "repeated steps replace lost work": (saved([5, 4, 1], [1, 2, 3], saved_at=21), [3, 2], [3, 4], [5, 4, 3, 2], ""),
     "a first evaluation at step 0": (saved([5, 1, 4], [1, 2, 3]), [9, 3], [0, 4], [5, 1, 4, 3], ""),
@@ -122,8 +122,8 @@ def test_without_steps_or_a_checkpoint_only_repeated_values_show_a_restart():
 
 @pytest.mark.parametrize("steps", [[4, 5], None], ids=["steps", "no steps"])
 def test_attempt_that_resumes_without_a_snapshot_is_complete_only_with_the_earlier_summary(steps):
-    first = metric_summary.packed({"val": metric(None, [5, 1, 4], steps and [1, 2, 3]).extent(Start())})
-    second = metric_summary.packed({"val": metric(None, [3, 2], steps).extent(Start(True, has_checkpoint=True))})
+    first = metric_summary.packed({"val": metric(None, [5, 1, 4], steps and [1, 2, 3]).extent(AttemptStart())})
+    second = metric_summary.packed({"val": metric(None, [3, 2], steps).extent(AttemptStart(True, has_checkpoint=True))})
     assert metric_summary.of_job([second], {})["val"]["incomplete"] == STARTS_LATE
     joined = metric_summary.of_job([first, second], {})["val"]
     assert (joined["min"], "incomplete" in joined) == (1, False)

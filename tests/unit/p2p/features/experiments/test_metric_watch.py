@@ -15,14 +15,14 @@ import pytest
 
 from coordination.jobs.experiments import metric_summary
 from coordination.jobs.job import JobSpec
-from coordination.reads.experiments.curves import Sample, of_job, thinned
+from coordination.reads.experiments.curves import ReportedSample, of_job, thinned
 from coordination.scheduling.fit import Offer
 from p2p.features.experiments import metric_files, metric_watch
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.metrics import matching, patterns, source, tensorboard
 from p2p.runner.client import AttemptReport
 from p2p.runner.masking import Mask
-from p2p.runner.stream import Cut, Stream
+from p2p.runner.stream import Stream, StreamCut
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.allocations import Allocations
@@ -293,8 +293,8 @@ def test_restarted_node_reads_everything_once(node):
 
 def test_retry_replaces_each_metric_from_its_own_first_step():
     def attempt(steps, counts):
-        counted = [Sample(0, {"step": n, "printed": 0}) for n in counts]
-        return counted + [Sample(0, {"step": step, "logged": steps[0]}) for step in steps]
+        counted = [ReportedSample(0, {"step": n, "printed": 0}) for n in counts]
+        return counted + [ReportedSample(0, {"step": step, "logged": steps[0]}) for step in steps]
 
     curves = {curve.name: curve.points for curve in of_job([attempt([10, 20, 30], [1, 2]), attempt([20], [1])])}
     assert (curves["logged"], curves["printed"]) == ([(10, 10), (20, 20)], [(1, 0)])
@@ -375,7 +375,7 @@ def test_rotated_log_is_read_across_its_files_and_a_gap_is_reported(node):
     job = node.start(metrics={"m": r"(\d+)"})
     node.write("stdout.old", "99\n1\n2")
     node.write("stdout", "3\n")
-    Stream(f"{job.directory}/stdout").write_cut(Cut(2, live_from=106, old_from=100))
+    Stream(f"{job.directory}/stdout").write_cut(StreamCut(2, live_from=106, old_from=100))
     assert node.values("m") == [1, 23]
     assert "exceeded the log's size limit" in node.end()[1]
 

@@ -14,7 +14,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.queue import commands as c
 from coordination.reads.notifications import shown
 from p2p.features.notifications.destinations import Destinations
-from p2p.features.notifications.sender import GIVE_UP_MS, PAGE, Sender
+from p2p.features.notifications.sender import GIVE_UP_MS, PAGE, NotificationSender
 from tests.support.servers.smtp_server import SmtpServer
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
@@ -44,8 +44,8 @@ class Leader(LocalLeader):
         now = self.clock.now_ms()
         self.apply(c.Prune(now, ("completed", "failed", "cancelled"), now + 1, -1, 100))
 
-    def sender(self, destinations: Destinations, node: str = "n1") -> Sender:
-        return Sender(self.dispatcher, destinations, node, Counter())
+    def sender(self, destinations: Destinations, node: str = "n1") -> NotificationSender:
+        return NotificationSender(self.dispatcher, destinations, node, Counter())
 
 
 @pytest.fixture

@@ -62,7 +62,7 @@ def test_failure_says_what_was_tried_and_leaves_nothing(tmp_path):
 
 def test_long_report_fits_an_open_request_and_keeps_its_ends(monkeypatch):
     sent = []
-    monkeypatch.setattr(join_script.Cluster, "request", lambda *arguments: sent.append(arguments[-1]))
+    monkeypatch.setattr(join_script.JoinClient, "request", lambda *arguments: sent.append(arguments[-1]))
     noise = '"é\\\n ' * 2_000
     join_script.Reporter("a:1", "none", "key", "n" * 48).failure(f"first {noise} cause", f"{noise} last")
     assert len(sent[0]) <= OPEN_BODY_BYTES and re.fullmatch("first .* cause.* last", json.loads(sent[0])["error"])

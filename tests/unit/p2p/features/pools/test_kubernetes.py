@@ -13,12 +13,12 @@ import pytest
 from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
-from coordination.pools.records import Listed, Pool, Presence, Resources
+from coordination.pools.records import Listed, OfferedResources, Pool, Presence
 from p2p.features.pools.providers import kubernetes, kubernetes_pod
 from p2p.features.pools.providers.kubernetes import KubernetesProvider
 
 NAME, LABEL = "k8s-0123abcd-1", "0123abcd"
-SMALL = Resources(cpus=1)
+SMALL = OfferedResources(cpus=1)
 
 
 def pool_of(resources=SMALL, wall_seconds=None, **options):
@@ -34,7 +34,7 @@ def pod_of(*arguments, **options):
 
 
 def test_pod_requests_the_resources_of_the_pool():
-    (container,) = pod_of(Resources(cpus=1.1, memory_mb=2048, disk_mb=100, gpus=2))["spec"]["containers"]
+    (container,) = pod_of(OfferedResources(cpus=1.1, memory_mb=2048, disk_mb=100, gpus=2))["spec"]["containers"]
     limits = {"cpu": "1100m", "memory": "2048Mi", "nvidia.com/gpu": "2"}
     assert container["resources"] == {"limits": limits, "requests": {**limits, "ephemeral-storage": "100Mi"}}
     assert "NVIDIA_VISIBLE_DEVICES" not in json.dumps(container)

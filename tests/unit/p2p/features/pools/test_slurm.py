@@ -13,7 +13,7 @@ import pytest
 from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
-from coordination.pools.records import Listed, Pool, Presence, Resources
+from coordination.pools.records import Listed, OfferedResources, Pool, Presence
 from p2p.features.pools.providers import slurm, slurm_scripts
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.slurm import SlurmProvider
@@ -22,7 +22,7 @@ from p2p.features.slurm.commands import install
 from tests.unit.coordination.pools.support import Leader, alerts_now_and_later, pool
 
 NAME, LABEL = "hpc-0123abcd-1", "0123abcd"
-SMALL = Resources(cpus=1)
+SMALL = OfferedResources(cpus=1)
 JOIN = shlex.join(["sh", "-c", 'exec "$@"', "sh", sys.executable, "-c", "import sys; print(*sys.argv[1:])", "token"])
 
 
@@ -63,7 +63,7 @@ def program(tmp_path, monkeypatch):
     ],
 )
 def test_request_follows_the_resources_unless_an_argument_replaces_them(extra, expected, absent):
-    pool = pool_of(Resources(cpus=2.5, memory_mb=500, gpus=2), wall_seconds=601)
+    pool = pool_of(OfferedResources(cpus=2.5, memory_mb=500, gpus=2), wall_seconds=601)
     arguments = sbatch_arguments(NAME, pool, SlurmOptions(sbatch=extra))
     assert set(expected) <= set(arguments) and not set(absent) & set(arguments)
 

@@ -8,21 +8,21 @@ from collections import Counter
 import pytest
 
 from p2p.features.slurm.in_job import lists
-from p2p.features.slurm.in_job.allocation import Allocation, Impossible, Request, Share
+from p2p.features.slurm.in_job.allocation import Impossible, NodeShare, StepAllocator, StepRequest
 from p2p.features.slurm.in_job.srun_options import StepOptions
 
-TOTAL = [Share(node, cpus, (0, 1), 1000) for node, cpus in enumerate((4, 4, 2))]
+TOTAL = [NodeShare(node, cpus, (0, 1), 1000) for node, cpus in enumerate((4, 4, 2))]
 
 
 def test_running_steps_never_share_a_cpu_or_gpu_and_none_waits_for_an_idle_job() -> None:
-    rng, allocation, running, granted = random.Random(1), Allocation(TOTAL), {}, 0
+    rng, allocation, running, granted = random.Random(1), StepAllocator(TOTAL), {}, 0
     for step in range(2000):
         if running and rng.random() < 0.4:
             allocation.release(ended := rng.choice(list(running)))
             del running[ended]
         nodes = rng.randint(1, 3)
         gpus = {rng.choice(["gpus", "gpus_per_node", "gpus_per_task", "tasks_per_gpu"]): rng.randint(1, 2)}
-        request = Request(
+        request = StepRequest(
             tasks=rng.randint(nodes, 4), nodes=nodes, most_nodes=nodes, exact=rng.random() < 0.8,
             cpus_per_task=rng.randint(1, 2), memory_mb=rng.choice([0, 600]), **rng.choice([gpus, {"gpus_per_node": 0}]),
         )  # fmt: skip

@@ -32,7 +32,7 @@ class Job:
     def start(self, script: str, nodes: int = 1, env: dict[str, str] | None = None, **fields: object) -> None:
         each, port = lists.counts_text([2] * nodes), free_port()
         variables = {"SLURM_TASKS_PER_NODE": each, "SLURM_JOB_CPUS_PER_NODE": each, "SLURM_JOB_NAME": "test"}
-        batch = slurm.Batch(script=f"#!/bin/bash\n{script}\n", variables=variables, **fields)
+        batch = slurm.SubmittedScript(script=f"#!/bin/bash\n{script}\n", variables=variables, **fields)
         for rank in range(nodes):
             folder = self.folder(rank)
             (folder / "work").mkdir(parents=True)

@@ -8,18 +8,18 @@ from typing import Any
 import pytest
 
 from p2p.features.slurm.commands.exports import exported, words_of
-from p2p.features.slurm.commands.layout import Machine
-from p2p.features.slurm.commands.options import Options, of_environment, parse
-from p2p.features.slurm.commands.request import Request, request_of
+from p2p.features.slurm.commands.layout import NodeSize
+from p2p.features.slurm.commands.options import JobOptions, of_environment, parse
+from p2p.features.slurm.commands.request import SlurmJobRequest, request_of
 from p2p.system.errors import Usage
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 
 
-def asked(script: str, line: str = "", **environ: str) -> Request:
+def asked(script: str, line: str = "", **environ: str) -> SlurmJobRequest:
     given = [parse(words.split(), f"s:{number}")[0] for number, words in enumerate(script.split("\n"), 2)]
-    job = Options([*given, *of_environment(environ), parse(line.split())[0]])
-    return request_of(job, "s.sh", NOW, lambda: [Machine(8, 2, 16_000)] * 2)
+    job = JobOptions([*given, *of_environment(environ), parse(line.split())[0]])
+    return request_of(job, "s.sh", NOW, lambda: [NodeSize(8, 2, 16_000)] * 2)
 
 
 @pytest.mark.parametrize(

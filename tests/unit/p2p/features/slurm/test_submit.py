@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.call import Answer
+from p2p.cli.call import CommandResult
 from p2p.cli.client import Client
 from p2p.cli.jobs import logs
 from p2p.features.slurm.commands import srun
@@ -32,7 +32,7 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
 
     monkeypatch.setattr(Client, "get", lambda *_: {"nodes": {"small": node(4), "large": node(16)}})
     monkeypatch.setattr(Client, "post_once", post)
-    monkeypatch.setattr(logs, "show_to_the_end", lambda *_: Answer({}, ()))
+    monkeypatch.setattr(logs, "show_to_the_end", lambda *_: CommandResult({}, ()))
     return bodies
 
 

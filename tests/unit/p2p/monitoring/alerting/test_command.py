@@ -15,13 +15,15 @@ import pytest
 from config.settings import AlertSettings
 from coordination.events import EventBus
 from p2p.monitoring.alerting.delivery.command import Command
-from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, DeliveryFailed
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 from tests.unit.p2p.monitoring.alerting.receiver import cleared, raised, until
 
-NOTICE = Notice("raised", "n1/disk_low", "disk_low", "critical", "5 MB; $(touch pwned) `id`", "disk", "n1", 1.5, 2.0)
+NOTICE = AlertNotice(
+    "raised", "n1/disk_low", "disk_low", "critical", "5 MB; $(touch pwned) `id`", "disk", "n1", 1.5, 2.0
+)
 
 
 def script(folder: Path, text: str) -> list[str]:

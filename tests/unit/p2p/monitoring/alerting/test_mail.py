@@ -13,7 +13,7 @@ from config import settings
 from config.access import SettingsError
 from config.settings import AlertSettings, SmtpSettings
 from p2p.monitoring.alerting.delivery.mail import Mail
-from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, DeliveryFailed
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from tests.support.certificates import Authority
 from tests.support.patience import HUNG
@@ -30,7 +30,7 @@ def smtp_of(server: SmtpServer, **more: Any) -> SmtpSettings:
 
 async def send(server: SmtpServer, subject: str = "done", **more: Any) -> None:
     job: dict[str, Any] = {"subject": subject, "command": "p2pctl job a"}
-    notice = Notice("job", "job/a/1", "job_end", "info", f".\n{subject}", "notify", "n1", 1.0, 1.0, job=job)
+    notice = AlertNotice("job", "job/a/1", "job_end", "info", f".\n{subject}", "notify", "n1", 1.0, 1.0, job=job)
     await Mail(smtp_of(server, **more), ANN, timeout_seconds=HUNG).send(notice)
 
 

@@ -6,23 +6,23 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.monitoring.alerting.delivery.notice import Notice, State
-from p2p.monitoring.alerting.delivery.outbox import Outbox, Outcome
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, State
+from p2p.monitoring.alerting.delivery.outbox import NoticeOutbox, NoticeOutcome
 
 
-def notice(state: State, name: str, was: str = "") -> Notice:
+def notice(state: State, name: str, was: str = "") -> AlertNotice:
     severity = "critical" if was else "warning"
-    return Notice(state, f"cluster/{name}", name, severity, "…", "queue", "n1", 1.0, 2.0, was)
+    return AlertNotice(state, f"cluster/{name}", name, severity, "…", "queue", "n1", 1.0, 2.0, was)
 
 
-def filled(*steps: tuple[State, str], limit: int = 100) -> Outbox:
-    outbox = Outbox(limit)
+def filled(*steps: tuple[State, str], limit: int = 100) -> NoticeOutbox:
+    outbox = NoticeOutbox(limit)
     for state, name in steps:
         outbox.put(notice(state, name))
     return outbox
 
 
-def drain(outbox: Outbox, outcome: Outcome = Outcome.DELIVERED) -> list[tuple[str, str]]:
+def drain(outbox: NoticeOutbox, outcome: NoticeOutcome = NoticeOutcome.DELIVERED) -> list[tuple[str, str]]:
     """Drain the outbox and return the (state, alert) pairs."""
     rows = []
     while (current := outbox.begin()) is not None:
@@ -58,7 +58,7 @@ def test_clearing_is_sent_after_the_raising_in_flight() -> None:
     outbox = filled(("raised", "a"))
     outbox.begin()
     outbox.put(notice("cleared", "a"))
-    outbox.end(Outcome.DELIVERED)
+    outbox.end(NoticeOutcome.DELIVERED)
     assert drain(outbox) == [("cleared", "a")]
 
 
@@ -66,7 +66,7 @@ def test_clearing_is_dropped_if_the_raising_in_flight_fails() -> None:
     outbox = filled(("raised", "a"))
     outbox.begin()
     outbox.put(notice("cleared", "a"))
-    outbox.end(Outcome.UNDELIVERED)
+    outbox.end(NoticeOutcome.UNDELIVERED)
     assert drain(outbox) == []
     outbox.put(notice("raised", "a"))
     outbox.put(notice("raised", "b"))
@@ -75,13 +75,13 @@ def test_clearing_is_dropped_if_the_raising_in_flight_fails() -> None:
 
 def test_clearing_of_an_undelivered_alert_is_dropped_only_once() -> None:
     outbox = filled(("raised", "a"))
-    assert drain(outbox, Outcome.UNDELIVERED) == [("raised", "a")]
+    assert drain(outbox, NoticeOutcome.UNDELIVERED) == [("raised", "a")]
     outbox.put(notice("cleared", "a"))
     assert drain(outbox) == []
     outbox.put(notice("raised", "a"))
     outbox.begin()
     outbox.put(notice("cleared", "a"))
-    outbox.end(Outcome.DELIVERED)
+    outbox.end(NoticeOutcome.DELIVERED)
     assert drain(outbox) == [("cleared", "a")]
 
 
@@ -108,7 +108,7 @@ def test_reminder_is_dropped_while_the_raising_is_pending(begun: bool) -> None:
         outbox.begin()
     outbox.put(notice("standing", "a"))
     if begun:
-        outbox.end(Outcome.DELIVERED)
+        outbox.end(NoticeOutcome.DELIVERED)
     assert drain(outbox) == ([] if begun else [("raised", "a")])
 
 
@@ -122,15 +122,15 @@ def test_clearing_replaces_a_pending_reminder() -> None:
 
 def test_reminder_and_clearing_of_an_undelivered_alert_are_sent() -> None:
     outbox = filled(("raised", "a"))
-    drain(outbox, Outcome.UNDELIVERED)
+    drain(outbox, NoticeOutcome.UNDELIVERED)
     outbox.put(notice("standing", "a"))
     assert drain(outbox) == [("standing", "a")]
     outbox.put(notice("cleared", "a"))
     assert drain(outbox) == [("cleared", "a")]
 
 
-@pytest.mark.parametrize("outcome", list(Outcome))
-def test_clearing_of_an_escalated_alert_is_sent(outcome: Outcome) -> None:
+@pytest.mark.parametrize("outcome", list(NoticeOutcome))
+def test_clearing_of_an_escalated_alert_is_sent(outcome: NoticeOutcome) -> None:
     """The receiver got the warning, so it needs the clearing whether or not the escalation arrived."""
     outbox = filled(("raised", "a"))
     drain(outbox)
@@ -153,7 +153,7 @@ def test_clearing_is_sent_after_a_failed_reminder() -> None:
     outbox = filled(("raised", "a"))
     drain(outbox)
     outbox.put(notice("standing", "a"))
-    drain(outbox, Outcome.UNDELIVERED)
+    drain(outbox, NoticeOutcome.UNDELIVERED)
     outbox.put(notice("cleared", "a"))
     assert drain(outbox) == [("cleared", "a")]
 
@@ -169,7 +169,7 @@ def test_notice_that_is_put_back_is_sent_next() -> None:
 # -- postponed notices -------------------------------------------------------------------------------------------------
 
 
-def postpone_all(outbox: Outbox, *, perhaps: bool = False) -> None:
+def postpone_all(outbox: NoticeOutbox, *, perhaps: bool = False) -> None:
     """Try each notice once while the receiver is down."""
     while outbox.begin() is not None:
         outbox.postpone(maybe_delivered=perhaps)
@@ -226,7 +226,7 @@ def test_clearing_of_an_alert_delivered_by_an_interim_leader_is_sent() -> None:
     outbox = filled(("raised", "a"))
     outbox.begin()
     outbox.void_cluster_alerts()
-    outbox.end(Outcome.UNDELIVERED)
+    outbox.end(NoticeOutcome.UNDELIVERED)
     outbox.put(notice("cleared", "a"))
     assert drain(outbox) == [("cleared", "a")]
 
@@ -236,7 +236,7 @@ def test_deposed_leader_drops_an_undelivered_raising_and_its_clearing() -> None:
     outbox.begin()
     outbox.put(notice("cleared", "a"))
     outbox.void_cluster_alerts()
-    outbox.end(Outcome.UNDELIVERED)
+    outbox.end(NoticeOutcome.UNDELIVERED)
     assert drain(outbox) == []
 
 
@@ -252,7 +252,7 @@ def test_postponed_notices_are_dropped_first() -> None:
 @given(st.lists(st.sampled_from(["a", "b", "told", "lost", "unheard", "recall", "recall one"]), max_size=30))
 def test_receiver_eventually_has_the_true_state(steps: list[str]) -> None:
     """Two alerts are raised and cleared at random, while the receiver fails and its responses get lost."""
-    outbox, stands, believed = Outbox(), dict.fromkeys("ab", False), dict.fromkeys("ab", False)
+    outbox, stands, believed = NoticeOutbox(), dict.fromkeys("ab", False), dict.fromkeys("ab", False)
     for step in steps:
         if step in stands:
             stands[step] = not stands[step]
@@ -263,7 +263,7 @@ def test_receiver_eventually_has_the_true_state(steps: list[str]) -> None:
             if step != "lost":
                 believed[current.alert] = current.state == "raised"
             if step == "told":
-                outbox.end(Outcome.DELIVERED)
+                outbox.end(NoticeOutcome.DELIVERED)
             else:
                 outbox.postpone(maybe_delivered=step == "unheard")
     outbox.resume()

@@ -15,7 +15,7 @@ from pydantic import SecretStr
 
 from config.settings import AlertSettings
 from coordination.events import EventBus
-from p2p.monitoring.alerting.delivery.notice import Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.monitoring.alerting.delivery.webhook import Webhook, body, proxy_of, text
 from p2p.system.retry_after import seconds_of
@@ -298,7 +298,7 @@ async def test_webhook_uses_the_http_proxy(monkeypatch: pytest.MonkeyPatch) -> N
     async with Receiver() as proxy:
         monkeypatch.setenv("http_proxy", proxy.url.partition("/services")[0])
         monkeypatch.setattr(socket, "getaddrinfo", refuse)
-        begun = Notice("raised", "cluster/a", "a", "info", "it broke", "queue", "n1", 1.0, 1.0)
+        begun = AlertNotice("raised", "cluster/a", "a", "info", "it broke", "queue", "n1", 1.0, 1.0)
         outside = Webhook("http://hooks.invalid/services/x", 1, timeout_seconds=HUNG)
         try:
             await outside.send(begun)
@@ -327,7 +327,7 @@ def test_which_proxy_a_webhook_goes_through(monkeypatch: pytest.MonkeyPatch, url
 
 
 def test_text_is_truncated_without_splitting_entities() -> None:
-    long = Notice("raised", "cluster/a", "a", "info", "&" * 5_000, "queue", "n1", 1.0, 1.0)
+    long = AlertNotice("raised", "cluster/a", "a", "info", "&" * 5_000, "queue", "n1", 1.0, 1.0)
     told = text(long)
     assert len(told) <= 2_000, "Discord's length limit"
     assert told.replace("&amp;", "").count("&") == 0, "no entity is cut in the middle"
@@ -336,18 +336,18 @@ def test_text_is_truncated_without_splitting_entities() -> None:
 
 @pytest.mark.parametrize("call", ["@channel", "@here", "@all", "@Everyone", "<!channel>"])
 def test_channel_wide_mentions_are_neutralised(call: str) -> None:
-    told = text(Notice("raised", "cluster/a", "a", "info", f"error: {call} failed", "queue", "n1", 1.0, 1.0))
+    told = text(AlertNotice("raised", "cluster/a", "a", "info", f"error: {call} failed", "queue", "n1", 1.0, 1.0))
     assert call not in told and call.strip("<!>@")[1:] in told
 
 
 def test_quoted_text_becomes_neither_code_nor_a_labelled_link() -> None:
-    told = text(Notice("raised", "cluster/a", "a", "info", "run `make` or [this](/x)", "queue", "n1", 1.0, 1.0))
+    told = text(AlertNotice("raised", "cluster/a", "a", "info", "run `make` or [this](/x)", "queue", "n1", 1.0, 1.0))
     assert told.endswith("run 'make' or [this]\u200b(/x)")
 
 
 def test_late_notification_shows_its_delay() -> None:
-    begun = Notice("raised", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_000.0)
-    over = Notice("cleared", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_030.0)
+    begun = AlertNotice("raised", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_000.0)
+    over = AlertNotice("cleared", "n1/a", "a", "warning", "it broke", "disk", "n1", 1_000.0, 1_030.0)
     assert text(begun, late_seconds=3_700) == ":warning: warning: `a` on n1 (62 min ago): it broke"
     assert text(over, late_seconds=3_670) == ":white_check_mark: cleared (61 min ago): `a` on n1, after 30 s"
     assert "ago" in str(body(begun)["text"]) and "ago" not in text(begun, late_seconds=5)

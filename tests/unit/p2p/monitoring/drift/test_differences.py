@@ -12,7 +12,7 @@ from coordination.alerts import MAX_MESSAGE
 from coordination.jobs.kinds import Kinds
 from p2p.monitoring.drift import differences, values
 from p2p.monitoring.drift.jobs_file import JobsFile
-from p2p.monitoring.drift.report import Report
+from p2p.monitoring.drift.report import ConfigurationReport
 from p2p.monitoring.drift.watch import timeouts
 
 JOBS = """kinds:
@@ -40,7 +40,7 @@ class Node:
         self.file.check(now_ms)
 
     def report(self):
-        return Report(
+        return ConfigurationReport(
             node=self.folder.name,
             code="release",
             file=self.file.check(LATER_MS),
@@ -58,7 +58,7 @@ def node(tmp_path):
 
 def causes(leader, reports, applied_ms=None):
     """The leader's file is in force, or was applied. Nodes whose names start with w do not vote."""
-    comparison = differences.Comparison(
+    comparison = differences.DriftComparison(
         leader=leader.report(),
         voters={"n1", "n2", "n3"},
         kinds=leader.kinds,

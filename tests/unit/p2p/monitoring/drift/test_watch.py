@@ -15,7 +15,7 @@ from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerRefused
 from p2p.monitoring.drift import watch
 from p2p.monitoring.drift.jobs_file import JobsFile
-from p2p.monitoring.drift.report import Report
+from p2p.monitoring.drift.report import ConfigurationReport
 from p2p.monitoring.status.node_info import CODE
 
 
@@ -28,7 +28,7 @@ def pair(tmp_path):
     cluster.view().config.voters = ("n1", "n2")
     kinds = Kinds.load(None, {})
     dispatcher = Mock(kinds=kinds, definitions=Mock(from_file=kinds, applied=None, unreadable=""), now_ms=lambda: 0)
-    call = AsyncMock(side_effect=lambda *request, **_: leader.receive(Report.model_validate(request[-1])))
+    call = AsyncMock(side_effect=lambda *request, **_: leader.receive(ConfigurationReport.model_validate(request[-1])))
 
     def node(name, copies):
         settings = build({"node_id": name, "host": "127.0.0.1", "data_dir": tmp_path, "files": {"copies": copies}})

@@ -19,7 +19,7 @@ from coordination.events import EventType as E
 from p2p.monitoring.prometheus import exposition
 from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, MAX_KINDS, OTHER, REASONS
 from p2p.monitoring.prometheus.exposition import Exposition
-from p2p.monitoring.prometheus.lag import LoopLag
+from p2p.monitoring.prometheus.lag import LoopLagMeter
 from p2p.monitoring.prometheus.parts import EventCounts, reason_of
 from p2p.monitoring.prometheus.renderer import OPEN, PLAIN, KnownLabels, Renderer, prefers_openmetrics, text_of
 from p2p.system.histograms import HistogramSnapshot
@@ -271,7 +271,7 @@ async def test_stop_cancels_a_scrape_in_progress(only: dict[str, Any], monkeypat
 
 @pytest.mark.wall_clock
 async def test_blocked_event_loop_is_detected() -> None:
-    lag = LoopLag()
+    lag = LoopLagMeter()
     lag.start()
     try:
         async with asyncio.timeout(HUNG):
@@ -297,7 +297,7 @@ async def test_request_received_while_the_loop_was_blocked_is_known_to_be_old(mo
 
     server = await asyncio.start_server(read, "127.0.0.1", 0)
     monkeypatch.setattr("p2p.monitoring.prometheus.lag.LONG_PAUSE_SECONDS", 1.0)
-    lag = LoopLag()
+    lag = LoopLagMeter()
     assert lag.long_pause()[1] == float("inf")
     lag.start()
     try:

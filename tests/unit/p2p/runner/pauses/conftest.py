@@ -107,7 +107,7 @@ def long_limit(monkeypatch):
 def cgroup():
     try:
         (folder := groups._where()[1] / f"p2p-test-{secrets.token_hex(4)}").mkdir()
-    except (groups.Unusable, OSError) as error:
+    except (groups.UnusableCgroups, OSError) as error:
         lack(f"this test needs a writable cgroup v2: {error}")
     yield folder
     (folder / "cgroup.kill").write_text("1")

@@ -15,8 +15,8 @@ import pytest
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching import folder_changes, landing
-from p2p.transfer.fetching.landing import Landed, Wanted, land
-from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.landing import Landed, WantedTrees, land
+from p2p.transfer.fetching.selection import PathSelection
 from tests.unit.p2p.cli.cluster_files import FOLDER, FakeNode, Files, fake_node
 
 AT = 1_700_000_000.25
@@ -34,7 +34,7 @@ class Laptop:
         roots = {rank: self.node.add(files)["root"] for rank, files in enumerate(ranks)}
         self.node.sent = 0
         options = {"made_at": self._at, "owner": "job", "is_final": False, **options}
-        return land(self.node.address, Wanted(roots, self.out, **options))
+        return land(self.node.address, WantedTrees(roots, self.out, **options))
 
     def files(self) -> Files:
         return {
@@ -98,7 +98,7 @@ def test_a_file_in_place_of_the_folder_is_an_error(laptop: Laptop) -> None:
 
 def test_the_deepest_possible_path_is_fetched_and_deleted(laptop: Laptop) -> None:
     laptop.fetch({"a": b"a"})
-    assert laptop.fetch({"/".join("d" * 255): b"deep"}, selection=Selection(["d", "a"])).files == 1
+    assert laptop.fetch({"/".join("d" * 255): b"deep"}, selection=PathSelection(["d", "a"])).files == 1
     laptop.fetch({"d": b"a"})
     assert laptop.files() == {"d": b"a"}
 
@@ -231,13 +231,13 @@ def test_only_selected_files_are_downloaded(
     laptop: Laptop, include: list[str], exclude: list[str], found: set[str], unmatched: list[object]
 ) -> None:
     files = {name: name.encode() for name in ("m.csv", "logs/m.csv", "logs/x.bin", "ckpt/best.pt", "ckpt/last.pt")}
-    laptop.fetch(files, selection=(selection := Selection(include, exclude)))
+    laptop.fetch(files, selection=(selection := PathSelection(include, exclude)))
     assert (set(laptop.files()), laptop.node.sent, selection.unmatched()) == (found, sum(map(len, found)), unmatched)
 
 
 def test_fetched_files_outside_the_selection_stay_until_a_later_fetch(laptop: Laptop) -> None:
     laptop.fetch({"log": b"1", "step-1": b"w"})
-    laptop.fetch(last := {"log": b"12", "step-2": b"w"}, selection=Selection(["log"]), is_final=True)
+    laptop.fetch(last := {"log": b"12", "step-2": b"w"}, selection=PathSelection(["log"]), is_final=True)
     assert laptop.files() == {"log": b"12", "step-1": b"w"}
     laptop.fetch(last, is_final=True)
     assert laptop.files() == last

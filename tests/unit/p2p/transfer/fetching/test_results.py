@@ -9,7 +9,7 @@ import pytest
 
 from coordination.job_warnings import SAVE_INTERRUPTED
 from p2p.cli.output import jobs as show_jobs
-from p2p.transfer.fetching.results import Choice, Nothing, folder_of, left_by, places, why_nothing
+from p2p.transfer.fetching.results import AttemptChoice, NothingToFetch, folder_of, left_by, places, why_nothing
 
 OUT = Path("out")
 
@@ -53,7 +53,7 @@ def a_snapshot(attempt: int, *ranks: int, final: bool = False) -> dict[str, obje
 
 def chosen(record: dict[str, object], **options: Any) -> tuple[object, ...] | None:
     """Return (roots, folder, time, whether it is partial)."""
-    left = left_by(record, folder_of(record, OUT), Choice(**options))
+    left = left_by(record, folder_of(record, OUT), AttemptChoice(**options))
     return left and (" ".join(part.root for part in left.parts), str(left.into), left.at, left.is_partial)
 
 
@@ -109,15 +109,17 @@ def test_a_member_of_an_array_has_a_folder_by_its_index() -> None:
 
 
 def test_jobs_without_files_are_named_together_with_what_to_do() -> None:
-    jobs = [Nothing(f"a.{n}", "completed", has_left=False) for n in range(5)] + [Nothing("b", "running", False)]
-    (completed, try_that), (running, wait) = why_nothing(jobs, Choice())
+    jobs = [NothingToFetch(f"a.{n}", "completed", has_left=False) for n in range(5)] + [
+        NothingToFetch("b", "running", False)
+    ]
+    (completed, try_that), (running, wait) = why_nothing(jobs, AttemptChoice())
     assert completed == "a.0, a.1, a.2 and 2 more: completed, and left no files"
     assert "--output" in try_that
     assert running.startswith("b: running")
     assert "--watch b" in wait
     assert "--output" in wait
-    declared = Nothing.of(a_job("completed", output_paths=["runs"]))
-    assert why_nothing([declared], Choice())[0][0] == "j: completed, and left no files in runs"
+    declared = NothingToFetch.of(a_job("completed", output_paths=["runs"]))
+    assert why_nothing([declared], AttemptChoice())[0][0] == "j: completed, and left no files in runs"
 
 
 def test_result_and_other_outputs_are_listed_on_separate_lines() -> None:
@@ -136,7 +138,7 @@ def test_inputs_are_shown_with_their_version_and_place() -> None:
 
 
 def test_stopped_run_without_files_is_not_blamed_on_its_output_paths() -> None:
-    stopped = Nothing.of(a_job("completed", stopped_early=True, output_paths=["runs"]))
-    assert why_nothing([stopped], Choice()) == [
+    stopped = NothingToFetch.of(a_job("completed", stopped_early=True, output_paths=["runs"]))
+    assert why_nothing([stopped], AttemptChoice()) == [
         ("j: stopped early, before it had saved any files", "run it to its end: p2pctl rerun j")
     ]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2p.transfer.sending import archive_links, outside_links
-from p2p.transfer.sending.archived import Archive
+from p2p.transfer.sending.archived import UnpackedArchive
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree
 
@@ -35,7 +35,7 @@ def pack(top):
 def as_job_gets(raw, tmp_path, name="game"):
     """The job's folder, and the messages."""
     (scratch := tmp_path / "node/scratch").mkdir(parents=True)
-    archive = Archive(raw, scratch)
+    archive = UnpackedArchive(raw, scratch)
     directory = archive.working_dir(name, archive.top / "jobs.yaml")
     directory.withhold_credentials(None)
     scanned = scan(directory.top, directory.paths)

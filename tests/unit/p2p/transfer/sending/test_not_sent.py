@@ -12,7 +12,7 @@ import pytest
 from coordination.jobs.job import JobSpec
 from p2p.transfer.sending import not_sent
 from p2p.transfer.sending.choose import choose
-from p2p.transfer.sending.not_sent import NotSent
+from p2p.transfer.sending.not_sent import UnsentFiles
 from p2p.transfer.sending.omitted import as_line, covers
 from tests.unit.p2p.transfer.sending.test_choose import _own_git, git, names, write  # noqa: F401 - an autouse fixture
 
@@ -32,10 +32,10 @@ def sparse(path: Path, megabytes: int) -> None:
         file.truncate(megabytes * 1_000_000)
 
 
-def report(top: Path, *, in_git: bool = False) -> NotSent:
+def report(top: Path, *, in_git: bool = False) -> UnsentFiles:
     if in_git:
         git(top, "init")
-    return NotSent(top, choose(top))
+    return UnsentFiles(top, choose(top))
 
 
 @pytest.fixture(autouse=True)

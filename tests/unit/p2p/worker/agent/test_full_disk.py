@@ -14,7 +14,7 @@ from coordination.scheduling.fit import Offer
 from coordination.space.amounts import Space
 from coordination.space.node_plan import free_for_jobs
 from p2p.filestore.freeing.job_room import JobRoom
-from p2p.filestore.freeing.keeper import Keeper
+from p2p.filestore.freeing.keeper import SpaceKeeper
 from p2p.filestore.quota.ballast import BALLAST_BYTES, Ballast
 from p2p.filestore.storing.store import Store
 from p2p.monitoring.alerting.detectors.low_disk import low_disk
@@ -128,7 +128,7 @@ def test_idle_node_does_not_use_the_rest_of_its_quota_for_ballast(node, tmp_path
 
 def test_finished_folders_give_their_inodes_to_the_inputs_of_the_next_job(node, tmp_path):
     store = Store(tmp_path / "files")
-    room = JobRoom(store, Keeper(store, FileSettings(), set), lambda root, apart_from: [], 0)
+    room = JobRoom(store, SpaceKeeper(store, FileSettings(), set), lambda root, apart_from: [], 0)
     room.finished = FinishedFolders(node, SimpleNamespace(unstored=()))
     for age, name in enumerate("abc", 1):
         (folder := node.attempt_folder(name, 1)).mkdir()
@@ -144,7 +144,7 @@ def test_finished_folders_give_their_inodes_to_the_inputs_of_the_next_job(node, 
 def test_lack_of_inodes_is_reported_to_the_leader_and_named_in_disk_low(node, tmp_path):
     store = Store(tmp_path / "files")
     kept(store, tmp_path / "games", {str(number): b"%d" % number for number in range(20)})
-    keeper = Keeper(store, FileSettings(), set)
+    keeper = SpaceKeeper(store, FileSettings(), set)
     assert not keeper.report().lacking
     for number in range(os.statvfs(tmp_path).f_favail - 30):
         (node.folder / str(number)).touch()

@@ -11,7 +11,7 @@ from coordination.leader.next_hosts import Hint
 from coordination.scheduling.fit import Offer
 from p2p.filestore.fetching.fetches import Fetches
 from p2p.filestore.storing.store import Missing, Store
-from p2p.transfer.download import Pace
+from p2p.transfer.download import BandwidthLimit
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import prefetch
 from p2p.worker.agent.prefetch import Prefetcher
@@ -26,7 +26,7 @@ class Node:
     def __init__(self, folder, source):
         self.source, self.tree, self.free, self.caches = source, source.tree, 1 << 40, None
         self.store, self.jobs, self.leader = Store(folder / "files"), folder / "jobs", self
-        self.fetches = Fetches(self.store, Pace(), sources=self._sources, make_room=int, on_arrival=int)
+        self.fetches = Fetches(self.store, BandwidthLimit(), sources=self._sources, make_room=int, on_arrival=int)
         self.listed, self.run, self.asked = self.store.tree, asyncio.to_thread, asyncio.Event()
         self.jobs.mkdir()
         here = Allocations("n1", Offer(node="n1", cpus=1), self.jobs, 9)

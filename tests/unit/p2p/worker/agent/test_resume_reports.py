@@ -14,7 +14,7 @@ from p2p.cli import follow
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob, Resumption
-from p2p.worker.snapshots.resume_check.checks import Details, ResumeChecks
+from p2p.worker.snapshots.resume_check.checks import ResumeChecks, ResumeWarningDetails
 from tests.support.warning_texts import text_of
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -96,7 +96,7 @@ async def test_beside_an_older_voter_the_result_carries_the_warning(leader, monk
     monkeypatch.setattr(leader.dispatcher, "level", lambda: c.RESUMING - 1)
     job = LocalJob(id="a", attempt=2, spec=ClaimedSpec({}), directory="", resumption=Resumption(steps_restarted=STEPS))
     dispatcher = SimpleNamespace(keep_resume_checks=lambda items: leader.dispatcher.reports.keep_resume_checks(items))
-    monkeypatch.setattr(ResumeChecks, "details", lambda self, job: Details(restored_from=1))
+    monkeypatch.setattr(ResumeChecks, "details", lambda self, job: ResumeWarningDetails(restored_from=1))
     reports = ResumeReports(ResumeChecks(), SimpleNamespace(jobs={job.key: job}), dispatcher)
     (item,) = await reports.before_results((c.AttemptDone("a", 2, "w", False, None, "boom", 1, True, 1, "exit"),))
     cause, _, warnings = error_text.split(item.error, error_text.parse(item.error))

@@ -10,8 +10,8 @@ import tarfile
 import pytest
 
 from p2p.features.containers import host_mounts, job_copies
-from p2p.features.containers.applied import Applied
-from p2p.features.containers.engines import Mount
+from p2p.features.containers.applied import AppliedImage
+from p2p.features.containers.engines import ContainerMount
 from p2p.features.containers.exports import Exports
 from p2p.worker.hooks import Denied
 
@@ -21,8 +21,11 @@ def test_source_of_a_mount_has_no_part_that_a_job_can_swap(confining):
     (confining.shared / "sub").mkdir()
     (alias := confining.folder / "alias").symlink_to(shared)
     (link := confining.shared / "link").symlink_to(readable)
-    assert host_mounts.for_job(job, [f"{alias}/sub", "/nowhere"]) == (Mount(shared, shared), Mount(shared, str(alias)))
-    assert host_mounts.for_job(job, [str(link)]) == (Mount(readable, str(link), writable=False),)
+    assert host_mounts.for_job(job, [f"{alias}/sub", "/nowhere"]) == (
+        ContainerMount(shared, shared),
+        ContainerMount(shared, str(alias)),
+    )
+    assert host_mounts.for_job(job, [str(link)]) == (ContainerMount(readable, str(link), writable=False),)
 
 
 def test_socket_of_the_host_is_not_mounted(confining, monkeypatch):
@@ -37,7 +40,7 @@ def test_job_gets_no_hard_link_to_the_cached_files_of_an_image(host):
     job, cached = host.job(image_start="/app"), host.folder / "node/image-files"
     (cached / "venv").mkdir(parents=True)
     (cached / "venv/pyvenv.cfg").write_text("of the image")
-    job_copies.make(job, {"/app": cached}, Applied(), ())
+    job_copies.make(job, {"/app": cached}, AppliedImage(), ())
     assert (job.work / "venv/pyvenv.cfg").read_text() == "of the image"
     assert (job.work / "venv/pyvenv.cfg").samefile(cached / "venv/pyvenv.cfg") != host.confines
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from p2p.features.experiments import metric_files
-from p2p.features.experiments.metrics.collector import Collector
+from p2p.features.experiments.metrics.collector import MetricCollector
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.filestore.storing.store import Store
 from p2p.runner.confinement import behalf
@@ -29,7 +29,7 @@ from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents, Restore
 from p2p.worker.snapshots.restoring import same_path, snapshot_restore
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.mirror import Copier
+from p2p.worker.snapshots.storing.mirror import MirrorCopier
 from p2p.worker.workspace import input_notes
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.behalf.host import TOKEN
@@ -72,7 +72,7 @@ def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(
         if has_ended:
             capture.link(files)
         else:
-            job.act(Copier(mirror, capture.sources(files)).copy_resting, listing, writes=mirror.folder.path())
+            job.act(MirrorCopier(mirror, capture.sources(files)).copy_resting, listing, writes=mirror.folder.path())
         staged = [path.read_bytes() for path in (*files.staging.iterdir(), *mirror.folder.path().iterdir())]
         assert [*staged, *files.contents.values()] == [TOKEN] * (not host.confines)
         assert bool(files.skipped) == host.confines
@@ -101,7 +101,7 @@ def test_metrics_are_not_read_through_a_link(host):
     for folder in (job.outputs_folder / "logs", host.private):
         folder.mkdir(exist_ok=True)
         (folder / "metrics.csv").write_text("step,loss\n1,0.5\n")
-    collector = Collector(job, Matcher())
+    collector = MetricCollector(job, Matcher())
     collector.add_files(metric_files.find(job))
     host.swap(job.outputs_folder / "logs")
     collector.read(float("inf"), final=True)

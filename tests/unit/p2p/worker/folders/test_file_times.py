@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.worker.folders import file_times
-from p2p.worker.folders.file_times import Wanted
+from p2p.worker.folders.file_times import WantedFileTimes
 from p2p.worker.snapshots import statuses
 
 
@@ -37,7 +37,7 @@ class Disk:
     def order(self, paths):
         """Return the number of ties and the seconds that it took."""
         began = self.now
-        tied = statuses.set_in_order(enumerate(Wanted(path, stat.S_IFREG, None, 1, 1) for path in paths))
+        tied = statuses.set_in_order(enumerate(WantedFileTimes(path, stat.S_IFREG, None, 1, 1) for path in paths))
         return tied, self.now - began
 
     def is_strict(self, paths):

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading, free_mb
-from p2p.worker.gpu.health import FATAL_XIDS, GONE, Health
+from p2p.worker.gpu.health import FATAL_XIDS, GONE, GpuHealthTracker
 
 OURS, OTHER = ("a", 1), ("b", 1)
 
@@ -19,32 +19,32 @@ def gpu(**changes: Any) -> Gpu:
     return Gpu(**{"uuid": "G1", "model": "NVIDIA A40", "memory_mb": 46_000, "uncorrected": 0, **changes})
 
 
-def why(health: Health, *gpus: Gpu, **changes: Any) -> dict[str, str | None]:
+def why(health: GpuHealthTracker, *gpus: Gpu, **changes: Any) -> dict[str, str | None]:
     return {g.uuid: g.why for g in health.judge(Reading(gpus=gpus, **changes)).gpus}
 
 
 @pytest.mark.parametrize("number", sorted(FATAL_XIDS))
 def test_fatal_xid_is_remembered_until_the_node_restarts(number: int) -> None:
-    health = Health()
+    health = GpuHealthTracker()
     told = why(health, gpu(xids=(number,)))["G1"]
     assert told is not None and told.startswith(f"Xid {number}: ")
     assert why(health, gpu())["G1"] == told
-    assert why(Health(), gpu())["G1"] is None
+    assert why(GpuHealthTracker(), gpu())["G1"] is None
 
 
 @pytest.mark.parametrize("number", [13, 31, 43, 45, 63, 68, 94])
 def test_application_error_leaves_the_gpu_healthy(number: int) -> None:
-    assert why(Health(), gpu(xids=(number,)))["G1"] is None
+    assert why(GpuHealthTracker(), gpu(xids=(number,)))["G1"] is None
 
 
 @pytest.mark.parametrize("number", [46, 79, 95, 109, 110, 119, 158])
 def test_error_that_needs_a_reset_makes_the_gpu_unhealthy(number: int) -> None:
-    assert why(Health(), gpu(xids=(number,)))["G1"] is not None
+    assert why(GpuHealthTracker(), gpu(xids=(number,)))["G1"] is not None
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["counted immediately", "counted by the next sample"])
 def test_contained_memory_error_leaves_the_gpu_healthy(late: bool) -> None:
-    health = Health()
+    health = GpuHealthTracker()
     why(health, gpu(uncorrected=3))
     assert why(health, gpu(uncorrected=3 if late else 4, xids=(94,)))["G1"] is None
     assert why(health, gpu(uncorrected=4))["G1"] is None
@@ -52,7 +52,7 @@ def test_contained_memory_error_leaves_the_gpu_healthy(late: bool) -> None:
 
 
 def test_ecc_errors_count_from_when_the_gpu_was_first_seen_or_reset() -> None:
-    health = Health()
+    health = GpuHealthTracker()
     assert why(health, gpu(uncorrected=3))["G1"] is None
     assert why(health, gpu(uncorrected=4))["G1"] == "1 new uncorrected ECC error"
     assert why(health, gpu(uncorrected=5))["G1"] == "2 new uncorrected ECC errors"
@@ -62,7 +62,7 @@ def test_ecc_errors_count_from_when_the_gpu_was_first_seen_or_reset() -> None:
 
 
 def test_a_gpu_lost_off_the_bus_stays_in_the_list_until_it_is_back() -> None:
-    health = Health()
+    health = GpuHealthTracker()
     other = gpu(uuid="G2")
     why(health, gpu(), other)
     for _ in range(2):
@@ -71,26 +71,26 @@ def test_a_gpu_lost_off_the_bus_stays_in_the_list_until_it_is_back() -> None:
 
 
 def test_removed_mig_instance_is_not_a_lost_gpu() -> None:
-    health = Health()
+    health = GpuHealthTracker()
     why(health, gpu(uuid="MIG-1", parent="G1"), gpu(uuid="MIG-2", parent="G1"))
     assert why(health, gpu(uuid="MIG-2", parent="G1")) == {"MIG-2": None}
 
 
 def test_gpu_split_into_mig_instances_is_not_lost() -> None:
-    health = Health()
+    health = GpuHealthTracker()
     why(health, gpu())
     assert why(health, gpu(uuid="MIG-1", parent="G1")) == {"MIG-1": None}
 
 
 def test_transient_fault_affects_only_the_current_reading() -> None:
-    health = Health()
+    health = GpuHealthTracker()
     assert why(health, gpu(fault="NVML: GPU requires restart"))["G1"] == "NVML: GPU requires restart"
     assert why(health, gpu())["G1"] is None
     assert why(health, gpu(remap_failed=True))["G1"] == "a broken memory row could not be remapped"
 
 
 def test_when_nvml_fails_all_known_gpus_are_unhealthy_until_it_works() -> None:
-    health = Health()
+    health = GpuHealthTracker()
     why(health, gpu())
     assert why(health, error="NVML: Driver Not Loaded") == {"G1": "NVML: Driver Not Loaded"}
     assert why(health, gpu()) == {"G1": None}

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from p2p.worker.gpu.devices import Gpu, Reading
-from p2p.worker.gpu.health import RECENT_SECONDS, Health
+from p2p.worker.gpu.health import RECENT_SECONDS, GpuHealthTracker
 
 G1, G2 = Gpu(uuid="G1", model="A100", uncorrected=0), Gpu(uuid="G2", model="A100", uncorrected=0)
 MIG = Gpu(uuid="M1", parent="G1", uncorrected=0)
@@ -19,7 +19,7 @@ def failing(gpu, code):
 
 def faults(*readings, of="G1"):
     """The job's fault after each reading. The readings are ten seconds apart, and are tuples of GPUs or errors."""
-    health = Health()
+    health = GpuHealthTracker()
     made = (Reading(error=one) if isinstance(one, str) else Reading(gpus=one) for one in readings)
     return [health.judge(reading, 10.0 * n).fault_of((of,)) for n, reading in enumerate(made)]
 
@@ -79,6 +79,6 @@ def test_gpu_that_was_lost_before_the_node_started_is_matched_to_its_job():
 
 
 def test_gpu_that_answers_after_the_node_started_leaves_no_lost_twin():
-    health = Health()
+    health = GpuHealthTracker()
     health.judge(Reading(gpus=(failing(Gpu(uuid="GPU-at-index-0"), 999), G2)))
     assert health.judge(Reading(gpus=(G1, G2))).gpus == (G1, G2)

@@ -15,7 +15,7 @@ import pytest
 
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.nvml import NvmlReader
-from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.gpu.recordings import ReplayedLibrary
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 from tests.support.platforms.fake_driver import A100, DRIVER_NOT_LOADED, H100, UNKNOWN_ERROR, FakeDriver
@@ -24,10 +24,10 @@ pytestmark = pytest.mark.system
 
 READER = """
 import pickle, sys
-from p2p.worker.gpu.health import Health
+from p2p.worker.gpu.health import GpuHealthTracker
 from p2p.worker.gpu.library import Library
 from p2p.worker.gpu.nvml import NvmlReader
-reader, health = NvmlReader(Library()), Health()
+reader, health = NvmlReader(Library()), GpuHealthTracker()
 for _ in sys.stdin:
     pickle.dump(health.judge(reader.read()), sys.stdout.buffer)
     sys.stdout.flush()
@@ -129,7 +129,7 @@ def test_recording_reads_like_the_library(driver, read, tmp_path):
     path = tmp_path / "recording.json"
     command = [sys.executable, "-m", "p2p.worker.nvml"]
     path.write_bytes(subprocess.check_output(command, env=os.environ | driver.env, cwd=ROOT, timeout=HUNG))
-    assert NvmlReader(Recorded(path)).read() == read()
+    assert NvmlReader(ReplayedLibrary(path)).read() == read()
 
 
 def test_unloaded_driver_is_an_error(driver, read):

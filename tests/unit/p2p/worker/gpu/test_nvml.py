@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from p2p.worker.gpu.devices import Gpu, Holder, Reading
-from p2p.worker.gpu.health import Health
+from p2p.worker.gpu.health import GpuHealthTracker
 from p2p.worker.gpu.library import Library, NvmlAbsent
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.occupants import computing
-from p2p.worker.gpu.recordings import Recorded, Recorder, main, record
+from p2p.worker.gpu.recordings import RecordingLibrary, ReplayedLibrary, main, record
 from tests.support.nodes import ROOT, wait_until
 from tests.support.platforms.gpus import HAS_GPU
 
@@ -52,13 +52,13 @@ def change(recording: Path) -> Change:
 
 
 def read(name: str) -> dict[str, Gpu]:
-    reading = NvmlReader(Recorded(DATA / name)).read()
+    reading = NvmlReader(ReplayedLibrary(DATA / name)).read()
     assert reading.error is None
     return {gpu.uuid: gpu for gpu in reading.gpus}
 
 
 def test_two_gpus_are_read_with_all_fields() -> None:
-    reading = NvmlReader(Recorded(DATA / "two_h100.json")).read()
+    reading = NvmlReader(ReplayedLibrary(DATA / "two_h100.json")).read()
     assert (reading.driver, reading.cuda) == ("550.54.15", "12.4")
     idle, busy = reading.gpus
     assert idle == Gpu(
@@ -106,7 +106,7 @@ def test_whether_a_process_sees_a_mig_instance_beside_others(
             part["nvmlDeviceGetName"] = name
 
     change(rename)
-    assert [offer.alone for offer in NvmlReader(Recorded(recording)).read().offers()] == [alone, alone]
+    assert [offer.alone for offer in NvmlReader(ReplayedLibrary(recording)).read().offers()] == [alone, alone]
 
 
 def test_old_driver_is_read_through_older_functions() -> None:
@@ -122,14 +122,14 @@ def test_gpu_with_unified_memory_reports_the_machines_memory(
 ) -> None:
     shutil.copy(DATA / "gb10.json", recording)
     change(lambda body: body["devices"][0].update(nvmlDeviceGetMemoryInfo_v2=answer))
-    (gpu,) = NvmlReader(Recorded(recording)).read().gpus
+    (gpu,) = NvmlReader(ReplayedLibrary(recording)).read().gpus
     assert (gpu.fault, gpu.memory_mb, gpu.reserved_mb, gpu.used_mb) == (None, 124_610, 0, 8_822)
 
 
 def test_mig_instance_without_memory_info_is_a_fault(recording: Path, change: Change) -> None:
     shutil.copy(DATA / "a100_mig.json", recording)
     change(lambda body: body["devices"][0]["mig"][0].pop("nvmlDeviceGetMemoryInfo_v2"))
-    assert all(gpu.fault for gpu in NvmlReader(Recorded(recording)).read().gpus)
+    assert all(gpu.fault for gpu in NvmlReader(ReplayedLibrary(recording)).read().gpus)
 
 
 def test_gpu_without_a_pci_address_is_healthy() -> None:
@@ -140,7 +140,7 @@ def test_gpu_without_a_pci_address_is_healthy() -> None:
 def test_invalid_utilization_samples_are_ignored(recording: Path, change: Change) -> None:
     samples = [{"pid": 0, "smUtil": 0, "timeStamp": 0}, {"pid": 7, "smUtil": 32_767, "timeStamp": 1 << 62}]
     change(lambda body: body["devices"][1].update(nvmlDeviceGetProcessUtilization=samples))
-    reader = NvmlReader(Recorded(recording))
+    reader = NvmlReader(ReplayedLibrary(recording))
     busy = reader.read().gpus[1]
     assert (busy.holders, busy.utilization) == ((Holder(2_000_000_001, 20_000),), 97.0)
     later = {"nvmlDeviceGetProcessUtilization(0)": [{"pid": 2_000_000_001, "smUtil": 90, "timeStamp": 5}]}
@@ -160,24 +160,24 @@ def test_failed_optional_query_leaves_the_gpu_healthy(recording: Path, change: C
         device[question] = {"error": 999, "text": "Unknown Error"}
 
     change(fail)
-    assert [gpu.fault for gpu in NvmlReader(Recorded(recording)).read().gpus] == [None, None]
+    assert [gpu.fault for gpu in NvmlReader(ReplayedLibrary(recording)).read().gpus] == [None, None]
 
 
 def test_gpu_that_is_its_own_numa_node_uses_the_kernels_affinity(recording: Path, change: Change) -> None:
     change(lambda body: [device.update(nvmlDeviceGetNumaNodeId=8 + n) for n, device in enumerate(body["devices"])])
-    assert [gpu.numa_node for gpu in NvmlReader(Recorded(recording)).read().gpus] == [0, 1]
+    assert [gpu.numa_node for gpu in NvmlReader(ReplayedLibrary(recording)).read().gpus] == [0, 1]
 
 
 def test_page_cache_does_not_occupy_a_gpu_that_is_a_numa_node(recording: Path, change: Change) -> None:
     memory = {"total": 96 << 30, "free": 30 << 30}
     change(lambda body: [device.update(nvmlDeviceGetMemoryInfo_v2=memory) for device in body["devices"]])
     change(lambda body: body["devices"][0].update(nvmlDeviceGetNumaNodeId=0))
-    gpus = NvmlReader(Recorded(recording)).read().gpus
+    gpus = NvmlReader(ReplayedLibrary(recording)).read().gpus
     assert [any(one.holder is None for one in computing(gpu)) for gpu in gpus] == [False, True]
 
 
 def test_gpu_in_mig_mode_without_instances_is_not_lost(recording: Path, change: Change) -> None:
-    reader, health = NvmlReader(Recorded(recording)), Health()
+    reader, health = NvmlReader(ReplayedLibrary(recording)), GpuHealthTracker()
     assert len(health.judge(reader.read()).gpus) == 2
     change(lambda body: body["devices"][0].update(nvmlDeviceGetMigMode=[1, 1], nvmlDeviceGetMaxMigDeviceCount=7))
     assert [(gpu.uuid, gpu.why) for gpu in health.judge(reader.read()).gpus] == [(SECOND, None)]
@@ -190,23 +190,23 @@ def test_gpus_behind_an_nvswitch_are_all_peers(recording: Path, change: Change) 
             device["nvmlDeviceGetNvLinkRemotePciInfo(0)"] = {"busId": "00000000:C1:00.0"}
 
     change(rewire)
-    assert [gpu.links for gpu in NvmlReader(Recorded(recording)).read().gpus] == [(SECOND,), (FIRST,)]
+    assert [gpu.links for gpu in NvmlReader(ReplayedLibrary(recording)).read().gpus] == [(SECOND,), (FIRST,)]
 
 
 def test_xid_is_reported_once_and_for_all_mig_instances(recording: Path, change: Change) -> None:
-    reader = NvmlReader(Recorded(recording))
+    reader = NvmlReader(ReplayedLibrary(recording))
     assert [gpu.xids for gpu in reader.read().gpus] == [(), ()]
     change(lambda body: body["devices"][1].update(xids=[79]))
     assert [gpu.xids for gpu in reader.read().gpus] == [(), (79,)]
     assert [gpu.xids for gpu in reader.read().gpus] == [(), ()]
     shutil.copy(DATA / "a100_mig.json", recording)
     change(lambda body: body["devices"][0].update(xids=[95]))
-    assert [gpu.xids for gpu in NvmlReader(Recorded(recording)).read().gpus] == [(95,), (95,)]
+    assert [gpu.xids for gpu in NvmlReader(ReplayedLibrary(recording)).read().gpus] == [(95,), (95,)]
 
 
 @pytest.mark.parametrize("question", ["nvmlDeviceGetHandleByIndex", "nvmlDeviceGetUUID", "nvmlDeviceGetMemoryInfo_v2"])
 def test_a_lost_gpu_keeps_its_name_and_does_not_hide_the_others(recording: Path, change: Change, question: str) -> None:
-    reader = NvmlReader(Recorded(recording))
+    reader = NvmlReader(ReplayedLibrary(recording))
     reader.read()
     change(lambda body: body["devices"][0].update({question: {"error": 15, "text": "GPU is lost"}}))
     lost, other = reader.read().gpus
@@ -216,12 +216,12 @@ def test_a_lost_gpu_keeps_its_name_and_does_not_hide_the_others(recording: Path,
 
 def test_gpu_lost_before_the_first_reading_is_listed(recording: Path, change: Change) -> None:
     change(lambda body: body["devices"][0].update({"nvmlDeviceGetHandleByIndex": {"error": 15}}))
-    lost, _ = Health().judge(NvmlReader(Recorded(recording)).read()).gpus
+    lost, _ = GpuHealthTracker().judge(NvmlReader(ReplayedLibrary(recording)).read()).gpus
     assert (lost.uuid, lost.healthy) == ("GPU-at-index-0", False)
 
 
 def test_nvml_is_reopened_after_a_global_failure(recording: Path, change: Change) -> None:
-    reader = NvmlReader(Recorded(recording))
+    reader = NvmlReader(ReplayedLibrary(recording))
     reader.read()
     change(lambda body: body.update({"nvmlDeviceGetCount": {"error": 18, "text": "Driver/library version mismatch"}}))
     assert reader.read() == Reading(error="NVML: Driver/library version mismatch")
@@ -232,7 +232,7 @@ def test_nvml_is_reopened_after_a_global_failure(recording: Path, change: Change
 def test_hanging_recording_responds_once_released(recording: Path, change: Change) -> None:
     change(lambda body: body.update(hangs=True))
     found: list[Reading] = []
-    reader = NvmlReader(Recorded(recording))
+    reader = NvmlReader(ReplayedLibrary(recording))
     thread = threading.Thread(target=lambda: found.append(reader.read()))
     thread.start()
     thread.join(0.2)
@@ -247,7 +247,7 @@ def test_invalid_recording_is_reported_with_its_path(tmp_path: Path, text: str |
     path = tmp_path / "none.json"
     if text is not None:
         path.write_text(text)
-    reading = NvmlReader(Recorded(path)).read()
+    reading = NvmlReader(ReplayedLibrary(path)).read()
     assert reading.gpus == ()
     assert reading.error is not None
     assert str(path) in reading.error
@@ -256,8 +256,8 @@ def test_invalid_recording_is_reported_with_its_path(tmp_path: Path, text: str |
 @pytest.mark.parametrize("name", READINGS)
 def test_a_recording_of_a_recording_reads_the_same(name: str, tmp_path: Path) -> None:
     again = tmp_path / "again.json"
-    again.write_text(json.dumps(record(Recorded(DATA / name))))
-    before, after = (NvmlReader(Recorded(path)).read() for path in (DATA / name, again))
+    again.write_text(json.dumps(record(ReplayedLibrary(DATA / name))))
+    before, after = (NvmlReader(ReplayedLibrary(path)).read() for path in (DATA / name, again))
     assert before == after
 
 
@@ -284,7 +284,7 @@ def test_a_machine_without_a_driver_is_a_machine_without_gpus(capsys: pytest.Cap
 @real
 def test_the_gpus_of_this_machine() -> None:
     reader = NvmlReader(Library())
-    reading = Health().judge(reader.read())
+    reading = GpuHealthTracker().judge(reader.read())
     reader.close()
     assert reading.error is None
     assert reading.driver and reading.cuda
@@ -301,7 +301,7 @@ def test_the_gpus_of_this_machine() -> None:
 def test_recording_of_this_machine_matches_the_live_reading(tmp_path: Path) -> None:
     path = tmp_path / "recording.json"
     path.write_text(json.dumps(record(Library())))
-    before, after = (NvmlReader(nvml).read() for nvml in (Library(), Recorded(path)))
+    before, after = (NvmlReader(nvml).read() for nvml in (Library(), ReplayedLibrary(path)))
     fixed = ("uuid", "model", "memory_mb", "reserved_mb", "compute_capability", "numa_node", "links", "parent")
     assert [[getattr(gpu, name) for name in fixed] for gpu in before.gpus] == [
         [getattr(gpu, name) for name in fixed] for gpu in after.gpus
@@ -361,5 +361,5 @@ def test_memory_and_use_of_a_process_on_this_machine() -> None:
 
 def test_the_recorder_passes_errors_on(recording: Path, change: Change) -> None:
     change(lambda body: body["devices"][0].update({"nvmlDeviceGetName": {"error": 15, "text": "GPU is lost"}}))
-    recorder = Recorder(Recorded(recording))
+    recorder = RecordingLibrary(ReplayedLibrary(recording))
     assert [gpu.fault for gpu in NvmlReader(recorder).read().gpus] == ["NVML: GPU is lost", None]

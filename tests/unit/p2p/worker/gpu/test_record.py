@@ -16,7 +16,7 @@ from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu import bars as gpu_bars
 from p2p.worker.gpu import record as gpu_record
 from p2p.worker.gpu.devices import Gpu, Reading
-from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
+from p2p.worker.gpu.record import HOUR_MS, GpuHourUse, GpuUseLog
 
 NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
 MINUTE = 60_000
@@ -30,7 +30,7 @@ class RecordingNode:
         self.restart()
 
     def restart(self) -> None:
-        self.record = GpuRecord(self.folder / "gpus.db")
+        self.record = GpuUseLog(self.folder / "gpus.db")
         offer = Offer(node="n1", cpus=8, memory_mb=1, disk_mb=1)
         self.jobs = Allocations("n1", offer, self.folder, 99)
         self.loop = GpuRecorderLoop(self.record, self.jobs, self.reading, now_ms=lambda: self.now)
@@ -132,13 +132,13 @@ async def test_many_short_jobs_are_merged_without_losing_time(node: RecordingNod
     assert [row["allocated_hours"] for row in node.hours("group")["rows"]] == [pytest.approx(1 / 6)] * 2
 
 
-def piece(hour: int, job: str) -> Piece:
+def piece(hour: int, job: str) -> GpuHourUse:
     began = hour * HOUR_MS
-    return Piece(hour, "G1", job, 1, 0, "n" * 80, "k", "g", "u", began, began + HOUR_MS, HOUR_MS, 0, 0)
+    return GpuHourUse(hour, "G1", job, 1, 0, "n" * 80, "k", "g", "u", began, began + HOUR_MS, HOUR_MS, 0, 0)
 
 
 def test_oldest_records_are_deleted_by_age_and_by_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    record, now = GpuRecord(tmp_path / "gpus.db"), NOON // HOUR_MS
+    record, now = GpuUseLog(tmp_path / "gpus.db"), NOON // HOUR_MS
     record.add([piece(now - 24 * 40, "old"), *(piece(now - n, f"j{n}-{m}") for n in range(1, 200) for m in range(20))])
     record.tidy(NOON)
     assert "old" not in {one.job for one in record.since(0)}
@@ -152,7 +152,7 @@ def test_oldest_records_are_deleted_by_age_and_by_size(tmp_path: Path, monkeypat
 
 def test_corrupt_file_is_recreated(tmp_path: Path) -> None:
     (tmp_path / "gpus.db").write_bytes(b"not a database, but long enough to be taken for one" * 99)
-    record = GpuRecord(tmp_path / "gpus.db")
+    record = GpuUseLog(tmp_path / "gpus.db")
     record.add([piece(NOON // HOUR_MS, "a")])
     assert [one.job for one in record.since(0)] == ["a"]
 
@@ -174,7 +174,7 @@ async def test_records_delayed_by_a_full_disk_are_written_later(node: RecordingN
 
 def test_many_jobs_are_merged_into_a_bounded_number_of_bars() -> None:
     pieces = [
-        Piece(0, "G1", f"j{n}", 1, 0, "", "k", "g", f"u{n % 2}", n * 1_000, n * 1_000 + 900, 900, 0, 0)
+        GpuHourUse(0, "G1", f"j{n}", 1, 0, "", "k", "g", f"u{n % 2}", n * 1_000, n * 1_000 + 900, 900, 0, 0)
         for n in range(3_000)
     ]
     [gpu] = gpu_bars.bars(pieces, 0, 3_000_000)

@@ -13,7 +13,7 @@ import pytest
 
 from p2p.worker.gpu import selection
 from p2p.worker.gpu.devices import Reading
-from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.gpu.recordings import ReplayedLibrary
 from p2p.worker.machine import resources
 from tests.support.nodes import ROOT
 from tests.support.platforms.fake_cuda import FakeCuda
@@ -38,7 +38,7 @@ class Machine:
         variables = {"CUDA_VISIBLE_DEVICES": visible, "CUDA_DEVICE_ORDER": order or None}
         variables["LD_LIBRARY_PATH"] = str(self._folder)  # for a `FakeCuda`
         self._monkeypatch.setattr(os, "environ", {name: text for name, text in variables.items() if text is not None})
-        library = Recorded(self._folder / "unused")
+        library = ReplayedLibrary(self._folder / "unused")
         library._refresh = lambda: library._body.update(devices=self.devices)
         self._monkeypatch.setattr(resources, "Library", lambda: library)
         (self._folder / "resources.yaml").write_text(json.dumps(file))

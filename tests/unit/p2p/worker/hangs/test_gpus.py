@@ -13,9 +13,9 @@ from p2p.runner.linux.processes import read_stat
 from p2p.worker.gpu.accounting import GpuGrant
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.hangs import samples
-from p2p.worker.hangs.activity import Activity
+from p2p.worker.hangs.activity import ProcessActivity
 from p2p.worker.hangs.probes import waits_for_gpu
-from p2p.worker.hangs.samples import GpuSample, Sample
+from p2p.worker.hangs.samples import GpuSample, JobSample
 
 OF_HOST = 2_000_000_000
 WITH_THREAD = """
@@ -42,9 +42,9 @@ def job() -> Iterator[tuple[int, int]]:
 
 
 def waiting(pids: tuple[int, ...], *gpus: GpuSample) -> list[bool]:
-    earlier = Sample(0.0, {}, {}, tuple(gpu._replace(watts=350.0) for gpu in gpus))
+    earlier = JobSample(0.0, {}, {}, tuple(gpu._replace(watts=350.0) for gpu in gpus))
     now = samples.take(map(read_stat, pids), gpus)
-    activity = Activity([earlier], [now._replace(at=1.0), now._replace(at=2.0)])
+    activity = ProcessActivity([earlier], [now._replace(at=1.0), now._replace(at=2.0)])
     return [waits_for_gpu(activity, pid) for pid in pids]
 
 
@@ -58,8 +58,8 @@ def stuck(*pids: int) -> GpuSample:
      (None, (22, 22), "works")],
 )  # fmt: skip
 def test_gpu_without_a_power_limit_is_compared_with_its_earlier_draw(earlier, silent, state) -> None:
-    taken = [Sample(at, {}, {}, (GpuSample(96.0, watts),)) for at, watts in enumerate((earlier, *silent))]
-    assert Activity(taken[:1], taken[1:]).gpus == [state]
+    taken = [JobSample(at, {}, {}, (GpuSample(96.0, watts),)) for at, watts in enumerate((earlier, *silent))]
+    assert ProcessActivity(taken[:1], taken[1:]).gpus == [state]
 
 
 def test_process_with_a_cuda_context_is_matched_to_a_pid_of_another_namespace(job) -> None:

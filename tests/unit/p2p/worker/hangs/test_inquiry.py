@@ -17,17 +17,17 @@ from p2p.runner.linux.processes import Stat
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.devices import Reading
-from p2p.worker.hangs.inquiry import Inquiry, Rhythm
-from p2p.worker.hangs.output import Lines, point_of
-from p2p.worker.hangs.probes import Probe, ProbedProcess
-from p2p.worker.hangs.samples import Counters, GpuSample, Sample, Thread
-from p2p.worker.hangs.verdict import Finding
-from p2p.worker.inspection.python_stack import Frame, Stack
-from p2p.worker.inspection.waits import Wait
+from p2p.worker.hangs.inquiry import Inquiry, ProgressRhythm
+from p2p.worker.hangs.output import RecentLines, point_of
+from p2p.worker.hangs.probes import HangProbe, ProbedProcess
+from p2p.worker.hangs.samples import Counters, GpuSample, JobSample, Thread
+from p2p.worker.hangs.verdict import HangEvidence
+from p2p.worker.inspection.python_stack import PythonStack, StackFrame
+from p2p.worker.inspection.waits import ThreadWait
 
 PID, TURN = 7, 5
 STEPS, NOTHING, SPIN = Counters(0.5, 0, 50, 900, 900), Counters(), Counters(1.0, 0, 100)
-IN_PYTHON = Stack((Frame("/p/train.py", "main", 9),), has_gil=True)
+IN_PYTHON = PythonStack((StackFrame("/p/train.py", "main", 9),), has_gil=True)
 IN_CUDA = IN_PYTHON._replace(has_gil=False)
 
 
@@ -35,12 +35,12 @@ class Job:
     """A process with one thread, which waits for a lock unless it uses the CPU."""
 
     def __init__(self, *, watts: float | None = None) -> None:
-        self.inquiry, self.now, self.stack = Inquiry(Rhythm(0.0)), 0.0, IN_PYTHON
-        self.state, self.wait = "S", Wait("lock", "waits")
+        self.inquiry, self.now, self.stack = Inquiry(ProgressRhythm(0.0)), 0.0, IN_PYTHON
+        self.state, self.wait = "S", ThreadWait("lock", "waits")
         self.watts: Callable[[], float] | None = None if watts is None else lambda: watts
         self._used, self._progress_at = Counters(), float("-inf")
 
-    def run(self, seconds: float, rates: Counters) -> tuple[float, Finding] | None:
+    def run(self, seconds: float, rates: Counters) -> tuple[float, HangEvidence] | None:
         """Returns the first finding, and the seconds until it came."""
         for elapsed in range(TURN, int(seconds) + 1, TURN):
             self.now += TURN
@@ -56,10 +56,10 @@ class Job:
         if self.inquiry.wants_sample(self.now):
             stat = Stat(PID, self.state, 1, PID, PID, self._used.cpu_seconds, 0, 10.0)
             gpus = (GpuSample(100.0, self.watts(), 400.0, frozenset({PID})),) if self.watts else ()
-            self.inquiry.add_sample(Sample(self.now, {PID: stat}, {PID: Thread(PID, "S", 0.0, self._used)}, gpus))
+            self.inquiry.add_sample(JobSample(self.now, {PID: stat}, {PID: Thread(PID, "S", 0.0, self._used)}, gpus))
         if activity := self.inquiry.due_probe(self.now):
             process = ProbedProcess("python", stacks=(self.stack,), is_looping=self.stack.has_gil)
-            probe = Probe("", {PID: process}, {PID: self.wait})
+            probe = HangProbe("", {PID: process}, {PID: self.wait})
             self.inquiry.add_probe(activity, probe, self.now)
 
 
@@ -102,7 +102,7 @@ def test_work_during_a_silence_postpones_the_verdict() -> None:
 def test_active_job_is_only_reported_and_only_after_ten_limits() -> None:
     assert trained().run(900, Counters(0.2, 0, 50)) == (
         600,
-        Finding("its processes compute", "it may still be working"),
+        HangEvidence("its processes compute", "it may still be working"),
     )
 
 
@@ -121,7 +121,7 @@ def test_hang_after_a_few_steps_is_reported_in_time_but_is_not_certain(rates: Co
 
 def test_timed_wait_after_a_few_steps_is_reported_late_and_as_a_timer() -> None:
     job = Job()
-    job.wait = Wait("lock", "waits for a lock", has_timeout=True)
+    job.wait = ThreadWait("lock", "waits for a lock", has_timeout=True)
     job.run(TURN, STEPS)
     seconds, finding = job.run(900, NOTHING) or pytest.fail("no finding")
     assert (seconds, finding.doubt) == (600, "it waits for a timer")
@@ -190,7 +190,7 @@ def test_busy_gpu_at_a_high_or_varying_draw_works(watts: Callable[[float], float
     ],
 )
 def test_output_that_only_repeats_is_no_progress(before: bytes, after: bytes, is_progress: bool) -> None:
-    lines = Lines()
+    lines = RecentLines()
     lines.add(before)
     assert lines.add(after) == is_progress
 

@@ -22,21 +22,21 @@ from p2p.runner.linux import processes
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import NO_MASK, Progress
 from p2p.worker.gpu.devices import Reading
-from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, Process, as_tree
+from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, InspectedProcess, as_tree
 from p2p.worker.inspection.summary import story
-from p2p.worker.inspection.waits import CHILD, Wait, wait_of
+from p2p.worker.inspection.waits import CHILD, ThreadWait, wait_of
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 
-FOR_CHILD, LOCK = Wait(CHILD, "waits for its child to exit"), Wait("lock", "waits for a lock")
+FOR_CHILD, LOCK = ThreadWait(CHILD, "waits for its child to exit"), ThreadWait("lock", "waits for a lock")
 
 
-def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **more: Any) -> Process:
+def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **more: Any) -> InspectedProcess:
     usual: dict[str, Any] = {
         "depth": 0, "wait": LOCK if state == WAITS else None, "idle": Idle(2_400.0), "threads": 1, "cpu_percent": 0.0,
         "memory_mb": 1.0, "read_bytes_per_second": 0, "written_bytes_per_second": 0,
     }  # fmt: skip
-    return Process(pid=pid, parent=parent, command=command, state=state, **(usual | more))
+    return InspectedProcess(pid=pid, parent=parent, command=command, state=state, **(usual | more))
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **mo
     ],
     ids=["the end of a chain", "a dead worker", "one worker of two is dead", "stopped", "works", "over"],
 )
-def test_summary_names_what_the_job_waits_for(found: list[Process], said: str) -> None:
+def test_summary_names_what_the_job_waits_for(found: list[InspectedProcess], said: str) -> None:
     assert story(found) == said
 
 

@@ -13,7 +13,7 @@ from p2p.features.containers.engines import GpuAccess
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.nvml import NvmlReader
-from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.gpu.recordings import ReplayedLibrary
 from p2p.worker.launch import gpu_names
 from tests.support.repository import ROOT
 from tests.support.warning_texts import text_of
@@ -34,7 +34,7 @@ def test_gpu_behind_an_irregular_one_is_named_by_uuid(tmp_path: Path, between: s
     irregular = {"lost": {"nvmlDeviceGetHandleByIndex": {"error": 15}}, "divided": divided}
     body["devices"].insert(1, irregular.get(between, {**divided, "mig": []}))
     (tmp_path / "recording.json").write_text(json.dumps(body))
-    reading = NvmlReader(Recorded(tmp_path / "recording.json")).read()
+    reading = NvmlReader(ReplayedLibrary(tmp_path / "recording.json")).read()
     first, last = by_index(reading.gpus[0].uuid), by_index(reading.gpus[-1].uuid)
     assert (
         gpu_names.variables(first, reading)["CUDA_VISIBLE_DEVICES"],

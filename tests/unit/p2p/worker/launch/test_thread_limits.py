@@ -9,7 +9,7 @@ import pytest
 
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.rounds import for_worker
-from coordination.reads.specs import Stored, body_of
+from coordination.reads.specs import SpecInQueue, body_of
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.launch.start_specs import thread_limits
 from tests.unit.coordination.leader.submitting.test_submission import submit
@@ -43,5 +43,5 @@ def threads(body: dict[str, Any]) -> str | None:
 )
 def test_only_an_explicit_number_of_cpus_sets_the_variables_also_in_a_rerun(fields, expected):
     body = {"command": ["true"], **fields}
-    again = body_of(Stored(submit(body, kinds=KINDS)[0], None, {}), KINDS)
+    again = body_of(SpecInQueue(submit(body, kinds=KINDS)[0], None, {}), KINDS)
     assert (threads(body), threads(again)) == (expected, expected)

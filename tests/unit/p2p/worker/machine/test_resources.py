@@ -13,7 +13,7 @@ import yaml
 from p2p.monitoring.status.node_info import Hardware, NodeInfo
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.machine import cgroups
-from p2p.worker.machine.cgroups import Limits
+from p2p.worker.machine.cgroups import CgroupLimits
 from p2p.worker.machine.resources import ResourcesError, detect
 from tests.support.nodes import ROOT
 
@@ -92,10 +92,10 @@ def test_invalid_file_error_names_the_field(tmp_path: Path, body: Any, message: 
 
 def test_cgroups_bound_what_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     free = detect(tmp_path, None)
-    monkeypatch.setattr(cgroups, "limits", lambda: Limits(0.5, 64 << 20))
+    monkeypatch.setattr(cgroups, "limits", lambda: CgroupLimits(0.5, 64 << 20))
     found = detect(tmp_path, None)
     assert (found.cpus, found.memory_mb) == (0.5, 64)
-    monkeypatch.setattr(cgroups, "limits", lambda: Limits(10_000.0, 1 << 60))
+    monkeypatch.setattr(cgroups, "limits", lambda: CgroupLimits(10_000.0, 1 << 60))
     assert (detect(tmp_path, None).cpus, detect(tmp_path, None).memory_mb) == (free.cpus, free.memory_mb)
 
 

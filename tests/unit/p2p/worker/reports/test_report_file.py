@@ -16,7 +16,7 @@ from p2p.worker.reports.report_file import (
     TOO_LARGE,
     TOO_MANY,
     ReportFiles,
-    Window,
+    SampleWindow,
     gaps_in,
 )
 
@@ -25,7 +25,7 @@ def lines(steps: range, **numbers: float) -> bytes:
     return "".join(json.dumps({"step": step, **numbers}) + "\n" for step in steps).encode()
 
 
-def steps_of(files: ReportFiles, folder: Path, wanted: Window | None = None) -> list[float]:
+def steps_of(files: ReportFiles, folder: Path, wanted: SampleWindow | None = None) -> list[float]:
     return [sample.numbers["step"] for sample in files.read(folder, wanted)[0] or ()]
 
 
@@ -48,10 +48,10 @@ def test_incremental_reads_equal_fresh_reads(tmp_path: Path, monkeypatch: pytest
             out.write(pending[:cut])
         pending = pending[cut:]
         assert files.read(tmp_path, None) == ReportFiles().read(tmp_path, None)
-        everything = ReportFiles().read(tmp_path, Window.of())[0] or []
+        everything = ReportFiles().read(tmp_path, SampleWindow.of())[0] or []
         after = rng.choice([sample.at for sample in everything] or [0.0])
         expected = [sample for sample in everything if sample.at > after][:7]
-        assert (files.read(tmp_path, Window(after, 7))[0] or []) == expected
+        assert (files.read(tmp_path, SampleWindow(after, 7))[0] or []) == expected
 
 
 def test_thinning_keeps_the_ends_and_rare_reports(tmp_path: Path) -> None:
@@ -62,7 +62,7 @@ def test_thinning_keeps_the_ends_and_rare_reports(tmp_path: Path) -> None:
     steps = steps_of(files, tmp_path)
     assert 500 <= len(steps) <= 1_002
     assert (steps[0], steps[-1], 3_001 in steps) == (0, 5_999, True)
-    assert steps_of(files, tmp_path, Window.of()) == list(range(6_000))
+    assert steps_of(files, tmp_path, SampleWindow.of()) == list(range(6_000))
 
 
 @pytest.mark.parametrize(

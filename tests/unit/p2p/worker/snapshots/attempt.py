@@ -11,15 +11,15 @@ from coordination.queue.tables.snapshots import FAILED
 from p2p.filestore.storing.store import Store
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.activity import Activity
-from p2p.worker.snapshots.doubts.evidence import End
+from p2p.worker.snapshots.activity import FileActivity
+from p2p.worker.snapshots.doubts.evidence import ProcessEnd
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pause
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Restore, contents_of
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.watcher import Watcher
+from p2p.worker.snapshots.watcher import SnapshotWatcher
 
 START = 4e9  # later than any real timestamp, so the times that `Attempt` gives its files count
 SLOT_SECONDS = 8.0
@@ -70,9 +70,9 @@ class Attempt:
     def watch(self, is_adopted=False):
         """Start the node's side, or start it again as after a restart of the node."""
         clocks = dict.fromkeys(("clock", "wall_clock"), lambda: self.now)
-        activity = Activity(self.places, self, started=self._start, borrowed={}, is_adopted=is_adopted, **clocks)
+        activity = FileActivity(self.places, self, started=self._start, borrowed={}, is_adopted=is_adopted, **clocks)
         capture, self.new_work = Capture(self.places, self.store, lambda size: None), NewWork(self.job, activity, READS)
-        self.watcher = Watcher(
+        self.watcher = SnapshotWatcher(
             activity,
             capture,
             self,
@@ -175,7 +175,7 @@ class Attempt:
 
     def end(self, ending=FAILED, **how):
         self.opened.clear()
-        final = self.watcher.finish(End(self.now, **how), ending)
+        final = self.watcher.finish(ProcessEnd(self.now, **how), ending)
         if final.taken is not None and not final.is_passed_over:
             self.snapshots.append(final.taken)
         return final

@@ -299,7 +299,7 @@ def test_learned_quota_takes_an_only_snapshot_only_from_a_retry(tmp_path, monkey
 
     def quota(file, *, learned):
         used = host.total - host.free()
-        return disk_space.Usage(2 * SAVE, used, max(2 * SAVE - used, 0), is_learned=True) if learned else None
+        return disk_space.DiskUsage(2 * SAVE, used, max(2 * SAVE - used, 0), is_learned=True) if learned else None
 
     monkeypatch.setattr(disk_space, "_quota_of", quota)
     host.write("next.bin", weights(2))

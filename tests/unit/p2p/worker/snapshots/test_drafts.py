@@ -11,7 +11,7 @@ import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
 from p2p.system.syscalls import birth_time_ns
-from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.manifest import SnapshotManifest
 from p2p.worker.snapshots.storing import sources
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
@@ -287,5 +287,5 @@ def test_checkpoint_that_becomes_unreadable_stays_in_the_snapshots(job, monkeypa
 
 @pytest.mark.parametrize("paths", [[], [[]]], ids=["75a3d704", "2fa1dd11"])
 def test_manifest_of_an_earlier_release_leaves_out_nothing(paths):
-    manifest = Manifest.unpacked(msgpack.packb([1, [[b"outputs/a", 5]], [], *paths]))
+    manifest = SnapshotManifest.unpacked(msgpack.packb([1, [[b"outputs/a", 5]], [], *paths]))
     assert (manifest.times, manifest.left_out) == ({b"outputs/a": 5}, [])

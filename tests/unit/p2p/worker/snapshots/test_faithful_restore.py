@@ -21,7 +21,7 @@ from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.worker.folders import job_folders
 from p2p.worker.snapshots import project_manifest, statuses
-from p2p.worker.snapshots.manifest import Flaw, Manifest, Status
+from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.restore import Restore, contents_of
 from p2p.worker.snapshots.restoring import shortfalls
 from p2p.worker.snapshots.storing import staging
@@ -118,8 +118,8 @@ def test_files_that_are_already_present_take_their_place_in_the_order(tmp_path):
 
 
 def test_snapshot_of_an_older_release_is_writable_and_ordered_by_mtime(tmp_path, monkeypatch):
-    packed = Manifest.packed
-    monkeypatch.setattr(Manifest, "packed", lambda self: msgpack.packb(msgpack.unpackb(packed(self))[:7]))
+    packed = SnapshotManifest.packed
+    monkeypatch.setattr(SnapshotManifest, "packed", lambda self: msgpack.packb(msgpack.unpackb(packed(self))[:7]))
     attempt = Attempt(tmp_path)
     populate(attempt.job.folder)
     second = attempt.next_attempt(attempt.end().taken)
@@ -130,10 +130,12 @@ def test_snapshot_of_an_older_release_is_writable_and_ordered_by_mtime(tmp_path,
 
 def test_manifest_starts_with_the_items_of_older_releases():
     old = [1, [[b"a", 5], [b"b", 6]], [[b"l", b"/x"]], [], [b"d"], [[b"a", b"b"]], [[b"a", True]]]
-    manifest = Manifest.unpacked(msgpack.packb(old))
-    manifest = manifest._replace(statuses={b"b": Status(0o444, 7, 8)}, flaws={b"a": Flaw("é", True)}, omitted=[b"e"])
+    manifest = SnapshotManifest.unpacked(msgpack.packb(old))
+    manifest = manifest._replace(
+        statuses={b"b": FileStatus(0o444, 7, 8)}, flaws={b"a": Flaw("é", True)}, omitted=[b"e"]
+    )
     assert msgpack.unpackb(manifest.packed())[:7] == old
-    assert Manifest.unpacked(manifest.packed()) == manifest
+    assert SnapshotManifest.unpacked(manifest.packed()) == manifest
 
 
 def test_members_of_a_gang_are_ordered_by_mtime_and_each_one_by_ctime():

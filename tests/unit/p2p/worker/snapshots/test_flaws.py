@@ -8,7 +8,7 @@ import time
 import pytest
 
 from p2p.worker.attempt.protection import Protection
-from p2p.worker.snapshots.storing.files import UNREADABLE, Files
+from p2p.worker.snapshots.storing.files import UNREADABLE, SnapshotContents
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
 
 UNPROVEN = "kept changing"
@@ -21,7 +21,7 @@ def save(tmp_path, monkeypatch):
 
     def save(*names, flaws):
         by_path = {f"declared/out/{name}".encode(): phrase for name, phrase in flaws.items()}
-        monkeypatch.setattr(Files, "flawed", lambda files: by_path)
+        monkeypatch.setattr(SnapshotContents, "flawed", lambda files: by_path)
         for name in names:
             attempt.write(name, f"{name} at {attempt.now}".encode())
         attempt.run(60)

@@ -219,7 +219,7 @@ def test_growing_text_that_is_edited_in_its_middle_is_captured_at_one_instant(jo
 
 def test_flag_in_the_header_of_a_growing_file_belongs_to_its_length(job, monkeypatch):
     """The flag is clear whenever the node compares the file, but not when it takes the length."""
-    catch_up, is_first = mirror.Copier.catch_up, [True]
+    catch_up, is_first = mirror.MirrorCopier.catch_up, [True]
 
     def catch_half_a_record(copier, paths):
         if not is_first:
@@ -233,7 +233,7 @@ def test_flag_in_the_header_of_a_growing_file_belongs_to_its_length(job, monkeyp
         return stamps
 
     job.write("games.log", b"0\n")
-    monkeypatch.setattr(mirror.Copier, "catch_up", catch_half_a_record)
+    monkeypatch.setattr(mirror.MirrorCopier, "catch_up", catch_half_a_record)
     job.run(5)
     assert read(job.next_attempt(job.snapshots[0]).out) == {"games.log": b"0\nhalf and the rest\n"}
 
@@ -322,7 +322,7 @@ def test_failed_tries_leave_no_copies_behind(job, table):
 def test_file_that_exists_only_between_the_scans_is_noticed_in_the_top_folder(job, monkeypatch):
     """The listing has no stamp for $P2P_OUTPUT_DIR itself."""
     job.out = job.job.outputs_folder
-    catch_up, is_first = mirror.Copier.catch_up, [True]
+    catch_up, is_first = mirror.MirrorCopier.catch_up, [True]
 
     def catch_half_an_update(copier, paths):
         if not is_first:
@@ -338,7 +338,7 @@ def test_file_that_exists_only_between_the_scans_is_noticed_in_the_top_folder(jo
     for name in ("a.log", "b.log"):
         job.write(name, b"0\n")
     job.advance(0.5)
-    monkeypatch.setattr(mirror.Copier, "catch_up", catch_half_an_update)
+    monkeypatch.setattr(mirror.MirrorCopier, "catch_up", catch_half_an_update)
     job.run(10)
     restored = read(job.next_attempt(job.snapshots[0]).job.outputs_folder)
     assert restored["a.log"] == restored["b.log"]

@@ -16,7 +16,7 @@ from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
-from coordination.scheduling.copies import Completion, CopyNode, Fleet
+from coordination.scheduling.copies import Completion, CopyNode, StorageNodes
 from coordination.scheduling.fit import Offer
 from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.freeing.keeper import NO_ROOM
@@ -66,7 +66,7 @@ class Node:
         return self.stay
 
     def fleet(self):
-        return Fleet({name: CopyNode(name) for name in self.stay})
+        return StorageNodes({name: CopyNode(name) for name in self.stay})
 
     def voters_without_files(self):
         return self.older_voters

@@ -12,7 +12,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming
-from p2p.worker.snapshots.restoring.resume_choice import SavedFiles, choose
+from p2p.worker.snapshots.restoring.resume_choice import RestoredSaves, choose
 from tests.support.warning_texts import text_of
 
 FILES = {
@@ -33,7 +33,7 @@ LINKS = {b"declared/out/latest": b"checkpoint-900", b"declared/out/dangling": b"
 
 
 def chosen(text, files=FILES, outputs=("out",), cwd=None):
-    return choose(shlex.split(text), outputs, cwd, SavedFiles(files, LINKS))
+    return choose(shlex.split(text), outputs, cwd, RestoredSaves(files, LINKS))
 
 
 @pytest.mark.parametrize(

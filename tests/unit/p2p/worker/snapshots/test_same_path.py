@@ -25,7 +25,7 @@ from p2p.worker.folders import folder_paths, job_folders, overlays
 from p2p.worker.hooks import Hooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.manifest import Manifest
+from p2p.worker.snapshots.manifest import SnapshotManifest
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restoring import same_path, stored_paths
 from p2p.worker.snapshots.writers import JobWriters
@@ -229,5 +229,5 @@ async def test_script_that_needs_the_host_gets_no_namespace(hosts):
 
 def test_manifest_keeps_only_paths_that_can_be_those_of_an_attempt():
     paths = [b"/etc", b"jobs/a.1", b"/a/../etc/a.1", b"//a/a.1", b"/a.1", 7, b"/a/a.1\n", b"/data/jobs/a.1"]
-    assert Manifest.unpacked(msgpack.packb([1, [], [], paths])).paths == ["/data/jobs/a.1"]
-    assert Manifest.unpacked(msgpack.packb([1, [], []])).paths == []
+    assert SnapshotManifest.unpacked(msgpack.packb([1, [], [], paths])).paths == ["/data/jobs/a.1"]
+    assert SnapshotManifest.unpacked(msgpack.packb([1, [], []])).paths == []

@@ -18,7 +18,7 @@ import pytest
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.transfer.tree import Entry
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.snapshots.doubts.rhythm import Change, Rhythm
+from p2p.worker.snapshots.doubts.rhythm import PathChange, SaveRhythm
 from p2p.worker.snapshots.formats import is_whole
 from p2p.worker.snapshots.instant import reading
 from p2p.worker.snapshots.restore import ASIDE, Contents
@@ -514,10 +514,10 @@ def test_folder_that_lacks_its_state_is_no_complete_save(job):
 
 
 def test_best_model_is_a_whole_save_without_the_checkpoint():
-    rhythm = Rhythm(0.0)
+    rhythm = SaveRhythm(0.0)
     for at, paths in ((10, [b"out/best.pt", b"out/epoch-2.pt"]), (20, [b"out/best.pt"])):
         rhythm.taken()
-        rhythm.note([Change(path, at) for path in paths], looked=at - 1, now=at, is_due=True)
+        rhythm.note([PathChange(path, at) for path in paths], looked=at - 1, now=at, is_due=True)
     assert rhythm.missing_partner(after_crash=True) is None
 
 
@@ -547,12 +547,12 @@ def test_outputs_have_a_write_that_changed_no_timestamp(job, ending):
 
 
 def test_staging_of_a_snapshot_is_freed_without_the_garbage_collector(job, monkeypatch):
-    readings, copy_rest = [], reading.Reading.copy_rest
+    readings, copy_rest = [], reading.InstantReading.copy_rest
 
     def note_and_copy(self):
         readings.append(weakref.ref(self))
         copy_rest(self)
 
-    monkeypatch.setattr(reading.Reading, "copy_rest", note_and_copy)
+    monkeypatch.setattr(reading.InstantReading, "copy_rest", note_and_copy)
     saved(job, **{f"game-{n}": b"moves" for n in range(reading.PINNED + 1)})
     assert [reference() for reference in readings] == [None]

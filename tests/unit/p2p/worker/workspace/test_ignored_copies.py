@@ -22,7 +22,7 @@ def copy(tmp_path: Path, *patterns: str) -> tuple[list[str], list[str]]:
     (source / "link").symlink_to("set/x")
     work.mkdir()
     ignored = IgnoredFiles(str(source), list(patterns), ["set/earlier"])
-    warnings = ignored_copies.Copier(ignored, work, ["set/input"], threading.Event()).copy()
+    warnings = ignored_copies.IgnoredFileCopier(ignored, work, ["set/input"], threading.Event()).copy()
     return sorted(str(path.relative_to(work)) for path in work.rglob("*") if path.is_file()), warnings
 
 
@@ -78,7 +78,7 @@ def test_git_in_a_job_reads_the_users_repository_and_cannot_change_it(
     shell(tmp_path, setup)
     source = tmp_path / "user" / project
     work = tmp_path / "work"
-    assert ignored_copies.Copier(IgnoredFiles(str(source), [], []), work, [], threading.Event()).copy() == []
+    assert ignored_copies.IgnoredFileCopier(IgnoredFiles(str(source), [], []), work, [], threading.Event()).copy() == []
     state = "git describe --tags --dirty; git status -sb; git log; git diff; git config user.name"
     assert shell(work, state) == shell(source, state)
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from contextlib import nullcontext
 from types import SimpleNamespace
 
-from coordination.leader.components.following import Offer, Origin, Serial
+from coordination.leader.components.following import Offer, Serial, StateOrigin
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.features.components.delivery.source_folder import SourceFolder
 from p2p.features.components.delivery.volumes import EditionReader
 from p2p.filestore.storing.store import Store
 from p2p.transfer.sending.scan import scan
-from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS
 from p2p.worker.snapshots.places import OneFolder
 from p2p.worker.snapshots.storing.capture import Capture
@@ -44,7 +44,7 @@ class Source(Attempt):
     def restart_node(self):
         places = OneFolder(self.job, "out")
         clocks = dict.fromkeys(("clock", "wall_clock"), lambda: self.now)
-        activity = Activity(places, self, started=self._start, borrowed={}, **clocks)
+        activity = FileActivity(places, self, started=self._start, borrowed={}, **clocks)
         self.out_folder = SourceFolder("out", activity, Capture(places, self.store, int), self, clocks["clock"])
         self._scan_at = self._edition_at = self.now
 
@@ -66,13 +66,13 @@ class Source(Attempt):
         return self.save() if self.editions else []
 
     def offer(self, n=-1):
-        serial = Serial(self.job.attempt, Origin.EDITION, n % len(self.editions))
+        serial = Serial(self.job.attempt, StateOrigin.EDITION, n % len(self.editions))
         return Offer(f"a.{self.index}", 0, serial, self.editions[n])
 
     def save(self, n=-1):
         return [EditionReader(self.store).read(self.offer(n))]
 
-    def from_snapshot(self, origin=Origin.SNAPSHOT):
+    def from_snapshot(self, origin=StateOrigin.SNAPSHOT):
         root = self.snapshots[-1].snapshot.followed["out"].root
         serial = Serial(self.job.attempt, origin, len(self.snapshots))
         return [EditionReader(self.store).read(Offer(f"a.{self.index}", 0, serial, [root]))]

@@ -16,7 +16,7 @@ import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED
 from p2p.features.components.delivery.cutting import Cutter
-from p2p.features.components.delivery.editions import Notes, Version
+from p2p.features.components.delivery.editions import EditionFile, Notes
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.volumes import Volumes
 from p2p.runner.confinement import landlock
@@ -28,7 +28,7 @@ from p2p.worker.folders import job_moves
 from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import contents_of
-from p2p.worker.snapshots.storing.files import Files, StagingFolder
+from p2p.worker.snapshots.storing.files import SnapshotContents, StagingFolder
 from p2p.worker.snapshots.writers import JobWriters
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
 from tests.unit.p2p.worker.snapshots.attempt import read
@@ -323,8 +323,8 @@ def test_confined_follower_is_paused_with_the_rights_of_the_node(tmp_path, sourc
 
 @pytest.mark.parametrize("entry", [Entry(b"../a", 0o100644, 0, b""), Entry(b"a", 0o120777, 0, b"..")])
 def test_edition_that_leads_out_of_the_folder_is_rejected(tmp_path, source, entry):
-    cutter = Cutter(source.store, Files({}, StagingFolder(str(tmp_path))), int)
-    roots, trees = Volumes().pack({entry.path: Version.of(entry, 0)}, Notes(), source.store, cutter.stage)
+    cutter = Cutter(source.store, SnapshotContents({}, StagingFolder(str(tmp_path))), int)
+    roots, trees = Volumes().pack({entry.path: EditionFile.of(entry, 0)}, Notes(), source.store, cutter.stage)
     for tree in trees:
         source.store.add(tree, cutter.sources, link=False)
     source.editions.append(roots)

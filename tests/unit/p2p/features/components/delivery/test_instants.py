@@ -33,7 +33,7 @@ def test_game_that_is_consumed_during_a_snapshot_is_not_both_in_the_folder_and_i
 ):
     follower.get(source.saved({"1": b"1", "2": b"2"}))
     follower.write("../checkpoint/used.log", b"0\n")
-    games, catch_up = ["1"], mirror.Copier.catch_up
+    games, catch_up = ["1"], mirror.MirrorCopier.catch_up
 
     def consume_and_catch_up(copier, paths):
         while games:
@@ -41,7 +41,7 @@ def test_game_that_is_consumed_during_a_snapshot_is_not_both_in_the_folder_and_i
             follower.write("../checkpoint/used.log", b"1\n", "ab")
         return catch_up(copier, paths)
 
-    monkeypatch.setattr(mirror.Copier, "catch_up", consume_and_catch_up)
+    monkeypatch.setattr(mirror.MirrorCopier, "catch_up", consume_and_catch_up)
     follower.run(30)
     del follower.snapshots[1:]
     resumed = follower.resumed()

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from coordination.leader.components.following import Origin
+from coordination.leader.components.following import StateOrigin
 from coordination.queue.tables.snapshots import COMPLETED
 from p2p.features.components.delivery import cutting
 from p2p.features.components.sqlite import in_place
@@ -216,7 +216,7 @@ def test_result_of_a_completed_source_extends_the_delivered_lines(source, follow
     source.write("games", b"2\n", "ab")
     source.appending.clear()
     source.end(COMPLETED)
-    assert follower.get(source.from_snapshot(Origin.RESULT)) == {"games": b"2\n"}
+    assert follower.get(source.from_snapshot(StateOrigin.RESULT)) == {"games": b"2\n"}
 
 
 @pytest.mark.parametrize("name", ["1.jsonl", "1.pgn"])

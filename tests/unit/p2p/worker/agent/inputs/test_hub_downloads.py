@@ -14,7 +14,7 @@ import pytest
 
 from p2p.filestore.remote_fetch import ANSWER, CONTENT, ORDER, UNREACHABLE
 from p2p.filestore.tree_cache import TreeCache
-from p2p.system.disk_space import Usage
+from p2p.system.disk_space import DiskUsage
 from p2p.transfer.download import Unavailable
 from p2p.worker import side_process
 from p2p.worker.agent.inputs import hub_download, hub_fetch, remote, url_helpers
@@ -219,7 +219,7 @@ async def test_short_name_keeps_its_spelling_in_the_cache(hub, nodes, rest, file
 async def test_room_is_checked_first_and_only_for_missing_files(hub, nodes, monkeypatch):
     await nodes.read("n1", f"{URL}/*.safetensors")
     hub.downloads.clear()
-    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: Usage(1 << 30, 0, 200_000))
+    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: DiskUsage(1 << 30, 0, 200_000))
     with pytest.raises(Unavailable, match=r"needs 0\.4 MB of disk space, and node n2 has 0\.2 MB free"):
         await nodes.read("n2")
     assert not hub.downloads
@@ -276,7 +276,7 @@ async def test_every_node_is_asked_before_a_name_counts_as_unknown(nodes, monkey
 async def test_node_without_room_for_new_weights_does_not_use_the_old_ones(hub, nodes, monkeypatch):
     await nodes.read("n1")
     hub.push("org/model", MODEL | {FIRST: b"n" * 100_000})
-    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: Usage(1 << 30, 0, 5))
+    monkeypatch.setattr(hub_download.disk_space, "usage", lambda path: DiskUsage(1 << 30, 0, 5))
     with pytest.raises(Unavailable, match="of disk space"):
         await nodes.read("n1")
 

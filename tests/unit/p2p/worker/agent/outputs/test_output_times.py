@@ -10,7 +10,7 @@ from coordination.queue.tables.snapshots import COMPLETED
 from p2p.worker.agent.inputs.input_times import TimesReader
 from p2p.worker.agent.outputs.job_outputs import outputs_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.snapshots.doubts.evidence import End
+from p2p.worker.snapshots.doubts.evidence import ProcessEnd
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
 
 
@@ -35,7 +35,7 @@ def test_outputs_have_the_times_of_the_jobs_files(tmp_path, written, paths):
         (file := folders[top] / below).parent.mkdir(exist_ok=True)
         file.write_text(name)
         os.utime(file, (seconds, seconds))
-    final = attempt.watcher.finish(End(attempt.now), COMPLETED)
+    final = attempt.watcher.finish(ProcessEnd(attempt.now), COMPLETED)
     outputs, _ = outputs_of(job, final, undeclared, attempt.store, completed=True)
     found = TimesReader(attempt.store).of_tree(attempt.store.tree(outputs.root), job.outcome.times)
     assert found == {path.encode(): seconds * 1_000_000_000 for seconds, path in enumerate(paths, 1)}

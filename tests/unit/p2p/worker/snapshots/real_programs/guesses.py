@@ -71,7 +71,7 @@ def _name_classifiers(random):
     for name, function in inspect.getmembers(names, inspect.isfunction):
         result = function.__annotations__.get("return")
         if result == "Role":
-            yield function, _by_path(random, list(names.Role))
+            yield function, _by_path(random, list(names.FileRole))
         elif result == "bool" and not name.startswith("_"):
             yield function, _by_path(random, random.choice([(True, False), (True, False, False, False), (True,)]))
 

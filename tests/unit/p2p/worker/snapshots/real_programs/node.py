@@ -10,9 +10,9 @@ from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots import job_snapshots
-from p2p.worker.snapshots.activity import Activity
+from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.snapshots.watcher import Watcher
+from p2p.worker.snapshots.watcher import SnapshotWatcher
 from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
 
 
@@ -70,15 +70,15 @@ class Node:
             self.job.act(self.games.prepare)
 
     def observe(self, folder):
-        with patch.object(job_snapshots, "Activity", self._activity):
+        with patch.object(job_snapshots, "FileActivity", self._activity):
             return asyncio.run(self.snapshots.observe(self.job, folder))
 
     def _activity(self, *arguments, **options):
-        return Activity(*arguments, **options | {"started": 0.0, "clock": self._clock})
+        return FileActivity(*arguments, **options | {"started": 0.0, "clock": self._clock})
 
     def _watcher(self, activity, *arguments, **options):
         self.activity = activity
-        self.watcher = Watcher(activity, *arguments, **options, clock=self._clock)
+        self.watcher = SnapshotWatcher(activity, *arguments, **options, clock=self._clock)
         return self.watcher
 
     def close(self):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import stat
 
-from coordination.leader.components.following import Origin, Serial
-from p2p.features.components.delivery.editions import Edition, Notes, Piece, Version
+from coordination.leader.components.following import Serial, StateOrigin
+from p2p.features.components.delivery.editions import Edition, EditionFile, FilePiece, Notes
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import tree_of
 from tests.unit.p2p.worker.snapshots.real_programs.learner import game_data, game_name
@@ -22,7 +22,7 @@ class Player:
         """As before the start of an attempt, which gets the newest edition."""
         if not self._games:
             self._play()
-        serial = Serial(1, Origin.EDITION, len(self._games))
+        serial = Serial(1, StateOrigin.EDITION, len(self._games))
         edition = Edition("player", "player", serial, dict(self._games), Notes())
         assert not folder.job.act(folder.deliver, [edition], self._store, lambda size: None)
 
@@ -37,8 +37,8 @@ class Player:
         entries, contents = [], {}
         for number in numbers:
             name, data = game_name(number).encode(), game_data(number)
-            piece = Piece(len(data), digest_of(data))
-            self._games[name] = Version((piece,), stat.S_IFREG | 0o644, saved_ns=number)
+            piece = FilePiece(len(data), digest_of(data))
+            self._games[name] = EditionFile((piece,), stat.S_IFREG | 0o644, saved_ns=number)
             entries.append(piece.entry(name))
             contents[piece.object] = data
         self._store.add_whole([(tree_of(entries), contents)])

@@ -6,8 +6,8 @@ databases are read at moments of their own.
 
 from __future__ import annotations
 
-from coordination.leader.components.following import Offer, Origin, Serial
-from p2p.features.components.delivery.editions import Content, Kind
+from coordination.leader.components.following import Offer, Serial, StateOrigin
+from p2p.features.components.delivery.editions import FileChangeKind, VersionContent
 from p2p.features.components.delivery.source_folder import SourceFolder
 from p2p.features.components.delivery.volumes import EditionReader
 from p2p.transfer.durable import delete
@@ -41,11 +41,11 @@ class Source:
     def check_editions(self, history):
         print(f"{len(self._roots)} editions")
         for roots in self._roots:
-            edition = EditionReader(self._store).read(Offer("a", 0, Serial(1, Origin.EDITION, 0), roots))
+            edition = EditionReader(self._store).read(Offer("a", 0, Serial(1, StateOrigin.EDITION, 0), roots))
             state, together = self._state_in(edition), {}
             for path, version in edition.files.items():
                 name = f"{self._program.output}/{path.decode()}"
-                if name in state and version.kind is Kind.WHOLE and path not in edition.notes.unfinished:
+                if name in state and version.kind is FileChangeKind.WHOLE and path not in edition.notes.unfinished:
                     together[name] = state[name]
                 elif name in state:
                     self._check_version(name, state[name], version, history)
@@ -54,7 +54,9 @@ class Source:
     def _check_version(self, name, fingerprint, version, history):
         """A growing file is cut at a line's end. Its history has a checksum only for the lengths that it had."""
         logged = history.fingerprints_of(name)
-        is_known = version.kind is not Kind.LINES or any(text.startswith(f"{version.size} bytes") for text in logged)
+        is_known = version.kind is not FileChangeKind.LINES or any(
+            text.startswith(f"{version.size} bytes") for text in logged
+        )
         assert fingerprint in logged or not is_known, f"{name} ({version.kind.name}) never was {fingerprint}"
 
     def _state_in(self, edition):
@@ -63,7 +65,7 @@ class Source:
         for name, version in edition.files.items():
             path = folder / self._program.output / name.decode()
             path.parent.mkdir(parents=True, exist_ok=True)
-            Content(version, self._store).write(path, 0o600)
+            VersionContent(version, self._store).write(path, 0o600)
             if not version.is_link:
                 path.chmod(version.mode)
         return self._program.state_of(folder)

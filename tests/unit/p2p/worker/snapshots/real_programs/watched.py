@@ -19,7 +19,7 @@ from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.runner.linux import process_tree, processes
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.snapshots import timing
-from p2p.worker.snapshots.doubts.evidence import End
+from p2p.worker.snapshots.doubts.evidence import ProcessEnd
 from p2p.worker.snapshots.instant.failures import TRIES_PAUSED, UNPAUSED_SECONDS
 from p2p.worker.snapshots.pace import IDLE_SECONDS
 from p2p.worker.snapshots.watcher import LOGS_SECONDS
@@ -153,7 +153,7 @@ class WatchedAttempt:
 
     def kill(self):
         self.cut_power()
-        self._finish(End(self.now, was_killed=True), FAILED)
+        self._finish(ProcessEnd(self.now, was_killed=True), FAILED)
 
     def stop(self):
         """Signals only the program, because some launchers wait for seconds after SIGTERM."""
@@ -163,7 +163,9 @@ class WatchedAttempt:
         signalled = (255,) if self._program.launcher == launchers.DEBUGGER else (-signal.SIGTERM, 128 + signal.SIGTERM)
         assert code in (STOPPED_CODE, *signalled)
         was_killed = code != STOPPED_CODE
-        self._finish(End(self.now, True, was_killed=was_killed, graceful_from=self.now, is_preempted=True), STOPPED)
+        self._finish(
+            ProcessEnd(self.now, True, was_killed=was_killed, graceful_from=self.now, is_preempted=True), STOPPED
+        )
 
     def complete(self):
         """Returns the state of the job's folder without the games, and that of its outputs in the store."""
@@ -172,7 +174,7 @@ class WatchedAttempt:
         assert int(self._reaper.stdout.readline()) == 0
         state = present(self._program.state_of(self._job.cwd) | {GAMES: None})
         folder = self._program.notes / "fetched"
-        for entry in self._finish(End(self.now), COMPLETED).outputs.entries:
+        for entry in self._finish(ProcessEnd(self.now), COMPLETED).outputs.entries:
             path = folder / os.fsdecode(entry.path)
             path.parent.mkdir(parents=True, exist_ok=True)
             if entry.is_link:
