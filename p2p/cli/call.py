@@ -30,7 +30,7 @@ from p2p.system.errors import CliError, Usage
 
 JsonObject = dict[str, Any]
 Shown = Sequence[str | Table]
-Action = TypeVar("Action", bound=Callable[..., "Answer | None"])
+Action = TypeVar("Action", bound=Callable[..., "CommandResult | None"])
 PANEL = "Global options"
 
 

@@ -11,18 +11,18 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from coordination.jobs.spelling import FLAGS, Spelling
-from p2p.features.containers.engines import APPTAINER, Engine, Unusable, ask
+from p2p.features.containers.engines import APPTAINER, Engine, UnusableEngine, ask
 from p2p.runner.containers.entry_points import SHELLS
 
 MOST_SHOWN = 120  # characters of a value in a message
 _READS_ARGUMENTS = re.compile(r"\$\{?[@*0-9#]")
 
 
-class Unreadable(Exception):
+class UnreadableImageConfig(Exception):
     """The engine does not tell an image's configuration."""
 
 
-class Config(NamedTuple):
+class ImageConfig(NamedTuple):
     entrypoint: Sequence[str] = ()
     cmd: Sequence[str] = ()
     workdir: str = "/"
@@ -32,7 +32,7 @@ class Config(NamedTuple):
     stop_signal: int = signal.SIGTERM
 
     @classmethod
-    def of(cls, given: Mapping[str, Any]) -> Config:
+    def of(cls, given: Mapping[str, Any]) -> ImageConfig:
         """From the ``config`` of the OCI image specification."""
         user = (given.get("User") or "").partition(":")[0]
         return cls(
@@ -63,24 +63,26 @@ def _signal_number(name: str) -> int:
     return int(number) + (int(offset) if offset.isdigit() else 0)
 
 
-def read(engine: Engine, source: str) -> Config:
+def read(engine: Engine, source: str) -> ImageConfig:
     """Raises Unreadable. Blocks."""
     try:
         if engine.name != APPTAINER:
-            return Config.of(json.loads(_output(engine, "image", "inspect", "--format={{json .Config}}", source)) or {})
+            return ImageConfig.of(
+                json.loads(_output(engine, "image", "inspect", "--format={{json .Config}}", source)) or {}
+            )
         # A converted image has the original configuration in one of its JSON objects, and labels in the other.
         numbers = re.findall(r"(?m)^\s*(\d+)\s*\|.*\|JSON", _output(engine, "sif", "list", source))
         objects = (json.loads(_output(engine, "sif", "dump", number, source)) for number in numbers)
-        return Config.of(next((record for record in objects if "data" not in record), {}))
-    except (Unusable, ValueError) as error:
-        raise Unreadable(str(error)) from None
+        return ImageConfig.of(next((record for record in objects if "data" not in record), {}))
+    except (UnusableEngine, ValueError) as error:
+        raise UnreadableImageConfig(str(error)) from None
 
 
 def _output(engine: Engine, *words: str) -> str:
     return ask([engine.program, *words], engine.env)
 
 
-def plain_hint(config: Config, cwd: str | None, uid: int, spelling: Spelling = FLAGS) -> str:
+def plain_hint(config: ImageConfig, cwd: str | None, uid: int, spelling: Spelling = FLAGS) -> str:
     """For a failed job in the plain mode, which has started in `cwd`."""
     skipped = [f"ENTRYPOINT {_shown(config.entrypoint)}"] * bool(config.entrypoint)
     skipped += [f"WORKDIR {_shown([config.workdir])}"] * (config.workdir not in ("/", cwd))
@@ -92,7 +94,13 @@ def plain_hint(config: Config, cwd: str | None, uid: int, spelling: Spelling = F
 
 
 def docker_hint(
-    config: Config, *, uses_entrypoint: bool, uid: int, is_read_only: bool, is_moved: bool, spelling: Spelling = FLAGS
+    config: ImageConfig,
+    *,
+    uses_entrypoint: bool,
+    uid: int,
+    is_read_only: bool,
+    is_moved: bool,
+    spelling: Spelling = FLAGS,
 ) -> str:
     """For a failed job in the other modes: how it differs from ``docker run``. `is_moved`: it did not start in /."""
     hints = []
@@ -108,14 +116,14 @@ def docker_hint(
     return ". ".join(hints)
 
 
-def ignored_command(config: Config, spelling: Spelling) -> str:
+def ignored_command(config: ImageConfig, spelling: Spelling) -> str:
     return (
         f"the job's command is ignored, as by docker run, because the ENTRYPOINT {_shown(config.entrypoint)} takes no "
         f"arguments ({spelling.option('--image-mode', 'no-entrypoint')} runs the command)"
     )
 
 
-def _user(config: Config) -> str:
+def _user(config: ImageConfig) -> str:
     return "root" if config.user == "0" else _shown([config.user])
 
 

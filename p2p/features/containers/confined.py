@@ -65,8 +65,8 @@ def of(
         own += [
             ContainerMount(file, file, writable=False)
             for file in ("/etc/hosts", "/etc/localtime")
-            if os.path.exists(file)
-        ]  # noqa: PTH110
+            if os.path.exists(file)  # noqa: PTH110
+        ]
         policy["has_own_root"] &= bool(os.getuid()) or job.user is not None  # root could write to all of /sys
         policy["read"], policy["devices"] = ["/"], [*site.paths.devices, *["/proc"] * bool(job.gpus)]
         policy["write"] = ["/dev/shm", *(mount.target for mount in (*mounts, *own) if mount.writable)]  # noqa: S108

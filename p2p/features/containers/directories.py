@@ -15,12 +15,12 @@ from pathlib import Path
 from coordination.jobs.values.image_paths import DOCKER, below, follows_docker
 from p2p.features.containers import config as configs
 from p2p.features.containers import host_mounts, job_copies
-from p2p.features.containers.applied import Applied, is_ours
-from p2p.features.containers.config import Config
-from p2p.features.containers.engines import APPTAINER, Mount
+from p2p.features.containers.applied import AppliedImage, is_ours
+from p2p.features.containers.config import ImageConfig
+from p2p.features.containers.engines import APPTAINER, ContainerMount
 from p2p.features.containers.exports import Exports
 from p2p.features.containers.in_image import packages
-from p2p.features.containers.in_image.export import Request
+from p2p.features.containers.in_image.export import ExportRequest
 from p2p.features.containers.job_copies import Unfit
 from p2p.features.containers.launch import Image, image_of
 from p2p.features.containers.pulls import IMAGE_MISSING
@@ -39,13 +39,13 @@ class ImageDirectories(AttemptHook):
     def __init__(self, storage: Path, user: JobUser | None) -> None:
         self._exports = {confined: Exports(storage, user, for_confined=confined) for confined in (False, True)}
         self._ids = (os.getuid(), os.getgid()) if user is None else (user.uid, user.gid)
-        self._configs: dict[str, Config] = {}  # by the image's id
+        self._configs: dict[str, ImageConfig] = {}  # by the image's id
 
     async def prepare(self, job: LocalJob) -> None:
         """Decides where the job starts, and copies the home, which a setup needs too."""
         if (image := image_of(job)) is None:
             return
-        applied = Applied(job.spec.image_mode, await self._config(job, image), job.directory)
+        applied = AppliedImage(job.spec.image_mode, await self._config(job, image), job.directory)
         image = image._replace(applied=applied)
         try:
             if follows_docker(applied.mode):
@@ -60,13 +60,13 @@ class ImageDirectories(AttemptHook):
             job.doing = ""
         job.launch.container = image._replace(applied=applied)
 
-    async def _config(self, job: LocalJob, image: Image) -> Config:
+    async def _config(self, job: LocalJob, image: Image) -> ImageConfig:
         if (config := self._configs.get(image.id)) is None:
             try:
                 config = await in_thread(configs.read, image.runtime.engine, image.source)
-            except configs.Unreadable as error:
+            except configs.UnreadableImageConfig as error:
                 if not follows_docker(job.spec.image_mode):
-                    return Config()  # it is needed only for hints
+                    return ImageConfig()  # it is needed only for hints
                 raise CannotStart(f"the configuration of its image cannot be read: {error}", IMAGE_MISSING) from None
             self._configs = dict([*self._configs.items(), (image.id, config)][-MOST_CONFIGS:])
         return config
@@ -78,10 +78,10 @@ class ImageDirectories(AttemptHook):
             start = configs.normal(cwd)
             if not await in_thread(host_mounts.shared_paths, [cwd], job.user):
                 job.doing = f"copying {start} from its image"
-                if (await self._exports[job.spec.confined].get(image, Request(start))).path:
+                if (await self._exports[job.spec.confined].get(image, ExportRequest(start))).path:
                     job_copies.settle(job, start, image.shared)
 
-    async def _prepare_as_docker(self, job: LocalJob, image: Image, applied: Applied) -> Applied:
+    async def _prepare_as_docker(self, job: LocalJob, image: Image, applied: AppliedImage) -> AppliedImage:
         spec, config, is_apptainer = job.spec, applied.config, image.runtime.engine.name == APPTAINER
         if not (spec.command or config.cmd or applied.entrypoint):
             raise Unfit("it has no command, and its image has no CMD to run; give a command after --")
@@ -103,18 +103,18 @@ class ImageDirectories(AttemptHook):
         job.doing = "copying the home of its image's user"
         return await self._with_home(job, image, applied)
 
-    async def _with_home(self, job: LocalJob, image: Image, applied: Applied) -> Applied:
+    async def _with_home(self, job: LocalJob, image: Image, applied: AppliedImage) -> AppliedImage:
         given = applied.config.env.get("HOME", "")
         if (writer := self._writer(image)) == (0, 0) and (given or applied.config.user == "0"):
             return applied  # the engine sets HOME
         path = configs.normal(given) if given else f"~{applied.config.user}"
-        home = await self._exports[job.spec.confined].get(image, Request(path, writer)) if path != "/" else None
+        home = await self._exports[job.spec.confined].get(image, ExportRequest(path, writer)) if path != "/" else None
         if home is None or not home.path or any(below(home.path, shared) for shared in image.shared):
             return applied
         is_in_work = image_layout.on_host(job, home.path).is_relative_to(job.work)
         if home.files is None or (is_in_work and not job.spec.setup):
             return applied._replace(home=home.path)
-        mount = Mount(f"{job.directory}/{image_layout.MIRROR}{home.path}", home.path)
+        mount = ContainerMount(f"{job.directory}/{image_layout.MIRROR}{home.path}", home.path)
         await in_thread(job_copies.copy_home, job, home.files, Path(mount.source))
         return applied._replace(home=home.path, setup_mounts=[mount], mounts=[mount] * (not is_in_work))
 
@@ -139,11 +139,11 @@ class ImageDirectories(AttemptHook):
 
     async def _sources(self, job: LocalJob, image: Image) -> dict[str, Path | None]:
         """The directories to copy, with their files in the cache. None stands for one that the image lacks."""
-        requests = {path: Request(path) for path in (job.spec.image_start, *job_copies.output_folders(job))}
+        requests = {path: ExportRequest(path) for path in (job.spec.image_start, *job_copies.output_folders(job))}
         writer = self._writer(image)
         for path in image.applied.config.volumes if follows_docker(job.spec.image_mode) and writer != (0, 0) else ():
             if not any(below(path, other) for other in (*requests, *image.shared) if other != "/"):
-                requests[path] = Request(path, writer)
+                requests[path] = ExportRequest(path, writer)
         sources = {}
         for path, request in requests.items():
             job.doing = f"copying {path} from its image"

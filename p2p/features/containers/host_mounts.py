@@ -11,24 +11,24 @@ import stat
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from p2p.features.containers.engines import Mount
+from p2p.features.containers.engines import ContainerMount
 from p2p.system.job_user import JobUser, acting
 from p2p.system.reach import Reach, outside
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Denied
 
 
-def for_job(job: LocalJob, paths: Sequence[str]) -> tuple[Mount, ...]:
+def for_job(job: LocalJob, paths: Sequence[str]) -> tuple[ContainerMount, ...]:
     """The mounts for those of these paths that exist on the host. Raises Denied."""
     if job.reach is None:
-        return tuple(Mount(path, path) for path in shared_paths(paths, job.user))
+        return tuple(ContainerMount(path, path) for path in shared_paths(paths, job.user))
     with acting(job.user):
         there = [Path(os.path.normpath(path)) for path in paths if os.path.exists(path)]  # noqa: PTH110 - no EACCES
     mounts = (mount for path in there if path != Path("/") for mount in _confined(job.reach, path))
     return tuple({mount.target: mount for mount in mounts}.values())
 
 
-def _confined(reach: Reach, path: Path) -> Iterator[Mount]:
+def _confined(reach: Reach, path: Path) -> Iterator[ContainerMount]:
     """A source has no links, and is not below a folder that jobs can write. `path` may lead to it through links."""
     real = Path(os.path.realpath(path))
     if not reach.allows(str(real)):
@@ -37,12 +37,12 @@ def _confined(reach: Reach, path: Path) -> Iterator[Mount]:
     if top is None:
         if not (real.is_dir() or real.is_file()):  # a socket works through a read-only mount too
             raise Denied(f"its container cannot get {path}, which is neither a file nor a directory")
-        yield Mount(str(real), str(path), writable=False)
+        yield ContainerMount(str(real), str(path), writable=False)
         return
-    yield Mount(str(top), str(top))
+    yield ContainerMount(str(top), str(top))
     for alias in (ancestor for ancestor in (path, *path.parents) if os.path.realpath(ancestor) == str(top)):
         if not alias.is_relative_to(top):
-            yield Mount(str(top), str(alias))
+            yield ContainerMount(str(top), str(alias))
 
 
 def shared_paths(paths: Sequence[str], user: JobUser | None) -> tuple[str, ...]:

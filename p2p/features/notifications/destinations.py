@@ -22,7 +22,7 @@ SET_ADDRESS = "set one with p2pctl jobs notify --email ADDRESS"
 Wanted = tuple[str | None, tuple[str, ...]]  # a job's user and its `notify`
 
 
-class Destination(NamedTuple):
+class NotificationDestination(NamedTuple):
     """`channel` is a word of the setting `alerts.job_channels`."""
 
     channel: str
@@ -34,10 +34,10 @@ class Destination(NamedTuple):
         return EMAIL if self.channel == EMAIL else self.sink.name
 
 
-class Routes(NamedTuple):
+class NotificationRoutes(NamedTuple):
     """The destinations of one notification, and why an e-mail that the user may expect cannot be sent."""
 
-    destinations: list[Destination]
+    destinations: list[NotificationDestination]
     problems: list[str]
 
 
@@ -49,28 +49,28 @@ class Destinations:
         self._smtp, self._stored = settings.smtp, stored
         sinks = {WEBHOOKS: webhook_sinks(alerts), COMMAND: command_sinks(alerts)}
         self._shared = [
-            Destination(name, sink) for name in sinks if name in alerts.job_channels for sink in sinks[name]
+            NotificationDestination(name, sink) for name in sinks if name in alerts.job_channels for sink in sinks[name]
         ]
         self.has_email = settings.smtp.host is not None and EMAIL in alerts.job_channels
 
-    def of(self, user: str | None, words: Sequence[str] = ()) -> Routes:
+    def of(self, user: str | None, words: Sequence[str] = ()) -> NotificationRoutes:
         """The routes of a job with this user and this `notify`."""
         named = notify.addresses(words)
         if not self.has_email:
             is_expected = named or not self._shared or self._stored(user or "")
             problem = "the cluster has no mail server" if self._shared else "the cluster has no notification channel"
-            return Routes(self._shared, [f"{problem} (docs/guides/schedules.md)"] if is_expected else [])
+            return NotificationRoutes(self._shared, [f"{problem} (docs/guides/schedules.md)"] if is_expected else [])
         addresses = named or self._own_address(user)
         if not addresses:
             advice = SET_ADDRESS if user else "add one to notify"
-            return Routes(self._shared, [f"{user or 'the job'} has no e-mail address; {advice}"])
+            return NotificationRoutes(self._shared, [f"{user or 'the job'} has no e-mail address; {advice}"])
         problems = {address: self.rejection(address) for address in addresses}
         mails = [
-            Destination(EMAIL, Mail(self._smtp, address, timeout_seconds=self._alerts.timeout_seconds))
+            NotificationDestination(EMAIL, Mail(self._smtp, address, timeout_seconds=self._alerts.timeout_seconds))
             for address, problem in problems.items()
             if not problem
         ]
-        return Routes([*mails, *self._shared], [problem for problem in problems.values() if problem])
+        return NotificationRoutes([*mails, *self._shared], [problem for problem in problems.values() if problem])
 
     def rejection(self, address: str) -> str:
         """Why users may not have e-mail sent to this address, or an empty string."""

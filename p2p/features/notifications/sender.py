@@ -22,9 +22,9 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.tables.notifications import FAILED, PENDING, SENT, Notification
 from coordination.reads import notifications as wording
-from p2p.features.notifications.destinations import EMAIL, Destination, Destinations
+from p2p.features.notifications.destinations import EMAIL, Destinations, NotificationDestination
 from p2p.monitoring.alerting.delivery.channel import Sink
-from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import AlertNotice, DeliveryFailed
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ class _Pause(NamedTuple):
     error: str = ""
 
 
-class Sender:
+class NotificationSender:
     """Runs on the leader. `stats` counts the deliveries by outcome."""
 
     def __init__(self, dispatcher: Dispatcher, destinations: Destinations, node: str, stats: Counter[str]) -> None:
@@ -67,7 +67,7 @@ class Sender:
 
     async def _send_page(self, page: list[Notification]) -> None:
         """Sends to all servers concurrently, and to each in order."""
-        work: defaultdict[str, list[tuple[Notification, Destination, Deliveries]]] = defaultdict(list)
+        work: defaultdict[str, list[tuple[Notification, NotificationDestination, Deliveries]]] = defaultdict(list)
         outcomes: list[Deliveries] = []
         for notification in page:
             deliveries = {to: how for to, how in notification.deliveries.items() if how[0] != PENDING}
@@ -84,7 +84,7 @@ class Sender:
         if changes := tuple(filter(None, settled)):
             await self._dispatcher.propose(c.SettleNotifications(self._dispatcher.now_ms(), changes))
 
-    def _plan(self, notification: Notification, deliveries: Deliveries) -> list[Destination]:
+    def _plan(self, notification: Notification, deliveries: Deliveries) -> list[NotificationDestination]:
         """The destinations that have yet to get this notification. Records a lack of destinations in `deliveries`."""
         routes = self._destinations.of(notification.facts["user"], notification.facts["notify"])
         problem = "; ".join(routes.problems)
@@ -98,12 +98,14 @@ class Sender:
             deliveries["e-mail"] = (FAILED, problem)
         return [destination for destination in routes.destinations if destination.sink.name not in deliveries]
 
-    async def _send_each(self, items: list[tuple[Notification, Destination, Deliveries]]) -> None:
+    async def _send_each(self, items: list[tuple[Notification, NotificationDestination, Deliveries]]) -> None:
         for notification, destination, deliveries in items:
             leads = self._dispatcher.leads
             deliveries[destination.sink.name] = await self._send(notification, destination) if leads else (PENDING, "")
 
-    async def _send(self, notification: Notification, destination: Destination) -> tuple[DeliveryState, str]:
+    async def _send(
+        self, notification: Notification, destination: NotificationDestination
+    ) -> tuple[DeliveryState, str]:
         """Tries one delivery unless it is paused, and returns its state and error."""
         key, server = (notification.seq, notification.n, destination.sink.name), destination.server
         pause = max(self._pauses.get(key, _Pause()), self._pauses.get(server, _Pause()))
@@ -154,7 +156,7 @@ class Sender:
         return c.Settled(notification.seq, notification.n, state, json.dumps(deliveries, sort_keys=True))
 
 
-def _unavailable(notification: Notification, destinations: list[Destination]) -> list[str]:
+def _unavailable(notification: Notification, destinations: list[NotificationDestination]) -> list[str]:
     """The pending destinations that this leader does not have. An address that the user has replaced is not one."""
     names = {UNROUTED, *(destination.sink.name for destination in destinations)}
     has_email = any(destination.channel == EMAIL for destination in destinations)
@@ -162,7 +164,7 @@ def _unavailable(notification: Notification, destinations: list[Destination]) ->
     return [to for to in pending if not (has_email and to.startswith("e-mail"))]
 
 
-async def _deliver(sink: Sink, notice: Notice) -> None:
+async def _deliver(sink: Sink, notice: AlertNotice) -> None:
     """Raises only DeliveryFailed, so that one notification cannot stop the others."""
     try:
         await sink.send(notice)
@@ -172,7 +174,7 @@ async def _deliver(sink: Sink, notice: Notice) -> None:
         raise DeliveryFailed(type(error).__name__, retry=False) from None
 
 
-def notice_of(notification: Notification, node: str) -> Notice:
+def notice_of(notification: Notification, node: str) -> AlertNotice:
     """The notice for the channels. It has the fields of an alert too, which existing receivers may rely on."""
     facts, at = notification.facts, notification.at_ms / 1000
     job = {
@@ -187,6 +189,6 @@ def notice_of(notification: Notification, node: str) -> Notice:
     }
     severity = "warning" if facts["event"] in (notify.FAIL, notify.WARNING) else "info"
     key = f"job/{facts['id']}/{notification.n}"
-    return Notice(
+    return AlertNotice(
         "job", key, f"job_{facts['event']}", severity, wording.summary(notification), "notify", node, at, at, job=job
     )

@@ -21,13 +21,13 @@ from p2p.cluster.network import Network
 from p2p.filestore.fetching import local_parts, slowness
 from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.freeing.keeper import COMING_SECONDS
-from p2p.filestore.storing.store import BadPart, Incoming, Missing, Store
+from p2p.filestore.storing.store import BadPart, IncomingTree, Missing, Store
 from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.download import LOOK_SECONDS, Download, Pace, Unavailable, fetch_listing
+from p2p.transfer.download import LOOK_SECONDS, BandwidthLimit, Download, Unavailable, fetch_listing
 from p2p.transfer.incoming import STEP_BYTES
-from p2p.transfer.listing import Listing
+from p2p.transfer.listing import TreeListing
 from p2p.transfer.rates import RateMeter
 
 log = logging.getLogger(__name__)
@@ -48,9 +48,9 @@ class _NeedsHolders(Exception):
     """The fetch starts again with all holders, because it is large or there is a nearer one."""
 
 
-class Fetch:
+class TreeFetch:
     task: asyncio.Task[None]
-    arrival: Incoming | None = None
+    arrival: IncomingTree | None = None
     download: Download | None = None
 
     def __init__(self, root: str) -> None:
@@ -85,9 +85,9 @@ class Fetches:
     def __init__(
         self,
         store: Store,
-        pace: Pace,
+        pace: BandwidthLimit,
         *,
-        sources: Callable[[Fetch], Awaitable[Sequence[Address]]],
+        sources: Callable[[TreeFetch], Awaitable[Sequence[Address]]],
         make_room: Callable[[int], None],
         on_arrival: Callable[[], None],
         network: Network | None = None,
@@ -103,9 +103,9 @@ class Fetches:
             priority: ThreadPoolExecutor(THREADS, thread_name_prefix="files-come") for priority in Priority
         }
         self._turn_at = time.monotonic()  # of the last request for a large repair
-        self._receiving: set[Fetch] = set()  # also cancelled ones, until their thread ends
+        self._receiving: set[TreeFetch] = set()  # also cancelled ones, until their thread ends
         self._starting = threading.Lock()
-        self._under_way: dict[str, Fetch] = {}
+        self._under_way: dict[str, TreeFetch] = {}
         self._bytes = 0  # of finished fetches
 
     def _observe(self, source: str, size_bytes: int, seconds: float) -> None:
@@ -129,35 +129,35 @@ class Fetches:
         """Counts files that have arrived in a bundle, without a fetch."""
         self._bytes += size_bytes
 
-    def begin(self, root: str, hints: Collection[str]) -> Fetch:
+    def begin(self, root: str, hints: Collection[str]) -> TreeFetch:
         """Starts the fetch of this tree, or returns the running one."""
         fetch = self._under_way.get(root)
         if fetch is None:
-            fetch = self._under_way[root] = Fetch(root)
+            fetch = self._under_way[root] = TreeFetch(root)
             fetch.relies_on_hints = bool(hints)
             fetch.task = asyncio.create_task(self._fetch(fetch), name=f"files-{root[:12]}")
             fetch.task.add_done_callback(lambda task: self._ended(fetch, task))
         fetch.hints.update(dict.fromkeys(hints))
         return fetch
 
-    def _ended(self, fetch: Fetch, task: asyncio.Task[None]) -> None:
+    def _ended(self, fetch: TreeFetch, task: asyncio.Task[None]) -> None:
         self._forget(fetch)
         error = None if task.cancelled() else task.exception()  # there may be no waiter left
         if isinstance(error, OSError) and error.errno == errno.EDQUOT:
             disk_space.suspect_quota()
 
-    def _forget(self, fetch: Fetch) -> None:
+    def _forget(self, fetch: TreeFetch) -> None:
         if self._under_way.get(fetch.root) is fetch:
             del self._under_way[fetch.root]
             self._bytes += fetch.took
 
-    async def wait(self, fetch: Fetch, priority: Priority = Priority.NORMAL) -> None:
+    async def wait(self, fetch: TreeFetch, priority: Priority = Priority.NORMAL) -> None:
         """Waits for the tree. Raises Unavailable or OSError."""
         with self.wanted(fetch, priority):
             await asyncio.shield(fetch.task)
 
     @contextmanager
-    def wanted(self, fetch: Fetch, priority: Priority, *, linger_seconds: float = 0.0) -> Iterator[None]:
+    def wanted(self, fetch: TreeFetch, priority: Priority, *, linger_seconds: float = 0.0) -> Iterator[None]:
         """Keeps the fetch running with at least this priority, until `linger_seconds` after the block."""
 
         def withdraw() -> None:
@@ -179,12 +179,12 @@ class Fetches:
         if (fetch := self._under_way.get(root)) is not None:
             self._end_unwanted(fetch)
 
-    def _end_unwanted(self, fetch: Fetch) -> None:
+    def _end_unwanted(self, fetch: TreeFetch) -> None:
         if not fetch.waiting:
             self._forget(fetch)  # later callers start a new fetch
             fetch.task.cancel()
 
-    async def _fetch(self, fetch: Fetch) -> None:
+    async def _fetch(self, fetch: TreeFetch) -> None:
         loop = asyncio.get_running_loop()
         until = loop.time() + PATIENCE_SECONDS
         looking = asyncio.create_task(self._look_for_nearer(fetch), name=f"nearer-{fetch.root[:12]}")
@@ -214,7 +214,7 @@ class Fetches:
             fetch.links.end()  # the thread may still be running
             looking.cancel()
 
-    async def _look_for_nearer(self, fetch: Fetch) -> None:
+    async def _look_for_nearer(self, fetch: TreeFetch) -> None:
         """The nodes of a site often fetch a tree at the same time. The first to finish can serve the others."""
         while self._holders is not None:
             await asyncio.sleep(NEARER_SECONDS)
@@ -227,7 +227,7 @@ class Fetches:
                 fetch.download.interrupt(_NeedsHolders())
                 return
 
-    def _download(self, fetch: Fetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
+    def _download(self, fetch: TreeFetch, sources: Sequence[Address], loop: asyncio.AbstractEventLoop) -> None:
         begun = self._store.arriving(fetch.root)
         listing = _listing(fetch, sources, begun)
         arrival = self._store.receive(listing.tree)
@@ -273,7 +273,7 @@ class Fetches:
         self._store.restore()
         loop.call_soon_threadsafe(self._on_arrival)  # also if the fetch was cancelled too late
 
-    def _write_whole(self, fetch: Fetch, arrival: Incoming, content: bytes) -> None:
+    def _write_whole(self, fetch: TreeFetch, arrival: IncomingTree, content: bytes) -> None:
         missing_bytes = arrival.missing_bytes
         if content and missing_bytes:
             with suppress(BadPart):  # the download requests that part again, and reports the damage
@@ -281,7 +281,7 @@ class Fetches:
             fetch.count(missing_bytes - arrival.missing_bytes)
             self._pace.spend(len(content), fetch.links)
 
-    def _reserve(self, fetch: Fetch, sources: Sequence[Address]) -> set[str]:
+    def _reserve(self, fetch: TreeFetch, sources: Sequence[Address]) -> set[str]:
         """The sources that would only delay a short download. This node's own address stands for the archive."""
         nodes = {source.node for source in sources}
         likely = nodes.intersection(fetch.hints.copy()) if fetch.relies_on_hints else nodes - {self._network.me}
@@ -289,7 +289,7 @@ class Fetches:
         best = min(ranks.values(), default=None)
         return nodes - {node for node in likely if ranks[node] == best}
 
-    def _start(self, fetch: Fetch, arrival: Incoming) -> None:
+    def _start(self, fetch: TreeFetch, arrival: IncomingTree) -> None:
         """Lets only one fetch at a time receive the same files, so that they are sent and stored once."""
         with self._starting:
             if not _overlaps(fetch, self._ahead_of(fetch)):
@@ -300,13 +300,13 @@ class Fetches:
             fetch.links.wait(LOOK_SECONDS)
         raise _Waited
 
-    def _ahead_of(self, fetch: Fetch) -> list[Fetch]:
+    def _ahead_of(self, fetch: TreeFetch) -> list[TreeFetch]:
         return [*self._receiving.copy(), *self._above(fetch)]
 
-    def _above(self, fetch: Fetch) -> list[Fetch]:
+    def _above(self, fetch: TreeFetch) -> list[TreeFetch]:
         return [other for other in self._under_way.copy().values() if other.priority > fetch.priority and other.left]
 
-    def _turn(self, fetch: Fetch, arrival: Incoming, is_idle: bool) -> bool:
+    def _turn(self, fetch: TreeFetch, arrival: IncomingTree, is_idle: bool) -> bool:
         """Pauses a repair between its requests, which wastes no bytes, while a normal fetch receives data."""
         now, above = time.monotonic(), self._above(fetch)
         if _overlaps(fetch, above):
@@ -322,19 +322,19 @@ class Fetches:
         return True
 
 
-def _listing(fetch: Fetch, sources: Sequence[Address], begun: Incoming | None) -> Listing:
+def _listing(fetch: TreeFetch, sources: Sequence[Address], begun: IncomingTree | None) -> TreeListing:
     """An arrival that has begun needs no request, unless the holes of its large files are not known."""
     if begun is None:
         return fetch_listing(fetch.root, sources, fetch.links, with_content=True)
     if begun.data_bytes is not None:
-        return Listing(begun.tree, hole_bytes=max(begun.tree.size - begun.data_bytes, 0))
+        return TreeListing(begun.tree, hole_bytes=max(begun.tree.size - begun.data_bytes, 0))
     if begun.missing_bytes > STEP_BYTES:
         with suppress(Unavailable):  # this node may have the missing parts in other trees
             return fetch_listing(fetch.root, sources, fetch.links, with_content=False)
-    return Listing(begun.tree)
+    return TreeListing(begun.tree)
 
 
-def _overlaps(fetch: Fetch, others: Sequence[Fetch]) -> bool:
+def _overlaps(fetch: TreeFetch, others: Sequence[TreeFetch]) -> bool:
     """Whether one of the others lacks enough of the same files to be worth a wait."""
     sizes = fetch.arrival.sizes if fetch.arrival is not None else {}
     return any(sum(sizes[id] for id in fetch.objects & other.objects) >= CHUNK_BYTES for other in others)

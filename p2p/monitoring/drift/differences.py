@@ -20,9 +20,9 @@ from coordination.jobs.kinds import Kinds, timeout_variables
 from coordination.responses import says
 from coordination.unified_queue_populator import is_example
 from coordination.wording import few
-from p2p.monitoring.drift.report import Report
+from p2p.monitoring.drift.report import ConfigurationReport
 from p2p.monitoring.drift.scopes import POOL_SETTINGS
-from p2p.monitoring.drift.values import DEFINED, UNSET, Outline, Value, differ, value_of
+from p2p.monitoring.drift.values import DEFINED, UNSET, ComparedValue, Outline, differ, value_of
 
 MAX_NAMED = 3  # values in the description of a file, and differences in an alert
 _APPLY = "p2pctl jobs apply FILE"
@@ -40,7 +40,7 @@ class Difference(TypedDict):
     fix: str
 
 
-class Cause(NamedTuple):
+class DriftCause(NamedTuple):
     """A difference without its nodes. Nodes with the same cause share a message."""
 
     alert: AlertName | None
@@ -52,10 +52,10 @@ class Cause(NamedTuple):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Comparison:
+class DriftComparison:
     """The configuration in force, with which `causes` compares reports."""
 
-    leader: Report
+    leader: ConfigurationReport
     voters: Collection[str]
     kinds: Kinds
     outline: Outline
@@ -63,9 +63,9 @@ class Comparison:
     has_pools: bool = False
     _described: dict[tuple[str, str, str], str] = field(default_factory=dict)  # most nodes have the same file
 
-    def causes(self, reports: Iterable[Report]) -> dict[Cause, list[str]]:
+    def causes(self, reports: Iterable[ConfigurationReport]) -> dict[DriftCause, list[str]]:
         """The nodes of each cause."""
-        found: dict[Cause, list[str]] = {}
+        found: dict[DriftCause, list[str]] = {}
         for report in sorted(reports, key=lambda report: report.node):
             of_file = self._file(report) if self.applied_ms is None else self._replaced_file(report, self.applied_ms)
             of_voter = (*self._settings(report), *self._packages(report)) if report.node in self.voters else ()
@@ -77,46 +77,46 @@ class Comparison:
     def _at_leader(self) -> str:
         return f"on the leader {self.leader.node}"
 
-    def _invalid(self, report: Report) -> Iterator[Cause]:
+    def _invalid(self, report: ConfigurationReport) -> Iterator[DriftCause]:
         if report.file.error:
             is_unneeded = report.file.is_missing and self.applied_ms is not None
             when = "the node restarts" if self.applied_ms is None else "you reset the applied definition"
             fix = f"Correct the file before {when}; to see the error: {_APPLY} --dry-run"
-            yield Cause(None if is_unneeded else JOBS_FILE_INVALID.name, report.file.error, fix)
+            yield DriftCause(None if is_unneeded else JOBS_FILE_INVALID.name, report.file.error, fix)
 
-    def _file(self, report: Report) -> Iterator[Cause]:
+    def _file(self, report: ConfigurationReport) -> Iterator[DriftCause]:
         """Judges a jobs.yaml while files are in force."""
         on_disk, votes = report.file.outline or report.read, report.node in self.voters
         if unread := self._changes(on_disk, report.read, "before"):
             fix = f"Run there: {_REREAD}; or use the file for the whole cluster: {_APPLY}"
-            yield Cause(JOBS_FILE_DIFFERS.name, f"jobs.yaml has changed since the node read it: {unread}", fix)
+            yield DriftCause(JOBS_FILE_DIFFERS.name, f"jobs.yaml has changed since the node read it: {unread}", fix)
         changes = self._changes(report.read, self.outline, self._at_leader)
         needs_copy = self._changes(on_disk, self.leader.file.outline or self.outline, self._at_leader)
         if not changes or not needs_copy:  # with equal files, the cause is the node that has not read its own
             return
         if votes:
             text = f"the node has read a different jobs.yaml, which takes effect if it becomes the leader: {changes}"
-            yield Cause(VOTERS_DIFFER.name, text, _COPY)
+            yield DriftCause(VOTERS_DIFFER.name, text, _COPY)
         elif not unread:
             alert = JOBS_FILE_DIFFERS.name if report.file.edited_ms > self.leader.file.edited_ms else None
-            yield Cause(alert, f"jobs.yaml has no effect, because only the leader's counts: {changes}", _COPY)
+            yield DriftCause(alert, f"jobs.yaml has no effect, because only the leader's counts: {changes}", _COPY)
 
-    def _replaced_file(self, report: Report, applied_ms: int) -> Iterator[Cause]:
+    def _replaced_file(self, report: ConfigurationReport, applied_ms: int) -> Iterator[DriftCause]:
         """Judges a jobs.yaml while a definition is applied."""
         if report.file.outline is None or not (changes := self._changes(report.file.outline, self.outline, "in force")):
             return
         fix = f"Put it in force: {_APPLY}; or replace it with the output of: p2pctl jobs apply --show"
         if report.file.edited_ms > applied_ms:
             text = f"jobs.yaml was edited after a definition was applied, and has no effect: {changes}"
-            yield Cause(JOBS_FILE_DIFFERS.name, text, fix)
+            yield DriftCause(JOBS_FILE_DIFFERS.name, text, fix)
         else:
-            yield Cause(
+            yield DriftCause(
                 None,
                 "jobs.yaml differs from the applied definition, and is not used",
                 "None is needed; to see the definition: p2pctl jobs apply --show",
             )
 
-    def _timeouts(self, report: Report) -> Iterator[Cause]:
+    def _timeouts(self, report: ConfigurationReport) -> Iterator[DriftCause]:
         """Compares the effect of RINGRIFT_*_TIMEOUT, so that its unit and the choice of an alias do not matter."""
         may_lead = self.applied_ms is None and report.node in self.voters
         if not report.timeouts and not may_lead:
@@ -134,26 +134,28 @@ class Comparison:
             actual = f"the timeout of {name} is {value_of(in_force).shown}"
             if self.applied_ms is not None:
                 fix = f"Set kinds.{name}.timeout_seconds and run: {_APPLY}; or restart the node without the variable"
-                yield Cause(TIMEOUT_IGNORED.name, f"{stated}, but the applied definition ignores it: {actual}", fix)
+                yield DriftCause(
+                    TIMEOUT_IGNORED.name, f"{stated}, but the applied definition ignores it: {actual}", fix
+                )
             else:
-                yield Cause(
+                yield DriftCause(
                     VOTERS_DIFFER.name if may_lead else None, f"{stated}, but {actual} {self._at_leader}", _ALIGN
                 )
 
-    def _settings(self, report: Report) -> Iterator[Cause]:
+    def _settings(self, report: ConfigurationReport) -> Iterator[DriftCause]:
         for name in sorted(report.settings.keys() & self.leader.settings.keys()):  # a release may lack a setting
             own, leaders = report.settings[name], self.leader.settings[name]
             if differ(own, leaders) and (self.has_pools or name not in POOL_SETTINGS):
                 text = f"{_contrast(name, own, leaders, self._at_leader)}, so it would change with the leader"
-                yield Cause(VOTERS_DIFFER.name, text, _ALIGN)
+                yield DriftCause(VOTERS_DIFFER.name, text, _ALIGN)
 
-    def _packages(self, report: Report) -> Iterator[Cause]:
+    def _packages(self, report: ConfigurationReport) -> Iterator[DriftCause]:
         is_needed = any(kind.populate and is_example(kind) for kind in self.kinds.by_name.values())
         if is_needed and {report.can_run_example, self.leader.can_run_example} == {True, False}:
             verb = "add" if report.can_run_example else "leave out"
             kinds = "the example's kinds, which need NumPy and OpenSpiel"
             text = f"the populator would {verb} {kinds}, unlike {self._at_leader}"
-            yield Cause(
+            yield DriftCause(
                 VOTERS_DIFFER.name, text, "Run `scripts/setup examples` on the voters that lack it, and restart them"
             )
 
@@ -180,7 +182,7 @@ def _describe(first: Outline, other: Outline, where: str) -> str:
     )
 
 
-def _contrast(name: str, first: Value, other: Value, where: str) -> str:
+def _contrast(name: str, first: ComparedValue, other: ComparedValue, where: str) -> str:
     if first.shown == other.shown or (
         None in (first.shown, other.shown) and UNSET.shown not in (first.shown, other.shown)
     ):
@@ -188,7 +190,7 @@ def _contrast(name: str, first: Value, other: Value, where: str) -> str:
     return f"{name} is {first.shown or 'set'} ({other.shown or 'set'} {where})"
 
 
-def listed(causes: Mapping[Cause, list[str]]) -> list[Difference]:
+def listed(causes: Mapping[DriftCause, list[str]]) -> list[Difference]:
     """The differences, first those that have an alert."""
     return [
         {"alert": cause.alert, "nodes": nodes, "says": cause.on(nodes), "fix": cause.fix}
@@ -196,7 +198,7 @@ def listed(causes: Mapping[Cause, list[str]]) -> list[Difference]:
     ]
 
 
-def alerts(causes: Mapping[Cause, list[str]]) -> dict[AlertName, str]:
+def alerts(causes: Mapping[DriftCause, list[str]]) -> dict[AlertName, str]:
     """One message for each alert, however many nodes it concerns."""
     messages = {}
     for alert in sorted({cause.alert for cause in causes if cause.alert is not None}):

@@ -25,13 +25,13 @@ _PUBLIC_TEXT = frozenset({"requires", "cron", "timezone", "prefer", "aliases", "
 _WORDS = re.compile(r"[\w .,*/+\"\[\]-]*")  # excludes URLs and assignments
 
 
-class Value(NamedTuple):
+class ComparedValue(NamedTuple):
     digest: str
     shown: str | None  # None: it may be secret
     is_default: bool = False  # in the release of the node that has it
 
 
-UNSET = Value("", "unset", is_default=True)
+UNSET = ComparedValue("", "unset", is_default=True)
 
 
 class Outline(BaseModel):
@@ -40,26 +40,26 @@ class Outline(BaseModel):
     model_config = ConfigDict(frozen=True)
 
     digest: str
-    values: dict[str, Value] | None = Field(max_length=MAX_VALUES)  # None: there are too many
+    values: dict[str, ComparedValue] | None = Field(max_length=MAX_VALUES)  # None: there are too many
 
 
-def differ(first: Value, other: Value) -> bool:
+def differ(first: ComparedValue, other: ComparedValue) -> bool:
     """Two defaults never differ, even if a release has changed the default."""
     return first.digest != other.digest and not (first.is_default and other.is_default)
 
 
-def value_of(value: Any, *, is_secret: bool = False, is_default: bool = False) -> Value:
+def value_of(value: Any, *, is_secret: bool = False, is_default: bool = False) -> ComparedValue:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     text = json.dumps(value, sort_keys=True, default=str)
     digest = hashlib.sha256(text.encode()).hexdigest()[:16]
     if value is None or value == []:
-        return Value(digest, UNSET.shown, is_default)
+        return ComparedValue(digest, UNSET.shown, is_default)
     shown = text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}…"
-    return Value(digest, None if is_secret else shown, is_default)
+    return ComparedValue(digest, None if is_secret else shown, is_default)
 
 
-def of_settings(settings: Settings, environment: Mapping[str, str]) -> dict[str, Value]:
+def of_settings(settings: Settings, environment: Mapping[str, str]) -> dict[str, ComparedValue]:
     """The settings and variables that depend on the leader, except the timeouts of kinds."""
     found = {}
     for name in scopes.LEADER_SETTINGS | scopes.POOL_SETTINGS:
@@ -94,11 +94,13 @@ def outline(catalogue: Catalogue) -> Outline:
     return Outline(digest=digest, values=values if len(values) <= MAX_VALUES else None)
 
 
-def _written(value: Any, path: tuple[str, ...], *, is_default: bool = False) -> Iterator[tuple[tuple[str, ...], Value]]:
+def _written(
+    value: Any, path: tuple[str, ...], *, is_default: bool = False
+) -> Iterator[tuple[tuple[str, ...], ComparedValue]]:
     """The values that the file states, with their paths."""
     if isinstance(value, BaseModel):
         if len(path) == 2:  # a kind, schedule or loop, which may have no fields
-            yield path, Value(DEFINED, DEFINED)
+            yield path, ComparedValue(DEFINED, DEFINED)
         for name in value.model_fields_set - {"description"}:
             inner, default = getattr(value, name), type(value).model_fields[name].get_default(call_default_factory=True)
             yield from _written(inner, (*path, name), is_default=inner == default and name not in RETRY_FIELDS)

@@ -35,19 +35,19 @@ _UNRECOGNIZED = "Failed to find python version"  # for another program, but also
 _INTERPRETER = re.compile(rb"/(lib)?python\d[^/\n]*$", re.MULTILINE)  # among the files that a process maps
 
 
-class Unreadable(Exception):
+class UnreadableStacks(Exception):
     """The stacks of a process cannot be read. The message says why."""
 
 
-class Frame(NamedTuple):
+class StackFrame(NamedTuple):
     file: str
     function: str
     line: int
     variables: int = 0  # a hash of its local variables, whose values may be secret
 
 
-class Stack(NamedTuple):
-    frames: tuple[Frame, ...]  # the innermost first
+class PythonStack(NamedTuple):
+    frames: tuple[StackFrame, ...]  # the innermost first
     has_gil: bool = False
 
 
@@ -62,27 +62,27 @@ async def stacks(pids: Sequence[int]) -> str:
     return "\n".join(text for text in stacks if text)[:MOST_BYTES] or NO_PYTHON
 
 
-async def of_threads(pid: int, *, with_locals: bool = False) -> tuple[Stack, ...]:
+async def of_threads(pid: int, *, with_locals: bool = False) -> tuple[PythonStack, ...]:
     """The stacks of a process, that of its main thread first, or none if it does not run Python. Raises Unreadable."""
     if not await in_thread(_runs_python, pid):
         return ()
     if (program := await in_thread(_program)) is None:
-        raise Unreadable(_NOT_INSTALLED)
+        raise UnreadableStacks(_NOT_INSTALLED)
     options = ["--json", "--full-filenames", *["--locals"] * with_locals]
     for _ in range(JSON_TRIES):
         text = await _dump(program, pid, options, most_bytes=MOST_JSON_BYTES, seconds=JSON_SECONDS)
         with suppress(ValueError):
             oldest_first = json.loads(text)[::-1]  # threads have names only if `threading` is imported
             threads = sorted(oldest_first, key=lambda thread: thread["thread_name"] != "MainThread")
-            return tuple(Stack(tuple(map(_frame, thread["frames"])), thread["owns_gil"]) for thread in threads)
+            return tuple(PythonStack(tuple(map(_frame, thread["frames"])), thread["owns_gil"]) for thread in threads)
         if any(word in text for word in _DENIED):
-            raise Unreadable(may_not_look())
-    raise Unreadable(f"py-spy cannot read process {pid}")
+            raise UnreadableStacks(may_not_look())
+    raise UnreadableStacks(f"py-spy cannot read process {pid}")
 
 
-def _frame(frame: dict[str, Any]) -> Frame:
+def _frame(frame: dict[str, Any]) -> StackFrame:
     variables = tuple((variable["name"], variable["repr"]) for variable in frame["locals"] or ())
-    return Frame(frame["filename"], frame["name"].rpartition(".")[2], frame["line"], hash(variables))
+    return StackFrame(frame["filename"], frame["name"].rpartition(".")[2], frame["line"], hash(variables))
 
 
 def _program() -> str | None:

@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from p2p.system.packages import pip_config, requirement_files, uv_config
 from p2p.system.packages.pip_config import SOURCES, Settings, is_on
-from p2p.system.packages.requirement_files import INCLUDES, UNKNOWN, Line
+from p2p.system.packages.requirement_files import INCLUDES, UNKNOWN, RequirementLine
 
 # These choose the destination, which is always the job's environment, or have no effect on the packages.
 _IGNORED = re.compile(
@@ -37,12 +37,12 @@ class CannotInstall(Exception):
 
 
 @dataclass
-class Plan:
+class RequirementsPlan:
     file: str
     folder: str  # where the tools run, in the job's folder
-    lines: list[Line]
+    lines: list[RequirementLine]
     settings: Settings
-    uv_index: uv_config.Config | None  # where uv finds the ``index-url`` of `settings` itself, with its login
+    uv_index: uv_config.UvConfig | None  # where uv finds the ``index-url`` of `settings` itself, with its login
     node_sources: list[str]  # those in `settings` that the node has named
     needs_uv: str  # the settings that only uv has, or ""
 
@@ -78,7 +78,7 @@ def load(path: str) -> str:
         return ""
 
 
-def make(file: str, folder: str, config: str, own: Collection[str], env: Mapping[str, str]) -> Plan:
+def make(file: str, folder: str, config: str, own: Collection[str], env: Mapping[str, str]) -> RequirementsPlan:
     """Call at the top of the job's folder. `own` names the variables that the job has set. Raises CannotInstall."""
     of_job = {name: value for name, value in env.items() if name in own}
     of_node = {name: value for name, value in env.items() if name not in own}
@@ -106,10 +106,10 @@ def make(file: str, folder: str, config: str, own: Collection[str], env: Mapping
         f"{name} in {uv_file.place}" if uv_file.place else name for uv_file in configs for name in uv_file.beyond_pip
     ]
     uv_index = next((uv_file for uv_file in configs if uv_file.default_index == settings.get("index-url")), None)
-    return Plan(file, folder, lines, settings, uv_index, node_sources, ", ".join(dict.fromkeys(beyond)))
+    return RequirementsPlan(file, folder, lines, settings, uv_index, node_sources, ", ".join(dict.fromkeys(beyond)))
 
 
-def _index_of(configs: Sequence[uv_config.Config]) -> Settings:
+def _index_of(configs: Sequence[uv_config.UvConfig]) -> Settings:
     return next(({"index-url": config.default_index} for config in configs if config.default_index), {})
 
 
@@ -129,16 +129,18 @@ def _of_file(config: str, env: Mapping[str, str]) -> Settings:
     return dict.fromkeys((*SOURCES, "no-index") if "index-url" in settings else (), "") | settings
 
 
-def _constraints(files: str, folder: str, env: Mapping[str, str]) -> list[Line]:
+def _constraints(files: str, folder: str, env: Mapping[str, str]) -> list[RequirementLine]:
     lines = []
     for file in files.split():
         path = file if "://" in file else str(Path(folder, file))
-        lines.append(Line("pip's setting constraint", 1, f"-c {file}", "constraint", path, is_constraint=False))
+        lines.append(
+            RequirementLine("pip's setting constraint", 1, f"-c {file}", "constraint", path, is_constraint=False)
+        )
         lines += requirement_files.read(path, load, env, is_constraint=True)
     return lines
 
 
-def _add_options(settings: Settings, lines: Sequence[Line], folder: str, mirror: str | None) -> None:
+def _add_options(settings: Settings, lines: Sequence[RequirementLine], folder: str, mirror: str | None) -> None:
     """The options in a file apply to all requirements."""
     settings["find-links"] = " ".join(_as_url(link, folder) for link in settings.get("find-links", "").split())
     for line in lines:

@@ -21,13 +21,13 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from coordination.reads.experiments.curves import Sample, step_name
+from coordination.reads.experiments.curves import ReportedSample, step_name
 from p2p.features.experiments.metrics import matching
 from p2p.features.experiments.metrics.bars import Bars
-from p2p.features.experiments.metrics.printed_lines import Line, Printed, lines_of
-from p2p.features.experiments.metrics.printed_steps import OTHER, Steps
-from p2p.features.experiments.metrics.ranks import Copies, Ranks, count_ranks
-from p2p.features.experiments.metrics.source import Unreadable
+from p2p.features.experiments.metrics.printed_lines import Printed, PrintedLine, lines_of
+from p2p.features.experiments.metrics.printed_steps import OTHER, PrintedSteps
+from p2p.features.experiments.metrics.ranks import RankDuplicates, Ranks, count_ranks
+from p2p.features.experiments.metrics.source import UnreadableSource
 from p2p.runner.stream import Stream
 from p2p.system.job_user import as_node
 
@@ -60,7 +60,7 @@ class Matcher:
                 except OSError as error:
                     problem = error
                     self._stop()
-        raise Unreadable(f"could not be searched ({problem})")
+        raise UnreadableSource(f"could not be searched ({problem})")
 
     def _exchange(self, request: bytes) -> bytes:
         if self._process is None:
@@ -92,7 +92,7 @@ class Matcher:
                 process.kill()
 
 
-class Output:
+class StreamLineReader:
     """Reads one stream of a job in whole lines."""
 
     def __init__(self, folder: str, name: str) -> None:
@@ -103,7 +103,7 @@ class Output:
         self.has_gap = False
         self.written_at = 0.0  # the latest time at which the last block can have been written
 
-    def read(self, *, final: bool) -> list[Line] | None:
+    def read(self, *, final: bool) -> list[PrintedLine] | None:
         """A block ends before a carriage return, which shows that the next line is redrawn."""
         at, data = self._stream.read(self._offset, BLOCK_BYTES)
         if data and at > self._offset:
@@ -147,19 +147,22 @@ class Patterns:
         """`main_process` returns a pid while the job's processes descend from it."""
         self._patterns, self._matcher, self._are_masked = dict(patterns), matcher, are_masked
         self.problems: dict[str, None] = {}
-        self._outputs = [Output(folder, name) for name in OTHER]
+        self._outputs = [StreamLineReader(folder, name) for name in OTHER]
         self._allowance = dict.fromkeys(patterns, ALLOWANCE_SECONDS)  # of the patterns that are still in use
-        self._step_name, self._steps = step_name(patterns), Steps()
+        self._step_name, self._steps = step_name(patterns), PrintedSteps()
         ranks = Ranks(folder, lambda: count_ranks(main_process()))
-        self._copies = {name: Copies(name, ranks) for name in patterns}
+        self._copies = {name: RankDuplicates(name, ranks) for name in patterns}
         self._bars = {name: Bars(by_epoch=self._step_name in (None, "epoch")) for name in patterns}
         self._streams: defaultdict[str, set[str]] = defaultdict(set)  # in which each pattern has found a number
         self._pattern_problems: dict[str, str] = {}
         self._missing: dict[str, str] = {}
-        self._block, self._waiting = list[Line](), list[str]()  # the current block, and patterns that have not seen it
+        self._block, self._waiting = (
+            list[PrintedLine](),
+            list[str](),
+        )  # the current block, and patterns that have not seen it
         self._found: dict[str, list[Printed]] = {}  # in that block
 
-    def read(self, *, final: bool) -> list[Sample] | None:
+    def read(self, *, final: bool) -> list[ReportedSample] | None:
         """Each call applies one pattern to the current block, so that no call takes much longer than one allowance."""
         if not self._waiting:
             with as_node():  # the runner creates the logs, and the job's user may be unable to open them
@@ -170,7 +173,7 @@ class Patterns:
         self._search(self._waiting.pop(0))
         return [] if self._waiting else self._samples(self._with_steps(self._reports(final)))
 
-    def _next_block(self, final: bool) -> list[Line] | None:
+    def _next_block(self, final: bool) -> list[PrintedLine] | None:
         for _ in self._outputs if self._allowance else ():
             self._outputs.reverse()  # a stream that never pauses must not hide the other one
             if (block := self._outputs[-1].read(final=final)) is not None:
@@ -224,7 +227,7 @@ class Patterns:
                 reports += ((name, report) for report in self._bars[name].add(printed))
         return reports
 
-    def _held_back(self, final: bool) -> list[Sample]:
+    def _held_back(self, final: bool) -> list[ReportedSample]:
         reports = [(name, printed) for name, bars in self._bars.items() for printed in bars.flush(final=final)]
         return self._samples(self._with_steps(reports) + self._steps.flush(final=final))
 
@@ -233,15 +236,15 @@ class Patterns:
             return reports
         return [(name, placed) for name, printed in reports for placed in self._steps.add(name, printed)]
 
-    def _samples(self, reports: Iterable[tuple[str, Printed]]) -> list[Sample]:
+    def _samples(self, reports: Iterable[tuple[str, Printed]]) -> list[ReportedSample]:
         samples = []
         for name, printed in sorted(reports, key=lambda report: (report[1].stream, report[1].order)):
             if self._step_name is None or printed.step is None:
-                samples.append(Sample(printed.at, {name: printed.value}))
+                samples.append(ReportedSample(printed.at, {name: printed.value}))
             elif math.isnan(printed.step):
                 self._missing.setdefault(name, "a value was skipped, because its step is masked or not a number")
             else:
-                samples.append(Sample(printed.at, {self._step_name: printed.step, name: printed.value}))
+                samples.append(ReportedSample(printed.at, {self._step_name: printed.step, name: printed.value}))
         return samples
 
     @property

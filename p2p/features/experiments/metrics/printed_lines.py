@@ -18,7 +18,7 @@ _OPENING = re.compile(r"\D{1,40}")
 _NUMBER = re.compile(r"-?\d[\d.]*(?:e[-+]?\d+)?")
 
 
-class Line(NamedTuple):
+class PrintedLine(NamedTuple):
     text: str
     is_redrawn: bool
     is_ended: bool  # by a line feed
@@ -45,14 +45,14 @@ class Printed(NamedTuple):
     """A value that a pattern has found."""
 
     value: float
-    line: Line
+    line: PrintedLine
     order: int  # of the line, in its stream
     at: float
     stream: str
     step: float | None = None  # the last one in the same stream; NaN if that was masked
 
 
-def lines_of(text: str, heading: int | None = None) -> list[Line]:
+def lines_of(text: str, heading: int | None = None) -> list[PrintedLine]:
     """The lines without escape sequences. `heading` is that of the previous line."""
     text = _ERASED.sub("\n", ESCAPE.sub("", _CLEARED.sub("\r \r", text)))
     parts, lines = ["\n", *_LINE_END.split(text), "\n"], []
@@ -60,7 +60,7 @@ def lines_of(text: str, heading: int | None = None) -> list[Line]:
         for part in _separated(line) if line.strip() else ():
             heading = int(found[1]) if (found := _HEADING.fullmatch(part)) else heading
             lines.append(
-                Line(part, not (before.endswith("\n") and after.endswith("\n")), after.endswith("\n"), heading)
+                PrintedLine(part, not (before.endswith("\n") and after.endswith("\n")), after.endswith("\n"), heading)
             )
     return lines
 

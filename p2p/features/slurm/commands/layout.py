@@ -8,13 +8,13 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from config.units import mib
-from p2p.features.slurm.commands.options import Options
+from p2p.features.slurm.commands.options import JobOptions
 from p2p.features.slurm.in_job import values
 
 MEMORY_OPTIONS = ("mem", "mem-per-cpu", "mem-per-gpu")
 
 
-class Machine(NamedTuple):
+class NodeSize(NamedTuple):
     """The total resources of a node that may run the job."""
 
     cpus: float
@@ -22,11 +22,11 @@ class Machine(NamedTuple):
     memory_mb: int
 
 
-Machines = Callable[[], Sequence[Machine]]  # a request to the cluster, which the smallest jobs do not need
+Machines = Callable[[], Sequence[NodeSize]]  # a request to the cluster, which the smallest jobs do not need
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Layout:
+class TaskLayout:
     """`tasks` and `cpus` have an item for each node. Every node reserves the first, which is the largest."""
 
     tasks: list[int]
@@ -40,11 +40,11 @@ class Layout:
     def nodes(self) -> int:
         return len(self.tasks)
 
-    def fits(self, machine: Machine) -> bool:
+    def fits(self, machine: NodeSize) -> bool:
         return self.cpus[0] <= machine.cpus and self.gpus <= machine.gpus and self.memory_mb <= machine.memory_mb
 
 
-def layout_of(job: Options, machines: Machines, notes: list[str]) -> Layout:
+def layout_of(job: JobOptions, machines: Machines, notes: list[str]) -> TaskLayout:
     """Uses the fewest nodes on which the job fits, as Slurm does. Raises Usage."""
     least, most = _node_range(job, notes)
     layout = _on_nodes(job, least)
@@ -59,7 +59,7 @@ def layout_of(job: Options, machines: Machines, notes: list[str]) -> Layout:
     return _whole_nodes(job, layout, machines(), notes) if job.has("exclusive") else layout
 
 
-def _node_range(job: Options, notes: list[str]) -> tuple[int, int]:
+def _node_range(job: JobOptions, notes: list[str]) -> tuple[int, int]:
     tasks, per_node = job.read("ntasks", values.whole), job.read("ntasks-per-node", values.whole)
     needed = values.share(tasks, per_node) if tasks and per_node else 1
     asked = job.read("nodes", _range)
@@ -84,7 +84,7 @@ def _range(text: str) -> tuple[int, int]:
     return least, int(most) if most.isascii() and most.isdigit() else least
 
 
-def _on_nodes(job: Options, nodes: int) -> Layout:
+def _on_nodes(job: JobOptions, nodes: int) -> TaskLayout:
     per_node, per_task = job.read("ntasks-per-node", values.whole), job.read("cpus-per-task", values.whole) or 1
     total = job.read("ntasks", values.whole) or (per_node * nodes if per_node else _tasks_for_gpus(job, nodes))
     spread = [(total or nodes) // nodes + (at < (total or nodes) % nodes) for at in range(nodes)]
@@ -99,7 +99,7 @@ def _on_nodes(job: Options, nodes: int) -> Layout:
         job.read_or_ignore("mincpus", values.whole) or 1, gpus * (job.read_or_ignore("cpus-per-gpu", values.whole) or 0)
     )
     cpus = [max(per_task * (1 if job.has("overcommit") else many), least) for many in tasks]
-    return Layout(
+    return TaskLayout(
         tasks=tasks if total else [many // per_task for many in cpus],
         cpus=cpus,
         total_tasks=total,
@@ -109,11 +109,11 @@ def _on_nodes(job: Options, nodes: int) -> Layout:
     )
 
 
-def _gpu_options(job: Options) -> list[str]:
+def _gpu_options(job: JobOptions) -> list[str]:
     return job.among("gpus-per-node", "gres", "gpus", "gpus-per-task")
 
 
-def _tasks_for_gpus(job: Options, nodes: int) -> int | None:
+def _tasks_for_gpus(job: JobOptions, nodes: int) -> int | None:
     """The number of tasks that follows from the number of GPUs, if any."""
     in_all = job.read("gpus", values.gpus) if "gpus" in _gpu_options(job) else None
     gpus = in_all.many if in_all else _gpus(job, nodes, 1)[0] * nodes
@@ -123,7 +123,7 @@ def _tasks_for_gpus(job: Options, nodes: int) -> int | None:
     return (gpus // per_task.many or None) if in_all and per_task and per_task.many else None
 
 
-def _gpus(job: Options, nodes: int, tasks: int) -> tuple[int, str | None]:
+def _gpus(job: JobOptions, nodes: int, tasks: int) -> tuple[int, str | None]:
     """The GPUs of a node with this many tasks, and their model. Of several options, the largest request wins."""
     found: list[tuple[int, str | None]] = []
     for name in _gpu_options(job):
@@ -134,7 +134,7 @@ def _gpus(job: Options, nodes: int, tasks: int) -> tuple[int, str | None]:
     return max((count for count, _ in found), default=0), next((model for _, model in found if model), None)
 
 
-def _gres(job: Options) -> values.Gpus | None:
+def _gres(job: JobOptions) -> values.GpuRequest | None:
     gpus, others = job.read("gres", values.gres) or (None, [])
     for other in others:
         why = "the only generic resource is gpu; use --tmp for disk space"
@@ -142,13 +142,13 @@ def _gres(job: Options) -> values.Gpus | None:
     return gpus
 
 
-def _memory(job: Options, cpus: int, gpus: int) -> int:
+def _memory(job: JobOptions, cpus: int, gpus: int) -> int:
     for name in job.among(*MEMORY_OPTIONS)[-1:]:
         return (job.read(name, mib) or 0) * {"mem": 1, "mem-per-cpu": cpus, "mem-per-gpu": gpus}[name]
     return 0
 
 
-def _whole_nodes(job: Options, layout: Layout, machines: Sequence[Machine], notes: list[str]) -> Layout:
+def _whole_nodes(job: JobOptions, layout: TaskLayout, machines: Sequence[NodeSize], notes: list[str]) -> TaskLayout:
     """Placement needs amounts, so an exclusive job requests all CPUs and GPUs of the smallest node that fits."""
     fitting = list(filter(layout.fits, machines))
     cpus = math.floor(min((node.cpus for node in fitting), default=layout.cpus[0]))

@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import TypeVar
 
-from p2p.features.slurm.commands.script import Line
+from p2p.features.slurm.commands.script import SbatchLine
 from p2p.features.slurm.in_job import getopt
-from p2p.features.slurm.in_job.getopt import Option, Value, exact_table_of, table_of
+from p2p.features.slurm.in_job.getopt import GetoptOption, ValueRule, exact_table_of, table_of
 from p2p.features.slurm.in_job.srun_options import NO_PMI
 from p2p.system.errors import Usage
 
@@ -79,7 +79,7 @@ OF_THE_STEP = table_of("""
 """)
 SRUN = SBATCH | OF_THE_STEP | exact_table_of(" ".join(_SRUN_REASONS))
 SRUN |= table_of("pty jobid=") | exact_table_of("idle-timeout=")  # see `p2p.features.slurm.commands.srun`
-SRUN |= {short: Option("", SRUN[name].value, abbreviated=False) for short, name in _SHORTENED.items()}
+SRUN |= {short: GetoptOption("", SRUN[name].value, abbreviated=False) for short, name in _SHORTENED.items()}
 
 # Slurm's input variables are SBATCH_ and the option's name in capitals, with these exceptions.
 _VARIABLES = {
@@ -96,19 +96,19 @@ _VARIABLES = {
 }  # fmt: skip
 
 
-class Origin(IntEnum):
+class OptionOrigin(IntEnum):
     """Where options were given, in rising order of precedence."""
 
     SCRIPT, ENVIRONMENT, COMMAND_LINE = range(3)
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class GivenOptions:
     """The options of one script line, one variable or the command line. `where` is ``FILE:LINE``, the variable's name,
     or empty."""
 
     where: str
-    origin: Origin
+    origin: OptionOrigin
     values: dict[str, str] = field(default_factory=dict)
     outputs: list[str] = field(default_factory=list)  # this option and the next may be repeated
     secrets: list[str] = field(default_factory=list)
@@ -140,9 +140,11 @@ class Given:
             self.values[name] = value
 
 
-def parse(words: Sequence[str], where: str = "", table: Mapping[str, Option] = SBATCH) -> tuple[Given, list[str]]:
+def parse(
+    words: Sequence[str], where: str = "", table: Mapping[str, GetoptOption] = SBATCH
+) -> tuple[GivenOptions, list[str]]:
     """Return the options and the remaining words: the script and its arguments. Raises Usage."""
-    given = Given(where, Origin.SCRIPT if where else Origin.COMMAND_LINE)
+    given = GivenOptions(where, OptionOrigin.SCRIPT if where else OptionOrigin.COMMAND_LINE)
     try:
         found, rest = getopt.split(words, table, given.warn)
     except getopt.InvalidOption as error:
@@ -153,7 +155,7 @@ def parse(words: Sequence[str], where: str = "", table: Mapping[str, Option] = S
     return given, rest
 
 
-def parse_line(line: Line, where: str) -> Given:
+def parse_line(line: SbatchLine, where: str) -> GivenOptions:
     """The options of one ``#SBATCH`` line. Raises Usage."""
     given, left = parse(line.words, where)
     if left:
@@ -161,29 +163,31 @@ def parse_line(line: Line, where: str) -> Given:
     return given
 
 
-def of_environment(environ: Mapping[str, str]) -> list[Given]:
+def of_environment(environ: Mapping[str, str]) -> list[GivenOptions]:
     """The options that ``SBATCH_`` variables set. Raises Usage."""
     found = []
     for suffix, name in _VARIABLES.items():
         value = environ.get(variable := f"SBATCH_{suffix}")
         if value is None:
             continue
-        is_switch = SBATCH[name].value is Value.NONE
-        if value.lower() not in (("0", "no") if is_switch else ("",) if SBATCH[name].value is Value.REQUIRED else ()):
-            found.append(Given(variable, Origin.ENVIRONMENT))
+        is_switch = SBATCH[name].value is ValueRule.NONE
+        if value.lower() not in (
+            ("0", "no") if is_switch else ("",) if SBATCH[name].value is ValueRule.REQUIRED else ()
+        ):
+            found.append(GivenOptions(variable, OptionOrigin.ENVIRONMENT))
             found[-1].add(name, "" if is_switch else value)
     return found
 
 
-def ignored(all_given: Iterable[Given]) -> list[str]:
+def ignored(all_given: Iterable[GivenOptions]) -> list[str]:
     """The ignored options, without duplicates."""
     return list(dict.fromkeys(f"--{name}" for given in all_given for name in given.values if name in IGNORED))
 
 
-class Options:
+class JobOptions:
     """All options of a job, by name. Later items of `given` take precedence."""
 
-    def __init__(self, given: Sequence[Given]) -> None:
+    def __init__(self, given: Sequence[GivenOptions]) -> None:
         self.given = given
 
     def text(self, name: str) -> str | None:
@@ -216,7 +220,7 @@ class Options:
         for given in self.given:
             given.values.pop(name, None)
 
-    def source_of(self, name: str) -> Given:
+    def source_of(self, name: str) -> GivenOptions:
         """Where the effective value of an option was given."""
         return next(given for given in reversed(self.given) if name in given.values)
 
@@ -225,11 +229,11 @@ class Options:
         return list(dict.fromkeys(note for given in self.given for note in given.notes))
 
     def among(self, *names: str) -> list[str]:
-        """Those of these equivalent options that apply, from first to last. Only the highest `Origin` counts."""
+        """Those of these equivalent options that apply, from first to last. Only the highest `OptionOrigin` counts."""
         found = [(given.origin, name) for given in self.given for name in given.values if name in names]
         return [name for origin, name in found if origin == found[-1][0]]
 
-    def outputs(self) -> list[tuple[Given, str]]:
+    def outputs(self) -> list[tuple[GivenOptions, str]]:
         """Every path of ``--outputs``, from the script and the command line, with the line that has it."""
         return [(given, path) for given in self.given for path in given.outputs]
 

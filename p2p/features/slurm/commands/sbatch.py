@@ -17,16 +17,16 @@ from config.documents import Unreadable
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
-from p2p.cli.call import Answer, Call, argument, command
+from p2p.cli.call import Call, CommandResult, argument, command
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_outputs
 from p2p.features.slurm.commands import options, script
-from p2p.features.slurm.commands.options import Given, Options
+from p2p.features.slurm.commands.options import GivenOptions, JobOptions
 from p2p.features.slurm.commands.request import request_of
-from p2p.features.slurm.commands.submit import Source, body_of, machines_of, submit, unknown_nodes
+from p2p.features.slurm.commands.submit import ScriptSource, body_of, machines_of, submit, unknown_nodes
 from p2p.system.errors import Failed, Usage
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def sbatch(
         list[str] | None,
         argument("SCRIPT ARGUMENTS…", "Options, script and arguments, as for sbatch (default script: stdin)."),
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Submit a Slurm batch script and print its job number.
 
     These options and their short forms are supported, in #SBATCH lines and before the script's name: --account --array
@@ -74,7 +74,7 @@ def sbatch(
     in_script = [
         options.parse_line(directive, f"{source.shown}:{directive.number}") for directive in source.script.lines
     ]
-    job = Options([*in_script, *options.of_environment(os.environ), line])
+    job = JobOptions([*in_script, *options.of_environment(os.environ), line])
     client = call.client()
     return _answer(call, client, job, _submit(client, job, source, rest[1:]))
 
@@ -83,7 +83,7 @@ def sbatch(
 def srun(
     call: Call,
     words: Annotated[list[str] | None, argument("COMMAND…", "Options followed by the command, as for srun.")] = None,
-) -> Answer:
+) -> CommandResult:
     """Run a command as a job, stream its output and return its exit code, like srun outside an allocation.
 
     Accepts the options of `p2pctl slurm sbatch`, and those of a step, such as --label and --kill-on-bad-exit. Up to 256
@@ -97,7 +97,7 @@ def srun(
     if os.environ.get("P2P_STEP_SOCKET"):
         from p2p.features.slurm.in_job.srun import main as start_step
 
-        return Answer({}, (), start_step(words or []))
+        return CommandResult({}, (), start_step(words or []))
     from p2p.cli.jobs.logs import show_to_the_end
     from p2p.features.slurm.commands.srun import piped_input, script_of, take_step_options
 
@@ -106,9 +106,9 @@ def srun(
     if not command:
         raise Usage("there is no command to run", "p2pctl slurm srun --gpus=1 python train.py")
     if "wrap" in line.values:
-        Options([line]).ignore("wrap", "srun runs the command that follows its options")
+        JobOptions([line]).ignore("wrap", "srun runs the command that follows its options")
     if "pty" in line.values:
-        return Answer({}, (), _in_terminal(call.client(), line, command))
+        return CommandResult({}, (), _in_terminal(call.client(), line, command))
     for name in line.values.keys() & {"jobid", "idle-timeout"}:
         raise line.wrong(name, "requires --pty", "to run a command in a running job: p2pctl jobs exec JOB -- COMMAND")
     step = take_step_options(line)
@@ -116,11 +116,11 @@ def srun(
     stdin = None if "input" in step else piped_input()
     text = script_of(step, command, has_input=stdin is not None, uploaded="working-dir" in line.values)
     client = call.client()
-    source = Source(script.Script(text, [], []), Path(command[0]).name, "srun", stdin=stdin)
-    return show_to_the_end(client, _submit(client, Options([line]), source)["id"])
+    source = ScriptSource(script.ParsedScript(text, [], []), Path(command[0]).name, "srun", stdin=stdin)
+    return show_to_the_end(client, _submit(client, JobOptions([line]), source)["id"])
 
 
-def _in_terminal(client: Client, line: Given, command: Sequence[str]) -> int:
+def _in_terminal(client: Client, line: GivenOptions, command: Sequence[str]) -> int:
     """``srun --pty``. Returns the exit code."""
     from p2p.features.interactive.commands import sessions
     from p2p.features.slurm.commands.srun import enter, take_pty_options
@@ -128,13 +128,17 @@ def _in_terminal(client: Client, line: Given, command: Sequence[str]) -> int:
     if "jobid" in line.values:
         return enter(client, line, command)
     fields = take_pty_options(line)
-    source = Source(script.Script(RUN_ARGUMENTS, [], []), Path(command[0]).name, "srun")
-    response = _submit(client, Options([line]), source, [sessions.PROGRAM, "shell", *command], fields)
+    source = ScriptSource(script.ParsedScript(RUN_ARGUMENTS, [], []), Path(command[0]).name, "srun")
+    response = _submit(client, JobOptions([line]), source, [sessions.PROGRAM, "shell", *command], fields)
     return sessions.attach(client, response["id"], is_new=True)
 
 
 def _submit(
-    client: Client, job: Options, source: Source, arguments: Sequence[str] = (), fields: dict[str, Any] | None = None
+    client: Client,
+    job: JobOptions,
+    source: ScriptSource,
+    arguments: Sequence[str] = (),
+    fields: dict[str, Any] | None = None,
 ) -> Submitted:
     """Warn about differences from Slurm, submit the job with these further `fields`, and return the response. Raises
     CliError."""
@@ -166,7 +170,7 @@ def _submit_with_mail(client: Client, body: dict[str, Any]) -> Submitted:
     return response
 
 
-def _multi_node_notes(found: script.Script) -> list[str]:
+def _multi_node_notes(found: script.ParsedScript) -> list[str]:
     notes = []
     if not found.mentions("srun"):
         notes.append("the script runs only on its first node; the other nodes stay idle unless it calls srun")
@@ -177,7 +181,7 @@ def _multi_node_notes(found: script.Script) -> list[str]:
     return notes
 
 
-def _share(call: Call, line: Given) -> None:
+def _share(call: Call, line: GivenOptions) -> None:
     """Apply the global options, which may be mixed with Slurm's."""
     token_file, timeout = line.values.get("token-file"), line.values.get("timeout")
     try:
@@ -193,21 +197,23 @@ def _share(call: Call, line: Given) -> None:
     )
 
 
-def _source(line: Given, rest: Sequence[str]) -> Source:
+def _source(line: GivenOptions, rest: Sequence[str]) -> ScriptSource:
     """The script: of ``--wrap``, from a file, or from standard input. Raises Usage."""
     wrapped = line.values.get("wrap")
     if wrapped is not None:
         if rest:
             raise line.wrong("wrap", f"cannot be combined with a script ({rest[0]!r})")
-        return Source(script.read(f"#!/bin/sh\n{wrapped}\n"), "wrap", "--wrap")
+        return ScriptSource(script.read(f"#!/bin/sh\n{wrapped}\n"), "wrap", "--wrap")
     if not rest and terminal.is_terminal(sys.stdin):
         raise Usage("there is no script to submit", "p2pctl slurm sbatch train.sh")
     shown = rest[0] if rest else "stdin"
     try:
         if not rest:
-            return Source(script.from_bytes(documents.read_stream(sys.stdin.buffer, MAX_STDIN_BYTES)), "sbatch", shown)
+            return ScriptSource(
+                script.from_bytes(documents.read_stream(sys.stdin.buffer, MAX_STDIN_BYTES)), "sbatch", shown
+            )
         file = Path(shown)
-        return Source(
+        return ScriptSource(
             script.from_bytes(documents.read_bytes(file, MAX_STDIN_BYTES)), file.name, shown, str(file.absolute())
         )
     except Unreadable as error:
@@ -216,7 +222,7 @@ def _source(line: Given, rest: Sequence[str]) -> Source:
         raise Usage(f"{shown}: {error.strerror}") from None
 
 
-def _without_meaning(given: Sequence[Given], source: Source) -> list[str]:
+def _without_meaning(given: Sequence[GivenOptions], source: ScriptSource) -> list[str]:
     names = options.ignored(given)
     notes = [f"ignored options: {', '.join(names)}"] if names else []
     if source.script.loads_modules:
@@ -232,20 +238,20 @@ def _without_meaning(given: Sequence[Given], source: Source) -> list[str]:
     return notes
 
 
-def _answer(call: Call, client: Client, job: Options, response: Submitted) -> Answer:
+def _answer(call: Call, client: Client, job: JobOptions, response: Submitted) -> CommandResult:
     number = number_of(as_record(response))
     data = {**response, "number": int(number)}
     line = number if job.text("parsable") is not None else f"Submitted batch job {number}"
     lines = [] if job.has("quiet") and not job.has("parsable") else [line]
     if not job.has("wait"):
-        return Answer(data, lines)
+        return CommandResult(data, lines)
     from p2p.cli.jobs.logs import until_over
 
     if lines and not call.as_json:
         terminal.out(line)
     answer = until_over(client, [response["id"]])
     code = (answer.code and job.has("array") and _highest_code(client, response["id"])) or answer.code
-    return Answer({**data, **answer.data, "exit_code": code}, (), code)
+    return CommandResult({**data, **answer.data, "exit_code": code}, (), code)
 
 
 def _highest_code(client: Client, array: str) -> int:

@@ -12,12 +12,12 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from p2p.cli.call import Answer, Call, flag, option
+from p2p.cli.call import Call, CommandResult, flag, option
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
 from p2p.features.slurm.queries import querying
-from p2p.features.slurm.queries.job_fields import Job, jobs_of, matching
+from p2p.features.slurm.queries.job_fields import SlurmJobRow, jobs_of, matching
 from p2p.features.slurm.queries.querying import Several, words
 from p2p.system.errors import Usage
 
@@ -28,7 +28,7 @@ LONG = "JobID,JobIDRaw,JobName,Partition,MaxRSS,NTasks,AllocCPUS,Elapsed,State,E
 
 
 class Column(NamedTuple):
-    """`key` is a field of `Job`, and `absent` replaces an empty value. A negative width aligns left."""
+    """`key` is a field of `SlurmJobRow`, and `absent` replaces an empty value. A negative width aligns left."""
 
     heading: str
     key: str
@@ -94,14 +94,14 @@ def sacct(
     allclusters: Annotated[bool, flag("--allclusters -L", "The same as --clusters all.")] = False,
     clusters: querying.Clusters = None,
     version: querying.Version = False,
-) -> Answer:
+) -> CommandResult:
     """List finished and unfinished jobs in the format of Slurm's sacct.
 
     Without -j, this lists your jobs since midnight. Filters take values separated by commas. A time is written like
     2031-01-31T08:00, 08:00 or now-2hours. Steps have no rows.
     """
     if helpformat:
-        return Answer({"fields": [column.heading for column in COLUMNS]}, [column.heading for column in COLUMNS])
+        return CommandResult({"fields": [column.heading for column in COLUMNS]}, [column.heading for column in COLUMNS])
     asked = ",".join([*[BRIEF] * brief, *[LONG] * long, *(format or ())]) or os.environ.get("SACCT_FORMAT") or USUAL
     layout = [_column(word) for word in re.split(r"[,\s]+", asked) if word]
     wanted = states.named(words(state) or ["all"], "--state")
@@ -139,12 +139,12 @@ def _column(word: str) -> Column:
     return begun[0]._replace(width=int(match[2] or 0) or begun[0].width)
 
 
-def _is_in(job: Job, since: float, until: float) -> bool:
+def _is_in(job: SlurmJobRow, since: float, until: float) -> bool:
     finished = job.row.get("finished_at") if job.row["state"] in states.FINISHED else None
     return bool(int(job.row.get("created_at") or 0) <= until and (finished or math.inf) >= since)
 
 
-def _value(job: Job, column: Column, *, is_named: bool) -> str:
+def _value(job: SlurmJobRow, column: Column, *, is_named: bool) -> str:
     if column.key == "state" and job.state == "CONFIGURING":
         return "RUNNING"  # Slurm's sacct never prints CONFIGURING, and submitit would take it for a final state
     if column.key == "number" and not is_named and _is_last_member(job):
@@ -154,7 +154,7 @@ def _value(job: Job, column: Column, *, is_named: bool) -> str:
     return terminal.plain(job.text(column.key)) or column.absent
 
 
-def _is_last_member(job: Job) -> bool:
+def _is_last_member(job: SlurmJobRow) -> bool:
     place = job.row.get("array")
     return bool(place and int(job.number) == int(job.array_number) + place["size"])
 
