@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from coordination.retries import BACKOFF
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.transport.tunnel import Tunnel
 from p2p.raft.effects import SnapshotMeta
@@ -33,17 +34,12 @@ class SnapshotDownloader:
         """Downloads or resumes a snapshot. Raises OSError, PeerUnreachable, PeerRefused or SnapshotError."""
         began = time.monotonic()
         incoming = await asyncio.to_thread(snapshot.Incoming, self._folder, meta)
-        failures = 0
         while incoming.offset < meta.size:
-            try:
-                chunk = await self._chunk(source, meta.name, incoming.offset)
-                failures = 0
-            except (PeerUnreachable, PeerRefused):
-                failures += 1
-                if failures >= CHUNK_TRIES:
-                    raise
-                await asyncio.sleep(0.1 * 2**failures)
-                continue
+            chunk = await BACKOFF.retry_async(
+                lambda: self._chunk(source, meta.name, incoming.offset),
+                on=(PeerUnreachable, PeerRefused),
+                tries=CHUNK_TRIES,
+            )
             await asyncio.to_thread(incoming.write, chunk)
         path = await asyncio.to_thread(incoming.finish)
         log.info("fetched snapshot %s (%d bytes) in %.1f s", meta.name, meta.size, time.monotonic() - began)

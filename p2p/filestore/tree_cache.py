@@ -23,7 +23,7 @@ from coordination.leader.files.cached_trees import DONE, FAILED, MAKES, WANTS, C
 from p2p.filestore.freeing.keeper import size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.cache_entries import CacheEntry
-from p2p.system.tasks import cancel_all
+from p2p.system.tasks import cancel_all, run_periodically
 from p2p.transfer.download import Unavailable
 
 log = logging.getLogger(__name__)
@@ -252,10 +252,11 @@ class TreeCache:
         copying.result()
 
     async def _make(self, wanted: Wanted, make: Callable[[], Awaitable[Cached]]) -> Cached:
+        async def renew() -> None:
+            await self._ask(wanted, MAKES)
+
         async def keep_turn() -> None:
-            while True:
-                await asyncio.sleep(RENEW_SECONDS)
-                await self._ask(wanted, MAKES)
+            await run_periodically(renew, RENEW_SECONDS, wait_first=True)
 
         self._announce(wanted, wanted.waits_here)
         renewing = asyncio.create_task(keep_turn(), name=f"cache-{wanted.key[:12]}")

@@ -14,6 +14,7 @@ import socket
 import ssl
 from collections.abc import Callable
 
+from coordination.retries import STEADY
 from p2p.system.tasks import cancel_all
 from p2p.system.tls import describe_error
 
@@ -23,7 +24,6 @@ HANDSHAKE = 22  # RFC 8446 §5.1: the type of the first record
 FIRST_BYTE_SECONDS = 10.0  # shorter than aiohttp's idle timeout, which applies after the handshake
 HANDSHAKE_SECONDS = 20.0  # longer than a node waits for one (`p2p.cluster.slow_peers`)
 MAX_HANDSHAKES = 512  # limit on concurrent handshakes; beyond it the oldest is closed
-ACCEPT_PAUSE_SECONDS = 0.5
 PLAIN_BYTES = 16 << 10
 PLAIN = b'{"type":"about:blank","title":"Bad Request","status":400,"detail":"this port speaks TLS: ask for https://"}\n'
 ANSWER = (
@@ -65,7 +65,7 @@ class TlsListener:
                 connection, address = await self._loop.sock_accept(self._listener)
             except OSError as error:  # probably too many open files, which is temporary
                 log.error("cannot accept connections: %s", error.strerror or error)
-                await asyncio.sleep(ACCEPT_PAUSE_SECONDS)
+                await asyncio.sleep(STEADY.pause_seconds())
                 continue
             if len(self._handshakes) >= MAX_HANDSHAKES:
                 next(iter(self._handshakes)).cancel()

@@ -13,6 +13,7 @@ from coordination.jobs.names import shortened_list
 from coordination.pools.names import POOL_NAME
 from coordination.pools.records import Losses, Pool, State
 from coordination.queue.commands import POOLS
+from coordination.retries import IMMEDIATE
 from p2p.access import untrusted
 from p2p.api.routes.access.invites import trusts_new_machines
 from p2p.api.routes.jobs.queue import Nothing
@@ -168,14 +169,15 @@ async def _checked(request: web.Request, pool: Pool) -> Pool:
 async def _change(request: web.Request, name: str, write: Callable[[Stored], Awaitable[None]]) -> PoolList:
     """Repeats a write that was rejected because the loop had just changed the same record."""
     loop = request.app[LOOP]
+
+    async def read_and_write() -> None:
+        await write(await loop.store.read())
+
+    def is_conflict(error: Exception) -> bool:
+        return isinstance(error, Refused) and error.status == 409 and error.field != "name"
+
     try:
-        for tries_left in reversed(range(MOST_TRIES)):
-            try:
-                await write(await loop.store.read())
-                break
-            except Refused as error:
-                if error.status != 409 or error.field == "name" or not tries_left:
-                    raise
+        await IMMEDIATE.retry_async(read_and_write, on=is_conflict, tries=MOST_TRIES)
     finally:
         loop.on_changed(name)
     return await _report(request)

@@ -9,7 +9,7 @@ from coordination.jobs.values.services import Readiness
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease
 from p2p.loops.base import Loop
-from p2p.system.tasks import cancel_all
+from p2p.system.tasks import cancel_all, run_periodically
 
 NOT_READY_SECONDS, READY_SECONDS = 1.0, 5.0  # between the probes of one service
 
@@ -38,7 +38,9 @@ class ServiceProbesLoop(Loop):
             self._tasks[key] = asyncio.create_task(self._watch(running[key]))
 
     async def _watch(self, lease: Lease) -> None:
-        while True:
+        async def probe() -> float:
             lease.readiness = await self._probe(lease)
             self.stats["probes"] += 1
-            await asyncio.sleep(READY_SECONDS if lease.readiness.port else NOT_READY_SECONDS)
+            return READY_SECONDS if lease.readiness.port else NOT_READY_SECONDS
+
+        await run_periodically(probe, NOT_READY_SECONDS)
