@@ -35,8 +35,11 @@ class Period:
 
 
 class FileActivity:
-    """`borrowed` are the files that a gang member got from the others. They count as its own once it changes them.
-    `is_adopted` means that the node has restarted since the attempt started, and has forgotten what it had seen."""
+    """The changes to one attempt's files, as successive scans find them.
+
+    `borrowed` are the files that a gang member got from the other members. They count as its own once it changes them.
+    `is_adopted` means that the node has restarted since the attempt started, and has forgotten what it had seen.
+    """
 
     def __init__(
         self,

@@ -25,7 +25,8 @@ MOST_PHRASE_BYTES = 300
 
 
 class FileStatus(NamedTuple):
-    """`mode` has the permissions and the special bits, and not the kind."""
+    """The metadata of a path that a restore reproduces. `mode` has the permissions and the special bits, but not the
+    type of the file."""
 
     mode: int
     ctime_ns: int
@@ -33,15 +34,22 @@ class FileStatus(NamedTuple):
 
 
 class Flaw(NamedTuple):
-    """Why a path was not captured, to follow its name. With `is_earlier`, its entry is from an earlier snapshot."""
+    """A path that a snapshot could not capture.
+
+    `phrase` gives the reason, and follows the path's name in a warning. `is_earlier` means that the snapshot has the
+    version from an earlier snapshot instead.
+    """
 
     phrase: str
     is_earlier: bool
 
 
 class SnapshotManifest(NamedTuple):
-    """All keys are the paths of a listing. `times` are of the last modification, in nanoseconds. For `paths`, see
-    `folder_paths`."""
+    """The metadata of one snapshot. All keys are paths as a listing has them.
+
+    `times` are the modification times, in nanoseconds. `paths` are the absolute paths of the job's folder, which
+    `folder_paths` describes.
+    """
 
     times: dict[bytes, int]
     links: dict[bytes, bytes]

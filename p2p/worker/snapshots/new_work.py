@@ -39,8 +39,11 @@ class _RestoredSeries(NamedTuple):
 
 
 class NewWork:
-    """Belongs to one attempt. After a restart of the node, only the times of the files show which are new. `events`
-    must not be that of the resume check, which may watch the same files."""
+    """Finds the work that one attempt has saved.
+
+    After a restart of the node, only the times of the files show which are new. `events` must not be shared with the
+    resume check, which may watch the same files.
+    """
 
     def __init__(self, job: LocalJob, activity: FileActivity, events: FirstAccess) -> None:
         self._job, self._activity, self._events = job, activity, events

@@ -39,7 +39,8 @@ def given_to(job: LocalJob) -> Set[bytes] | None:
 
 
 class OmittedFiles:
-    """Belongs to one attempt. Its listings add to `found`."""
+    """The folders that one attempt's snapshots leave out. Each listing of its files adds those that it skips to
+    `found`."""
 
     def __init__(self, job: LocalJob) -> None:
         self._job = job

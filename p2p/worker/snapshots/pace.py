@@ -19,7 +19,10 @@ LEAD_SECONDS = 2.0  # before a snapshot is due, the rhythm of the changes is mea
 
 
 class Budget:
-    """Spaces out a piece of work, so that it takes no more than a `share` of the time. The deadline outranks that."""
+    """Spaces out a repeated piece of work, so that it takes no more than a `share` of the time.
+
+    The wait never exceeds the deadline that `spend` is given, even if the work then takes more than its share.
+    """
 
     def __init__(self, share: float, least_seconds: float) -> None:
         self._share, self._least_seconds = share, least_seconds
@@ -31,7 +34,7 @@ class Budget:
 
 
 class ScanPace:
-    """Its methods return the seconds until the next scan."""
+    """Decides how long to wait before the next scan of an attempt's files. Its methods return seconds."""
 
     def __init__(self, activity: FileActivity, clock: Callable[[], float]) -> None:
         self._activity, self._clock = activity, clock

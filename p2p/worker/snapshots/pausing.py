@@ -38,7 +38,10 @@ NO_RESPONSE = "the process that pauses it did not respond in time"
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """`Pause()` means that nothing is paused. A process that has exited is not in `pids`, and is no obstacle."""
+    """The processes that one pause has stopped. `Pause()` means that nothing is paused.
+
+    A process that has exited meanwhile is not in `pids`, and does not count as an `obstacle`.
+    """
 
     pids: frozenset[int] = frozenset()  # every thread of these processes is stopped, outside any write
     obstacle: str = ""  # why a requested process, or a child that it has just created, is not among them

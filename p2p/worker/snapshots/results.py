@@ -17,7 +17,7 @@ from p2p.worker.snapshots.restore import Contents
 
 
 class ResultFiles:
-    """Belongs to one attempt."""
+    """Finds the results that one attempt has added to its files."""
 
     def __init__(self, activity: FileActivity, restored: Contents) -> None:
         self._activity = activity

@@ -53,7 +53,7 @@ class Final(NamedTuple):
 
 
 def large_objects(entries: Iterable[Entry], store: Store) -> dict[str, int]:
-    """Their sizes without holes. Blocks."""
+    """The sizes of the large objects among these entries, without their holes. Blocks."""
     sizes = {entry.object: store.data_bytes(entry) for entry in entries if entry.size >= LARGE_BYTES}
     return {id: size for id, size in sizes.items() if size >= LARGE_BYTES}
 

@@ -31,7 +31,8 @@ _REMEDY = "run the job on another node, or give this one a --data-dir on a Linux
 
 
 class GivenAttributes(NamedTuple):
-    """What the node has set, or None."""
+    """The permissions and the modification time that the node has set for a file. Each is None if the node has not set
+    it."""
 
     permissions: int | None
     mtime_ns: int | None

@@ -46,7 +46,7 @@ CHEAP_FILES = 5_000  # of all its files
 
 
 class ScanResult(NamedTuple):
-    """`delay` is the seconds until the next scan."""
+    """The outcome of one scan: the seconds until the next scan, and the snapshot if one was taken."""
 
     delay: float
     taken: Taken | None = None
@@ -61,9 +61,12 @@ class _State(NamedTuple):
 
 
 class SnapshotWatcher:
-    """May be called from any thread. With `in_gang`, the first snapshot is taken even if nothing has changed.
-    `metrics` reads the metrics that belong to a listing, and `work` finds the new work among its files. `on_exit`
-    is called before the node reads files that the job has left unchanged."""
+    """Watches the files of one attempt, and takes its snapshots. May be called from any thread.
+
+    With `in_gang`, the first snapshot is taken even if nothing has changed. `metrics` reads the metrics that belong to
+    a listing, and `work` finds the new work among its files. `on_exit` is called before the node reads files that the
+    job has left unchanged.
+    """
 
     def __init__(
         self,
@@ -308,7 +311,11 @@ class SnapshotWatcher:
         return Taken(snapshot, activity.looked, period, self.saved_at, large)
 
     def _to_withhold(self, doubt: Doubt | None) -> set[bytes]:
-        """Followers have no fallback, so they wait for a save that is open, and otherwise for a second deadline."""
+        """The files that followers must not get from a snapshot with this doubt.
+
+        A follower cannot fall back to an earlier snapshot if it gets half a save. The changed files are therefore
+        withheld while a save is open, and otherwise until a second deadline has passed.
+        """
         if doubt is None:
             return set()
         if self._was_overdue and not self._activity.open_files.saving:

@@ -24,7 +24,10 @@ TEXT_BYTES = 4_096  # at each end of a file
 
 
 class LastCut(NamedTuple):
-    """The last version of a file, and the stamp that the file had. For `overlaid`, see `Committed`."""
+    """The version of a file that was last divided into pieces, and the stamp that the file had then.
+
+    For a database, `overlaid` has the ranges that were read from its write-ahead log or journal.
+    """
 
     stamp: Stamp
     version: EditionFile

@@ -52,7 +52,10 @@ def _layout(header: bytes) -> tuple[bytes, int]:
 
 
 class DatabaseUpdate:
-    """Creating it does the slow work, for which the follower need not be paused."""
+    """The update of one database of a follower.
+
+    The constructor does the slow work, while the follower still runs. Only `commit` needs the follower to be paused.
+    """
 
     def __init__(self, local: LocalFolder, ledger: DeliveryLedger, name: bytes, write: Write, store: Store) -> None:
         self.name = name

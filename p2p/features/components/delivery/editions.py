@@ -31,7 +31,10 @@ class FileChangeKind(enum.IntEnum):
 
 
 class FilePiece(NamedTuple):
-    """The fields are those of a tree's `Entry`, so the only piece of a link has its target."""
+    """A range of a file that is stored as one object.
+
+    The fields are those of a tree's `Entry`. A link has a single piece, whose `content` is the link's target.
+    """
 
     size: int
     content: bytes
@@ -63,9 +66,12 @@ EMPTY = FilePiece(0, b"")
 
 
 class EditionFile(NamedTuple):
-    """A file or link, with at least one piece. One that `is_uploaded` is unchanged since the job was submitted.
-    Within an attempt, `identity` changes when another file takes the name. It is 0 if that is not known.
-    The source has seen its program append to one that `is_appended`."""
+    """One version of a file or link. It has at least one piece.
+
+    `is_uploaded` means that the file is unchanged since the job was submitted. `is_appended` means that the source's
+    node has seen the program append to it. `identity` tells files of the same name apart: within an attempt, it changes
+    when another file takes the name. It is 0 if it is not known.
+    """
 
     pieces: tuple[FilePiece, ...]
     mode: int
@@ -118,7 +124,7 @@ class Notes(NamedTuple):
 
 
 class Edition(NamedTuple):
-    """The paths of `files` are relative to the folder."""
+    """One state of a followed folder at one source. The paths of `files` are relative to the folder."""
 
     job: str
     source: str
@@ -199,7 +205,7 @@ class VersionContent:
                     offset += len(block)
 
     def equals(self, other: EditionFile) -> bool:
-        """The two may be cut differently."""
+        """Whether the two versions have the same content, even if they are divided into different pieces."""
         if self.version.is_link != other.is_link:
             return False
         if len(self.version.pieces) == len(other.pieces) == 1:

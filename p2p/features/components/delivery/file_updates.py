@@ -48,12 +48,13 @@ class FileUpdates:
 
     @property
     def needs_pause(self) -> bool:
-        """Only a single rename is atomic."""
+        """Whether the follower could see a part of this delivery, which is so for anything but one rename or
+        deletion."""
         appends = any(write.append_from is not None for write in self._writes.values())
         return appends or len(self._writes) + len(self._plan.removals) > 1
 
     def stage(self, name: bytes, write: Write) -> None:
-        """Does not stage a file that is there already."""
+        """Writes the new content to a temporary file, unless the follower's file has that content already."""
         path = self._local.path(name)
         is_unknown = write.old is None or not write.old.source or write.old.mtime_ns != mtime_of(path)
         if write.append_from is None and is_unknown and has_content(path, write.version):

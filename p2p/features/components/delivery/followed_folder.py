@@ -58,7 +58,10 @@ class _Delivery(NamedTuple):
 
 
 class _Changing:
-    """The lock under which the node reads or changes the folder. It tells those reads from the follower's."""
+    """The lock that the node holds while it reads or changes the folder.
+
+    It also keeps the node's own reads from being mistaken for the follower's (`unread_ends`).
+    """
 
     def __init__(self, job: LocalJob, unread: UnreadEnds) -> None:
         self._job = job
@@ -84,7 +87,11 @@ class _Changing:
 
 
 class FollowedFolder:
-    """The folder and its `ledger` agree while `changing` is held. A caller pauses the job before it takes this lock."""
+    """The follower's side of one followed folder.
+
+    The folder and its `ledger` agree while the lock `changing` is held. A caller that pauses the job must do so before
+    it takes this lock.
+    """
 
     def __init__(
         self, job: LocalJob, path: str, writers: JobWriters, clock: Callable[[], float] = time.monotonic
@@ -270,7 +277,7 @@ class FollowedFolder:
             )
 
     def warnings(self) -> Iterator[JobWarning]:
-        """Does not block."""
+        """The warnings about this folder for the running job. Does not block."""
         local, path = self.local, self.local.name
         conflict = partial(job_warnings.FOLLOWED_CONFLICT, path=path)
         yield from self._repetitions.warnings()
@@ -300,7 +307,7 @@ class FollowedFolder:
             yield job_warnings.FOLLOWED_NOT_KEPT(text, path=path)
 
     def last_warnings(self) -> list[JobWarning]:
-        """Those of a finished job that `warnings` lacks."""
+        """The warnings that can be given only after the job has finished, in addition to those of `warnings`."""
         with self.changing:
             overdue = self._unread.after_exit().difference(self._overdue)
             taken = self._unread.taken.difference(self._taken)

@@ -98,7 +98,7 @@ class _Coming:
 
 
 class _Follower:
-    """Of one folder."""
+    """Keeps one followed folder of one attempt up to date."""
 
     def __init__(self, files: NodeFiles, leader: DispatcherClient, received: ReceivedFolders, path: str) -> None:
         self._files = files

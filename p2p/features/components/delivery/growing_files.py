@@ -23,8 +23,11 @@ MOST_END_BYTES = 64 << 20  # that a file may grow by during one try
 
 
 class GrowingFile:
-    """`cut` has been read for this edition, unless it `is_proven` by an earlier one. The methods raise Changed and
-    OSError."""
+    """A growing file while an edition is captured. The methods raise Changed and OSError.
+
+    `cut` is the version that has been read so far. `is_proven` means that it comes from an earlier edition, which has
+    verified it already.
+    """
 
     def __init__(self, location: bytes, cut: LastCut, *, is_proven: bool) -> None:
         self._location = location
@@ -49,7 +52,7 @@ class GrowingFile:
         return True
 
     def finish(self, cutter: Cutter) -> LastCut:
-        """Call it after the instant."""
+        """Verifies the file's content, and returns its version at the instant. Call it after the instant."""
         old = self._cut
         if self._stamp == old.stamp and self._is_proven:
             return old

@@ -28,7 +28,10 @@ CORRUPT = (ValueError, TypeError, AttributeError, msgpack.UnpackException)
 
 
 class DeliveredFile(NamedTuple):
-    """A delivered file. An uploaded one has no `source`, and one that must be delivered again has no `version`."""
+    """The ledger's record of one delivered file.
+
+    `source` is empty for a file that came with the job's upload. `version` is None if the file must be delivered again.
+    """
 
     source: str
     version: EditionFile | None
@@ -51,7 +54,11 @@ Rows = Mapping[bytes, DeliveredFile | None]  # None removes a row
 
 
 class DeliveryLedger:
-    """`serials` has the newest edition of each source. `intent` belongs to `file_updates`."""
+    """The deliveries into one folder.
+
+    `rows` has the delivered files by name, and `serials` the newest delivered edition of each source. `intent`
+    describes a delivery that is in progress, and only `file_updates` interprets it.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / "deliveries"

@@ -21,7 +21,11 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly, walk
 
 
 class LocalFolder:
-    """`is_open` says whether the job has a file open. The node keeps its own files for the folder in `state`."""
+    """A followed folder on the follower's disk.
+
+    `is_open` says whether the job has a file open. `state` is the directory in which the node keeps its own files for
+    this folder, such as the ledger.
+    """
 
     def __init__(self, job: LocalJob, path: str, is_open: Callable[[os.stat_result], bool]) -> None:
         assert job.spec.component is not None

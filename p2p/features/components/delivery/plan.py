@@ -19,7 +19,11 @@ from p2p.worker.snapshots import names
 
 
 class Write(NamedTuple):
-    """With `append_from`, only the content from that offset on is new. If it `needs_start`, it is no file alone."""
+    """A file that a delivery writes.
+
+    With `append_from`, only the content from that offset on is new. `needs_start` means that this new content is
+    useless without the start of the file, so it must not arrive as a file of its own.
+    """
 
     source: str
     version: EditionFile
@@ -299,7 +303,7 @@ class DeliveryPlanner:
 
 
 def _sort_of(name: bytes) -> tuple[bytes, bytes]:
-    """What stays the same when a program puts a time or a random word into its names."""
+    """The pattern of a file's directory and extension, which stays the same if its name has a time or a random word."""
     return names.series_of(name.rpartition(b"/")[0]), names.series_of(names.suffix(name))
 
 

@@ -68,7 +68,10 @@ class Publishers(AttemptHook):
 
 
 class _Publisher:
-    """Of one folder. `is_known` is set once the leader has been asked to make followers wait for its editions."""
+    """Makes and announces the editions of one folder of one attempt.
+
+    `is_known` is set after the first announcement, which asks the leader to make followers wait for these editions.
+    """
 
     def __init__(
         self, files: NodeFiles, leader: DispatcherClient, snapshots: JobSnapshots, job: LocalJob, path: str

@@ -50,7 +50,10 @@ class _Seen(NamedTuple):
 
 
 class Withheld(NamedTuple):
-    """`reason` follows the file's name in a message. One that `is_brief` ends within seconds."""
+    """Why a file is not delivered yet, and since when.
+
+    `reason` follows the file's name in a message. `is_brief` means that the wait will end within seconds.
+    """
 
     since: float
     reason: str
@@ -58,7 +61,10 @@ class Withheld(NamedTuple):
 
 
 class SourceFiles:
-    """Paths are those of the `activity`. Call all methods but `uploaded` on the job's behalf."""
+    """The files of a source's folder, and how each of them is read.
+
+    Paths are those of the `activity`'s listing. Call all methods on the job's behalf, except `uploaded`.
+    """
 
     def __init__(self, activity: FileActivity, uploaded: Mapping[bytes, Entry], inherited: InheritedFiles) -> None:
         self._activity = activity

@@ -50,7 +50,7 @@ class StoredEdition(NamedTuple):
 
 
 class SourceFolder:
-    """The `activity` and the `capture` have the folder as their only place."""
+    """The source's side of one followed folder. The `activity` and the `capture` must cover only this folder."""
 
     def __init__(
         self,
@@ -191,7 +191,11 @@ class SourceFolder:
         self._drafts = {path: self._drafts.get(path, self._activity.looked) for path in paths}
 
     def _must_wait(self, doubt: Doubt) -> bool:
-        """Followers have no fallback, so the deadline does not apply while a model is open."""
+        """Whether this doubt delays the edition.
+
+        A follower cannot fall back to an earlier edition if it gets half a model, so no deadline applies while a model
+        is open for writing.
+        """
         activity = self._activity
         if self._adds_games() and not doubt.is_certain:
             return activity.looked - self._waits_since < timing.SHORT_SAVE_SECONDS

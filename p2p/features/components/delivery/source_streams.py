@@ -24,7 +24,7 @@ LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and jo
 
 
 class Streams(Pieces):
-    """Its attributes describe the current try."""
+    """Reads the growing files and databases of a folder during a capture. Its attributes describe the current try."""
 
     def __init__(self, activity: FileActivity, files: SourceFiles, capture: Capture) -> None:
         self._activity = activity

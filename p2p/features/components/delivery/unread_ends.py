@@ -41,7 +41,10 @@ class _File:
 
 
 class UnreadEnds:
-    """`taken` has the files that the follower deleted or moved, and of which more arrived later."""
+    """Watches a follower's reads of the files that its sources still have open.
+
+    `taken` has the files that the follower deleted or moved, and of which more arrived later.
+    """
 
     def __init__(self, local: LocalFolder, clock: Callable[[], float] = time.monotonic) -> None:
         self._local = local

@@ -55,7 +55,11 @@ def committed(location: bytes) -> Iterator[Committed]:
 
 
 class Committed:
-    """Two views with the same `stamp` differ only in their sizes, and in the ranges that either has `overlaid`."""
+    """A view of a database's last committed state, as if it were one file.
+
+    `overlaid` has the ranges that come from the write-ahead log or the journal instead of the main file. Two views with
+    the same `stamp` differ only in their sizes, and in the ranges that either has overlaid.
+    """
 
     def __init__(self, handle: int, stamp: Stamp, overlay: Overlay | None) -> None:
         self._handle = handle

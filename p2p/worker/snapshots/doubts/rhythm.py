@@ -31,7 +31,10 @@ REWRITES = 3  # of one file in a row, whose pauses replace the earlier ones
 
 
 class PathChange(NamedTuple):
-    """`is_repeat`: the path has been rewritten or deleted, and had already changed since the last snapshot."""
+    """A change to one path.
+
+    `is_repeat` means that the path has been rewritten or deleted, and had already changed since the last snapshot.
+    """
 
     path: bytes
     at: float

@@ -16,7 +16,7 @@ TRIES_PAUSED = 5  # then the node has nothing better to try
 
 
 class CaptureFailures:
-    """Those since the last capture."""
+    """The tries that have failed since the last successful capture, and the files that changed during them."""
 
     def __init__(self, writers: JobWriters) -> None:
         self.choice = PauseChoice(writers)
@@ -35,7 +35,7 @@ class CaptureFailures:
 
     @property
     def phrase(self) -> str:
-        """Follows the name of a file that has changed."""
+        """The rest of a warning that starts with a file's name, such as "kept changing while it was copied"."""
         because = f" ({self._why_futile})" if self._why_futile else ""
         return f"kept changing while it was copied{because}"
 

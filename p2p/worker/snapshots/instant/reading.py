@@ -24,7 +24,11 @@ PINNED = 100  # this many of the newest files are opened at the instant, so the 
 
 
 class InstantReading:
-    """Fills in `files`, and collects in `changed` the paths that it could not prove. The caller sets `pause`."""
+    """One try to capture a folder.
+
+    It adds the copies to `files`, and collects in `changed` the paths whose copies it could not prove. If the caller
+    has paused any processes, it must set `pause`.
+    """
 
     def __init__(
         self,
@@ -77,7 +81,7 @@ class InstantReading:
         return self._activity.places.job.act(work, *arguments, writes=writes)
 
     def copy_first(self) -> None:
-        """For a try without a pause."""
+        """Copies the busy files ahead of the instant. This is the first step of a try without a pause."""
         outlast_tick(self._files.listing)
         self.refresh()
         self._compare_stored_maps()
@@ -113,7 +117,7 @@ class InstantReading:
         outlast_tick(stamps)
 
     def find_instant(self, scratch: SnapshotContents) -> None:
-        """Afterwards the listing has the stamps of the instant."""
+        """Reads the changes to the busy files until there are no more, and puts their final stamps into the listing."""
         pieces = self._subject.pieces
         if not self.pause.pids:
             self.changed.update(self.unsteady())
@@ -124,7 +128,10 @@ class InstantReading:
         self._files.listing = self._files.listing | self._at_instant
 
     def scan_again(self) -> None:
-        """Whatever both scans find has existed at the instant between them."""
+        """Lists the folder again, and notes the paths that have changed.
+
+        A file that is the same in both scans was also the same at the instant between them.
+        """
         listed, again = self._activity.listing, self._activity.list_files()
         for path in listed.keys() | again.keys():
             before, now = listed.get(path, UNKNOWN), again.get(path, UNKNOWN)

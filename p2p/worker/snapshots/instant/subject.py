@@ -1,4 +1,4 @@
-"""What a caller tells the capture of a folder."""
+"""The interface between the capture of a folder and its callers, which take snapshots or make editions."""
 
 from __future__ import annotations
 
@@ -12,12 +12,16 @@ from p2p.worker.snapshots.storing.files import SnapshotContents
 
 
 class Postponed(Exception):
-    """The folder is not captured now, for this reason."""
+    """The folder should not be captured yet. The message gives the reason, such as a save in progress."""
 
 
 class Pieces:
-    """Files that belong to the same instant, but that the caller stores in pieces instead of copying them whole. New
-    pieces are staged in `scratch`. This base class has no such files. A subclass may block, and raise OSError."""
+    """The interface for files that belong to the captured instant, but that the caller reads and stores itself.
+
+    Growing texts and databases in followed folders are stored in pieces, so that they need not be copied whole. A
+    subclass reads them during the capture, and stages their new pieces in `scratch`. Its methods may block and raise
+    OSError. This base class stands for a capture without such files, and its methods do nothing.
+    """
 
     def prepare(self, scratch: SnapshotContents) -> None:
         """Reads ahead, so that a pause is short."""
@@ -28,7 +32,10 @@ class Pieces:
         yield
 
     def changed(self) -> set[bytes]:
-        """Is called in that block, after the instant. Returns the paths that may not have been as they were read."""
+        """Returns the paths whose content at the instant may differ from what was read.
+
+        The capture calls this inside the block of `reading`, after the instant.
+        """
         return set()
 
     def add_to(self, files: SnapshotContents, scratch: SnapshotContents) -> None:
@@ -36,10 +43,14 @@ class Pieces:
 
 
 class CaptureSubject(NamedTuple):
-    """`choose` judges the activity's last scan, and returns what is to be copied, or raises Postponed.
+    """The decisions that a capture leaves to its caller.
 
-    The other two take a path and its stamp in the second scan. A busy file that `may_advance` is captured as it is at
-    the instant, although it was judged earlier. A path that the caller `ignores` is no part of the state."""
+    `choose` examines the last scan, and returns the files to copy. It raises Postponed if this is a bad moment.
+
+    `may_advance` and `ignores` are called for a path that has changed between the capture's two scans, with its new
+    stamp. Such a change normally makes the try fail. If a busy file `may_advance`, as a growing log may, it is captured
+    with its newer content instead. A path that the caller `ignores` is not part of the captured state.
+    """
 
     choose: Callable[[], Listing]
     may_advance: Callable[[bytes, Stamp], bool]

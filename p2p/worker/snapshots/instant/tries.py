@@ -54,7 +54,7 @@ class Instants:
         self._capture.mirror.discard()
 
     def tidy(self) -> None:
-        """Call it after each scan."""
+        """Deletes the copies of a failed try if no other try has followed for a while. Call it after each scan."""
         if self._clock() - max(self._tried_at, self._pauses.next_at) > KEEP_SECONDS:
             self._capture.mirror.discard()
 

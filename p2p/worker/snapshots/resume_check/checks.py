@@ -55,7 +55,8 @@ class _Check:
 
 
 class ResumeChecks:
-    """Thread-safe. All methods but `details` and `is_pending` block."""
+    """The resume checks of all attempts on a node. Thread-safe. All methods block, except `details` and
+    `is_pending`."""
 
     def __init__(self) -> None:
         self._events = FirstAccess()

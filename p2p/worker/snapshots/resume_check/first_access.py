@@ -24,7 +24,7 @@ class AccessKind(enum.Enum):
 
 
 class FirstAccess:
-    """Thread-safe."""
+    """The first read or write of each watched file. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()

@@ -35,8 +35,11 @@ class RestoredFile(NamedTuple):
 
 
 class ResumeVerdict(NamedTuple):
-    """`has_read` is None if that cannot be observed. `saved` is the path that was written although nothing was read.
-    `read_at` is the time of the checkpoint that was read, if the program probably continues from it."""
+    """Whether a program has read its restored checkpoints.
+
+    `has_read` is None if that cannot be observed. `saved` is the path that the program wrote although it had read
+    nothing. `read_at` is the time of the checkpoint that it read, if it probably continues from that checkpoint.
+    """
 
     has_read: bool | None
     saved: bytes = b""
@@ -61,7 +64,10 @@ class _Unobservable(Exception):
 
 
 class RestoredFiles:
-    """`present` are all paths that existed at the start. Not thread-safe. Use it with the job user's permissions."""
+    """The restored files of one attempt, and the evidence of whether its program has read them.
+
+    `present` are all paths that existed at the start. Not thread-safe. Use it with the permissions of the job's user.
+    """
 
     def __init__(
         self, places: Places, events: FirstAccess, present: Collection[bytes], versions: Iterable[RestoredFile] = ()

@@ -41,7 +41,7 @@ def _is_counter(name: bytes) -> bool:
 
 
 class EarlierSaves:
-    """`paths` are all files and directories that existed when the attempt started."""
+    """The saves that an attempt found at its start. `paths` are all files and directories that existed then."""
 
     def __init__(self, paths: Collection[bytes]) -> None:
         self._paths = paths

@@ -46,7 +46,10 @@ NO_ROOM_ELSEWHERE = "did not fit on any other node's disk"
 
 
 class UncopiedFiles(NamedTuple):
-    """The files that are not copied. Each that is `left_out` has a phrase for `SnapshotContents.flaws`."""
+    """The files that a capture does not copy, because they are `lent` or `left_out`.
+
+    Each file that is left out has a phrase with the reason, for `Files.flaws`.
+    """
 
     lent: set[bytes]
     left_out: dict[bytes, str]
@@ -147,7 +150,8 @@ class Capture:
         return lent
 
     def reject_largest(self, objects: Collection[str]) -> None:
-        """Of the files that have one of these contents."""
+        """Leaves the largest file with one of these contents out of later snapshots, because other nodes lack the
+        space."""
         large = {path: version for path, version in self.known.copy().items() if version[1].size >= LARGE_BYTES}
         files = {path: stamp for path, (stamp, entry) in large.items() if entry.object in objects}
         if files := self.sizes.without_holes(files):

@@ -55,9 +55,11 @@ class Mirror:
 
 
 class MirrorCopier:
-    """One try. Call its methods on the job's behalf. They add to `changed` the files whose copies are not proven.
+    """Copies the files of one try, and adds those whose copies it cannot prove to `changed`.
 
-    With `skips_damaged`, a file whose disk reports an error counts as unreadable. Otherwise they raise OSError."""
+    Call its methods on the job's behalf. If the disk reports an error for a file, they raise OSError. With
+    `skips_damaged`, such a file counts as unreadable instead.
+    """
 
     def __init__(self, mirror: Mirror, sources: Sources, *, skips_damaged: bool = False) -> None:
         self._skips_damaged = skips_damaged

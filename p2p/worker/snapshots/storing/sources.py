@@ -19,7 +19,7 @@ _REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO)  # the last 
 
 
 class Sources:
-    """Notes in `files` what cannot be kept."""
+    """Opens a job's files for one capture. A path that cannot be kept is noted in `files`."""
 
     def __init__(self, places: Places, files: SnapshotContents, is_aborted: Callable[[], bool]) -> None:
         self._places = places
