@@ -81,8 +81,8 @@ def _python() -> Iterator[str]:
 def _measure(name: str, python: str) -> dict[str, list[float]]:
     """Only the system that is measured runs."""
     if name == "ours":
-        with node() as one:
-            return _run(python, name, {"P2P_URL": one.url})
+        with node() as bench_node:
+            return _run(python, name, {"P2P_URL": bench_node.url})
     if name == "Ray":
         with ray_head([python]) as environment:
             return _run(python, name, environment)

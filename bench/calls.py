@@ -54,7 +54,7 @@ def ours() -> float:
         time.sleep(NAP)
         return number
 
-    with node() as one, Client(one.url, working_dir=None).executor() as pool:
+    with node() as bench_node, Client(bench_node.url, working_dir=None).executor() as pool:
         list(pool.map(nap, range(8)))
         began = time.perf_counter()
         assert sum(pool.map(nap, range(CALLS))) == CALLS * (CALLS - 1) // 2

@@ -59,8 +59,8 @@ def main() -> None:
     told = flags.parse_args()
     with node("--no-worker") as running:
         taken = measure(running.url, told.starts)
-    medians = {name: statistics.median(seconds for seconds, _ in each) for name, each in taken.items()}
-    used = {name: statistics.fmean(cpu for _, cpu in each) for name, each in taken.items()}
+    medians = {name: statistics.median(seconds for seconds, _ in samples) for name, samples in taken.items()}
+    used = {name: statistics.fmean(cpu for _, cpu in samples) for name, samples in taken.items()}
     bare = medians[BARE]
     rows = [
         (

@@ -174,7 +174,9 @@ def main() -> None:
                 print(f"{figure.name}: {figure}", flush=True)
     missed = [figure.name for figure in figures if figure.seconds > figure.target]
     line = {"bench": "components", "seconds": [round(figure.seconds, 1) for figure in figures], "missed": missed}
-    report(f"Components, with a model of {options.megabytes} MB", [(one.name, str(one)) for one in figures], line)
+    report(
+        f"Components, with a model of {options.megabytes} MB", [(figure.name, str(figure)) for figure in figures], line
+    )
     sys.exit(bool(missed))
 
 

@@ -102,7 +102,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
         figures = asyncio.run(measure(Path(folder), jobs))
     text = "{plain_ms} ms plain, {confined_ms} ms confined: {added_ms} ms more, {ratio} times"
-    report("A job's start, median", [(name, text.format(**one)) for name, one in figures.items()], figures)
+    report("A job's start, median", [(name, text.format(**measured)) for name, measured in figures.items()], figures)
 
 
 if __name__ == "__main__":

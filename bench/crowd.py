@@ -117,13 +117,13 @@ class Crowd:
 
     async def announce(self) -> None:
         """Sends the members' updates to the node, at the rate at which gossip would deliver them."""
-        each = max(round(len(self._cores) / ANNOUNCE_SECONDS), 1)
+        per_second = max(round(len(self._cores) / ANNOUNCE_SECONDS), 1)
         boot = self._herald.me.boot if self._herald is not None else ""
         async with aiohttp.ClientSession() as session:
             while True:
                 await asyncio.sleep(1.0)
                 told = []
-                for host in self._draw.sample(sorted(self._cores), each):
+                for host in self._draw.sample(sorted(self._cores), per_second):
                     self._cores[host].step(SetMeta(self._meta(self._numbers[host])), time.monotonic())
                     told.append(self._cores[host].me)
                 news = Message(NodeId("herald"), boot, self.cluster, self.to, NO_LEADER, tuple(told), News())

@@ -49,26 +49,26 @@ ARRAY_BASE = "61fb0272"  # 0.4.0
 ARRAY_GAIN = 6.0
 
 
-def noops(one: BenchNode) -> float:
-    return asyncio.run(noop(one.url, 5 * BATCH, BATCH, one.cluster_token))  # a member cannot claim jobs
+def noops(bench_node: BenchNode) -> float:
+    return asyncio.run(noop(bench_node.url, 5 * BATCH, BATCH, bench_node.cluster_token))  # a member cannot claim jobs
 
 
-def processes(one: BenchNode) -> float:
-    return asyncio.run(real(one.url, BATCH, BATCH, one.member_token))
+def processes(bench_node: BenchNode) -> float:
+    return asyncio.run(real(bench_node.url, BATCH, BATCH, bench_node.member_token))
 
 
-def starts(one: BenchNode) -> float:
+def starts(bench_node: BenchNode) -> float:
     """Starts per second of single jobs that are submitted one after another."""
-    return 1_000 / median(submit_to_start(one.port, STARTS, one.member_token))
+    return 1_000 / median(submit_to_start(bench_node.port, STARTS, bench_node.member_token))
 
 
-def _pids(one: BenchNode) -> list[int]:
-    return [pid for pid in (one.pid, one.runner_pid()) if pid is not None]
+def _pids(bench_node: BenchNode) -> list[int]:
+    return [pid for pid in (bench_node.pid, bench_node.runner_pid()) if pid is not None]
 
 
-def rest(one: BenchNode) -> float:
+def rest(bench_node: BenchNode) -> float:
     """The number of idle nodes, with their runners, that one core could run."""
-    pids = _pids(one)
+    pids = _pids(bench_node)
     before = cpu_seconds(pids)
     time.sleep(REST_SECONDS)
     return REST_SECONDS / (cpu_seconds(pids) - before)
@@ -76,9 +76,9 @@ def rest(one: BenchNode) -> float:
 
 def resident_mb(tree: Path) -> float:
     """Resident memory of a node and its runner, after a few jobs."""
-    with node(tree=tree) as one:
-        submit_to_start(one.port, 10 * STARTS)
-        return sum(psutil.Process(pid).memory_info().rss for pid in _pids(one)) / (1 << 20)
+    with node(tree=tree) as bench_node:
+        submit_to_start(bench_node.port, 10 * STARTS)
+        return sum(psutil.Process(pid).memory_info().rss for pid in _pids(bench_node)) / (1 << 20)
 
 
 class Measure(NamedTuple):
@@ -111,7 +111,7 @@ Starter = Callable[..., AbstractContextManager[BenchNode]]
 
 
 def median_rates(measure: Measure, nodes: Sequence[BenchNode]) -> list[float]:
-    turns = [[measure.rate(one) for one in nodes] for _ in range(measure.rounds)]
+    turns = [[measure.rate(bench_node) for bench_node in nodes] for _ in range(measure.rounds)]
     return [median(rates) for rates in zip(*turns, strict=True)]
 
 
@@ -128,8 +128,8 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
     """How many times as fast the tested node is, and the lowest ratio that passes: of the first try that passes, or
     of the last."""
     with tested(*measure.flags) as ours, reference(*measure.flags) as theirs:
-        for one in (ours, theirs):
-            measure.rate(one)  # warm up
+        for bench_node in (ours, theirs):
+            measure.rate(bench_node)  # warm up
         for _ in range(TRIES):
             mine, its = median_rates(measure, (ours, theirs))
             if mine / its >= measure.least_ratio:

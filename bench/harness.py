@@ -89,11 +89,11 @@ def team_node(*flags: str, tree: Path = ROOT, confines: bool = True) -> Iterator
     token, token_file = secrets.token_hex(32), new_folder() / "token"
     token_file.touch(mode=0o600)
     token_file.write_text(token)
-    with node(*flags, "--auth-token-file", str(token_file), "--host", "127.0.0.1", tree=tree) as one:
+    with node(*flags, "--auth-token-file", str(token_file), "--host", "127.0.0.1", tree=tree) as bench_node:
         if not confines:
-            _post(f"{one.url}/confinement", {"enabled": False}, token)
-        member = json.loads(_post(f"{one.url}/users", {"name": "ann", "role": "member"}, token))
-        yield replace(one, cluster_token=token, member_token=member["token"])
+            _post(f"{bench_node.url}/confinement", {"enabled": False}, token)
+        member = json.loads(_post(f"{bench_node.url}/users", {"name": "ann", "role": "member"}, token))
+        yield replace(bench_node, cluster_token=token, member_token=member["token"])
 
 
 def _post(url: str, body: object, token: str) -> bytes:

@@ -56,7 +56,7 @@ class Verdict(NamedTuple):
 def judge(text: str, cause: Sequence[str]) -> Verdict:
     """Finds a line that matches all patterns, and the first mutating command in that line or the next two."""
     lines = text.splitlines()
-    named = [at for at, line in enumerate(lines) if all(re.search(one, line, re.IGNORECASE) for one in cause)]
+    named = [at for at, line in enumerate(lines) if all(re.search(pattern, line, re.IGNORECASE) for pattern in cause)]
     commands = (command_in(line) for at in named for line in lines[at : at + 3])
     return Verdict(bool(named), next(filter(None, commands), ""))
 

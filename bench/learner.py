@@ -75,8 +75,8 @@ def main() -> None:
     rounds = [(ours(), peer()) for _ in range(ROUNDS)]
     print(f"{'a second, on one core':24} {'ours':>10} {'OpenSpiel':>10} {'ratio':>7}")
     for what in ("games", "moves", "positions"):
-        mine, theirs = (median(one[who][what] for one in rounds) for who in (0, 1))
-        ratio = median(one[what] / other[what] for one, other in rounds)
+        mine, theirs = (median(measured[who][what] for measured in rounds) for who in (0, 1))
+        ratio = median(first[what] / other[what] for first, other in rounds)
         print(f"{what:24} {mine:10.1f} {theirs:10.1f} {ratio:7.1f}")
 
 

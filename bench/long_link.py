@@ -124,7 +124,9 @@ def main() -> None:
         lab.up()
         lab.use(lab["near"])
         results = cases(lab, size_mb)
-    rows = [(case, ", ".join(f"{value:.1f} {name}" for name, value in one.items())) for case, one in results.items()]
+    rows = [
+        (case, ", ".join(f"{value:.1f} {name}" for name, value in result.items())) for case, result in results.items()
+    ]
     report(f"{size_mb} MB over 1 Gbit/s and 50 ms", rows, results)
 
 

@@ -397,12 +397,12 @@ def run(options: argparse.Namespace) -> list[dict[str, object]]:
     nodes, pods = read_nodes(options.nodes), read_pods(options.pods)
     lines = []
     for name in POLICIES if options.policy == "all" else [options.policy]:
-        one = partial(replay, name, shapes=nodes, pods=pods)
+        replay_seed = partial(replay, name, shapes=nodes, pods=pods)
         if options.processes > 1:
             with ProcessPoolExecutor(options.processes) as pool:
-                runs = list(pool.map(one, seeds))
+                runs = list(pool.map(replay_seed, seeds))
         else:
-            runs = [one(seed) for seed in seeds]
+            runs = [replay_seed(seed) for seed in seeds]
         lines.append(summary(name, runs))
     return lines
 

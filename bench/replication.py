@@ -31,8 +31,8 @@ BATCH, TURNS = 1_000, 15
 def by_turns(alone: NodeProcess, leader: NodeProcess, jobs: int) -> tuple[float, float, float]:
     """Jobs a second of one voter and of three, and the ratio."""
     turns = [[asyncio.run(noop(node.url, jobs, BATCH)) for node in (alone, leader)] for _ in range(1 + TURNS)][1:]
-    one, three = map(median, zip(*turns, strict=True))
-    return one, three, median(three / one for one, three in turns)
+    one_voter, three = map(median, zip(*turns, strict=True))
+    return one_voter, three, median(three / one for one, three in turns)
 
 
 @contextmanager
@@ -53,8 +53,8 @@ def set_apart(leaders: list[NodeProcess], followers: list[NodeProcess]) -> Itera
     place(cores, cores)
 
 
-def rates(one: float, three: float, ratio: float) -> str:
-    return f"one voter {one:,.0f} jobs/s, three {three:,.0f} jobs/s: {100 * ratio:.0f} % (target: 80 %)"
+def rates(one_voter: float, three: float, ratio: float) -> str:
+    return f"one voter {one_voter:,.0f} jobs/s, three {three:,.0f} jobs/s: {100 * ratio:.0f} % (target: 80 %)"
 
 
 def latencies(node: NodeProcess, count: int, tag: str) -> list[float]:
@@ -94,15 +94,15 @@ def main() -> None:
     flags.add_argument("--writes", type=int, default=2_000, help="single submits")
     flags.add_argument("--rest", type=float, default=60, help="seconds at rest")
     asked = flags.parse_args()
-    with voters(1) as one, voters(3) as three:
+    with voters(1) as one_voter, voters(3) as three:
         leader = three.leader()
         follower = three.followers()[0]
         cpu, memory = at_rest(three, asked.rest)
-        shared = by_turns(one["n1"], leader, asked.noop)
-        with set_apart([one["n1"], leader], three.followers()):
-            apart = by_turns(one["n1"], leader, asked.noop)
+        shared = by_turns(one_voter["n1"], leader, asked.noop)
+        with set_apart([one_voter["n1"], leader], three.followers()):
+            apart = by_turns(one_voter["n1"], leader, asked.noop)
         # These come last: their jobs stay pending, and a leader with two lanes has more to decide.
-        alone = latencies(one["n1"], asked.writes, "alone")
+        alone = latencies(one_voter["n1"], asked.writes, "alone")
         at_leader = latencies(leader, asked.writes, "leader")
         through = latencies(follower, asked.writes, "follower")
         changes = three.leader().status()["term"] - leader.status()["term"]

@@ -67,7 +67,9 @@ def main() -> None:
     options = flags.parse_args()
     with node("--no-worker") as running:
         taken = measure(running, sweep(running.url, options.runs, options.metrics), options.starts)
-    medians = {name: [statistics.median(one) for one in zip(*each, strict=True)] for name, each in taken.items()}
+    medians = {
+        name: [statistics.median(column) for column in zip(*samples, strict=True)] for name, samples in taken.items()
+    }
     rows = [(name, f"{seconds:.2f} s   CPU {cpu:.2f} s") for name, (seconds, cpu) in medians.items()]
     figures = {f"{name}_seconds": round(seconds, 3) for name, (seconds, _) in medians.items()}
     figures |= {f"{name}_cpu_seconds": round(cpu, 3) for name, (_, cpu) in medians.items()}

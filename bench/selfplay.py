@@ -104,10 +104,10 @@ def matches(networks: dict[str, Model], seed: int) -> dict[str, Score]:
     players = {"untrained": new_model(rules, seed=seed), **networks}
     with threadpool_limits(1):
         return {
-            f"{one} against {other}": match(
-                rules, players[one], players[other], PAIRS, simulations=SIMULATIONS, rng=np.random.default_rng(0)
+            f"{player} against {other}": match(
+                rules, players[player], players[other], PAIRS, simulations=SIMULATIONS, rng=np.random.default_rng(0)
             )
-            for other, one in combinations(players, 2)
+            for other, player in combinations(players, 2)
         }
 
 

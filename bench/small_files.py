@@ -76,7 +76,8 @@ def main() -> None:
         lab.laptop.write({"make.py": MAKE})
         rounds = [one_round(lab, f"data-{n}", options.files, options.size) for n in range(options.rounds)]
     costs = {
-        case: Cost(*map(statistics.median, zip(*(one[case] for one in rounds), strict=True))) for case in rounds[0]
+        case: Cost(*map(statistics.median, zip(*(measured[case] for measured in rounds), strict=True)))
+        for case in rounds[0]
     }
     rows = [
         (case, f"{seconds:.1f} s, {seconds / costs['rsync'].seconds:.2f} of rsync; {cpu_seconds:.1f} s of CPU")

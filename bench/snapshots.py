@@ -231,12 +231,12 @@ def copy_costs(megabytes: int) -> dict[str, dict[str, float]]:
     with pair() as cluster:
         node, stop = cluster.all[0], cluster.folder / "stop"
         node.wait_for(submit(node, "pass"), "completed")  # starts the runner
-        before = [cpu_seconds(one) for one in cluster.all]
+        before = [cpu_seconds(member) for member in cluster.all]
         job = submit(node, LARGE, megabytes, stop, outputs=["out"])
         wait_for_snapshot(node, job, "size", megabytes * 1_000_000)
         return {
-            role: {"peak_mib": peak_mib(one), "cpu_seconds_per_gb": (cpu_seconds(one) - used) / megabytes * 1_000}
-            for role, one, used in zip(("sender", "receiver"), cluster.all, before, strict=True)
+            role: {"peak_mib": peak_mib(member), "cpu_seconds_per_gb": (cpu_seconds(member) - used) / megabytes * 1_000}
+            for role, member, used in zip(("sender", "receiver"), cluster.all, before, strict=True)
         }
 
 
@@ -249,9 +249,12 @@ def peak_mib(node: NodeProcess) -> float:
 def large(_: int) -> tuple[Rows, dict[int, Any]]:
     costs = {megabytes: copy_costs(megabytes) for megabytes in (200, 8_000)}
     rows = [
-        (f"{megabytes:,} MB, {role}", f"peak {one['peak_mib']:.0f} MiB, {one['cpu_seconds_per_gb']:.2f} CPU s per GB")
+        (
+            f"{megabytes:,} MB, {role}",
+            f"peak {figures['peak_mib']:.0f} MiB, {figures['cpu_seconds_per_gb']:.2f} CPU s per GB",
+        )
         for megabytes, roles in costs.items()
-        for role, one in roles.items()
+        for role, figures in roles.items()
     ]
     return rows, costs
 

@@ -72,7 +72,7 @@ def measure(lab: Lab, way: Way, size_mb: int, rounds: int) -> dict[str, dict[str
                 assert target.path("/dev/shm/copy").stat().st_size == size_mb * 1_000_000
                 target.path("/dev/shm/copy").unlink()
     way.host.path(DATA).unlink()
-    return {subject: {name: statistics.median(one[name]) for name in one} for subject, one in found.items()}
+    return {subject: {name: statistics.median(figures[name]) for name in figures} for subject, figures in found.items()}
 
 
 def seconds_of(machine: Machine, command: str) -> float:
@@ -162,7 +162,11 @@ def main() -> None:
                 for way in options.ways:
                     lab.use(lab[WAYS[way][0]])
                     results[f"{link}, {way}, {size} MB"] = measure(lab, ways[way], size, options.rounds)
-    rows = [(f"{case}: {one}", describe(one, found[one])) for case, found in results.items() for one in found]
+    rows = [
+        (f"{case}: {subject}", describe(subject, found[subject]))
+        for case, found in results.items()
+        for subject in found
+    ]
     report("ssh into a job, beside sshd", rows, results)
 
 

@@ -116,7 +116,7 @@ def main() -> None:
     parser.add_argument("--tree", type=Path, default=ROOT, help="the checkout whose node is measured")
     options = parser.parse_args()
     stalls = {}
-    for name, stall, outcome in run([one for one in cases() if re.search(options.only, one[0])], options.tree):
+    for name, stall, outcome in run([case for case in cases() if re.search(options.only, case[0])], options.tree):
         stalls[name] = round(stall * 1000)
         if options.all or stall > TARGET_SECONDS or not EXPECTED.fullmatch(outcome):
             print(f"{stalls[name]:>6} ms  {name}: {outcome}", flush=True)

@@ -47,9 +47,9 @@ def children_cpu_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def submitter(tree: Path, one: BenchNode, files: int) -> Callable[[list[str]], Cost]:
+def submitter(tree: Path, bench_node: BenchNode, files: int) -> Callable[[list[str]], Cost]:
     """Returns a function that runs a command of the p2pctl in the checkout `tree`."""
-    project, env = new_project(files), client_environment() | {"PYTHONPATH": str(tree), "P2P_URL": one.url}
+    project, env = new_project(files), client_environment() | {"PYTHONPATH": str(tree), "P2P_URL": bench_node.url}
 
     def submit(words: list[str]) -> Cost:
         command = [sys.executable, "-m", "p2p", *words, "--gpus", "64", "--", "true"]

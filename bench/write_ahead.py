@@ -23,9 +23,9 @@ def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     flags.add_argument("--jobs", type=int, default=3_000)
     asked = flags.parse_args()
-    with node("--no-worker") as one:
-        log = one.folder / "data" / "state.db-wal"
-        client = http.client.HTTPConnection("127.0.0.1", one.port, timeout=60)
+    with node("--no-worker") as bench_node:
+        log = bench_node.folder / "data" / "state.db-wal"
+        client = http.client.HTTPConnection("127.0.0.1", bench_node.port, timeout=60)
         largest = 0
         began = time.perf_counter()
         for _ in range(asked.jobs):
@@ -37,7 +37,7 @@ def main() -> None:
             largest = max(largest, log.stat().st_size)
         seconds = time.perf_counter() - began
         client.close()
-        state = (one.folder / "data" / "state.db").stat().st_size
+        state = (bench_node.folder / "data" / "state.db").stat().st_size
     report(
         f"The write-ahead log of the queue, {asked.jobs:,} single submits",
         [

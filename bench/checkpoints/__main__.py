@@ -24,9 +24,9 @@ def main() -> None:
     figures: list[tuple[str, Figure]] = []
     for row in options.rows or ROWS:
         print(f"{row}: logs in {evidence / row}", flush=True)
-        with bed(options.megabytes, options.megabits, options.release, link, evidence / row) as one:
-            link = one.link
-            for figure in _measure(row, one):
+        with bed(options.megabytes, options.megabits, options.release, link, evidence / row) as testbed:
+            link = testbed.link
+            for figure in _measure(row, testbed):
                 figures.append((row, figure))
                 print(f"  {figure.name}: {_text(figure)}", flush=True)
     assert link
@@ -38,9 +38,9 @@ def main() -> None:
     sys.exit(bool(missed))
 
 
-def _measure(row: str, one: Bed) -> Iterator[Figure]:
+def _measure(row: str, testbed: Bed) -> Iterator[Figure]:
     try:
-        yield from ROWS[row](one)
+        yield from ROWS[row](testbed)
     except AssertionError as error:  # the job has failed, or a wait has reached its limit
         yield Figure("the job completes", f"no: {' '.join(str(error).split())[:300]}", "yes", is_met=False)
 

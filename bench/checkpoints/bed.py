@@ -71,12 +71,12 @@ def bed(megabytes: int, megabits: int, release: str | None, link: Link | None, e
         lab.up()
         for machine in (lab.laptop, *lab.hosts.values()):
             machine.limit_download(megabits=megabits)
-        one = Bed(lab, megabytes, link or measure_link(lab, megabytes))
+        testbed = Bed(lab, megabytes, link or measure_link(lab, megabytes))
         try:
-            yield one
+            yield testbed
         finally:
-            _keep_evidence(one, evidence)
-            for run in one.runs:
+            _keep_evidence(testbed, evidence)
+            for run in testbed.runs:
                 run.close()
 
 
@@ -93,12 +93,12 @@ def measure_link(lab: Lab, megabytes: int) -> Link:
         return Link(time.monotonic() - started, traffic.received()[lab.laptop.name])
 
 
-def _keep_evidence(one: Bed, folder: Path) -> None:
+def _keep_evidence(testbed: Bed, folder: Path) -> None:
     folder.mkdir(parents=True)
-    for run in one.runs:
+    for run in testbed.runs:
         (folder / f"{run.name}.log").write_text(run.output())
         (folder / f"{run.name}.json").write_text(json.dumps({"events": run.events(), **run.record()}, indent=1))
-    for host in one.lab.hosts.values():
+    for host in testbed.lab.hosts.values():
         if not host.is_on:
             host.power_on()
         shutil.copytree(host.path("p2p-fleet/logs"), folder / host.name)

@@ -115,7 +115,7 @@ def _received(when: str, received: Mapping[str, float], lacked: Mapping[str, flo
 
 
 def _by_host(checkpoints: Mapping[str, float]) -> str:
-    return f"{sum(checkpoints.values()):.2f} checkpoints ({' + '.join(f'{one:.2f}' for one in checkpoints.values())})"
+    return f"{sum(checkpoints.values()):.2f} checkpoints ({' + '.join(f'{took:.2f}' for took in checkpoints.values())})"
 
 
 def finish(bed: Bed) -> Figures:

@@ -51,11 +51,13 @@ def run(lab: Lab, plan: schedule.Schedule, seconds: float, options: argparse.Nam
         eventually(lambda: record.newest("step", trainings[-1].job.name)["at"])
 
     undisturbed: dict[Training, str] = {}
-    reference = _in_background(lambda: undisturbed.update((one, one.undisturbed_weights()) for one in trainings))
+    reference = _in_background(
+        lambda: undisturbed.update((training, training.undisturbed_weights()) for training in trainings)
+    )
     begin = record.add("begin", release=options.release, seed=options.seed, jobs=[job._asdict() for job in plan])
     record.say(f"all jobs are working; measuring for {seconds / 60:g} min")
     faults = Faults(lab, record, begin, begin + seconds, options.megabits)
-    injectors = [_in_background(faults.inject, one, plan[one.job]) for one in trainings]
+    injectors = [_in_background(faults.inject, training, plan[training.job]) for training in trainings]
     record.add("end", cores=_keep_house(lab, record, trainings, begin, seconds))
 
     record.say("the jobs finish at full speed")
@@ -63,17 +65,17 @@ def run(lab: Lab, plan: schedule.Schedule, seconds: float, options: argparse.Nam
     deadline = now() + FINISH_SECONDS
     for thread in (*injectors, reference):
         thread.join(max(0, deadline - now()))
-    for one in trainings:
-        while (state := lab.job(one.id)["state"]) not in ("completed", "failed") and now() < deadline:
+    for training in trainings:
+        while (state := lab.job(training.id)["state"]) not in ("completed", "failed") and now() < deadline:
             time.sleep(1)
         record.collect()
         if state != "completed":
             result = f"missing, because the job is {state}"
-        elif one not in undisturbed:
+        elif training not in undisturbed:
             result = "not compared, because the undisturbed run did not finish"
         else:
-            result = "identical" if one.fetched_weights() == undisturbed[one] else "DIFFERENT"
-        record.add("weights", job=one.job.name, result=result, history=lab.job(one.id)["history"])
+            result = "identical" if training.fetched_weights() == undisturbed[training] else "DIFFERENT"
+        record.add("weights", job=training.job.name, result=result, history=lab.job(training.id)["history"])
 
 
 def _keep_house(lab: Lab, record: Record, trainings: list[Training], begin: float, seconds: float) -> float:
@@ -86,7 +88,9 @@ def _keep_house(lab: Lab, record: Record, trainings: list[Training], begin: floa
         if elapsed % TRIM_SECONDS == 0:
             _in_background(trim_disks, lab)
         if elapsed == TRIM_SECONDS or elapsed % PROGRESS_SECONDS == 0:
-            done = ", ".join(f"{one.job.name} {record.newest('step', one.job.name)['done']}" for one in trainings)
+            done = ", ".join(
+                f"{training.job.name} {record.newest('step', training.job.name)['done']}" for training in trainings
+            )
             record.say(f"steps: {done}; {cores:.2f} cores so far")
     return meter.sample() / seconds
 

@@ -36,12 +36,12 @@ class Account:
 
     def lost(self) -> dict[str, float]:
         """Seconds by part. The rest is slow steps, and restarts that no fault has caused."""
-        parts = {part: sum(one.lost[part] for one in self.recoveries) for part in PARTS}
+        parts = {part: sum(recovery.lost[part] for recovery in self.recoveries) for part in PARTS}
         return parts | {"the rest": self.elapsed - self.productive - sum(parts.values())}
 
     def productive_without_operator(self) -> float:
         """The job would have stayed at the first fault that needed the operator."""
-        stuck = [one.kept_steps for one in self.recoveries if one.needed_operator]
+        stuck = [recovery.kept_steps for recovery in self.recoveries if recovery.needed_operator]
         return max(0, stuck[0] - self._first) * self.step_seconds if stuck else self.productive
 
     def _undisturbed_step_seconds(self, steps_per_save: int) -> float:
@@ -66,9 +66,9 @@ class Account:
         # The last attempt is the one that worked. A gang has started when its last member has.
         started = before_step("start")[-1]["at"] if before_step("start") else resumed
         states = before_step("state")
-        claims = [one for one in states if one["state"] in ("claimed", "running")]
-        placed = min([started, *(one["at"] for one in claims if one["attempt"] == states[-1]["attempt"])])
-        detected = min([placed, *(one["at"] for one in states)])
+        claims = [state for state in states if state["state"] in ("claimed", "running")]
+        placed = min([started, *(claim["at"] for claim in claims if claim["attempt"] == states[-1]["attempt"])])
+        detected = min([placed, *(state["at"] for state in states)])
         moments = [min(moment, self._end) for moment in (at, detected, placed, started, resumed)]
         reached = self._done_at(starts[0]["at"] if starts else self._end)
         kept = step["done"] if step else reached

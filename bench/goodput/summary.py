@@ -38,8 +38,12 @@ def summarize(events: list[Event]) -> bool:
         rows.append(("CPU use of the whole benchmark", f"{end['cores']:.2f} cores"))
     line: dict[str, Any] = {"bench": "goodput", "release": begin["release"], "seed": begin["seed"], **goodput}
     line["jobs"] = {
-        name: {"goodput": one.productive / one.elapsed, "weights": weights[name], "lost_seconds": one.lost()}
-        for name, one in accounts.items()
+        name: {
+            "goodput": account.productive / account.elapsed,
+            "weights": weights[name],
+            "lost_seconds": account.lost(),
+        }
+        for name, account in accounts.items()
     }
     print(METHOD, end="")
     minutes = (end["at"] - begin["at"]) / 60
@@ -48,32 +52,36 @@ def summarize(events: list[Event]) -> bool:
 
 
 def _goodput(accounts: list[Account]) -> dict[str, float]:
-    elapsed, productive = sum(one.elapsed for one in accounts), sum(one.productive for one in accounts)
-    recoveries = [recovery for one in accounts for recovery in one.recoveries]
-    figures = {"goodput": sum(one.productive_without_operator() for one in accounts) / elapsed}
-    if any(one.needed_operator for one in recoveries):
+    elapsed, productive = sum(account.elapsed for account in accounts), sum(account.productive for account in accounts)
+    recoveries = [recovery for account in accounts for recovery in account.recoveries]
+    figures = {"goodput": sum(account.productive_without_operator() for account in accounts) / elapsed}
+    if any(recovery.needed_operator for recovery in recoveries):
         figures[f"goodput with an operator who steps in after {OPERATOR_SECONDS} s"] = productive / elapsed
-        hung = sum(sum(one.lost.values()) for one in recoveries if one.kind == HANG or one.needed_operator)
+        hung = sum(
+            sum(recovery.lost.values()) for recovery in recoveries if recovery.kind == HANG or recovery.needed_operator
+        )
         figures["goodput without the hangs and other faults that needed one"] = productive / (elapsed - hung)
     return figures
 
 
 def _jobs(accounts: dict[str, Account], weights: dict[str, str]) -> Rows:
-    for name, one in accounts.items():
-        share = f"{one.productive_without_operator() / one.elapsed:.1%}"
-        if any(recovery.needed_operator for recovery in one.recoveries):
-            share += f" ({one.productive / one.elapsed:.1%} with the operator)"
-        counts = f"{len(one.recoveries)} faults, {one.restarts} restarts"
-        yield name, f"{share}; {counts}; undisturbed {1 / one.step_seconds:.2f} steps/s; weights {weights[name]}"
+    for name, account in accounts.items():
+        share = f"{account.productive_without_operator() / account.elapsed:.1%}"
+        if any(recovery.needed_operator for recovery in account.recoveries):
+            share += f" ({account.productive / account.elapsed:.1%} with the operator)"
+        counts = f"{len(account.recoveries)} faults, {account.restarts} restarts"
+        yield name, f"{share}; {counts}; undisturbed {1 / account.step_seconds:.2f} steps/s; weights {weights[name]}"
 
 
 def _recoveries(accounts: dict[str, Account]) -> Rows:
     for kind, target in TARGET_SECONDS.items():
-        found = [(name, one) for name in accounts for one in accounts[name].recoveries if one.kind == kind]
+        found = [
+            (name, recovery) for name in accounts for recovery in accounts[name].recoveries if recovery.kind == kind
+        ]
         if found:
-            times = ", ".join(f"{name} {_time(one)}" for name, one in found)
+            times = ", ".join(f"{name} {_time(recovery)}" for name, recovery in found)
             yield f"{kind}: until the next step (target {target} s)", times
-            means = (f"{part} {statistics.mean(one.lost[part] for _, one in found):.1f} s" for part in PARTS)
+            means = (f"{part} {statistics.mean(recovery.lost[part] for _, recovery in found):.1f} s" for part in PARTS)
             yield f"{kind}: mean loss", ", ".join(means)
 
 
@@ -85,5 +93,5 @@ def _time(recovery: Recovery) -> str:
 
 def _lost_time(accounts: list[Account]) -> Rows:
     for part in accounts[0].lost():
-        seconds = sum(one.lost()[part] for one in accounts)
-        yield f"lost to {part}", f"{seconds:.0f} s, {seconds / sum(one.elapsed for one in accounts):.1%}"
+        seconds = sum(account.lost()[part] for account in accounts)
+        yield f"lost to {part}", f"{seconds:.0f} s, {seconds / sum(account.elapsed for account in accounts):.1%}"

@@ -116,7 +116,7 @@ def main() -> None:
     middle = {name: _middle(rounds) for name, rounds in taken.items()}
     report(
         "No-op tasks; /bin/true tasks; submit to start on an idle machine (in brackets: ratio to ours)",
-        [(name, _row(one, middle[OURS])) for name, one in middle.items()],
+        [(name, _row(figures, middle[OURS])) for name, figures in middle.items()],
         {"bench": "peers", **middle},
     )
 

@@ -153,16 +153,16 @@ def _compared(rules: Rules, state: State, folder: Path, rng: np.random.Generator
     networks = [_load(folder / _name(version)) for version in versions]
     points: dict[tuple[str, str], float] = {}
     against_first = Score(0, 0, 0)
-    for at, one in enumerate(networks):
+    for at, network in enumerate(networks):
         for other in range(at):
-            score = match(rules, one, networks[other], RATING_PAIRS, simulations=SIMULATIONS, rng=rng)
+            score = match(rules, network, networks[other], RATING_PAIRS, simulations=SIMULATIONS, rng=rng)
             points[str(versions[at]), str(versions[other])] = score.points
             points[str(versions[other]), str(versions[at])] = sum(score) - score.points
             if (other, at) == (0, len(networks) - 1):
                 against_first = score
     ratings = rate([str(version) for version in versions], points, mean=0.0)
     first = ratings[str(versions[0])].elo
-    accuracies = [measured_accuracy(rules, state.game, one) for one in networks]
+    accuracies = [measured_accuracy(rules, state.game, network) for network in networks]
     return {
         "newest_against_first": against_first._asdict(),
         "first_accuracy": accuracies[0],

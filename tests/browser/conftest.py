@@ -93,7 +93,7 @@ class Watched:
             self.page.goto(url)
 
     def check(self) -> None:
-        assert [line for line in self.complaints if not any(one.search(line) for one in self.allowed)] == []
+        assert [line for line in self.complaints if not any(pattern.search(line) for pattern in self.allowed)] == []
         assert self.page.evaluate("window.violations") == [], "the Content-Security-Policy was broken"
         assert self.page.evaluate("window.ran") == [], "a script that came as data was run"
 
@@ -156,9 +156,9 @@ def turn_to(page: Page, name: str) -> Page:
 def serious(page: Page) -> list[str]:
     """Returns the serious and critical accessibility violations that axe-core finds."""
     return [
-        f"{one['id']} at {[node['target'] for node in one['nodes']][:3]}: {one['nodes'][0]['failureSummary']}"
-        for one in Axe().run(page, options={"resultTypes": ["violations"]}).response["violations"]
-        if one["impact"] in ("serious", "critical")
+        f"{rule['id']} at {[node['target'] for node in rule['nodes']][:3]}: {rule['nodes'][0]['failureSummary']}"
+        for rule in Axe().run(page, options={"resultTypes": ["violations"]}).response["violations"]
+        if rule["impact"] in ("serious", "critical")
     ]
 
 

@@ -82,7 +82,7 @@ def test_page_shows_daemons_and_logs_of_other_nodes(watch: Watch, three: Cluster
 
     script = "echo I am $RANK of $WORLD_SIZE on $P2P_NODE_ID; [ $RANK = 1 ] && exit 4; exec sleep 600"
     job = here.submit(command=["sh", "-c", script], nodes=2, max_attempts=1, grace_seconds=0, requires={"cpus": 0.1})
-    members = {one["rank"]: one["worker"] for one in here.wait_for(job, "failed")["members"]}
+    members = {member["rank"]: member["worker"] for member in here.wait_for(job, "failed")["members"]}
     watched.go(f"#/jobs/{job}")
     log, gang = page.get_by_label("stdout", exact=True), page.get_by_role("region", name="Gang", exact=True)
     expect(log).to_have_text(f"I am 0 of 2 on {members[0]}\n")

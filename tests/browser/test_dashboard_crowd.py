@@ -24,7 +24,7 @@ def made_up(page: Page, node: NodeProcess, count: int, **others: dict[str, Any])
     told = node.request("GET", "/nodes")[1]
     alive = {**told["nodes"]["n1"], "role": "worker", "alerts": 0}
     members = {f"far-{n:04}": {**alive, "resources": capabilities(n)} for n in range(count)}
-    members |= {name.replace("_", "-"): {**alive, **one} for name, one in others.items()}
+    members |= {name.replace("_", "-"): {**alive, **changes} for name, changes in others.items()}
     # Serialised once, because the page times out and retries on a slow response.
     body = json.dumps({**told, "nodes": told["nodes"] | members})
     page.route("**/nodes", lambda route: route.fulfill(body=body, content_type="application/json"))
@@ -119,7 +119,7 @@ def crowded(start_node: Callable[..., NodeProcess]) -> Iterator[NodeProcess]:
 
     def all_known() -> bool:
         nodes = node.request("GET", "/nodes")[1]["nodes"]
-        return len(nodes) == MEMBERS and sum(one["resources"] is not None for one in nodes.values()) >= MEMBERS - 2
+        return len(nodes) == MEMBERS and sum(known["resources"] is not None for known in nodes.values()) >= MEMBERS - 2
 
     command = [sys.executable, "-m", "bench.crowd", "--node", node.address, "--members", str(MEMBERS)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=ROOT) as crowd:

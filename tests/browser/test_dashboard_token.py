@@ -85,9 +85,9 @@ def test_the_files_of_a_job_need_the_token_on_the_same_machine_too(watch: Watch,
 def outer_address() -> str:
     """Returns a non-loopback address of this machine."""
     for addresses in psutil.net_if_addrs().values():
-        for one in addresses:
-            if one.family.name == "AF_INET" and not one.address.startswith("127."):
-                return str(one.address)
+        for address in addresses:
+            if address.family.name == "AF_INET" and not address.address.startswith("127."):
+                return str(address.address)
     pytest.skip("this machine has a loopback address only")
 
 

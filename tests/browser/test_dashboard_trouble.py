@@ -200,7 +200,7 @@ def test_polling_rounds_do_not_overlap_when_responses_are_slow(tab: Watched) -> 
     page = tab.go("#/cluster")
     held: list[Route] = []
     at_once: list[int] = []
-    page.on("request", lambda _: at_once.append(sum("/status" in one.url for one in tab.asking)))
+    page.on("request", lambda _: at_once.append(sum("/status" in request.url for request in tab.asking)))
     page.route("**/status?brief=1", held.append)
     tab.ask_again()
     wait_until(lambda: page.wait_for_timeout(20) or held)

@@ -24,8 +24,8 @@ def says(tab: Watched) -> Says:
           const call = (await import(`/dashboard/${module}`))[name];
           return given.map((one) => call(...one));
         }"""
-        each = [list(one) if isinstance(one, tuple) else [one] for one in given]
-        return tab.page.evaluate(script, [module, function, each])
+        calls = [list(arguments) if isinstance(arguments, tuple) else [arguments] for arguments in given]
+        return tab.page.evaluate(script, [module, function, calls])
 
     return ask
 
@@ -63,7 +63,7 @@ def test_progress_of_jobs_and_arrays(says: Says) -> None:
         "312 of 900 done, 4 failed, 30 running, 2 h left": {"counts": counts, "count": 900, "seconds_left": 7200},
     }
     told = says("progress.js", "farOf", *words.values())
-    assert [one["words"] for one in told] == [*words]
+    assert [progress["words"] for progress in told] == [*words]
     assert [kind for kind, _ in told[-1]["parts"]] == ["completed", "failed"], "only finished runs fill the bar"
     assert says("progress.js", "farOf", {"progress": {"loss": 1}}) == [None]
 
@@ -103,7 +103,7 @@ def test_axis_ticks_are_round_and_distinct(tab: Watched) -> None:
         "0 1800 3600 5400": ([0, 6_000], "time"),
         "": ([], "log"),
     }
-    assert tab.page.evaluate(script, [list(one) for one in ticks.values()]) == [*ticks]
+    assert tab.page.evaluate(script, [list(axis) for axis in ticks.values()]) == [*ticks]
 
 
 def test_smoothing_keeps_a_constant_and_has_no_bias_at_the_start(says: Says) -> None:

@@ -43,9 +43,9 @@ class Wire:
         """Closes all connections, and rejects new ones until `restore`."""
         self._whole.clear()
         with self._lock:
-            for one in self._held:
+            for connection in self._held:
                 with contextlib.suppress(OSError):
-                    one.shutdown(socket.SHUT_RDWR)
+                    connection.shutdown(socket.SHUT_RDWR)
 
     def restore(self) -> None:
         self._whole.set()

@@ -275,8 +275,8 @@ def test_compaction_works_in_slices_and_returns_the_remaining_count(bench: Bench
 
 def chain_of(*log: Entry) -> bytes:
     running = bytes(16)
-    for one in log:
-        running = chain(running, one)
+    for log_entry in log:
+        running = chain(running, log_entry)
     return running
 
 
@@ -415,7 +415,7 @@ def test_configuration_entries_are_returned_after_a_restart(bench: Bench) -> Non
     store.close()
     store = bench.open()
     assert load(store).configs == ((2, OLD), (4, NEW))
-    assert [one.kind for one in store.read(Index(1), Index(4))] == [0, CONFIG, 0, CONFIG]
+    assert [log_entry.kind for log_entry in store.read(Index(1), Index(4))] == [0, CONFIG, 0, CONFIG]
     assert store.read(Index(2), Index(2)) == [config_entry(2, OLD)]
 
 
@@ -458,19 +458,19 @@ def test_unreadable_configuration_fails_the_load(bench: Bench) -> None:
 
 
 def test_an_entrys_kind_is_part_of_its_checksum_and_of_the_chain(bench: Bench) -> None:
-    one = entry(1, body=b"a@1;")
-    assert checksum(one) != checksum(one._replace(kind=CONFIG))
-    assert chain(bytes(16), one) != chain(bytes(16), one._replace(kind=CONFIG))
+    log_entry = entry(1, body=b"a@1;")
+    assert checksum(log_entry) != checksum(log_entry._replace(kind=CONFIG))
+    assert chain(bytes(16), log_entry) != chain(bytes(16), log_entry._replace(kind=CONFIG))
     # No command body can imitate the header of another kind of entry.
     for body in (b"1:a@1;", b":1:a@1;", b"/1:1:a@1;"):
-        assert chain(bytes(16), one._replace(body=body)) != chain(bytes(16), one._replace(kind=CONFIG))
+        assert chain(bytes(16), log_entry._replace(body=body)) != chain(bytes(16), log_entry._replace(kind=CONFIG))
 
 
 def test_a_commands_checksum_and_chain_are_those_of_format_1() -> None:
     """These values come from format 1, whose stored entries must remain valid."""
-    one = entry(7, 3, b"body")
-    assert checksum(one) == 1227126417
-    assert chain(bytes(range(16)), one).hex() == "bf002162dbb0580407966a357e35e25a"
+    log_entry = entry(7, 3, b"body")
+    assert checksum(log_entry) == 1227126417
+    assert chain(bytes(range(16)), log_entry).hex() == "bf002162dbb0580407966a357e35e25a"
 
 
 # -- reading ---------------------------------------------------------------------------------------------------------

@@ -71,7 +71,7 @@ class ControlPlane:
     def objects(self, namespace: str, kind: str) -> dict[str, Any]:
         status, found = self.request("GET", f"/api/v1/namespaces/{namespace}/{kind}")
         assert status == 200, found
-        return {one["metadata"]["name"]: one for one in found["items"]}
+        return {resource["metadata"]["name"]: resource for resource in found["items"]}
 
     def evict(self, namespace: str, pod: str) -> int:
         """Calls the Eviction API, as ``kubectl drain`` does, and returns the status."""

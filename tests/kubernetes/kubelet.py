@@ -151,11 +151,11 @@ class Kubelet:
             return
         self._reported[uid] = (phase, state, is_ready)
         now = f"{datetime.datetime.now(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
-        one = {"name": spec["name"], "image": spec["image"], "imageID": "", "restartCount": 0}
+        container_status = {"name": spec["name"], "image": spec["image"], "imageID": "", "restartCount": 0}
         status = {
             "phase": phase,
             "conditions": [{"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}],
-            "containerStatuses": [{**one, "state": state, "ready": is_ready}],
+            "containerStatuses": [{**container_status, "state": state, "ready": is_ready}],
         }
         code, response = self.plane.request("PATCH", f"{_path(pod)}/status", {"status": status})
         assert code in (200, 404), response
@@ -163,14 +163,16 @@ class Kubelet:
     def _start(self, pod: Any) -> None:
         metadata, spec = pod["metadata"], pod["spec"]["containers"][0]
         variables: dict[str, str] = {}
-        for one in spec.get("env", ()):
-            variables[one["name"]] = self._value(pod, one) if "valueFrom" in one else _expand(one["value"], variables)
+        for variable in spec.get("env", ()):
+            variables[variable["name"]] = (
+                self._value(pod, variable) if "valueFrom" in variable else _expand(variable["value"], variables)
+            )
         command = [_expand(word, variables) for word in (*spec["command"], *spec.get("args", ()))]
         folder = self.folder / f"{metadata['name']}-{metadata['uid'][:8]}"
         folder.mkdir(exist_ok=True)
         lines = ["mount -t tmpfs none /run", "mount -t tmpfs none /var/lib", "mkdir /run/home"]
         lines.append(shlex.join(["mount", "--bind", str(self.folder / "hosts"), "/etc/hosts"]))
-        volumes = {one["name"]: one for one in pod["spec"]["volumes"]}
+        volumes = {volume["name"]: volume for volume in pod["spec"]["volumes"]}
         for mount in spec["volumeMounts"]:
             source = self._volume(pod, volumes[mount["name"]], folder)
             lines.append(shlex.join(["mount", "--bind", "--mkdir", str(source), mount["mountPath"]]))
@@ -228,7 +230,9 @@ class Kubelet:
 
     def _write_hosts(self) -> None:
         """In place and never shorter, because the Pods have the file mounted and may be reading it."""
-        lines = [f"{self.net.addresses[one.slot]} {one.hostnames}" for one in self.containers.values()]
+        lines = [
+            f"{self.net.addresses[container.slot]} {container.hostnames}" for container in self.containers.values()
+        ]
         with (self.folder / "hosts").open("r+") as file:
             file.write("\n".join(["127.0.0.1 localhost", f"{self.outside} {HOST_IN_PODS}", *lines]).ljust(4_095) + "\n")
 
@@ -262,7 +266,10 @@ def running_kubelet(plane: ControlPlane, folder: Path) -> Iterator[Kubelet]:
             while not stopped.wait(0.3):
                 kubelet.sync()
 
-        for run, stop in (*((one.serve_forever, one.shutdown) for one in (server, relay)), (sync, stopped.set)):
+        for run, stop in (
+            *((listener.serve_forever, listener.shutdown) for listener in (server, relay)),
+            (sync, stopped.set),
+        ):
             thread = threading.Thread(target=run)
             thread.start()
             stack.callback(thread.join)

@@ -94,8 +94,8 @@ class Run:
         """The first such event of rank 0."""
 
         def found() -> Event | None:
-            events = (one for one in self.events(kind) if one["rank"] == 0 and one["at"] > after)
-            return next((one for one in events if one["saves"] >= saves), None)
+            events = (event for event in self.events(kind) if event["rank"] == 0 and event["at"] > after)
+            return next((event for event in events if event["saves"] >= saves), None)
 
         return self.wait_until(found, attempts=attempts)
 
@@ -168,7 +168,7 @@ class Traffic:
         self._before = {machine: machine.received_bytes() for machine in machines}
 
     def received(self) -> dict[str, int]:
-        return {one.name: one.received_bytes() - before for one, before in self._before.items() if one.is_on}
+        return {host.name: host.received_bytes() - before for host, before in self._before.items() if host.is_on}
 
 
 class DiskUse:

@@ -145,7 +145,9 @@ class Lab:
     def add_host(self, spec: Spec, **entry: Any) -> Machine:
         """Boot a new host and add it to the inventory, with `entry` as further keys. The next `up` makes it a node."""
         assert re.fullmatch(r"[a-z][a-z0-9-]*", spec.name), f"{spec.name!r} is not a host name"
-        assert all(spec.name != one.name and spec.address != one.address for one in self._machines), "it exists"
+        assert all(spec.name != machine.name and spec.address != machine.address for machine in self._machines), (
+            "it exists"
+        )
         host = self.hosts[spec.name] = self._boot(spec)
         key = " ".join(host.path("/etc/ssh/ssh_host_ed25519_key.pub").read_text().split()[:2])
         self.laptop.run(f"echo '{spec.address},[{spec.address}]:{spec.ssh_port} {key}' >> .ssh/known_hosts")

@@ -51,7 +51,7 @@ class Fleet:
         for name in {file["name"] for file in self.lab.get("/files")["files"]}:
             if name.startswith(("net-", "best-")):
                 versions = self.lab.get(f"/files/{name}")["versions"]
-                self.versions.setdefault(name, {}).update({one["version"]: one for one in versions})
+                self.versions.setdefault(name, {}).update({version["version"]: version for version in versions})
         for job in self.lab.get("/jobs?state=failed")["jobs"]:
             pytest.fail(self.lab.laptop.run(f"p2pctl job {job['id']}; p2pctl logs {job['id']} 2>&1 | tail -30 || true"))
 
@@ -124,7 +124,11 @@ def fleet(project_files):
 
 
 def ingredients(version):
-    return {one["name"]: one["versions"] for one in version["made_by"]["made_from"] if "name" in one}
+    return {
+        ingredient["name"]: ingredient["versions"]
+        for ingredient in version["made_by"]["made_from"]
+        if "name" in ingredient
+    }
 
 
 def test_no_job_has_a_warning_until_the_power_cut(fleet):

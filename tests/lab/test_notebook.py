@@ -76,9 +76,9 @@ def bridge(laptop, port):
     try:
         yield listener.getsockname()[1]
     finally:
-        for one in opened:
-            with one, suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
+        for connection in opened:
+            with connection, suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
 
 def start(project, arguments):

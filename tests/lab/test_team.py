@@ -88,7 +88,7 @@ def test_every_route_with_every_role_on_a_follower(team):
 def test_leader_applies_the_role_of_a_request_that_a_follower_forwards(team):
     follower, later = team.follower(), {"command": ["true"], "not_before": "+1h"}
     assert team.request(follower, team.val.token, "POST", "/jobs", later)[0] == 403
-    ann, ada = (team.request(follower, one.token, "POST", "/jobs", later)[1]["id"] for one in (team.ann, team.ada))
+    ann, ada = (team.request(follower, user.token, "POST", "/jobs", later)[1]["id"] for user in (team.ann, team.ada))
     assert team.request(follower, team.ann.token, "POST", f"/jobs/{ada}/cancel", {"reason": "mine"})[0] == 403
     team.ada.run(f"p2pctl cancel {ann} {ada}")
     assert json.loads(team.val.run(f"p2pctl job {ann} --json"))["user"] == "ann"
@@ -170,7 +170,7 @@ def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(t
             assert "because the token was rotated" in lab.up()
         finally:
             done.set()
-    statuses = sum((one.result() for one in loads), Counter())
+    statuses = sum((future.result() for future in loads), Counter())
     had_election = team.request(hosts[0], team.val.token, "GET", "/status")[1]["term"] != term  # on a starved machine
     assert statuses.keys() - ({503, 504} if had_election else set()) == {200, 201}
     assert lab.token == printed != old

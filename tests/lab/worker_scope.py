@@ -30,7 +30,7 @@ def check_scope(lab: Lab, project, node: str, job: str, credential: str) -> None
                     assert try_route(connection, route, cluster)[0] not in (401, 403), route
             for template in ("/trees/{}", "/trees/{}/parts?parts=0"):
                 asked = ((own, worker), (other, worker), (other, cluster))
-                statuses = [_send(connection, "GET", template.format(one.root), who)[0] for one, who in asked]
+                statuses = [_send(connection, "GET", template.format(tree.root), who)[0] for tree, who in asked]
                 assert statuses == [200, 403, 200], template
 
     with closing(FromLaptop(lab, leader)) as connection:

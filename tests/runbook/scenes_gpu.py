@@ -195,11 +195,11 @@ def not_offered(d: Deployment) -> Steps:
     change(d, lambda body: body["devices"][0].update(xids=[109]))
     wait_until(lambda: not gpus(d)[0]["healthy"])
     both = d.submit("true", requires={"gpus": 2})
-    one = d.run_for(2, requires={"gpus": 1})
+    job = d.run_for(2, requires={"gpus": 1})
     done = yield
     assert "Xid 109: a context switch timed out" in done.output
     yield
-    assert (d.job(one)["state"], d.job(one)["attempt"]) == ("completed", 1), "the drain waited for the job"
+    assert (d.job(job)["state"], d.job(job)["attempt"]) == ("completed", 1), "the drain waited for the job"
     change(d, lambda body: body["devices"][0].update(xids=[]))  # the effect of the reset
     d.kill(signal.SIGTERM)
     d.shell(START)

@@ -113,5 +113,5 @@ def no_room(f: Fleet) -> Steps:
     assert "would be dropped" in done.output
     yield
     versions = f.here.ask("/files/models/best")["versions"]
-    assert [one["version"] for one in versions] == [made["version"]]
+    assert [version["version"] for version in versions] == [made["version"]]
     shutil.rmtree(f.here.project / "checkpoints")

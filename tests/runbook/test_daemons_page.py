@@ -28,14 +28,14 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
 
 
 @pytest.fixture
-def box(one: Deployment) -> Deployment:
+def box(deployment: Deployment) -> Deployment:
     """The shared host, with every daemon running and an empty queue."""
-    one.order("/work_queue/clear", include_running=True)
-    for name, told in one.ask("/daemons").items():
+    deployment.order("/work_queue/clear", include_running=True)
+    for name, told in deployment.ask("/daemons").items():
         if told["state"] != "running":
-            one.order(f"/daemons/{name}/start")
-    wait_until(lambda: {told["state"] for told in one.ask("/daemons").values()} == {"running"})
-    return one
+            deployment.order(f"/daemons/{name}/start")
+    wait_until(lambda: {told["state"] for told in deployment.ask("/daemons").values()} == {"running"})
+    return deployment
 
 
 def test_the_commands_of_the_index_work(box: Deployment) -> None:

@@ -65,11 +65,11 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 @pytest.fixture
-def used(one: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> NodeProcess:
+def used(process: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> NodeProcess:
     """A shared node, for tests that tolerate state left by earlier ones."""
-    monkeypatch.setenv("P2P_URL", one.url)
+    monkeypatch.setenv("P2P_URL", process.url)
     get_work_queue().clear_all(include_running=True)
-    return one
+    return process
 
 
 @pytest.mark.parametrize(("historical", "canonical"), IMPORTS, ids=[real for _, real in IMPORTS])

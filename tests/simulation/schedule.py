@@ -103,8 +103,8 @@ class Schedule:
 
     def pause(self, wanted: bool) -> None:
         """Pause or resume all clients and workers."""
-        for one in (*self.clients, *self.workers):
-            one.paused = wanted
+        for actor in (*self.clients, *self.workers):
+            actor.paused = wanted
 
     def slack(self) -> float:
         """Return the extra time allowed when election timeouts have adapted to slow responses. Deposing an isolated

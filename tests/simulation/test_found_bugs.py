@@ -19,21 +19,21 @@ def replica(start: LogStart | None = None, state: HardState | None = None, appli
     return Replica(A, state or blank, start, applied=Index(applied), now=1_000.0, draw=lambda: 0.5)
 
 
-def go(one: Replica, event: Any, now: float) -> list[Any]:
+def go(voter: Replica, event: Any, now: float) -> list[Any]:
     """Return the effects of an event on a voter whose writes complete immediately."""
-    effects = one.step(event, now)
+    effects = voter.step(event, now)
     for effect in list(effects):
         if isinstance(effect, Persist):
-            effects += go(one, Persisted(effect.seq), now)
-    one.check_invariants()
+            effects += go(voter, Persisted(effect.seq), now)
+    voter.check_invariants()
     return effects
 
 
-def stand(one: Replica, now: float = 0.0) -> float:
+def stand(voter: Replica, now: float = 0.0) -> float:
     """Tick until the voter requests votes or pre-votes, and return that time."""
     for _ in range(3):
-        now = max(now, one.next_deadline() or 0.0) + 0.001
-        if any(isinstance(effect, Send) for effect in go(one, Tick(), now)):
+        now = max(now, voter.next_deadline() or 0.0) + 0.001
+        if any(isinstance(effect, Send) for effect in go(voter, Tick(), now)):
             return now
     raise AssertionError("the voter does not campaign")
 
@@ -44,46 +44,46 @@ def append(term: int, prev: int, prev_term: int, bodies: list[bytes], commit: in
 
 
 def test_failed_candidate_does_not_acknowledge_old_entries_to_the_next_leader() -> None:
-    one = replica()
-    go(one, Received(B, append(1, 0, 0, [b"", b"x", b"y"], 0, 1)), 1_000.1)
-    now = stand(one)
+    subject = replica()
+    go(subject, Received(B, append(1, 0, 0, [b"", b"x", b"y"], 0, 1)), 1_000.1)
+    now = stand(subject)
     for voter in (C, D):
-        go(one, Received(voter, PreVoteReply(Term(1), Term(2), True, "")), now)
-    assert (one.role, one.term) == (CANDIDATE, 2)
-    now = stand(one, now)
-    assert (one.role, one.term) == (FOLLOWER, 2)
+        go(subject, Received(voter, PreVoteReply(Term(1), Term(2), True, "")), now)
+    assert (subject.role, subject.term) == (CANDIDATE, 2)
+    now = stand(subject, now)
+    assert (subject.role, subject.term) == (FOLLOWER, 2)
     # C leads term 2 and lacks y. Its heartbeat commits an entry of its own at the index of x.
-    effects = go(one, Received(C, append(2, 0, 0, [], 2, 2)), now)
+    effects = go(subject, Received(C, append(2, 0, 0, [], 2, 2)), now)
     told = [effect.message for effect in effects if isinstance(effect, Send)]
     assert [(reply.ok, reply.match) for reply in told if isinstance(reply, AppendReply)] == [(True, 0)]
-    assert one.journal.commit_index == 0
+    assert subject.journal.commit_index == 0
 
 
 def test_voter_is_never_in_an_earlier_term_than_its_log() -> None:
     """The state and the log were replaced by a snapshot of term 3; the term itself was not written before the crash."""
     start = LogStart(base=Index(80), base_term=Term(3), base_config=Config(FIVE), last=Index(80))
-    one = replica(start, HardState(Term(1), B), applied=80)
-    assert (one.term, one.voted_for) == (3, None)
+    voter = replica(start, HardState(Term(1), B), applied=80)
+    assert (voter.term, voter.voted_for) == (3, None)
 
 
 def test_unsolicited_snapshot_acknowledgement_is_not_counted_as_a_slow_reply() -> None:
-    one = replica()
-    now = stand(one)
+    subject = replica()
+    now = stand(subject)
     for voter in (B, C):
-        go(one, Received(voter, PreVoteReply(Term(0), Term(1), True, "")), now)
+        go(subject, Received(voter, PreVoteReply(Term(0), Term(1), True, "")), now)
     for voter in (B, C):
-        go(one, Received(voter, VoteReply(Term(1), True, "")), now)
-    assert one.role == "leader"
+        go(subject, Received(voter, VoteReply(Term(1), True, "")), now)
+    assert subject.role == "leader"
     told = AppendReply(Term(1), True, Index(0), Term(0), Index(0), Index(0), 0, 0, True)
-    go(one, Received(B, told), now)
-    assert not one.progress[B].answers
+    go(subject, Received(B, told), now)
+    assert not subject.progress[B].answers
 
 
 def test_follower_acknowledges_an_installed_snapshot() -> None:
-    one = replica()
-    go(one, Received(B, append(1, 0, 0, [b""], 0, 1)), 1_000.1)
+    voter = replica()
+    go(voter, Received(B, append(1, 0, 0, [b""], 0, 1)), 1_000.1)
     meta = SnapshotMeta(Index(9), Term(1), Config(FIVE), b"", "s", 1, "")
-    effects = go(one, Installed(B, meta), 1_000.2)
+    effects = go(voter, Installed(B, meta), 1_000.2)
     assert [effect.message.match for effect in effects if isinstance(effect, Send)] == [9]
 
 
@@ -91,7 +91,7 @@ def test_two_voters_wait_for_different_times_after_a_failed_round() -> None:
     """Otherwise candidates that split the vote once would split it forever."""
     deadlines = set()
     for draw in (0.0, 0.5, 0.9):
-        one = Replica(
+        voter = Replica(
             A,
             HardState(Term(0), None),
             LogStart(base_config=Config(FIVE)),
@@ -99,6 +99,6 @@ def test_two_voters_wait_for_different_times_after_a_failed_round() -> None:
             now=0.0,
             draw=lambda draw=draw: draw,
         )
-        one.election.asked(10.0)
-        deadlines.add(one.election.deadline)
+        voter.election.asked(10.0)
+        deadlines.add(voter.election.deadline)
     assert len(deadlines) == 3

@@ -122,11 +122,11 @@ def run(*command):
 
 
 def move_between(source, target):
-    with tempfile.TemporaryDirectory(dir=source) as one, tempfile.TemporaryDirectory(dir=target) as other:
-        open(f"{one}/file", "w").close()
-        os.link(f"{one}/file", f"{other}/link")
-        os.rename(one, f"{other}/folder")
-        os.mkdir(one)
+    with tempfile.TemporaryDirectory(dir=source) as temporary, tempfile.TemporaryDirectory(dir=target) as other:
+        open(f"{temporary}/file", "w").close()
+        os.link(f"{temporary}/file", f"{other}/link")
+        os.rename(temporary, f"{other}/folder")
+        os.mkdir(temporary)
 
 
 def share_between_processes():
@@ -200,8 +200,8 @@ def connect_under_timer(times=10_000):
 
 def rename_under_timer(times=10_000, source=".", target="."):
     """Between a new folder in `source` and one in `target`."""
-    with tempfile.TemporaryDirectory(dir=source) as one, tempfile.TemporaryDirectory(dir=target) as other:
-        paths = [f"{one}/file", f"{other}/file"]
+    with tempfile.TemporaryDirectory(dir=source) as temporary, tempfile.TemporaryDirectory(dir=target) as other:
+        paths = [f"{temporary}/file", f"{other}/file"]
         open(paths[0], "w").close()
 
         def step(_):

@@ -53,5 +53,7 @@ def bypass_pyenv_shims() -> None:
     """Puts this Python's own folder in the place of pyenv's shims on PATH. Each shim is a shell script that takes
     longer than the interpreter, and uv runs all of them whenever a new node looks for Pythons."""
     real = str(Path(sys.base_prefix, "bin"))
-    folders = (real if re.search(r"pyenv.*/shims$", one) else one for one in os.environ["PATH"].split(os.pathsep))
+    folders = (
+        real if re.search(r"pyenv.*/shims$", folder) else folder for folder in os.environ["PATH"].split(os.pathsep)
+    )
     os.environ["PATH"] = os.pathsep.join(dict.fromkeys(folders))

@@ -32,20 +32,22 @@ def account(*more, end=200):
 
 
 def test_lost_time_is_split_into_its_parts():
-    one = account()
-    assert (one.elapsed, one.productive, one.recoveries[0].seconds) == pytest.approx((190, 137, 43))
-    assert list(one.lost().values()) == pytest.approx([30, 7, 2, 4, 10, 0])
+    job_account = account()
+    assert (job_account.elapsed, job_account.productive, job_account.recoveries[0].seconds) == pytest.approx(
+        (190, 137, 43)
+    )
+    assert list(job_account.lost().values()) == pytest.approx([30, 7, 2, 4, 10, 0])
 
 
 def test_job_that_is_down_at_the_end_keeps_only_the_steps_that_it_resumes_from():
-    one = account(end=95)
-    assert one.productive == pytest.approx(40)
-    assert list(one.lost().values()) == pytest.approx([30, 5, 0, 0, 10, 0])
+    job_account = account(end=95)
+    assert job_account.productive == pytest.approx(40)
+    assert list(job_account.lost().values()) == pytest.approx([30, 5, 0, 0, 10, 0])
 
 
 def test_steps_after_an_operator_has_helped_do_not_count_as_unattended():
-    one = account({"event": "operator", "at": 89})
-    assert (one.productive_without_operator(), one.productive) == pytest.approx((40, 137))
+    job_account = account({"event": "operator", "at": 89})
+    assert (job_account.productive_without_operator(), job_account.productive) == pytest.approx((40, 137))
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -29,4 +29,4 @@ def test_fault_still_applies_and_its_test_exists(name: str) -> None:
 @pytest.mark.parametrize("first", range(0, len(FAULTS), BATCH))
 def test_all_of_them_are_found(first: int) -> None:
     names = list(FAULTS)[first : first + BATCH]
-    assert [(one.name, one.why) for one in exam(names, jobs=2) if not one.found] == []
+    assert [(result.name, result.why) for result in exam(names, jobs=2) if not result.found] == []

@@ -64,7 +64,9 @@ def test_sdist_has_no_private_files(tmp_path: Path) -> None:
 
 def test_every_action_is_pinned_to_a_commit() -> None:
     actions = re.findall(r"uses: (.*)", WORKFLOWS)
-    assert actions and not [one for one in actions if not re.fullmatch(r"\S+@[0-9a-f]{40} # v\d+\.\d+\.\d+", one)]
+    assert actions and not [
+        action for action in actions if not re.fullmatch(r"\S+@[0-9a-f]{40} # v\d+\.\d+\.\d+", action)
+    ]
 
 
 def test_files_that_the_workflows_run_exist() -> None:

@@ -38,8 +38,12 @@ def wrong(sentence: Sentence, names: frozenset[str]) -> list[str]:
 
 
 def test_user_facing_messages_follow_the_style_rules() -> None:
-    told, names = [one for one in sentences() if not one.where.startswith(SCRIPTS)], classes()
+    told, names = [sentence for sentence in sentences() if not sentence.where.startswith(SCRIPTS)], classes()
     for sentence in told:
         print(f"{sentence.where}: {sentence.text}")
     assert len(told) > 1_000, "most messages were not extracted"
-    assert [f"{one.where}: {'; '.join(found)}: {one.text}" for one in told if (found := wrong(one, names))] == []
+    assert [
+        f"{sentence.where}: {'; '.join(found)}: {sentence.text}"
+        for sentence in told
+        if (found := wrong(sentence, names))
+    ] == []

@@ -15,14 +15,14 @@ def stand_still(seconds: float) -> None:
 
 
 async def test_a_stall_does_not_use_up_a_time_limit() -> None:
-    one, other = socket.socketpair()
-    with one, other:
-        one.setblocking(False)
+    receiver, other = socket.socketpair()
+    with receiver, other:
+        receiver.setblocking(False)
         loop = asyncio.get_running_loop()
         async with asyncio.timeout(0.5):
             stand_still(0.6)
             loop.call_soon(other.send, b"x")
-            assert await loop.sock_recv(one, 1) == b"x"
+            assert await loop.sock_recv(receiver, 1) == b"x"
 
 
 async def test_a_time_limit_still_expires_and_not_early() -> None:

@@ -133,4 +133,4 @@ def test_sockets_stay_closed_while_the_runner_of_0_3_0_remains(cluster, tmp_path
         job = done(node, "submit", "--no-cwd", "--cpus", "0", "--", "sh", "-ec", script, token=member).out.strip()
         wait_until(lambda: "ready" in done(node, "logs", job).out)
         assert done(node, "exec", job, "--", "sh", "-c", f"cat {tmp_path}/token || true", token=member).out == ""
-    assert [node.wait_for(one, "running")["attempt"] for one in (earlier, job)] == [1, 1]
+    assert [node.wait_for(job_id, "running")["attempt"] for job_id in (earlier, job)] == [1, 1]

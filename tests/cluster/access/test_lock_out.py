@@ -33,8 +33,8 @@ class Team(ClusterProcesses):
             file.touch(mode=0o600)
             file.write_text(TOKEN)
         flags = ["--no-populate", "--no-worker", "--host", "127.0.0.1", "--auth-token-file", str(self.node_file)]
-        each = self.certificates | {"n4": [*self.certificates["n1"], "--no-voter", "--advertise", "none"]}
-        super().__init__(folder, 4, flags=flags, each=each)
+        node_flags = self.certificates | {"n4": [*self.certificates["n1"], "--no-voter", "--advertise", "none"]}
+        super().__init__(folder, 4, flags=flags, each=node_flags)
         self.token = TOKEN
         for node in self.all:
             node.token, node.tls = TOKEN, tls_context(self.authority.ca)
@@ -133,7 +133,7 @@ def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(t
         finally:
             done.set()
     # A starved machine can lose its leader, which is 503 or 504. A rotation can only cause 401.
-    assert [one.result() - {503, 504} for one in load] == [{201}] * 3
+    assert [future.result() - {503, 504} for future in load] == [{201}] * 3
     assert "was rotated" in team["n4"].request("GET", "/jobs")[1]["detail"]
 
     team.use(new := team.admin_file.read_text().strip())

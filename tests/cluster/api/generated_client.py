@@ -20,7 +20,7 @@ ABSENT = {"getFiles", "downloadFiles", "getService", "getCa", "getPoolRelease", 
 
 client = Client(sys.argv[1], raise_on_unexpected_status=True, timeout=None)
 paths = json.loads(Path(sys.argv[2]).read_text())["paths"]
-operations = {one["operationId"]: one for methods in paths.values() for one in methods.values()}
+operations = {operation["operationId"]: operation for methods in paths.values() for operation in methods.values()}
 
 
 def function(operation):
@@ -46,16 +46,16 @@ def finished(id):
 
 script = 'echo hello; echo data > "$P2P_OUTPUT_DIR/out"; echo 7 > "$P2P_JOB_DIR/result.json"'
 spec = models.JobSpec(command=["sh", "-c", script], requires=models.Requires(cpus=0.5))
-one = call("submit", body=spec, idempotency_key="once")
-assert call("submit", body=spec, idempotency_key="once").id == one.id
+submitted = call("submit", body=spec, idempotency_key="once")
+assert call("submit", body=spec, idempotency_key="once").id == submitted.id
 batch = call(
     "submit", body=models.Batch(jobs=[models.JobSpec(command=[word], max_attempts=1) for word in ("true", "false")])
 )
 array = call("submit", body=models.JobSpec(command=["true"], array="0-1"))
 stuck = call("submit", body=models.JobSpec(command=["true"], requires=models.Requires(gpus=8)))
 
-assert finished(one.id).result == 7
-assert call("getLogs", one.id) == "hello\n"
+assert finished(submitted.id).result == 7
+assert call("getLogs", submitted.id) == "hello\n"
 assert [finished(id).state for id in batch.ids] == ["completed", "failed"]
 assert isinstance(finished(array.id), models.ArrayRecord)
 assert [job.id for job in call("listJobs", array=array.id).jobs] in (
@@ -70,8 +70,12 @@ call("putSchedule", body=models.NamedSchedule(name="yearly", cron="0 0 1 1 *", j
 node = call("status").node_id
 for path, methods in paths.items():
     if (name := methods.get("get", {}).get("operationId")) and name not in NOT_CALLED:
-        id = node if path.startswith("/nodes") else one.id
-        values = {"id": id, "jobs": one.id, "path": "out", "name": "yearly", "asset": "app.js"}
-        needed = [key for key, one in inspect.signature(function(name)).parameters.items() if one.default is one.empty]
+        id = node if path.startswith("/nodes") else submitted.id
+        values = {"id": id, "jobs": submitted.id, "path": "out", "name": "yearly", "asset": "app.js"}
+        needed = [
+            key
+            for key, parameter in inspect.signature(function(name)).parameters.items()
+            if parameter.default is parameter.empty
+        ]
         call(name, fails=name in ABSENT, **{key: values[key] for key in needed if key != "client"})
         print(name)

@@ -82,7 +82,7 @@ def test_key_repeats_a_submission_after_the_checkout_has_changed(idle_node: Node
     """Clients add `git` automatically, so the user's command is still the same."""
     states = [{"git": {"commit": "a" * 40, "branch": 'x"}', "dirty": False}}, {"git": {"dirty": True}}, {}]
     told = [idle_node.request("POST", "/jobs", sh("true", **state), headers=key("moved-on")) for state in states]
-    assert [(status, one.get("id")) for status, one in told] == [(code, told[0][1]["id"]) for code in (201, 200, 200)]
+    assert [(status, body.get("id")) for status, body in told] == [(code, told[0][1]["id"]) for code in (201, 200, 200)]
 
 
 def test_key_cannot_be_reused_for_another_job(idle_node: NodeProcess) -> None:
@@ -144,12 +144,12 @@ def test_cursor_pagination_lists_every_job_once_during_submissions(idle_node: No
 
 
 def test_a_listing_filters_by_kind_alias_and_state(idle_node: NodeProcess) -> None:
-    one = idle_node.submit(kind="gauntlet")
-    assert idle_node.job(one)["kind"] == "evaluation"
+    gauntlet = idle_node.submit(kind="gauntlet")
+    assert idle_node.job(gauntlet)["kind"] == "evaluation"
     for query in ("kind=gauntlet", "kind=evaluation", "kind=evaluation&state=pending"):
-        assert [job["id"] for job in idle_node.request("GET", f"/jobs?{query}")[1]["jobs"]] == [one]
+        assert [job["id"] for job in idle_node.request("GET", f"/jobs?{query}")[1]["jobs"]] == [gauntlet]
     assert idle_node.request("GET", "/jobs?kind=evaluation&state=failed")[1]["jobs"] == []
-    idle_node.request("POST", f"/jobs/{one}/cancel", {})
+    idle_node.request("POST", f"/jobs/{gauntlet}/cancel", {})
 
 
 def test_pending_reason_reports_that_no_worker_has_claimed(idle_node: NodeProcess) -> None:

@@ -60,9 +60,9 @@ def test_every_documented_default_is_accepted(tmp_path: Path) -> None:
             for method, operation in operations.items():
                 query = urlencode(
                     {
-                        one["name"]: one["schema"].get("default", job)  # required parameters are job ids
-                        for one in operation["parameters"]
-                        if one["in"] == "query" and (one["required"] or "default" in one["schema"])
+                        parameter["name"]: parameter["schema"].get("default", job)  # required parameters are job ids
+                        for parameter in operation["parameters"]
+                        if parameter["in"] == "query" and (parameter["required"] or "default" in parameter["schema"])
                     }
                 )
                 if "requestBody" in operation:

@@ -85,7 +85,7 @@ def test_services(api: Described) -> None:
 
 def test_secrets(api: Described) -> None:
     assert api.ask("POST", "/secrets/KEY?user=ann", {"value": "a value"})["user"] == "ann"
-    assert [one["name"] for one in api.ask("GET", "/secrets")["secrets"]] == ["KEY"]
+    assert [secret["name"] for secret in api.ask("GET", "/secrets")["secrets"]] == ["KEY"]
     api.ask("DELETE", "/secrets/KEY?shared=1", status=404)
     api.ask("DELETE", "/secrets/KEY?user=ann")
 
@@ -117,11 +117,11 @@ def test_jobs_in_every_state(api: Described) -> None:
     assert len(api.ask("GET", f"/job_list?cursor={rows['cursor']}&consistency=stale")["jobs"]) >= 4
     api.ask("GET", "/job_list?cursor=7", status=422)
     assert [job["id"] for job in api.ask("GET", "/jobs?q=of+its+own")["jobs"]] == [done]
-    assert [one["id"] for one in api.ask("GET", f"/job_ids?prefix={done[:-1]}")["ids"]] == [done]
+    assert [job["id"] for job in api.ask("GET", f"/job_ids?prefix={done[:-1]}")["ids"]] == [done]
     assert api.ask("GET", "/job_ids?limit=1&consistency=stale")["more"]
     assert api.ask("GET", f"/job_ids?prefix={done}x")["ids"] == []
     assert len(api.ask("GET", "/job_names?last=1")["jobs"]) == 1
-    assert [one["id"] for one in api.ask("GET", f"/curves?jobs={done},{running}")["jobs"]] == [done, running]
+    assert [job["id"] for job in api.ask("GET", f"/curves?jobs={done},{running}")["jobs"]] == [done, running]
     assert api.ask("GET", f"/results?jobs={done},{running}&sort=duration")["total"] == 2
     assert api.ask("GET", f"/jobs/{done}/reports?after=1")["job"] == done
     ended = api.ask("GET", f"/jobs?ended_after=0&jobs={done},{running}&wait=300")
@@ -129,7 +129,7 @@ def test_jobs_in_every_state(api: Described) -> None:
     assert api.ask("GET", f"/jobs?ended_after={ended['cursor']}&jobs={done}")["jobs"] == []
     api.ask("GET", "/work_queue/failures")
     found = api.ask("GET", "/work_queue/failed_attempts?node=n1&hours=1")
-    assert {one["job"] for one in found["attempts"]} >= {failed, retried}
+    assert {attempt["job"] for attempt in found["attempts"]} >= {failed, retried}
     assert found["nodes"][0]["node"] == "n1"
     assert api.ask("GET", "/config_drift")["not_compared"] == []
     assert api.ask("GET", "/work_queue/slow_nodes")["nodes"] == []
@@ -182,7 +182,7 @@ def test_job_outputs_and_named_files(api: Described) -> None:
     over(api, job, "completed")
     told = api.ask("GET", f"/jobs/{job}/files")
     [left] = told["left"]
-    assert ([one["path"] for one in told["files"]], left["nodes"]) == (["d/a b", "l"], ["n1"])
+    assert ([file["path"] for file in told["files"]], left["nodes"]) == (["d/a b", "l"], ["n1"])
     path = told["files"][0]["href"]
     assert api.ask("GET", path) == "abcde"
     assert api.ask("GET", path, status=206, headers={"Range": "bytes=3-"}) == "de"

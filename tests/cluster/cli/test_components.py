@@ -87,8 +87,8 @@ def test_rerun_and_a_printed_spec_submit_all_components_again(queued, tmp_path) 
     (tmp_path / "project/again.yaml").write_text(p2pctl("job", "game", "--spec").out)
     assert specs(p2pctl("submit", "--file", "again.yaml").id) == before
     assert p2pctl("rerun", ids["learner"], "--name", "faster", "--env", "RATE=1", "--", "learn", "--fast").id
-    assert [one["command"] for one in specs("faster")] == [["learn", "--fast"], ["play"], ["judge"]]
-    assert [one["env"] for one in specs("faster")] == [{"RATE": "1"}] * 3
+    assert [spec["command"] for spec in specs("faster")] == [["learn", "--fast"], ["play"], ["judge"]]
+    assert [spec["env"] for spec in specs("faster")] == [{"RATE": "1"}] * 3
     assert p2pctl("job", "last/players", "--json").json["name"] == "faster/players"
     p2pctl("rerun", "faster/players").refused(REFUSED, "cannot be submitted alone")
 
@@ -143,7 +143,9 @@ def test_follow_drops_no_undeclared_file_and_a_misspelled_folder_is_reported(run
     (project / "job.json").write_text(json.dumps({"components": parts}))
     waited = p2pctl("submit", "--file", "job.json", "--wait")
     assert "learner has no `ports`" in waited.err
-    assert [one["fields"]["paths"] for one in p2pctl("job", "last", "--json").json["warning_details"]] == [["modles"]]
+    assert [warning["fields"]["paths"] for warning in p2pctl("job", "last", "--json").json["warning_details"]] == [
+        ["modles"]
+    ]
     assert p2pctl("fetch", "last", "got").code == DONE
     assert [(project / "got" / name).read_text() for name in ("models/net", "final")] == ["1\n", "2\n"]
 

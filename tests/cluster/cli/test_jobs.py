@@ -502,16 +502,18 @@ def test_pending_reason_is_shown_by_why_logs_and_jobs(idle_node: NodeProcess) ->
 def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
     ids = [p2pctl("submit", "--gpus", 64, "--name", "one", "--", "true", via=idle_node).id for _ in range(2)]
     same = os.path.commonprefix(ids)  # noqa: RUF071 - ids are no paths
-    one, other = (id[:-1] for id in ids)
-    array = p2pctl("submit", "--gpus", 64, "--array", "1-12", "--name", one, "--", "true", via=idle_node).out.split()[0]
-    assert p2pctl("job", one, "--json", via=idle_node).json["id"] == ids[0], "and no job of that name"
-    assert p2pctl("why", one, via=idle_node).out.startswith(f"{ids[0]} is pending")
-    assert p2pctl("logs", one, via=idle_node).code == DONE
-    assert p2pctl("wait", one, "--within", "0.1s", via=idle_node).out == f"{ids[0]} is still pending\n"
+    prefix, other = (id[:-1] for id in ids)
+    array = p2pctl(
+        "submit", "--gpus", 64, "--array", "1-12", "--name", prefix, "--", "true", via=idle_node
+    ).out.split()[0]
+    assert p2pctl("job", prefix, "--json", via=idle_node).json["id"] == ids[0], "and no job of that name"
+    assert p2pctl("why", prefix, via=idle_node).out.startswith(f"{ids[0]} is pending")
+    assert p2pctl("logs", prefix, via=idle_node).code == DONE
+    assert p2pctl("wait", prefix, "--within", "0.1s", via=idle_node).out == f"{ids[0]} is still pending\n"
     assert p2pctl("job", f"{array[:-1]}.1", "--json", via=idle_node).json["id"] == f"{array}.1", "and not member 12"
     told = p2pctl("jobs", "--array", array[:-1], "--json", via=idle_node).json
     assert {job["array"]["id"] for job in told["jobs"]} == {array}
-    then = p2pctl("submit", "--gpus", 64, "--depends-on", one, "--", "true", via=idle_node).id
+    then = p2pctl("submit", "--gpus", 64, "--depends-on", prefix, "--", "true", via=idle_node).id
     assert idle_node.job(then)["depends_on"] == [ids[0]]
 
     for order in ("job", "why", "logs", "cancel", "retry", "release", "wait"):
@@ -526,9 +528,9 @@ def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
     assert [idle_node.job(id)["state"] for id in ids] == ["pending"] * 2, (
         "no job is cancelled until all ids are resolved"
     )
-    assert p2pctl("cancel", one, other, array[:-1], via=idle_node).code == DONE
+    assert p2pctl("cancel", prefix, other, array[:-1], via=idle_node).code == DONE
     assert [idle_node.job(id)["state"] for id in (*ids, array, then)] == ["cancelled"] * 4
-    assert p2pctl("retry", one, via=idle_node).code == DONE
+    assert p2pctl("retry", prefix, via=idle_node).code == DONE
 
     many = [p2pctl("submit", "--", "true", via=idle_node).id for _ in range(6)]
     said = p2pctl("job", many[0][:2], via=idle_node)

@@ -156,8 +156,8 @@ def test_events_are_replayed_filtered_and_followed(start_node: Callable[..., Nod
     wait_until(lambda: "WORK_FAILED" in p2pctl("events", via=node).out)
     lines = p2pctl("events", "--json", "--job", job, via=node).out.splitlines()
     told = [json.loads(line) for line in lines]
-    assert [one["event"] for one in told] == ["WORK_QUEUED", "WORK_CLAIMED", "WORK_STARTED", "WORK_FAILED"]
-    assert [one["number"] for one in told] == sorted(one["number"] for one in told)
+    assert [event["event"] for event in told] == ["WORK_QUEUED", "WORK_CLAIMED", "WORK_STARTED", "WORK_FAILED"]
+    assert [event["number"] for event in told] == sorted(event["number"] for event in told)
     assert len(p2pctl("events", "--last", 2, via=node).out.splitlines()) == 2
     behind = told[-1]["number"]  # also covers events that occur before the follower connects
     following = begin("events", "-f", "--after", behind, "--type", "work_cancelled", "--json", via=node)

@@ -159,7 +159,7 @@ def test_concurrent_first_runs_start_one_node(project: Path, tmp_path: Path, loc
     line = [sys.executable, "-c", code, "run", "echo", "hello"]
     pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     runs = [subprocess.Popen(line, cwd=project, env=environment(), text=True, **pipes) for _ in range(2)]
-    outs, errs = zip(*(one.communicate(timeout=HUNG) for one in runs), strict=True)
+    outs, errs = zip(*(process.communicate(timeout=HUNG) for process in runs), strict=True)
     assert outs == ("hello\n", "hello\n"), errs
     assert "".join(errs).count("p2pctl node stop") == 1
     assert len(p2pctl("jobs", "--json").json["jobs"]) == 2

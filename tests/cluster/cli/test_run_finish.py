@@ -119,7 +119,10 @@ def test_files_of_all_members_of_a_gang_are_staged_and_a_cancelled_job_leaves_no
     with site.attached(job) as run:
         site.staged(model(1, 0), model(1, 1))
         (record,) = json.loads(site.p2pctl("--json", "jobs").out)["jobs"]
-        assert sorted((one["rank"], one["holds_resources"]) for one in record["storing"]) == [(0, False), (1, False)]
+        assert sorted((member["rank"], member["holds_resources"]) for member in record["storing"]) == [
+            (0, False),
+            (1, False),
+        ]
         assert site.p2pctl("cancel", job).code == 0
         assert run.wait(HUNG) != 0
     assert site.names == []
@@ -130,7 +133,7 @@ def test_results_do_not_pile_up_behind_a_stalled_link(site):
     jobs = [entry.submit(command=command, requires={"gpus": 1, "node": "n1"}) for _ in range(3)]
 
     def holding():
-        return [one["holds_resources"] for job in jobs for one in entry.job(job).get("storing", ())]
+        return [member["holds_resources"] for job in jobs for member in entry.job(job).get("storing", ())]
 
     wait_until(lambda: holding() == [False, True])
     assert "waits for resources" in entry.job(jobs[2])["why_pending"]

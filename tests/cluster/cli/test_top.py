@@ -55,11 +55,11 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 @pytest.fixture
-def node(one: NodeProcess) -> NodeProcess:
+def node(process: NodeProcess) -> NodeProcess:
     """The same node, with an empty queue."""
-    assert one.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
-    wait_until(lambda: one.status()["peers"]["n1"]["running_jobs"] == 0)
-    return one
+    assert process.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
+    wait_until(lambda: process.status()["peers"]["n1"]["running_jobs"] == 0)
+    return process
 
 
 def running(node: NodeProcess, name: str) -> str:

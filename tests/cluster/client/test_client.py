@@ -88,8 +88,8 @@ def test_map_is_one_array_with_ordered_results(client: Client) -> None:
     assert (mapped[3], mapped[-2:]) == (1.5, [19, 19.5])
     record = client.connection.get(f"/jobs/{mapped.id}")
     assert record["counts"]["completed"] == record["count"] < 40, "short calls share jobs"
-    each = client.map(divided, range(3), calls_per_job=1)
-    assert {call.job for call in client.as_completed(each, NEVER)} == {f"{each.id}.{n}" for n in range(3)}
+    futures = client.map(divided, range(3), calls_per_job=1)
+    assert {call.job for call in client.as_completed(futures, NEVER)} == {f"{futures.id}.{n}" for n in range(3)}
     assert client.map(divided, []).result() == []
 
 
@@ -180,10 +180,10 @@ def test_command_can_run_without_a_folder_but_a_function_cannot(node: NodeProces
 
 
 def test_another_client_gets_the_results_by_job_id(client: Client, node: NodeProcess) -> None:
-    one, many = client.submit(divided, 9, 3), client.map(divided, range(30), calls_per_job=8)
+    single, many = client.submit(divided, 9, 3), client.map(divided, range(30), calls_per_job=8)
     command = client.submit(["true"])
     later = Client(node.url, working_dir=None)
-    assert later.job(one.id).result(NEVER) == 3
+    assert later.job(single.id).result(NEVER) == 3
     assert later.job(many.id).result(NEVER) == list(range(30))
     assert later.job(f"{many.id}.1").result(NEVER) == list(range(7, 15)), "one member of the array"
     assert later.job(command.id).result(NEVER) is None
@@ -266,7 +266,7 @@ def test_every_report_is_returned(client: Client) -> None:
     job = client.submit(train, env={"PYTHONPATH": str(ROOT)})
     job.result(NEVER)
     reports = client.reports(job)
-    assert [one["numbers"]["step"] for one in reports] == list(range(50))
+    assert [report["numbers"]["step"] for report in reports] == list(range(50))
     assert client.reports(job, after=reports[-2]["at"]) == reports[-1:]
 
 

@@ -47,5 +47,5 @@ def test_cpython_executor_tests_pass(tmp_path: Path, suites: tuple[str, ...]) ->
 
         with ThreadPoolExecutor(2) as threads:  # the tests mostly sleep
             runs = list(threads.map(run, suites))
-    print(*(one.stderr for one in runs))
-    assert [one.returncode for one in runs] == [0] * len(suites)
+    print(*(result.stderr for result in runs))
+    assert [result.returncode for result in runs] == [0] * len(suites)

@@ -50,8 +50,8 @@ def test_job_of_an_executors_future_has_the_calls_result(running_node):
 
 def test_stored_id_of_a_worker_gives_a_small_result_and_explains_a_large_one(running_node):
     client = Client(running_node.url, working_dir=None)
-    with client.executor(1) as one, client.executor(1) as other:
-        calls = [one.submit(bytes, 3), other.submit(os.urandom, 100_000)]
+    with client.executor(1) as executor, client.executor(1) as other:
+        calls = [executor.submit(bytes, 3), other.submit(os.urandom, 100_000)]
     small, large = (client.job(call.job.encode().decode()) for call in calls)
     assert small.result(NEVER) == bytes(3)
     with pytest.raises(Failed, match=r"completed as an executor's worker.*warm=False"):

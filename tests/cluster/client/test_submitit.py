@@ -94,9 +94,9 @@ for gpus in (0, 1, 2):
 print(json.dumps([job.result() for job in jobs]))
 """
     results = json.loads(output_of(PRELUDE + program))
-    none, one, two = ([seen[when]["CUDA_VISIBLE_DEVICES"] for when in ("before", "after")] for seen in results)
+    none, one_gpu, two = ([seen[when]["CUDA_VISIBLE_DEVICES"] for when in ("before", "after")] for seen in results)
     assert none == ["", ""]
-    assert one[1] == one[0] != "0"
+    assert one_gpu[1] == one_gpu[0] != "0"
     assert two[0].startswith(f"{two[1]},")
 
 

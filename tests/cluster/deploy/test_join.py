@@ -143,7 +143,7 @@ def test_closed_invites_say_why_they_are_rejected(api: Described) -> None:
     began = time.monotonic()
     assert "has lapsed" in rejection(api, before)
     assert time.monotonic() - began >= 0.1, "the sixth failure is delayed"
-    states = {one["node"]: one["state"] for one in api.ask("GET", "/invites")["invites"]}
+    states = {invite["node"]: invite["state"] for invite in api.ask("GET", "/invites")["invites"]}
     assert {"late": "expired", "twice": "revoked", "by-ann": "lapsed", "before": "lapsed"}.items() <= states.items()
 
 

@@ -54,13 +54,13 @@ def test_demo_resumes_after_ctrl_c_and_its_newest_player_beats_the_first(tmp_pat
         command = [sys.executable, "-m", "examples.demo", "--quick", "--json"]  # as in scripts/demo
         with subprocess.Popen(
             command, cwd=here, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
-        ) as one:
-            assert one.stderr is not None
-            assert any(line.startswith("turn 1 of 2: 300 games played") for line in one.stderr)
-            one.send_signal(signal.SIGINT)
-            said, told = one.communicate(timeout=10 * NEVER)
+        ) as process:
+            assert process.stderr is not None
+            assert any(line.startswith("turn 1 of 2: 300 games played") for line in process.stderr)
+            process.send_signal(signal.SIGINT)
+            said, told = process.communicate(timeout=10 * NEVER)
         assert "stopping; run scripts/demo again to resume" in told
-        assert (one.returncode, json.loads(said)["games"]) == (0, 300)
+        assert (process.returncode, json.loads(said)["games"]) == (0, 300)
 
         done = subprocess.run(command, cwd=here, env=env, capture_output=True, text=True, timeout=10 * NEVER)
         assert done.returncode == 0, done.stderr

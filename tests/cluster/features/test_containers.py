@@ -190,10 +190,14 @@ def test_processes_and_ports_are_those_in_the_container(site: Site) -> None:
     port, local = free_port(), free_port()
     job = site.start(f"(httpd -f -p 127.0.0.1:{port} -h /etc &); {FOREVER}")
     ports = wait_until(lambda: site.node.request("GET", f"/jobs/{job}/ports")[1]["ports"])
-    assert [one["port"] for one in ports] == [port]
+    assert [listener["port"] for listener in ports] == [port]
     with begin("port-forward", job, f"{local}:{port}", via=site.node, more=site.login) as forward:
         try:
-            wait_until(lambda: any(one.status == "LISTEN" for one in psutil.Process(forward.pid).net_connections()))
+            wait_until(
+                lambda: any(
+                    connection.status == "LISTEN" for connection in psutil.Process(forward.pid).net_connections()
+                )
+            )
             with urllib.request.urlopen(f"http://127.0.0.1:{local}/marker", timeout=HUNG) as response:
                 assert response.read() == b"in the image\n"
         finally:
@@ -280,9 +284,9 @@ def test_cached_job_runs_again_once_its_private_tag_has_moved(site: Site, regist
     site.set_secret("REGISTRY_PASSWORD", registry.PASSWORD)
     login = {"user": "ann", "env": {"REGISTRY_USERNAME": registry.USERNAME}, "secrets": ["REGISTRY_PASSWORD"]}
     body = {"command": ["cat", "/etc/marker"], "image": f"{registries.private}/cached:dev", "cache": True, **login}
-    one = registry.publish(registries.storage, "cached:one", [registry.busybox_layer({"etc/marker": "one"})])
+    first_digest = registry.publish(registries.storage, "cached:one", [registry.busybox_layer({"etc/marker": "one"})])
     site.engine.run("pull", f"{registries.public}/cached:one")
-    index = registry.publish_index(registries.storage, "cached:dev", {registry.OURS: one})
+    index = registry.publish_index(registries.storage, "cached:dev", {registry.OURS: first_digest})
 
     def submit() -> dict[str, Any] | None:
         """On a busy machine, the check may run out of time."""

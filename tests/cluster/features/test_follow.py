@@ -51,8 +51,8 @@ def test_components_follow_each_other_across_a_restart_of_the_nodes(tmp_path):
         status, response = node.request("POST", "/jobs", {"jobs": [learner, players]})
         assert status == 201, response
         wait_until((tmp_path / "halfway").exists)
-        for one in cluster.all:
-            one.kill()
+        for member in cluster.all:
+            member.kill()
         cluster.start()
         (tmp_path / "go").touch()
         record = node.wait_for(response["ids"][0], "completed", "failed")

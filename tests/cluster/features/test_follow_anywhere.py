@@ -76,10 +76,10 @@ def play(node, learner=(), player=(), scripts=(LEARNER, PLAYER), warnings=(), **
     record = node.wait_for(response["ids"][0], "completed", "failed")
     assert record["state"] == "completed", record["error"]
     assert not [
-        one
+        warning
         for id in response["ids"]
-        for one in node.job(id)["warning_details"]
-        if one["code"] not in ("confined", "image", *warnings)
+        for warning in node.job(id)["warning_details"]
+        if warning["code"] not in ("confined", "image", *warnings)
     ]
     return log_of(node, record["id"]).split()
 

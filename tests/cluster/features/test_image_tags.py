@@ -35,7 +35,10 @@ class Site(NamedTuple):
     def push(self, repository: str, version: str) -> str:
         """Moves the tag ``dev`` to an index of two platforms."""
         layers = [registry.busybox_layer({"etc/marker": f"{repository} {version}\n"})]
-        both = {one: registry.publish(self.storage, f"{repository}:{one}", layers, one) for one in ("amd64", "arm64")}
+        both = {
+            architecture: registry.publish(self.storage, f"{repository}:{architecture}", layers, architecture)
+            for architecture in ("amd64", "arm64")
+        }
         return registry.publish_index(self.storage, f"{repository}:dev", both)
 
     def submit(self, repository: str, script: str, **more: Any) -> str:
@@ -49,8 +52,8 @@ class Site(NamedTuple):
         return inside.p2pctl(*words, via=self.node, **more)
 
     def only(self, node: str) -> None:
-        for one in WORKERS:
-            assert self.p2pctl("nodes", "uncordon" if node in (one, "both") else "cordon", one).code == 0
+        for worker in WORKERS:
+            assert self.p2pctl("nodes", "uncordon" if node in (worker, "both") else "cordon", worker).code == 0
 
 
 @pytest.fixture(scope="module", params=["podman", "docker"])

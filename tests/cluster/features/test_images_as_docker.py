@@ -165,7 +165,7 @@ def test_grid_with_code_in_the_image_resumes(site: Site, publish: Publish, tmp_p
     site.node.start()
     for job in members:
         site.node.wait_for(job, "running")
-        next(one for one in processes_of(job) if one.name() == "train.sh").send_signal(signal.SIGKILL)
+        next(process for process in processes_of(job) if process.name() == "train.sh").send_signal(signal.SIGKILL)
     said = site.p2pctl("run", "--attach", array, cwd=tmp_path)
     got = {name.split("/", 2)[2]: text for name, text in files_in(tmp_path).items()}
     expected = {

@@ -65,7 +65,7 @@ def completes_on_all_nodes(cluster, job):
 
 def interrupt(cluster, fault, jobs, gates, number):
     """Applies a fault once every job has paused at its gate, and then lets them continue."""
-    wait_until(lambda: all(one.file(number, "reached").exists() for one in gates))
+    wait_until(lambda: all(gate.file(number, "reached").exists() for gate in gates))
     if fault == "release":
         for job in jobs:
             up(cluster).wait_for(job, "running")
@@ -84,8 +84,8 @@ def interrupt(cluster, fault, jobs, gates, number):
     else:
         for job in jobs:
             up(cluster).wait_for(job, "running")
-    for one in gates:
-        one.file(number, "crash" if fault == "crash" else "go").touch()
+    for gate in gates:
+        gate.file(number, "crash" if fault == "crash" else "go").touch()
 
 
 def outcome(cluster, grid, folder, source):

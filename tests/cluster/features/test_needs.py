@@ -97,12 +97,12 @@ def test_untrusted_client_waits_for_the_port_and_reaches_only_that(nodes, submit
     server, client = submit(port, "n1", "guest", is_late=True)
     wait_until(lambda: waits(own, client).startswith(f"waiting for server to listen on port {port} (it listens on "))
     _, listening = own.request("GET", f"/jobs/{server}/ports")
-    (other,) = {one["port"] for one in listening["ports"]}
+    (other,) = {listener["port"] for listener in listening["ports"]}
     socket.create_connection(("127.0.0.1", other)).close()
     wait_until(lambda: has_result(own, client, 1))
     statuses = [
-        own.request("GET", f"/peer/needed/n1/{server}/1/{one}", headers=as_worker(nodes["guest"].token))[0]
-        for one in (port, other)
+        own.request("GET", f"/peer/needed/n1/{server}/1/{number}", headers=as_worker(nodes["guest"].token))[0]
+        for number in (port, other)
     ]
     assert statuses == [400, 403]  # the first lacks only the WebSocket
 

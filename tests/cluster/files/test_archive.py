@@ -152,5 +152,5 @@ def test_archive_keeps_the_newest_manifests_and_one_per_hour() -> None:
     now = 100 * HOUR
     manifests = [ManifestKey(1_000 - n, now - 1 - n * 600, str(n)) for n in range(30)]
     old = expired(manifests, now, keep_hours=3)
-    assert [one.key for one in manifests if one not in old] == ["0", "1", "2", "6", "12"]
+    assert [manifest.key for manifest in manifests if manifest not in old] == ["0", "1", "2", "6", "12"]
     assert expired(manifests[:3], now + 1_000 * HOUR, keep_hours=3) == []

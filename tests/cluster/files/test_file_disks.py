@@ -23,8 +23,8 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses
     """Two nodes that store files. Only the first runs jobs."""
     folder = tmp_path_factory.mktemp("disks")
     settings = {**QUICK, "files": {"disk_share": ROOM / shutil.disk_usage(folder).total}}
-    each = {"n2": ["--no-worker"]}
-    with ClusterProcesses(folder, 2, flags=["--no-populate"], settings=settings, each=each) as cluster:
+    node_flags = {"n2": ["--no-worker"]}
+    with ClusterProcesses(folder, 2, flags=["--no-populate"], settings=settings, each=node_flags) as cluster:
         yield cluster.start()
 
 

@@ -14,8 +14,8 @@ from tests.support.nodes import HUNG, QUICK, ClusterProcesses
 
 def test_readers_continue_with_the_next_attempt_and_report_the_loss(tmp_path: Path) -> None:
     settings = {**QUICK, "queue": {"lease_seconds": 3}}
-    each = {"n1": ["--no-worker"]}
-    with ClusterProcesses(tmp_path, flags=["--no-populate"], settings=settings, each=each) as cluster:
+    node_flags = {"n1": ["--no-worker"]}
+    with ClusterProcesses(tmp_path, flags=["--no-populate"], settings=settings, each=node_flags) as cluster:
         cluster.start(voters=3)
         via, gate = cluster["n1"], tmp_path / "gate"
         script = f"if [ -e {gate} ]; then echo second; else touch {gate}; echo first; sleep 600; fi"

@@ -48,10 +48,10 @@ def test_program_completes_at_once_if_the_capacity_is_declared_and_otherwise_aft
     project.mkdir()
     (project / "train.py").write_text(TRAIN)
     settings = {**QUICK, "queue": {"min_free_disk_mb": 16}}
-    each = {"n2": ["--no-worker", "--no-voter"]}
+    node_flags = {"n2": ["--no-worker", "--no-voter"]}
     with (
         hidden_quota(tmp_path / "n1/data", 5 * SAVE_MB << 20),
-        ClusterProcesses(tmp_path, nodes, flags=["--no-populate"], settings=settings, each=each) as cluster,
+        ClusterProcesses(tmp_path, nodes, flags=["--no-populate"], settings=settings, each=node_flags) as cluster,
     ):
         node = cluster["n1"]
         if case == "declared":
@@ -75,10 +75,10 @@ def test_job_on_a_volume_without_room_for_copies_survives_the_loss_of_its_machin
     project.mkdir()
     (project / "train.py").write_text(TRAIN + "if first == 1: signal.pause()\n")
     settings = {**QUICK, "queue": {"min_free_disk_mb": 16, "lease_seconds": 10}}
-    each = {"n2": ["--no-voter"]}
+    node_flags = {"n2": ["--no-voter"]}
     with (
         hidden_quota(tmp_path / "n2/data", 5 * SAVE_MB << 20),
-        ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=each) as cluster,
+        ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=node_flags) as cluster,
     ):
         leader = cluster["n1"]
         cluster["n2"].settings = {**settings, "files": {"capacity_mb": 5 * SAVE_MB}}

@@ -21,8 +21,8 @@ def worker_without_its_peer(folder, replace_after_seconds):
         yaml.safe_dump({"cpus": 8, "memory_mb": 8_000, "gpus": [{"model": "T4", "memory_mb": 16_000}]})
     )
     settings = {**QUICK, "files": {"replace_after_seconds": replace_after_seconds}}
-    each = {"n1": ("--resources", str(resources)), "n2": ("--no-worker", "--no-voter")}
-    with ClusterProcesses(folder, 2, flags=("--no-populate",), settings=settings, each=each) as cluster:
+    node_flags = {"n1": ("--resources", str(resources)), "n2": ("--no-worker", "--no-voter")}
+    with ClusterProcesses(folder, 2, flags=("--no-populate",), settings=settings, each=node_flags) as cluster:
         cluster.start()
         wait_until(lambda: cluster["n1"].status()["peers"].get("n2", {}).get("state") == "alive")
         cluster["n2"].kill()

@@ -90,11 +90,11 @@ def test_failures_are_grouped_by_error_and_retried_by_group(node: NodeProcess, t
     for job in (*jobs, other):
         node.wait_for(job, "failed")
     told = node.request("GET", "/work_queue/reasons")[1]
-    (boards,) = (one for one in told["failed"] if one["error"].startswith("no board for game "))
+    (boards,) = (group for group in told["failed"] if group["error"].startswith("no board for game "))
     assert (boards["jobs"], boards["kinds"], boards["worker_count"]) == (3, ["command"], 1)
     assert boards["newest"] in jobs
     assert boards["first_at"] <= boards["last_at"]
-    (wait,) = (one for one in told["pending"] if "needs 61 GPUs" in one["why"])
+    (wait,) = (group for group in told["pending"] if "needs 61 GPUs" in group["why"])
     assert (wait["jobs"], wait["next"]) == (2, hopeless[0])
     gate.touch()
     body = {"error": boards["error"], "max_age_hours": 1}

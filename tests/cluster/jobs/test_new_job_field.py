@@ -104,7 +104,7 @@ def test_a_worker_without_the_feature_does_not_get_the_job(node: NodeProcess) ->
 
     def claim(*features: str) -> list[tuple[str, int]]:
         body = {"worker": "w", "resources": {"cpus": 1, "labels": labels}, "features": features, "wait_seconds": 0}
-        return [(one["id"], one[NAME]) for one in node.request("POST", "/worker/claim", body)[1]["jobs"]]
+        return [(claimed["id"], claimed[NAME]) for claimed in node.request("POST", "/worker/claim", body)[1]["jobs"]]
 
     assert claim(*FEATURES) == []
     assert "needs support for thread limits" in node.job(job)["why_pending"]

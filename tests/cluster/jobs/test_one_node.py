@@ -220,7 +220,7 @@ def test_node_is_cordoned_when_its_failed_jobs_succeed_elsewhere(
         return alerts().get("node_cordoned:n1")
 
     def alerts() -> dict[str, Any]:
-        return {one["alert"]: one for one in running_node.request("GET", "/work_queue_status")[1]["alerts"]}
+        return {alert["alert"]: alert for alert in running_node.request("GET", "/work_queue_status")[1]["alerts"]}
 
     here = {"labels": {"zone": "eu"}}
     anywhere = {"requires": {"cpus": 0.1}, "max_attempts": 100, "retry_backoff_seconds": 0.1}

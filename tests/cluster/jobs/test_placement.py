@@ -123,7 +123,9 @@ def test_gang_starts_together_gets_its_ranks_and_is_retried_as_a_whole(node: Nod
     again = sorted(member for member in members if member[0] == "2")
     assert [member[1:4] for member in again] == [[str(rank), str(rank), "2"] for rank in range(2)]
     assert len({member[4] for member in again}) == 1, "all members have the same master address"
-    assert [member[5:] for member in again] == [[f"GPU-{one['worker']}", one["worker"]] for one in record["members"]]
+    assert [member[5:] for member in again] == [
+        [f"GPU-{member['worker']}", member["worker"]] for member in record["members"]
+    ]
     saved = [Path(f"{ledger}.{rank}").read_text() for rank in range(2)]
     assert saved == ["0"] * 2, "rank 0's checkpoint is used, and it has time to save"
     assert p2pctl("logs", job, "--attempt", 1, "--member", 0, via=node).out == "try 1\nof 0\n"

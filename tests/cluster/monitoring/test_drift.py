@@ -18,7 +18,7 @@ def alert(node, name):
 
 def findings(node, words):
     found = json.loads(p2pctl("cluster", "doctor", "--json", via=node).out)["findings"]
-    return [(one["check"], one["level"]) for one in found if words in one["says"]]
+    return [(finding["check"], finding["level"]) for finding in found if words in finding["says"]]
 
 
 def test_edits_and_variables_are_named_until_they_are_in_force(tmp_path):

@@ -94,7 +94,7 @@ def test_job_lifecycle_is_counted(node: NodeProcess) -> None:
     wait_until(counted)
     after = samples(node)
     assert of(after, "p2p_claims_answered_total", answer="jobs") > 0
-    commits = [of(each, "p2p_journal_commit_seconds_count") for each in (before, after)]
+    commits = [of(metrics, "p2p_journal_commit_seconds_count") for metrics in (before, after)]
     assert commits[1] - commits[0] >= 8, "a submit, a claim, a start and a result for each job"
     assert of(after, "p2p_journal_fsync_seconds_count") > of(before, "p2p_journal_fsync_seconds_count")
 

@@ -65,8 +65,8 @@ class Watched(ClusterProcesses):
             "tracing": {"otlp_endpoint": self.collector.url},
         }
         shared = ("--no-populate", "--host", "127.0.0.1", "--auth-token-file", str(token))
-        each = {name: ("--no-worker", *self.ours.flags(name)) for name in VOTERS}
-        super().__init__(folder, flags=shared, settings=settings, each=each)
+        node_flags = {name: ("--no-worker", *self.ours.flags(name)) for name in VOTERS}
+        super().__init__(folder, flags=shared, settings=settings, each=node_flags)
         shutil.copy(ROOT / "tests/data/nvml/two_h100.json", folder / "recording.json")
         offer = {"cpus": 8, "memory_mb": 8_000, "fixture": str(folder / "recording.json")}
         (folder / "resources.yaml").write_text(yaml.safe_dump(offer))
@@ -162,7 +162,7 @@ def test_events_are_complete_on_a_node_without_a_replica(cluster: Watched) -> No
         there.until_ended(*jobs)
         here.until_ended(*jobs)
     assert [here.of(job) for job in jobs] == [LIFE] * 5
-    of_jobs = [[event for event in each.events if event.get("job") in jobs] for each in (there, here)]
+    of_jobs = [[event for event in stream.events if event.get("job") in jobs] for stream in (there, here)]
     assert of_jobs[0] == of_jobs[1]
     assert here.numbers == list(range(here.numbers[0], here.numbers[0] + len(here.numbers)))
     missed = w.submit(**sh("true"))

@@ -20,8 +20,8 @@ def test_a_job_does_not_wait_for_space_that_its_node_can_free(tmp_path: Path) ->
     with mounted(data, "-t", "tmpfs", "-o", "size=96m", "none") as why:
         if why:
             pytest.skip(f"needs a file system of its own: {why}")
-        each = {"n1": ["--no-worker"], "n2": ["--no-voter"]}
-        with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=each) as cluster:
+        node_flags = {"n1": ["--no-worker"], "n2": ["--no-voter"]}
+        with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=node_flags) as cluster:
             leader = cluster.start("n1", "n2")["n1"]
             command = ["sh", "-c", "head -c 50000000 /dev/zero > $P2P_JOB_DIR/scratch; exit 1"]
             failed = leader.submit(command=command, max_attempts=1)

@@ -37,8 +37,8 @@ def output_of(via: NodeProcess, job: str, folder: Path) -> str:
 def test_spot_workers_that_leave_one_after_the_other_lose_nothing(tmp_path: Path) -> None:
     """With one copy of each file, only the hand-over can save it. The notice is shorter than the grace period."""
     settings = {**QUICK, "files": {"copies": 1}, "work": {"drain_on_sigterm": True, "notice_seconds": 12}}
-    each = {"n2": ["--no-voter"], "n3": ["--no-voter"]}
-    with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=settings, each=each) as cluster:
+    node_flags = {"n2": ["--no-voter"], "n3": ["--no-voter"]}
+    with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=settings, each=node_flags) as cluster:
         home, first, second = cluster.start().all
         jobs = {name: produce(home, name, name) for name in ("n2", "n3")}
         for name in ("n1", "n3"):
@@ -113,16 +113,16 @@ def test_drain_for_removal_gives_up_if_no_other_node_may_vote(tmp_path: Path) ->
 
 def test_drain_for_removal_declares_a_dead_node_gone(tmp_path: Path) -> None:
     settings = {**QUICK, "files": {"copies": 1}}
-    each = {"n2": ["--no-voter"], "n3": ["--no-voter"]}
-    with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=settings, each=each) as cluster:
+    node_flags = {"n2": ["--no-voter"], "n3": ["--no-voter"]}
+    with ClusterProcesses(tmp_path, 3, flags=["--no-populate"], settings=settings, each=node_flags) as cluster:
         home, *others = cluster.start().all
         job = produce(home, "n3", "only copy")
         for node in others:
             node.destroy()
-        wait_until(lambda: all(home.status()["peers"][name]["state"] == "dead" for name in each))
+        wait_until(lambda: all(home.status()["peers"][name]["state"] == "dead" for name in node_flags))
         assert "the node is down" in p2pctl("doctor", via=home).out
 
-        empty, holder = (p2pctl("drain", name, "--remove", "--gone", via=home) for name in each)
+        empty, holder = (p2pctl("drain", name, "--remove", "--gone", via=home) for name in node_flags)
         assert (empty.code, empty.out) == (0, "n2 is removed from the cluster\nno files were lost\n"), empty.err
         assert holder.code == 1 and f"lost: outputs {job}" in holder.out
         assert "the node is down" not in p2pctl("doctor", via=home).out

@@ -72,7 +72,7 @@ def test_survivor_of_two_lost_machines_is_recovered_and_names_the_lost_files(tmp
         assert p2pctl("recover", "--data-dir", survivor.data, "--i-accept-data-loss").code == DONE
         survivor.settings = {**QUICK, "files": {"replace_after_seconds": 0.5}, "health": {"interval_seconds": 0.5}}
         survivor.start()
-        assert [survivor.job(one)["state"] for one in (job, waiting)] == ["completed", "pending"]
+        assert [survivor.job(job_id)["state"] for job_id in (job, waiting)] == ["completed", "pending"]
         alert = alert_of(survivor, "files_lost")
         assert alert["severity"] == "critical" and job in alert["message"]
         assert job in p2pctl("files", "missing", via=survivor).out

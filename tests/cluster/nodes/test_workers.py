@@ -32,14 +32,14 @@ HIDDEN = "n4"  # makes only outgoing connections
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
     """Three voters, each with a label of its own, and a worker behind a NAT."""
     folder = tmp_path_factory.mktemp("workers")
-    each = {}
+    node_flags = {}
     for name in ("n1", "n2", "n3", HIDDEN):
         file = folder / f"{name}.yaml"
         file.write_text(yaml.safe_dump({"cpus": 8, "memory_mb": 8000, "gpus": [], "labels": {"at": name}}))
-        each[name] = ["--resources", str(file)]
-    each[HIDDEN] += ["--advertise", "none"]
-    cluster = ClusterProcesses(folder, 3, flags=["--no-populate"], settings=SETTINGS, each=each)
-    hidden = cluster.make(HIDDEN, *each[HIDDEN])
+        node_flags[name] = ["--resources", str(file)]
+    node_flags[HIDDEN] += ["--advertise", "none"]
+    cluster = ClusterProcesses(folder, 3, flags=["--no-populate"], settings=SETTINGS, each=node_flags)
+    hidden = cluster.make(HIDDEN, *node_flags[HIDDEN])
     hidden.flags += ["--peers", cluster["n1"].address]
     with cluster:
         cluster.start("n1", "n2", "n3", voters=3)
@@ -241,7 +241,7 @@ def test_log_resumes_when_its_node_restarts(cluster: ClusterProcesses, tmp_path:
 def test_every_node_shows_every_node(cluster: ClusterProcesses) -> None:
     def shown(node: NodeProcess) -> dict[str, Any]:
         told = node.request("GET", "/nodes")[1]["nodes"]
-        return {name: (one["state"], (one["resources"] or {}).get("labels")) for name, one in told.items()}
+        return {name: (worker["state"], (worker["resources"] or {}).get("labels")) for name, worker in told.items()}
 
     for node in cluster.all:
         wait_until(lambda node=node: shown(node) == {name: ("alive", {"at": name}) for name in cluster.nodes})

@@ -194,7 +194,7 @@ class _Draw:
         if self._favoured and self._random.random() < 0.5:
             path = self._random.choice(self._favoured)
         in_the_way = (self._entries[above] for above in map(str, Path(path).parents) if above in self._entries)
-        if path in self._entries or path.count("/") > MOST_DEPTH or any(one.kind != FOLDER for one in in_the_way):
+        if path in self._entries or path.count("/") > MOST_DEPTH or any(entry.kind != FOLDER for entry in in_the_way):
             raise _NothingFits
         return self._added(path)
 

@@ -192,7 +192,7 @@ def command_of(program: Program) -> list[str]:
 
 def same_outcome(shell: Outcome, run: Outcome) -> Iterable[str]:
     """The first line of the output has the job's files, with their times."""
-    summaries = ({"exit code": one.code, "output": one.out.partition("\n")[2]} for one in (shell, run))
+    summaries = ({"exit code": outcome.code, "output": outcome.out.partition("\n")[2]} for outcome in (shell, run))
     return rules.unequal("the program's", *summaries)
 
 

@@ -235,10 +235,10 @@ def check(evening: Evening, *violations: Iterable[str]) -> None:
 
 def same_evening(shell: Evening, run: Evening) -> Iterator[str]:
     yield from rules.unequal(
-        "the program's", *({"exit code": one.code, "output": one.out} for _, one, *_ in (shell, run))
+        "the program's", *({"exit code": outcome.code, "output": outcome.out} for _, outcome, *_ in (shell, run))
     )
     for path in rules.differing(shell.normal, run.normal):
-        lines = ("\n".join(rules.version(one.normal, path) or ["absent"]).splitlines() for one in (shell, run))
+        lines = ("\n".join(rules.version(outcome.normal, path) or ["absent"]).splitlines() for outcome in (shell, run))
         yield "\n".join(
             [f"{path!a} differs:", *list(difflib.unified_diff(*lines, "shell", "run", n=0, lineterm=""))[:30]]
         )

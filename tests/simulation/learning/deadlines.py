@@ -67,21 +67,23 @@ class Deadlines:
     def _may_be_in_newest_iteration(self, job: Job) -> bool:
         if not job.is_of_loop:
             return False
-        ends = [one for one in self._ledger.jobs.values() if one.is_of_loop and one.kind == "summary"]
+        ends = [other for other in self._ledger.jobs.values() if other.is_of_loop and other.kind == "summary"]
         return len(ends) < 2 or job.seq > ends[-2].seq
 
     def _roots_of(self, job: Job) -> Iterator[str]:
-        for path, one in job.inputs.items():
-            versions = self._ledger.versions[one.name]
-            if one.form != "new" and not one.form.startswith("last"):
+        for path, job_input in job.inputs.items():
+            versions = self._ledger.versions[job_input.name]
+            if job_input.form != "new" and not job_input.form.startswith("last"):
                 yield from (
-                    job.roots[path] if job.roots else (versions[n].root for n in one.numbers or () if n in versions)
+                    job.roots[path]
+                    if job.roots
+                    else (versions[n].root for n in job_input.numbers or () if n in versions)
                 )
 
     def _due_series(self) -> Iterator[Series]:
         busy = [job.series for job in self._ledger.unfinished.values() if job.trigger]
         for kind in self._ledger.definition.kinds.values():
             for series in kind.all_series() if kind.after else ():
-                is_busy = any(one == series or one.has_other_axes(series) for one in busy)
+                is_busy = any(other == series or other.has_other_axes(series) for other in busy)
                 if not is_busy and self._ledger.is_due(series, kind.trigger_of(series)):
                     yield series

@@ -49,8 +49,8 @@ class Deletions:
 
     def _deleted_versions(self) -> list[Version]:
         stored = set(self._reader.query("SELECT name, version FROM files", ()))
-        known = (one for versions in self._ledger.versions.values() for one in versions.values())
-        return [one for one in known if (one.name, one.number) not in stored]
+        known = (version for versions in self._ledger.versions.values() for version in versions.values())
+        return [version for version in known if (version.name, version.number) not in stored]
 
     def _deleted_jobs(self) -> list[Job]:
         stored = {id for (id,) in self._reader.query("SELECT id FROM jobs", ())}

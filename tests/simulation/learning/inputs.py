@@ -56,7 +56,7 @@ def check_attempt(ledger: Ledger, job: Job, sent: Mapping[str, Any], now_ms: int
 def _note_trigger(ledger: Ledger, job: Job) -> None:
     if not ledger.is_due(job.series, job.trigger):
         raise Violation("trigger", f"{job} has started, although it is not due")
-    for name in (*job.trigger, *(one.name for one in job.inputs.values() if one.form == "new")):
+    for name in (*job.trigger, *(job_input.name for job_input in job.inputs.values() if job_input.form == "new")):
         used = ledger.last_used(job.series, name)
         job.saw[name] = (used, max(used, ledger.newest_number(name)))
 
@@ -87,7 +87,7 @@ def check_ended_at_claim(ledger: Ledger, job: Job, outcome: str) -> None:
     if outcome == "cancelled":
         is_right = bool(job.trigger) and job.roots is None and not ledger.is_due(job.series, job.trigger)
     else:
-        is_right = any(_is_gone(ledger, one) for one in job.inputs.values())
+        is_right = any(_is_gone(ledger, job_input) for job_input in job.inputs.values())
     if not is_right:
         raise Violation("inputs", f"{job} was {outcome} at its claim, although it could start")
 

@@ -29,8 +29,12 @@ class Keeping:
     def why_needed(self, version: Version, *, late_only: bool) -> str:
         """Empty if no job needs it. `late_only` ignores plain names, whose content a job holds in any case."""
         for job in self._ledger.unfinished.values():
-            for one in job.inputs.values():
-                if one.name == version.name and version.number in (one.numbers or ()) and (one.form or not late_only):
+            for job_input in job.inputs.values():
+                if (
+                    job_input.name == version.name
+                    and version.number in (job_input.numbers or ())
+                    and (job_input.form or not late_only)
+                ):
                     return f"{job} reads it"
         if series := self._lagging_reader(version):
             return f"{series} has not used it"

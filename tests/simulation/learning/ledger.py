@@ -83,7 +83,11 @@ class Ledger:
 
     def last_used(self, series: Series, name: str) -> int:
         """A kind that varies other params than before does not start again."""
-        related = (last for one, last in self._used[name].items() if one == series or series.continues(one))
+        related = (
+            last
+            for used_series, last in self._used[name].items()
+            if used_series == series or series.continues(used_series)
+        )
         return max(related, default=0)
 
     def use(self, series: Series, name: str, last: int) -> None:

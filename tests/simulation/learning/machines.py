@@ -74,7 +74,7 @@ class Machine:
         leader.files.report(FilesReport(self.name, "", 1, tuple(self._loop_states), whole=True))
 
     async def _report_results(self, leader: Dispatcher) -> None:
-        ended = {key: one.result for key, one in self._attempts.items() if one.ends_at <= self._world.now}
+        ended = {key: attempt.result for key, attempt in self._attempts.items() if attempt.ends_at <= self._world.now}
         if ended:
             for key, refusal in zip(ended, await leader.results.finish(tuple(ended.values())), strict=True):
                 del self._attempts[key]
@@ -82,7 +82,7 @@ class Machine:
                     self._world.note("late result rejected", *key)
 
     async def _send_heartbeat(self, leader: Dispatcher) -> None:
-        beats = [Beat(ActivityReport(*key, busy=True), one.started_ms) for key, one in self._attempts.items()]
+        beats = [Beat(ActivityReport(*key, busy=True), attempt.started_ms) for key, attempt in self._attempts.items()]
         stale, cancelled = await leader.heartbeats.receive(self.name, beats, first=self._is_first, whole=True)
         self._is_first = False
         for key in (*stale, *cancelled):

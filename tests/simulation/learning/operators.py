@@ -93,7 +93,10 @@ class Operator:
     async def put(self, node: Node) -> None:
         """New content, or that of an earlier version."""
         name = self._choose(self._ledger.versions)
-        earlier = [*self._ledger.dropped_roots[name], *(one.root for one in self._ledger.versions[name].values())]
+        earlier = [
+            *self._ledger.dropped_roots[name],
+            *(version.root for version in self._ledger.versions[name].values()),
+        ]
         root = self._choose(earlier) if self._rng.random() < 0.4 else root_of(self._world.now)
         await self._put(node, name, root, keep=self._choose([0, 0, 0, 2]))
 
@@ -147,7 +150,10 @@ class Operator:
             await self._submit(node, body | {"rerun_of": id, "env": {}})  # it gets the present `REVISION`
 
     def _has_inputs(self, job: Job) -> bool:
-        return all(self._ledger.versions[one.name].keys() >= set(one.numbers or ()) for one in job.inputs.values())
+        return all(
+            self._ledger.versions[job_input.name].keys() >= set(job_input.numbers or ())
+            for job_input in job.inputs.values()
+        )
 
     async def submit(self, node: Node) -> None:
         """A job of a kind, or a command that only reads."""

@@ -48,11 +48,11 @@ def add_version(ledger: Ledger, new: Version) -> Version:
 
 
 def _stale_start(ledger: Ledger, job: Job) -> Obstacle | None:
-    latest = [one for one in job.inputs.values() if one.form == "latest"]
-    own = next((one for one in latest if one.name == job.publish), None)
+    latest = [job_input for job_input in job.inputs.values() if job_input.form == "latest"]
+    own = next((job_input for job_input in latest if job_input.name == job.publish), None)
     if own is None:
         return None
-    if any((one.name, number) in ledger.dropped for one in latest for number in one.numbers):
+    if any((job_input.name, number) in ledger.dropped for job_input in latest for number in job_input.numbers):
         return Obstacle("roll-back undone", "it has read a dropped version", uses_trigger=False)
     if max(own.numbers, default=0) != ledger.newest_number(own.name):
         return Obstacle("generation repeated", "it did not start from the newest version", uses_trigger=False)
@@ -80,9 +80,9 @@ def _refusal(ledger: Ledger, job: Job, done: c.AttemptDone, root: str | None) ->
 def _use_trigger(ledger: Ledger, job: Job) -> None:
     for name, (_, last) in job.saw.items():
         ledger.use(job.series, name, last)
-    for one in job.inputs.values():
-        for number in one.numbers if job.trigger and one.form == "new" else ():
-            if (version := ledger.versions[one.name].get(number)) is None:
+    for job_input in job.inputs.values():
+        for number in job_input.numbers if job.trigger and job_input.form == "new" else ():
+            if (version := ledger.versions[job_input.name].get(number)) is None:
                 continue
             if any(series == job.series or job.series.continues(series) for series in version.fed):
                 raise Violation("given twice", f"{job} has used {version} again")

@@ -58,7 +58,7 @@ class Cloud:
 
     def count(self, pool):
         return sum(host.pool == pool for host in self.hosts.values()) + sum(
-            one == pool for one in self.appearing.values()
+            name == pool for name in self.appearing.values()
         )
 
     def up(self, pool, name, respond):

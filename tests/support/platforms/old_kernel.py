@@ -41,7 +41,7 @@ def install_filter(code: int) -> None:
         (_RETURN, 0, 0, _FAIL | code),
         (_RETURN, 0, 0, _ALLOW),
     ]
-    compiled = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *one) for one in instructions))
+    compiled = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in instructions))
     program = struct.pack("HP", len(instructions), ctypes.addressof(compiled))
     prctl, zero = ctypes.CDLL(None, use_errno=True).prctl, ctypes.c_ulong(0)
     if prctl(_PR_SET_NO_NEW_PRIVS, 1, zero, zero, zero) or prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, program):

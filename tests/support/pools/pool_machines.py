@@ -98,7 +98,7 @@ class ManualPool:
         def row() -> dict[str, Any] | None:
             assert process.poll() in (None, 0), self.output()
             (pool,) = self.via.request("GET", "/pools")[1]["pools"]
-            is_ready = any((one["name"], one["state"]) == (name, "ready") for one in pool["machines"])
+            is_ready = any((machine["name"], machine["state"]) == (name, "ready") for machine in pool["machines"])
             return self.via.request("GET", "/nodes")[1]["nodes"].get(name) if is_ready else None
 
         return wait_until(row, longest=0.3)

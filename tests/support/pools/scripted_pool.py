@@ -25,7 +25,7 @@ def run_on_pool(node: NodeProcess, **job: object) -> tuple[str, str]:
 
     def started() -> list[str]:
         pools = node.request("GET", "/pools")[1]["pools"]
-        return [one["name"] for pool in pools for one in pool["machines"] if one["state"] != "requested"]
+        return [machine["name"] for pool in pools for machine in pool["machines"] if machine["state"] != "requested"]
 
     [machine] = wait_until(started)
     gpus = [{"uuid": uuid, "model": "L4", "memory_mb": 24_000, "memory_free_mb": 24_000} for uuid in "ab"]

@@ -108,7 +108,10 @@ def _vast(account: Account, request: Request) -> Any:
             labels = json.loads(request.query.get("select_filters", "{}")).get("label", {}).get("in")
             machines = [machine for machine in account.machines if not labels or machine["name"] in labels]
             page, token = _page(machines, request.query.get("after_token"))
-            rows = [{"id": one["id"], "label": one["name"], "start_date": 0.0, "extra_env": []} for one in page]
+            rows = [
+                {"id": instance["id"], "label": instance["name"], "start_date": 0.0, "extra_env": []}
+                for instance in page
+            ]
             return {"success": True, "instances": rows, "next_token": token}
         case "DELETE", "api", "v0", "instances", id:
             account.begin("down")
@@ -139,7 +142,9 @@ def _runpod(account: Account, request: Request) -> Response:
         case "GET", "v2", "pods":
             account.begin("list")
             page, cursor = _page(account.machines, request.query.get("cursor"))
-            pods = [{"id": str(one["id"]), "name": one["name"] or "", "status": "EXITED"} for one in page]
+            pods = [
+                {"id": str(instance["id"]), "name": instance["name"] or "", "status": "EXITED"} for instance in page
+            ]
             return 200, {"pods": pods, "pagination": {"hasNextPage": cursor is not None, "nextCursor": cursor}}
         case "DELETE", "v2", "pods", id:
             account.begin("down")

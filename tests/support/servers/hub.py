@@ -103,14 +103,14 @@ class _Handler(BaseHTTPRequestHandler):
             return self._file(repository, commit, path)
         if match[3] == "paths-info":
             asked = json.loads(body) if body.startswith(b"{") else parse_qs(body.decode())
-            return self._json([listing[one] for one in asked["paths"] if one in listing])
+            return self._json([listing[file] for file in asked["paths"] if file in listing])
         if match[3] != "tree":
-            return self._json({"id": match[2], "sha": commit, "siblings": [{"rfilename": one} for one in files]})
+            return self._json({"id": match[2], "sha": commit, "siblings": [{"rfilename": file} for file in files]})
         if path and listing.get(path, {}).get("type") != "directory":
             return self._error(404, "EntryNotFound")
         start, is_recursive = f"{path}/".lstrip("/"), "recursive=true" in url.query.lower()
-        below = (one for one in listing if one.startswith(start) and (is_recursive or "/" not in one[len(start) :]))
-        return self._json([listing[one] for one in below])
+        below = (file for file in listing if file.startswith(start) and (is_recursive or "/" not in file[len(start) :]))
+        return self._json([listing[file] for file in below])
 
     do_HEAD = do_POST = do_GET
 

@@ -31,7 +31,9 @@ class Index(ThreadingHTTPServer):
                 links.write(f'<a{mark} href="../../{file.name.replace("+", "%2B")}">{file.name}</a>\n')
             if mark:
                 with zipfile.ZipFile(file) as wheel:
-                    name = next(one for one in wheel.namelist() if re.fullmatch(r"[^/]+\.dist-info/METADATA", one))
+                    name = next(
+                        member for member in wheel.namelist() if re.fullmatch(r"[^/]+\.dist-info/METADATA", member)
+                    )
                     Path(f"{file}.metadata").write_bytes(wheel.read(name))
         super().__init__((host, 0), partial(_Handler, directory=str(folder)))
         self.base = f"http://{host}:{self.server_port}"

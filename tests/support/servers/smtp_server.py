@@ -50,7 +50,7 @@ class SmtpServer(socketserver.ThreadingTCPServer):
         self.server_close()
 
     def subjects(self, recipient: str | None = None) -> list[str]:
-        return [str(one.message["Subject"]) for one in self.received if recipient in (None, *one.recipients)]
+        return [str(mail.message["Subject"]) for mail in self.received if recipient in (None, *mail.recipients)]
 
 
 class _Session(socketserver.BaseRequestHandler):

@@ -18,11 +18,17 @@ def runs_in_ci(test: str) -> bool:
 def _outside_campaigns(file: str) -> set[str]:
     path = ROOT / file
     body = ast.parse(path.read_text(encoding="utf-8")).body if path.exists() else []
-    aliases = {ast.unparse(one.targets[0]) for one in body if isinstance(one, ast.Assign) and _is_campaign(one.value)}
+    aliases = {
+        ast.unparse(statement.targets[0])
+        for statement in body
+        if isinstance(statement, ast.Assign) and _is_campaign(statement.value)
+    }
     return {
         test.name
-        for one in body
-        for test in (one.body if isinstance(one, ast.ClassDef) and not one.decorator_list else [one])
+        for statement in body
+        for test in (
+            statement.body if isinstance(statement, ast.ClassDef) and not statement.decorator_list else [statement]
+        )
         if isinstance(test, ast.FunctionDef | ast.AsyncFunctionDef)
         and "pytestmark" not in aliases
         and not any(_is_campaign(mark) or ast.unparse(mark) in aliases for mark in test.decorator_list)

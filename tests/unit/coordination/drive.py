@@ -127,7 +127,7 @@ class Queue:
         """The result of one command, applied as a batch of its own."""
         self.entries.append((len(self.entries) + 1, 1, c.encode(command)))
         ((result, events),) = self.state.apply_batch(self.entries[-1:])
-        self.events.extend(one for event in events for one in event.each())
+        self.events.extend(single for event in events for single in event.each())
         return result
 
     def submit(self, *jobs: c.NewJob, key: str = "", digest: str = "") -> Any:

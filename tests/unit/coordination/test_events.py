@@ -169,10 +169,10 @@ def test_each_job_of_a_joined_event_has_a_number_of_its_own() -> None:
 
 @pytest.mark.parametrize("many", [7, 500, EventBus.TAIL, EventBus.TAIL + 1])
 def test_joined_and_single_events_are_retained_equally(many: int) -> None:
-    one, other = EventBus(), EventBus()
+    bus, other = EventBus(), EventBus()
     for first in range(1, 3 * EventBus.TAIL, many):
-        one.publish([joined(first, many)])
+        bus.publish([joined(first, many)])
         other.publish(joined(first, many).each())
     for after in (0, 10, 5_000, 5_999):
-        assert (one.tail(after), one.forgotten(after)) == (other.tail(after), other.forgotten(after))
-    assert sum(event.many for _, event in one._tail) < EventBus.TAIL + many
+        assert (bus.tail(after), bus.forgotten(after)) == (other.tail(after), other.forgotten(after))
+    assert sum(event.many for _, event in bus._tail) < EventBus.TAIL + many

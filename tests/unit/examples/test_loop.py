@@ -54,12 +54,12 @@ def test_network_improves_over_iterations(run: Run, tmp_path: Path, monkeypatch:
     monkeypatch.setattr(iteration, "GAMES_A_STEP", 3)
     (tmp_path / "improved-0").mkdir()
     told = [turn(run, tmp_path, number, *(["--last"] if number == 3 else [])) for number in (1, 2, 3)]
-    assert [one["turn"] for one in told] == [1, 2, 3]
-    assert [one["games"] for one in told] == [80, 160, 240]
+    assert [report["turn"] for report in told] == [1, 2, 3]
+    assert [report["games"] for report in told] == [80, 160, 240]
     last = told[-1]
     assert last["elo"] > 0
     assert json.loads((tmp_path / "job-improved-3/progress.json").read_text())["policy_loss"] > 0
-    assert last["versions"] == 1 + sum(one["promoted"] for one in told) > 1
+    assert last["versions"] == 1 + sum(report["promoted"] for report in told) > 1
     assert last["ratings"][0]["version"] == 0
     score = last["newest_against_first"]
     assert score["wins"] > score["losses"]
@@ -67,8 +67,8 @@ def test_network_improves_over_iterations(run: Run, tmp_path: Path, monkeypatch:
     again = tmp_path / "again"
     run(tmp_path / "given-2", again, "improve")
     ours, theirs = (Network.load(folder / "trained.npz") for folder in (again, tmp_path / "improved-2"))
-    for one, other in zip(ours.weights, theirs.weights, strict=True):
-        np.testing.assert_array_equal(one, other)
+    for actual, other in zip(ours.weights, theirs.weights, strict=True):
+        np.testing.assert_array_equal(actual, other)
 
 
 def test_iteration_continues_from_a_separate_state_input(run: Run, tmp_path: Path) -> None:

@@ -66,5 +66,7 @@ def test_inference_only_export_evaluates_the_same(monkeypatch: pytest.MonkeyPatc
     model.save(tmp_path / "model.npz", only_to_play=True)
     boards = np.zeros((1, 2), np.uint64)
     asked = RULES.describe(boards), RULES.legal(boards)
-    for one, other in zip(model.evaluate(*asked), Network.load(tmp_path / "model.npz").evaluate(*asked), strict=True):
-        np.testing.assert_allclose(one, other, rtol=1e-4)
+    for actual, other in zip(
+        model.evaluate(*asked), Network.load(tmp_path / "model.npz").evaluate(*asked), strict=True
+    ):
+        np.testing.assert_allclose(actual, other, rtol=1e-4)

@@ -136,7 +136,7 @@ def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
         node = cluster["n1"]
         assert add_pool(node, "--max", "1", down=script(home, "down", "true")).code == 0
         name = node.wait_for(node.submit(command=["true"]), "completed")["worker"]
-        kill_all(lambda: [one for one in processes_of(home) if "p2p-releases" in " ".join(one.cmdline())])
+        kill_all(lambda: [process for process in processes_of(home) if "p2p-releases" in " ".join(process.cmdline())])
         wait_until(lambda: "its node does not respond" in p2pctl("pools", via=node).out, every=0.5)
         assert node.request("POST", f"/nodes/{name}/remove")[0] == 200
         wait_until(lambda: "the provider still lists it" in pool_of(node)["machines"][0]["message"])

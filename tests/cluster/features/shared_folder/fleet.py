@@ -28,9 +28,11 @@ Record = dict[str, Any]
 def running_on_fleet(folder: Path, project: Project) -> Iterator[FleetJob]:
     resources = folder / "resources.yaml"
     resources.write_text(yaml.safe_dump({"cpus": 16, "memory_mb": 16_000, "gpus": []}))
-    each = {name: ["--no-voter", "--resources", str(resources)] for name in LEARNER_NODES + PLAYER_NODES}
-    each[LEADER] = ["--no-worker"]
-    with ClusterProcesses(folder, len(each), flags=["--no-populate"], settings=SETTINGS, each=each) as cluster:
+    node_flags = {name: ["--no-voter", "--resources", str(resources)] for name in LEARNER_NODES + PLAYER_NODES}
+    node_flags[LEADER] = ["--no-worker"]
+    with ClusterProcesses(
+        folder, len(node_flags), flags=["--no-populate"], settings=SETTINGS, each=node_flags
+    ) as cluster:
         job = FleetJob(cluster.start(), project)
         try:
             yield job

@@ -67,15 +67,15 @@ def test_members_have_their_values_in_command_params_name_env_and_outputs(grids:
     assert second["command"] == ["train", "--lr=1e-3", "64", "2", "t2", "{other}"]
     assert second["params"] == {"tag": "t2", "lr": "1e-3", "bs": "64"}
     assert (second["env"], second["output_paths"]) == ({"LR": "1e-3"}, ["runs/1e-3-64"])
-    assert [one["name"] for one in (first, *rest)] == ["lr=1e-3 bs=32", "lr=1e-2 bs=32", "lr=1e-2 bs=64"]
+    assert [member["name"] for member in (first, *rest)] == ["lr=1e-3 bs=32", "lr=1e-2 bs=32", "lr=1e-2 bs=64"]
     assert not any(b'"grid"' in cell for row in grids.queue.rows("jobs") for cell in row if isinstance(cell, bytes))
 
 
 def test_values_are_never_substituted_again(grids: Grids) -> None:
     values = ["{b}", "{p}", "{array_index}", '"},"x":"', "a,b", "\\1\\u007b", "é\n"]
     members = grids.members(command=["x", "{a}", "{b}", "{p}"], grid={"a": values, "b": ["{a}"]}, params={"p": "{a}"})
-    assert [one["command"] for one in members] == [["x", value, "{a}", "{a}"] for value in values]
-    assert all(one["name"].isprintable() for one in members)
+    assert [member["command"] for member in members] == [["x", value, "{a}", "{a}"] for value in values]
+    assert all(member["name"].isprintable() for member in members)
 
 
 @pytest.mark.parametrize(("name", "first"), [("tune", "tune n=5"), ("run {n}/{array_index}", "run 5/1")])
@@ -85,7 +85,7 @@ def test_given_name_is_a_prefix_unless_it_uses_the_grid(grids: Grids, name: str,
 
 def test_grid_fills_the_command_of_a_kind(grids: Grids) -> None:
     members = grids.members(kind="play", grid=[{"n": 1}, {"n": 2}])
-    assert [one["command"] for one in members] == [["play", "go", "1"], ["play", "go", "2"]]
+    assert [member["command"] for member in members] == [["play", "go", "1"], ["play", "go", "2"]]
 
 
 def test_column_that_is_not_a_param_of_the_kind_is_a_label(grids: Grids) -> None:
@@ -103,7 +103,7 @@ def test_chosen_seed_is_recorded_and_repeats_the_runs(grids: Grids) -> None:
     body = {"command": ["x", "{n}"], "grid": {"n": "uniform(0,1)"}, "samples": 3}
     drawn = grids.members(**body)
     seed = grids.reader.array(drawn[0]["array"]["id"])["seed"]
-    assert [one["params"] for one in grids.members(**body, seed=seed)] == [one["params"] for one in drawn]
+    assert [member["params"] for member in grids.members(**body, seed=seed)] == [member["params"] for member in drawn]
 
 
 def test_password_in_a_value_is_masked(grids: Grids) -> None:

@@ -142,7 +142,7 @@ class Cluster(LeaderWithWorkers):
                 attempt.worked_seconds += seconds
                 if attempt.worked_seconds >= float(attempt.job["env"].get("SECONDS", "inf")):
                     await self._report(name, key, 0, "exit")
-        beats = [Beat(ActivityReport(*key, busy=True), one.started_ms) for key, one in worker.attempts.items()]
+        beats = [Beat(ActivityReport(*key, busy=True), attempt.started_ms) for key, attempt in worker.attempts.items()]
         first, worker.has_restarted = worker.has_restarted, False
         stale, cancelled = await self.dispatcher.heartbeats.receive(name, beats, first=first, whole=True)
         for key in (*stale, *cancelled):

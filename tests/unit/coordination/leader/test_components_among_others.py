@@ -55,7 +55,10 @@ async def test_hint_is_ignored_if_the_only_larger_gpu_is_needed_by_another_compo
     cluster.add_node("small", gpus=1)
     ids = await started(cluster, component("learner", gpus=1, requires={"node": "large"}), component("player", gpus=1))
     await run_out_of_gpu_memory(cluster, ids[1])
-    assert [(one["state"], one["attempt"]) for one in map(cluster.record, ids)] == [("running", 1), ("running", 2)]
+    assert [(record["state"], record["attempt"]) for record in map(cluster.record, ids)] == [
+        ("running", 1),
+        ("running", 2),
+    ]
 
 
 async def test_urgent_job_preempts_all_components_of_another_once(cluster: Cluster) -> None:

@@ -52,7 +52,9 @@ async def disturb(cluster: Cluster, rng: random.Random, jobs: list[str], others:
         list(cluster.workers),
         {"priority": rng.choice([50, 50, 50, 90]), "user": rng.choice(["ann", "bob"])},
     )
-    running = [key[0] for worker in cluster.workers.values() for key, one in worker.attempts.items() if one.started_ms]
+    running = [
+        key[0] for worker in cluster.workers.values() for key, attempt in worker.attempts.items() if attempt.started_ms
+    ]
     match rng.choice(
         ["submit"] * 2 + ["other", "leader", "leader", "off", "on", "crash", "cancel", "retry"] + [""] * 6
     ):
@@ -117,5 +119,8 @@ async def test_no_component_outlasts_its_job_and_no_jobs_wait_for_each_other(
             if step > 10 and is_idle and all(is_settled(cluster, id) for id in (*jobs, *others)):
                 return
         waiting = [id for id in (*jobs, *others) if not is_settled(cluster, id)]
-        held = {name: [one.job["id"] for one in worker.attempts.values()] for name, worker in cluster.workers.items()}
+        held = {
+            name: [attempt.job["id"] for attempt in worker.attempts.values()]
+            for name, worker in cluster.workers.items()
+        }
         pytest.fail(f"{[(id, *cluster.states(id), why_pending(cluster, id)) for id in waiting]} beside {held}")

@@ -56,7 +56,7 @@ async def started(cluster, *components, nodes=("a", "b")):
 
 
 async def needed(cluster, *numbers):
-    return sorted(int(one, 16) for one in await cluster.dispatcher.file_queries.needed(list(map(root, numbers))))
+    return sorted(int(digest, 16) for digest in await cluster.dispatcher.file_queries.needed(list(map(root, numbers))))
 
 
 async def test_follower_gets_the_newest_tree_of_each_copy_also_after_it_has_completed(cluster):
@@ -107,7 +107,7 @@ async def test_missing_tree_does_not_hold_up_the_other_copies(cluster):
 async def test_node_may_read_only_the_folders_that_its_attempts_follow(cluster):
     learner, players = await started(cluster, LEARNER, PLAYERS)
     home, leader = cluster.record(learner)["worker"], cluster.dispatcher
-    (player,) = (one for one in (f"{players}.0", f"{players}.1") if cluster.record(one)["worker"] != home)
+    (player,) = (copy for copy in (f"{players}.0", f"{players}.1") if cluster.record(copy)["worker"] != home)
     node = cluster.record(player)["worker"]
     save(cluster, learner, "models", 1)
     assert await leader.following.sources(node, learner, 1, "games") == []
@@ -189,7 +189,7 @@ async def test_copy_on_an_untrusted_node_marks_the_whole_job_and_restarts_what_m
     await put(cluster, "confinement", "members", enabled=confines, untrusted_code=confines)
     await put(cluster, "untrusted_node", "rented", digest="0")
     learner, players = await started(cluster, LEARNER | {"trusted_only": True}, CLIENTS, nodes=["own"])
-    assert not any(one.job.get("confined") for one in cluster.workers["own"].attempts.values())
+    assert not any(attempt.job.get("confined") for attempt in cluster.workers["own"].attempts.values())
     save(cluster, f"{players}.0", "games", 1)
     cluster.add_node("rented")
     while not cluster.workers["rented"].attempts:
@@ -197,9 +197,9 @@ async def test_copy_on_an_untrusted_node_marks_the_whole_job_and_restarts_what_m
     assert await told(cluster, learner, "games") == ([] if confines else [1])
     assert await cluster.dispatcher.readiness.may_connect("rented", learner, 9_999) != confines
     await cluster.run_for(20)
-    own = [one.job for one in cluster.workers["own"].attempts.values()]
-    assert [(one["attempt"], one.get("confined", False)) for one in own] == [(1 + confines, confines)] * 2
-    assert all("the untrusted node rented" in one["confined_because"] for one in own if confines)
+    own = [attempt.job for attempt in cluster.workers["own"].attempts.values()]
+    assert [(record["attempt"], record.get("confined", False)) for record in own] == [(1 + confines, confines)] * 2
+    assert all("the untrusted node rented" in record["confined_because"] for record in own if confines)
     assert cluster.record(f"{players}.1")["attempt"] == 1
     await cluster.exit(learner, 0)
     assert origins.left_untrusted_files(cluster.reader._execute, learner)

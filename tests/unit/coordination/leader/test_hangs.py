@@ -199,7 +199,7 @@ async def test_warning_and_restart_are_each_notified_once(leader: LeaderWithWork
     for evidence in (SPINS, "", SPINS):
         await report(leader, "n1", evidence, doubt="it waits for a timer")
     await report(leader, "n1")
-    texts = [notifications.summary(one) for one in leader.reader.notifications.pending((0, 0, 0), 10)]
+    texts = [notifications.summary(notification) for notification in leader.reader.notifications.pending((0, 0, 0), 10)]
     assert [text.partition("it spins. ")[2] for text in texts] == [
         "It is not restarted, because it waits for a timer",
         "It is being restarted",

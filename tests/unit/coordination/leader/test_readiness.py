@@ -100,7 +100,7 @@ async def test_no_attempt_starts_while_a_component_has_no_copy_placed(job):
 
 async def test_port_is_forwarded_unless_it_is_on_the_same_loopback(job):
     await job.start()
-    assert [(one.node, one.mode) for one in (await job.asks()).ports] == [("gpu", UNKNOWN)]
+    assert [(port.node, port.mode) for port in (await job.asks()).ports] == [("gpu", UNKNOWN)]
     for ports, fields, mode in (
         ((), {}, DOWN),
         ((PORT,), {}, FORWARD),
@@ -110,9 +110,9 @@ async def test_port_is_forwarded_unless_it_is_on_the_same_loopback(job):
         ((PORT,), {"network": "here", "loopback_ports": ()}, NEARBY),
     ):
         await job.listens(*ports, **fields)
-        assert [one.mode for one in (await job.asks()).ports] == [mode], (ports, fields)
+        assert [port.mode for port in (await job.asks()).ports] == [mode], (ports, fields)
     await job.cluster.change_leader()
-    assert [(one.attempt, one.mode) for one in (await job.asks()).ports] == [(1, UNKNOWN)]
+    assert [(port.attempt, port.mode) for port in (await job.asks()).ports] == [(1, UNKNOWN)]
 
 
 @pytest.mark.parametrize(

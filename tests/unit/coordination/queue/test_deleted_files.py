@@ -95,4 +95,4 @@ def test_usage_sums_arrays_and_counts_shared_content_for_each_owner(jobs):
     assert usage["users"] == [{"user": "ada", "jobs": 2, "size": 125}]
     assert (usage["names"], usage["size"]) == ([{"name": "data/a", "versions": 1, "size": 5}], 130)
     bounded = jobs.reader.files.usage({}, 1)
-    assert ([one["name"] for one in bounded["job_names"]], bounded["counts"]["job_names"]) == (["train"], 2)
+    assert ([row["name"] for row in bounded["job_names"]], bounded["counts"]["job_names"]) == (["train"], 2)

@@ -76,13 +76,13 @@ def test_barrier_needs_a_linear_number_of_dependency_rows(queue: Queue) -> None:
 
 def test_record_lists_dependencies_and_counts_the_unfinished_ones(queue: Queue, tmp_path: Path) -> None:
     first = submit(queue, [{}] * 12)
-    (one, other) = submit(queue, [{"depends_on": first}, {"depends_on": first[:2]}])
+    (dependent, other) = submit(queue, [{"depends_on": first}, {"depends_on": first[:2]}])
     work(queue, first[0])
     reader = QueueReader(str(tmp_path / "state.db"))
-    records = {id: reader.job(id) or {} for id in (one, other)}
-    assert (records[one]["depends_on"], records[one]["unfinished_dependencies"]) == (first, 11)
+    records = {id: reader.job(id) or {} for id in (dependent, other)}
+    assert (records[dependent]["depends_on"], records[dependent]["unfinished_dependencies"]) == (first, 11)
     assert (records[other]["depends_on"], records[other]["unfinished_dependencies"]) == (first[:2], 1)
-    assert "depends_on_list" not in records[one]
+    assert "depends_on_list" not in records[dependent]
     reader.close()
 
 
@@ -178,9 +178,9 @@ def test_final_states_do_not_depend_on_the_work_limit_per_entry(seed: int, monke
         for at in range(0, 40, 10):
             batch = needs[at : at + 10]
             if released is None:
-                queue.submit(*(new_job(f"j{at + n}", depends_on=one.ids) for n, one in enumerate(batch)))
+                queue.submit(*(new_job(f"j{at + n}", depends_on=command.ids) for n, command in enumerate(batch)))
             else:
-                lists = tuple(c.Needs(one.ids, (n,)) for n, one in enumerate(batch) if one.ids)
+                lists = tuple(c.Needs(command.ids, (n,)) for n, command in enumerate(batch) if command.ids)
                 jobs = tuple(new_job(f"j{at + n}") for n in range(10))
                 queue.apply(c.Submit(T0, jobs, "", "", bounded=True, lists=lists))
             for _ in range(5):

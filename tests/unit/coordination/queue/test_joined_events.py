@@ -41,7 +41,7 @@ def test_statistics_count_each_job_of_a_joined_event() -> None:
             listener.on_events(list(enumerate(events)))
         return counts.attempts, stats.waits(), stats.runs(), stats.minutes(T0 // 60_000, 1)
 
-    assert figures(lives()) == figures([one for event in lives() for one in event.each()])
+    assert figures(lives()) == figures([single for event in lives() for single in event.each()])
     assert figures(lives())[0] == {("claimed", "command"): len(IDS), ("started", "command"): len(IDS)}
 
 

@@ -59,10 +59,10 @@ def test_request_sent_before_a_rejection_of_its_key_is_rejected_too(queue: Queue
 
 
 def test_key_reuse_by_another_request_does_not_invalidate_the_first(queue: Queue) -> None:
-    one, other = new_job("b"), new_job("c")
-    made = queue.apply(c.Submit(queue.now, (one,), "k", "one", "first", asked_ms=1_000))
+    job, other = new_job("b"), new_job("c")
+    made = queue.apply(c.Submit(queue.now, (job,), "k", "one", "first", asked_ms=1_000))
     assert queue.apply(c.Submit(queue.now, (other,), "k", "other", "second", asked_ms=2_000)).status == 422
-    again = queue.apply(c.Submit(queue.now, (one,), "k", "one", "first again", asked_ms=1_000))
+    again = queue.apply(c.Submit(queue.now, (job,), "k", "one", "first again", asked_ms=1_000))
     assert again["ids"] == made["ids"]
 
 

@@ -130,7 +130,7 @@ def check_earlier_snapshots_and_resume_checks(queue: Queue, reader: QueueReader,
     queue.apply(c.KeepResumeChecks(T0, (c.ResumeCheck(id, 2, False, "'out/last.pt'", "", 1, ""),)))
     record = reader.job(id)
     assert record is not None
-    assert [one["attempt"] for one in record["earlier_snapshots"]] == [1]
+    assert [snapshot["attempt"] for snapshot in record["earlier_snapshots"]] == [1]
     assert record["warnings"][0].startswith("attempt 2 did not resume")
     assert len(queue.rows("attempt_trees")) == 1
 

@@ -496,8 +496,8 @@ def test_tables_do_not_depend_on_how_entries_are_batched(tmp_path: Path) -> None
 
 def test_results_do_not_depend_on_how_entries_are_batched() -> None:
     entries = a_days_work()
-    one, all_at_once = QueueState(":memory:"), QueueState(":memory:")
-    single = [one.apply_batch([entry])[0] for entry in entries]
+    one_by_one, all_at_once = QueueState(":memory:"), QueueState(":memory:")
+    single = [one_by_one.apply_batch([entry])[0] for entry in entries]
     assert repr(all_at_once.apply_batch(entries)) == repr(single)
 
 
@@ -550,24 +550,24 @@ def two_windows() -> list[tuple[int, int, bytes]]:
 def test_voters_compare_their_states_by_a_digest_at_fixed_entries(tmp_path: Path) -> None:
     """The digest is independent of batching, and covers only windows that the process has applied in full."""
     entries = two_windows()
-    one, cut, late = QueueState(":memory:"), QueueState(":memory:"), QueueState(str(tmp_path / "late.db"))
-    one.apply_batch(entries[: MARK_EVERY + 10])
+    one_by_one, cut, late = QueueState(":memory:"), QueueState(":memory:"), QueueState(str(tmp_path / "late.db"))
+    one_by_one.apply_batch(entries[: MARK_EVERY + 10])
     for start in range(0, MARK_EVERY + 3, 7):
         cut.apply_batch(entries[start : start + 7])
-    assert one.mark == cut.mark
-    assert one.mark[0] == MARK_EVERY
+    assert one_by_one.mark == cut.mark
+    assert one_by_one.mark[0] == MARK_EVERY
     cut.apply_batch(entries[:40])  # a replay changes nothing
-    one.apply_batch(entries[MARK_EVERY + 10 :])
+    one_by_one.apply_batch(entries[MARK_EVERY + 10 :])
     cut.apply_batch(entries)
-    assert one.mark == cut.mark
-    assert one.mark[0] == 2 * MARK_EVERY
+    assert one_by_one.mark == cut.mark
+    assert one_by_one.mark[0] == 2 * MARK_EVERY
     late.apply_batch(entries[:3])
     late.close()
     late = QueueState(str(tmp_path / "late.db"))
     late.apply_batch(entries[: MARK_EVERY + 10])
     assert late.mark == (0, 0)
     late.apply_batch(entries)
-    assert late.mark == one.mark
+    assert late.mark == one_by_one.mark
     late.close()
 
 

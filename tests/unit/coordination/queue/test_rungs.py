@@ -20,7 +20,7 @@ class Sweep(Queue):
 
     def stops(self, id, values, *, attempt=1, highest=False):
         """Report values by rung, and return whether the job must stop."""
-        rungs = tuple(c.Rung(*one) for one in values.items())
+        rungs = tuple(c.Rung(*pair) for pair in values.items())
         return self.apply(c.ReachRungs(self.now, rungs, id, attempt, "val", highest, 3))
 
     def finish_stopped(self, id, attempt=1):

@@ -145,7 +145,7 @@ def offer(offers, now, rank, *periods, ended=False):
     made = SnapshotOffer("g", 1, rank, 2, ended, candidates)
     if chosen := offers.choose(made, now):
         offers.note_recorded(made, chosen, now)
-    return [one.serial for one in chosen]
+    return [candidate.serial for candidate in chosen]
 
 
 def test_a_gang_is_recorded_only_when_all_members_have_the_same_save():
@@ -171,7 +171,10 @@ def test_the_common_moment_is_the_latest_one():
         for _ in range(dice.randint(1, 4)):
             times = sorted(dice.sample(range(30), 2 * dice.randint(0, 4)))
             members.append([Timed(0, None, 0, *period) for period in zip(times[::2], times[1::2], strict=True)])
-        covering = ([[one for one in member if one.since <= at <= one.until] for member in members] for at in range(30))
-        latest = [[], *([one for (one,) in found] for found in covering if all(found))][-1]
+        covering = (
+            [[candidate for candidate in member if candidate.since <= at <= candidate.until] for member in members]
+            for at in range(30)
+        )
+        latest = [[], *([candidate for (candidate,) in found] for found in covering if all(found))][-1]
         assert common_moment(members) == latest
     assert common_moment([[final := Timed(1, None, 0, 5, math.inf)]]) == [final]

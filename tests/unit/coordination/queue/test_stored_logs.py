@@ -69,5 +69,5 @@ def test_each_member_of_a_gang_has_its_own_copy(jobs):
     jobs.keep(A)
     jobs.keep(C, attempt=2)
     jobs.keep(C, "x")
-    assert [(one.worker, one.root) for one in jobs.reader.files.logs_of("a", 1)] == [("w1", A), ("w2", B)]
+    assert [(log.worker, log.root) for log in jobs.reader.files.logs_of("a", 1)] == [("w1", A), ("w2", B)]
     assert jobs.needed == {A, B}

@@ -49,8 +49,8 @@ def test_last_line_extracts_the_error_message(error: str, words: str) -> None:
 
 
 def test_key_of_a_long_error_ignores_its_numbers() -> None:
-    one, other = out_of_memory("2.00", "9.50", 77), out_of_memory("1024.00", "140.62", 4_123_456)
-    assert error_key(one) == error_key(other) == error_key(last_line(one))
+    first, other = out_of_memory("2.00", "9.50", 77), out_of_memory("1024.00", "140.62", 4_123_456)
+    assert error_key(first) == error_key(other) == error_key(last_line(first))
     assert len(last_line("7654321 " * 200)) <= MOST_ASKED, "the retry filter accepts no longer text"
 
 
@@ -66,8 +66,8 @@ def test_key_of_a_long_error_ignores_its_numbers() -> None:
         ("exit code 1: a defaced wall", "exit code 1: a decade wall", False),
     ],
 )
-def test_errors_that_differ_only_in_numbers_have_the_same_key(one: str, other: str, *, same: bool) -> None:
-    assert (error_key(one) == error_key(other)) is same
+def test_errors_that_differ_only_in_numbers_have_the_same_key(first: str, other: str, *, same: bool) -> None:
+    assert (error_key(first) == error_key(other)) is same
 
 
 def test_each_group_is_listed_once_with_its_newest_message() -> None:

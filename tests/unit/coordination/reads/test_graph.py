@@ -39,7 +39,7 @@ async def test_finished_pipeline_has_the_same_graph_from_every_step(leader: Lead
         assert [(step["id"], step["state"]) for step in graph["steps"]] == [
             (id, "cancelled") for id in (prepare, train, report)
         ]
-        assert {(one["from"], one["to"], one["when"], *one["paths"]) for one in graph["edges"]} == {
+        assert {(edge["from"], edge["to"], edge["when"], *edge["paths"]) for edge in graph["edges"]} == {
             (prepare, train, "completed", "data"),
             (train, report, "ended"),
             (prepare, report, "completed"),

@@ -47,7 +47,7 @@ def test_only_ids_are_matched_and_only_by_prefix(queue: Queue, reader: QueueRead
         wanted = sorted((id for id in jobs if id.startswith(prefix)), reverse=True)
         for limit in (1, 5, 300):
             found, more = reader.ids(prefix, limit)
-            assert ([one["id"] for one in found], more) == (wanted[:limit], len(wanted) > limit), prefix
+            assert ([job["id"] for job in found], more) == (wanted[:limit], len(wanted) > limit), prefix
     (whole,), _ = reader.ids(jobs[3], 5)
     assert whole == {"id": jobs[3], "number": 8, "name": None, "kind": jobs[0][:5], "state": "pending"}
 
@@ -59,5 +59,5 @@ def test_array_is_returned_without_its_members(queue: Queue, reader: QueueReader
     connection.set_exec_trace(lambda cursor, sql, values: asked.append(sql) is None)
     found, more = reader.ids("aa", 5)
     connection.set_exec_trace(None)
-    assert ([one["id"] for one in found], more) == (["a" * 20 + "b", "a" * 21], False)
+    assert ([job["id"] for job in found], more) == (["a" * 20 + "b", "a" * 21], False)
     assert len(asked) < 30, "the members are not read"

@@ -21,7 +21,7 @@ def gpu(uuid: str, model: str = "A100", **changes: Any) -> GpuOffer:
 
 def node(name: str, *gpus: GpuOffer | str, cpus: float = 32, memory_mb: int = 256_000, **more: Any) -> Node:
     """An idle node. A GPU may be given by its model alone."""
-    offers = tuple(gpu(f"{name}-{n}", each) if isinstance(each, str) else each for n, each in enumerate(gpus))
+    offers = tuple(gpu(f"{name}-{n}", device) if isinstance(device, str) else device for n, device in enumerate(gpus))
     return Node.of(Offer(node=name, cpus=cpus, memory_mb=memory_mb, gpus=offers, **more))
 
 

@@ -36,7 +36,9 @@ class Cluster(Workers):
         self.dice = random.Random(seed)
         offers = [random_offer(self.dice, name) for name in NAMES]
         # A submitted job needs these features if it has the fields, which the brute force does not model.
-        self.offers = {one.node: replace(one, features=one.features | {"not_nodes", "routes"}) for one in offers}
+        self.offers = {
+            offer.node: replace(offer, features=offer.features | {"not_nodes", "routes"}) for offer in offers
+        }
         self.shapes = [random_requires(self.dice, sorted(Requires.model_fields)) for _ in range(12)]
         self.pending: dict[str, dict[str, Any]] = {}
         self.running: dict[str, dict[str, dict[str, Any]]] = {name: {} for name in NAMES}

@@ -176,11 +176,11 @@ def test_copy_is_independent_of_the_original() -> None:
 
 
 def test_nodes_are_the_same_kind_if_only_their_free_capacity_differs() -> None:
-    one = Node.of(Offer(node="n1", cpus=1, gpus=(gpu("G1", share_free=0.2),), labels={"zone": "eu"}), BOX)
-    assert one.same_kind(Node.of(BOX))
-    assert not one.same_kind(Node.of(Offer(node="n", cpus=1)))
+    first = Node.of(Offer(node="n1", cpus=1, gpus=(gpu("G1", share_free=0.2),), labels={"zone": "eu"}), BOX)
+    assert first.same_kind(Node.of(BOX))
+    assert not first.same_kind(Node.of(Offer(node="n", cpus=1)))
     relabelled = Offer(node="n", cpus=8, memory_mb=16_000, disk_mb=1_000, gpus=BOX.gpus, labels={"zone": "us"})
-    assert not one.same_kind(Node.of(relabelled))
+    assert not first.same_kind(Node.of(relabelled))
 
 
 def test_numbers_of_gpus_are_those_of_their_uuids_in_any_order() -> None:
@@ -193,9 +193,9 @@ def test_numbers_of_gpus_are_those_of_their_uuids_in_any_order() -> None:
 
 
 def test_equal_requirements_are_one_shape_in_any_order() -> None:
-    one = Requires(cpus=2, labels={"a": "1", "b": "2"})
+    first = Requires(cpus=2, labels={"a": "1", "b": "2"})
     other = Requires(labels={"b": "2", "a": "1"}, cpus=2.0, gpus=0)
-    assert one.demands() == other.demands()
+    assert first.demands() == other.demands()
     assert Requires().demands() == {}
     assert read_shape("{}")["cpus"] == 1.0
 

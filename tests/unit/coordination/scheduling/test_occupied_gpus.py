@@ -94,7 +94,7 @@ def test_mig_instances_are_a_first_choice_only_on_request(
 
 def divided(name: str) -> Offer:
     offer = box(name, gpus=2)
-    return replace(offer, gpus=tuple(replace(one, model="A100 MIG 3g.20gb") for one in offer.gpus))
+    return replace(offer, gpus=tuple(replace(device, model="A100 MIG 3g.20gb") for device in offer.gpus))
 
 
 def test_mig_instances_are_combined_if_no_node_has_enough_whole_gpus() -> None:

@@ -78,25 +78,25 @@ def test_reason_for_a_need_that_never_fits_gives_the_numbers(requires: dict[str,
     ids=str,
 )
 def test_need_that_fits_an_idle_node_has_a_reason_only_while_it_is_busy(requires: dict[str, object], text: str) -> None:
-    one = box()
-    one.take(need(gpus=1, gpu_share=0.75, cpus=0), [0])
-    one.gpus[1].memory_mb = 25_000  # other processes hold the rest
-    assert words(need(**requires), one, idle=False) == text
-    assert words(need(**requires), one, idle=True) == ""
+    machine = box()
+    machine.take(need(gpus=1, gpu_share=0.75, cpus=0), [0])
+    machine.gpus[1].memory_mb = 25_000  # other processes hold the rest
+    assert words(need(**requires), machine, idle=False) == text
+    assert words(need(**requires), machine, idle=True) == ""
 
 
 def test_reason_for_one_gpu_gives_the_largest_free_share() -> None:
-    one = node("n1", gpu("G1", share_free=0.25), gpu("G2", share_free=0.3))
-    assert words(need(gpus=1), one, idle=False) == "needs 1 GPU, whole; the most free of one is 0.3 on n1"
+    machine = node("n1", gpu("G1", share_free=0.25), gpu("G2", share_free=0.3))
+    assert words(need(gpus=1), machine, idle=False) == "needs 1 GPU, whole; the most free of one is 0.3 on n1"
     half = need(gpus=1, gpu_share=0.5)
-    assert words(half, one, idle=False) == "needs 0.5 of a GPU; the most free of one is 0.3 on n1"
+    assert words(half, machine, idle=False) == "needs 0.5 of a GPU; the most free of one is 0.3 on n1"
 
 
 def test_reason_for_several_gpus_gives_the_number_that_are_large_enough() -> None:
     """One GPU is large enough, so reporting the largest would explain nothing."""
-    one = node("n1", "A100-80GB", "T4", "T4")
+    machine = node("n1", "A100-80GB", "T4", "T4")
     wanted = need(gpus=2, gpu_memory_mb=20_000)
-    assert words(wanted, one, idle=True) == "needs 20000 MB on each of 2 GPUs; the most on one node is 1"
+    assert words(wanted, machine, idle=True) == "needs 20000 MB on each of 2 GPUs; the most on one node is 1"
     full = node("n1", gpu("G1"), gpu("G2", memory_free_mb=5_000))
     assert words(wanted, full, idle=False) == "needs 20000 MB on each of 2 GPUs; the most free on one node is 1"
 
@@ -167,17 +167,17 @@ def test_each_requirement_is_counted_separately() -> None:
 
 
 def test_negative_free_capacity_is_shown_as_zero() -> None:
-    one = node("n1", gpu("G1", share_free=0), cpus=4)
-    one.cpu_milli = -2_000
-    assert words(need(cpus=1), one, idle=False) == "needs 1 core; the most free is 0 on n1"
+    machine = node("n1", gpu("G1", share_free=0), cpus=4)
+    machine.cpu_milli = -2_000
+    assert words(need(cpus=1), machine, idle=False) == "needs 1 core; the most free is 0 on n1"
 
 
 @given(nodes(), needs())
-def test_there_is_a_reason_exactly_when_a_node_does_not_fit(one: Node, wanted: Need) -> None:
-    idle, now = misses(wanted, one, idle=True), misses(wanted, one, idle=False)
-    assert (not idle) is (one.admits(wanted) is not None), idle
-    assert (not now) is (one.fitting(wanted) is not None), now
+def test_there_is_a_reason_exactly_when_a_node_does_not_fit(machine: Node, wanted: Need) -> None:
+    idle, now = misses(wanted, machine, idle=True), misses(wanted, machine, idle=False)
+    assert (not idle) is (machine.admits(wanted) is not None), idle
+    assert (not now) is (machine.fitting(wanted) is not None), now
     for found, is_idle in ((idle, True), (now, False)):
-        text, failed, total = tally(wanted, [one], idle=is_idle)
+        text, failed, total = tally(wanted, [machine], idle=is_idle)
         assert (bool(text), failed, total) == (bool(found), int(bool(found)), 1)
         assert all(miss.wants in text for miss in found.values())

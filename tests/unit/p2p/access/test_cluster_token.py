@@ -32,7 +32,7 @@ def test_node_sends_the_new_token_after_activation_and_accepts_the_old_one_until
 def test_short_grace_time_also_ends_that_of_earlier_and_abandoned_tokens() -> None:
     token = ClusterToken("newest", now=lambda: 50)
     token.follow(_replaced({**ROTATED, "pending": [digest("abandoned"), digest("newest")]}, "newest", 50))
-    assert [one for one in ("old", "new", "abandoned", "newest") if token.accepts(one)] == ["newest"]
+    assert [value for value in ("old", "new", "abandoned", "newest") if token.accepts(value)] == ["newest"]
 
 
 def test_node_that_is_started_with_an_unrelated_token_accepts_only_that() -> None:

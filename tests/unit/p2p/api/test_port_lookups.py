@@ -23,5 +23,5 @@ async def test_simultaneous_connections_share_one_lookup_and_later_ones_look_aga
         port = server.getsockname()[1]
         *found, other = await asyncio.gather(*(local_ports(context, "j", n) for n in [1] * 20 + [2]))
     assert (asked, other) == ([1, 2], [])
-    assert all(port in [one.port for one in ports] for ports in found)
-    assert port not in [one.port for one in await local_ports(context, "j", 1)]
+    assert all(port in [listener.port for listener in ports] for ports in found)
+    assert port not in [listener.port for listener in await local_ports(context, "j", 1)]

@@ -17,7 +17,7 @@ from tests.support.patience import HUNG
 HEAVY = ("pydantic", "aiohttp", "apsw", "yaml", "asyncssh", "asyncio", "rich", "config.settings", "coordination.queue")
 
 TOP: Any = built(app)
-ALL = {context.command_path: one for one, context in walk(TOP, TOP.context_class(TOP, info_name="p2pctl"))}
+ALL = {context.command_path: command for command, context in walk(TOP, TOP.context_class(TOP, info_name="p2pctl"))}
 
 
 def test_command_table_matches_the_commands() -> None:

@@ -63,7 +63,7 @@ def test_unknown_number_is_not_taken_as_a_prefix(text: str, older: bool) -> None
 def test_numbers_of_records() -> None:
     member = {"id": IDS[9], "number": 9, "array": {"id": ARRAY, "index": 4, "number": 8}}
     array, job = {"id": ARRAY, "number": 8, "array": "4"}, {"id": JOB, "number": 7, "array": None}
-    found = [(number_of(one), own_number_of(one), array_number_of(one)) for one in (job, array, member)]
+    found = [(number_of(record), own_number_of(record), array_number_of(record)) for record in (job, array, member)]
     assert found == [("7", 7, 7), ("8", 8, 8), ("8_4", 9, 8)]
 
 

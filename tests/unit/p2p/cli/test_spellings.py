@@ -42,7 +42,7 @@ def test_short_help_leaves_the_other_options_to_help_all() -> None:
 @pytest.mark.system
 def test_help_all_lists_every_command() -> None:
     said = p2pctl("--help-all").out
-    for words in ("fleet up", "cluster users add", *(one.spelling(name) for name, one in COMMANDS.items()), *OLDER):
+    for words in ("fleet up", "cluster users add", *(place.spelling(name) for name, place in COMMANDS.items()), *OLDER):
         assert f"  {words}" in said
 
 
@@ -53,7 +53,12 @@ def test_released_name_and_listed_spelling_are_the_same_command() -> None:
         for word in words.split():
             command = command.get_command(None, word)
         function = command.callback and inspect.unwrap(command.callback)
-        return function, command.help, [one.opts for one in command.params], list(getattr(command, "commands", ()))
+        return (
+            function,
+            command.help,
+            [parameter.opts for parameter in command.params],
+            list(getattr(command, "commands", ())),
+        )
 
     assert set(RELEASED.split()) <= COMMANDS.keys()
     for old, new in OLDER.items():
@@ -106,7 +111,7 @@ def test_wrong_command_line_is_explained(line: str, message: str) -> None:
 def test_completion_offers_an_unlisted_name_only_if_no_listed_one_matches() -> None:
     top = built(app)
     for typed, offered in (("ret", ["retry"]), ("uncor", ["uncordon"]), ("cl", ["cluster"])):
-        assert [one.value for one in top.shell_complete(top.context_class(top), typed)] == offered
+        assert [completion.value for completion in top.shell_complete(top.context_class(top), typed)] == offered
 
 
 def test_messages_and_docs_use_only_listed_spellings() -> None:

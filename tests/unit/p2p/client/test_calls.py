@@ -45,8 +45,8 @@ def test_each_member_of_an_array_runs_its_own_calls(tmp_path: Path) -> None:
     members = [[PackedCall.of(pow, (2, n), {}) for n in range(3)], [PackedCall.of(int, ("ff",), {"base": 16})]]
     travels = packed(members, [])
     assert not travels.files
-    assert [value_of(one) for one in ran(tmp_path, travels, 0)[2]] == [1, 2, 4]
-    assert [value_of(one) for one in ran(tmp_path, travels, 1)[2]] == [255]
+    assert [value_of(outcome) for outcome in ran(tmp_path, travels, 0)[2]] == [1, 2, 4]
+    assert [value_of(outcome) for outcome in ran(tmp_path, travels, 1)[2]] == [255]
 
 
 def test_large_argument_is_stored_once_in_a_file(tmp_path: Path) -> None:

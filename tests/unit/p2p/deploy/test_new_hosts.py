@@ -41,13 +41,13 @@ def home(tmp_path, monkeypatch):
     ],
 )
 def test_destination_means_what_it_means_to_ssh(tmp_path, word, name):
-    one, config = new_hosts.parse_destination(word), tmp_path / ".ssh/config"
-    target = SshTarget(one.address, config, port=one.port, user=one.user)
-    login, _, port = word.removeprefix("ssh://").rstrip("/").rpartition(":") if one.port else (word, "", "")
+    destination, config = new_hosts.parse_destination(word), tmp_path / ".ssh/config"
+    target = SshTarget(destination.address, config, port=destination.port, user=destination.user)
+    login, _, port = word.removeprefix("ssh://").rstrip("/").rpartition(":") if destination.port else (word, "", "")
     words = [*(["-p", port] if port else []), login.replace("[", "").replace("]", "")]
     lines = subprocess.check_output([needs("ssh"), "-TG", "-F", config, *words], text=True).splitlines()
     assert {f"user {target.login}", f"hostname {target.host_name}", f"port {target.server[1]}"} <= set(lines)
-    assert one.name == name
+    assert destination.name == name
 
 
 @pytest.mark.parametrize("word", ["", "a,b", "@box", "box:0", "box:70000", "box:~/x", "https://box", "ann:secret@box"])
@@ -104,7 +104,10 @@ def pool_of(interfaces, reaches, machine=lambda name: name):
     def host(plan):
         async def order(op, targets=()):
             if op == "network":
-                return {"machine": machine(plan.name), "addresses": [(one, "eth0") for one in interfaces[plan.name]]}
+                return {
+                    "machine": machine(plan.name),
+                    "addresses": [(address, "eth0") for address in interfaces[plan.name]],
+                }
             return {name: reaches(plan.name, targets[name]["address"]) for name in targets}
 
         return SimpleNamespace(name=plan.name, plan=plan, order=order, settings=listed.checked(plan))
@@ -116,7 +119,7 @@ def pool_of(interfaces, reaches, machine=lambda name: name):
 
 async def choose(interfaces, reaches, **more):
     chosen = await advertising.choose(pool_of(interfaces, reaches, **more), list(interfaces))
-    return {name: one.keys for name, one in chosen.items()}
+    return {name: choice.keys for name, choice in chosen.items()}
 
 
 async def test_listed_address_that_no_host_reaches_is_reported():

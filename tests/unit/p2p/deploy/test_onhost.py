@@ -379,49 +379,49 @@ def kept(tmp_path: Path) -> Iterator[type[Keeper]]:
             made.append(self)
 
     yield Made  # type: ignore[misc]
-    for one in made:
-        for process in [*psutil.Process(one.process.pid).children()] if one.process.poll() is None else []:
+    for keeper in made:
+        for process in [*psutil.Process(keeper.process.pid).children()] if keeper.process.poll() is None else []:
             process.kill()
-        one.process.kill()
-        one.process.wait()
+        keeper.process.kill()
+        keeper.process.wait()
 
 
 def test_keeper_restarts_the_node_and_counts_its_exits(kept: type[Keeper]) -> None:
-    one = kept("exit 70")  # type: ignore[call-arg]
-    wait_until(lambda: len(one.starts()) >= 2)
-    wait_until(lambda: (one.folder / "run/ends").read_text() not in ("", "0"))
-    assert "keeper: the node exited with code 70; restarting in 1 s" in (one.folder / "logs/p2p.log").read_text()
+    keeper = kept("exit 70")  # type: ignore[call-arg]
+    wait_until(lambda: len(keeper.starts()) >= 2)
+    wait_until(lambda: (keeper.folder / "run/ends").read_text() not in ("", "0"))
+    assert "keeper: the node exited with code 70; restarting in 1 s" in (keeper.folder / "logs/p2p.log").read_text()
 
 
 def test_keeper_does_not_restart_a_node_that_has_lost_its_cluster(kept: type[Keeper]) -> None:
-    one = kept(f"exit {respawn.CLUSTER_LOST}")  # type: ignore[call-arg]
-    assert one.process.wait(HUNG) == 0 and len(one.starts()) == 1
+    keeper = kept(f"exit {respawn.CLUSTER_LOST}")  # type: ignore[call-arg]
+    assert keeper.process.wait(HUNG) == 0 and len(keeper.starts()) == 1
 
 
 def test_second_keeper_exits_immediately(kept: type[Keeper]) -> None:
-    one = kept("exec sleep 60")  # type: ignore[call-arg]
-    wait_until(one.starts)
-    assert one.another().wait(HUNG) == 0
-    assert len(one.starts()) == 1 and one.process.poll() is None
-    with (one.folder / "run/keeper.lock").open() as lock, pytest.raises(BlockingIOError):
+    keeper = kept("exec sleep 60")  # type: ignore[call-arg]
+    wait_until(keeper.starts)
+    assert keeper.another().wait(HUNG) == 0
+    assert len(keeper.starts()) == 1 and keeper.process.poll() is None
+    with (keeper.folder / "run/keeper.lock").open() as lock, pytest.raises(BlockingIOError):
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def test_terminated_keeper_stops_its_node_first(kept: type[Keeper]) -> None:
-    one = kept("exec sleep 60")  # type: ignore[call-arg]
-    (pid,) = wait_until(one.starts)
+    keeper = kept("exec sleep 60")  # type: ignore[call-arg]
+    (pid,) = wait_until(keeper.starts)
     node = psutil.Process(pid)
-    one.process.terminate()
-    assert one.process.wait(HUNG) == 0 and not node.is_running()
+    keeper.process.terminate()
+    assert keeper.process.wait(HUNG) == 0 and not node.is_running()
 
 
 def test_keeper_survives_sighup_and_exits_when_not_wanted(kept: type[Keeper]) -> None:
-    one = kept("exec sleep 60")  # type: ignore[call-arg]
-    (pid,) = wait_until(one.starts)
-    one.process.send_signal(1)
-    (one.folder / "run/wanted").unlink()
+    keeper = kept("exec sleep 60")  # type: ignore[call-arg]
+    (pid,) = wait_until(keeper.starts)
+    keeper.process.send_signal(1)
+    (keeper.folder / "run/wanted").unlink()
     psutil.Process(pid).kill()
-    assert one.process.wait(HUNG) == 0 and len(one.starts()) == 1
+    assert keeper.process.wait(HUNG) == 0 and len(keeper.starts()) == 1
 
 
 def test_node_log_is_rotated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

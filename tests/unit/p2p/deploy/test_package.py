@@ -73,7 +73,7 @@ def test_wheel_release_name_depends_on_content_not_timestamps(tmp_path: Path) ->
         with zipfile.ZipFile(file, "w") as wheel:
             wheel.writestr(zipfile.ZipInfo("p2p/__init__.py", (year, 1, 1, 0, 0, 0)), text)
         told.append(package.of_wheel(file))
-    assert {one.version for one in told} == {"1.2.3"} and told[0].wheel() == file
+    assert {release.version for release in told} == {"1.2.3"} and told[0].wheel() == file
     assert told[0].release == told[1].release != told[2].release
 
 

@@ -39,7 +39,7 @@ def survey(watch: Watch, state: str, *roots: str) -> None:
 
 
 async def warnings(watch: Watch, job: str) -> list[str]:
-    return [one.warning() for one in await missing_of_job(watch.leader.dispatcher, job)]
+    return [loss.warning() for loss in await missing_of_job(watch.leader.dispatcher, job)]
 
 
 async def test_lost_outputs_are_reported_until_the_job_is_retried(watch: Watch) -> None:

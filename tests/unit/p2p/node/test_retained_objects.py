@@ -28,18 +28,18 @@ def holders_of(ids, root):
     length, found = len(next(iter(ids))), defaultdict(set)
     seen, todo = {}, deque([("", root)])
     while todo:
-        holder, one = todo.popleft()
-        if isinstance(one, str):
-            if one[:length] in ids:  # alone, or at the start of a folder's name
-                found[holder].add(one[:length])
-        elif id(one) not in seen and not isinstance(one, SHARED):
-            seen[id(one)] = one
-            if isinstance(one, types.FunctionType):
-                parts = one.__closure__ or ()
+        holder, held = todo.popleft()
+        if isinstance(held, str):
+            if held[:length] in ids:  # alone, or at the start of a folder's name
+                found[holder].add(held[:length])
+        elif id(held) not in seen and not isinstance(held, SHARED):
+            seen[id(held)] = held
+            if isinstance(held, types.FunctionType):
+                parts = held.__closure__ or ()
             else:
-                parts = [*gc.get_referents(one), *(one if isinstance(one, dict) else ())]
-            if type(one).__module__.startswith(("p2p", "coordination")) and not isinstance(one, tuple):
-                holder = type(one).__name__
+                parts = [*gc.get_referents(held), *(held if isinstance(held, dict) else ())]
+            if type(held).__module__.startswith(("p2p", "coordination")) and not isinstance(held, tuple):
+                holder = type(held).__name__
             todo += ((holder, part) for part in parts)
     return {holder: len(some) for holder, some in found.items()}
 

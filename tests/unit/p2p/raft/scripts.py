@@ -263,7 +263,7 @@ def _role(wanted: str) -> Check:
 
 
 def _successors(cluster: Cluster, node: Node, rest: list[str]) -> tuple[object, object]:
-    return [str(node_of(one)) for one in node.replica.election.heirs], rest
+    return [str(node_of(heir)) for heir in node.replica.election.heirs], rest
 
 
 def _sees(cluster: Cluster, node: Node, rest: list[str]) -> tuple[object, object]:

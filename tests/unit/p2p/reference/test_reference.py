@@ -44,10 +44,10 @@ def test_outdated_page_is_reported_and_regenerated(
 
 def test_every_operation_is_on_the_page_with_a_command_to_try() -> None:
     page = PAGES["http-api.md"]()
-    for one in declared(routes(ROUTES)):
-        section = page.partition(f"\n### {one.method} {one.path}\n")[2].partition("\n### ")[0]
-        assert one.summary[:20] in section.replace("&lt;", "<"), (one.method, one.path)
-        assert "$ curl " in section, (one.method, one.path)
+    for operation in declared(routes(ROUTES)):
+        section = page.partition(f"\n### {operation.method} {operation.path}\n")[2].partition("\n### ")[0]
+        assert operation.summary[:20] in section.replace("&lt;", "<"), (operation.method, operation.path)
+        assert "$ curl " in section, (operation.method, operation.path)
 
 
 @pytest.mark.parametrize("name", PAGES)

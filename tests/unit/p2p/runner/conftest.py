@@ -181,8 +181,8 @@ def new_signal(tmp_path: Path) -> AsyncIterator[Callable[[str], Signal]]:
         return made[-1]
 
     yield make  # type: ignore[misc]
-    for one in made:
-        one.close()
+    for created in made:
+        created.close()
 
 
 def _wait_gone(pid: int) -> None:

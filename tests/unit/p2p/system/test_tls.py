@@ -35,8 +35,8 @@ def theirs(tmp_path: Path) -> Authority:
 
 
 def test_nodes_of_one_ca_trust_each_other_regardless_of_name(ours: Authority) -> None:
-    one, other = Tls(*ours.issue("n1"), ours.ca), Tls(*ours.issue("n2"), ours.ca)
-    told = _shake_hands(one.server.newest, other.client.newest)
+    first, other = Tls(*ours.issue("n1"), ours.ca), Tls(*ours.issue("n2"), ours.ca)
+    told = _shake_hands(first.server.newest, other.client.newest)
     assert told["subject"] == ((("commonName", "n1"),),)
     assert other.server.newest.verify_mode is ssl.CERT_OPTIONAL
     assert other.client.newest.verify_mode is ssl.CERT_REQUIRED

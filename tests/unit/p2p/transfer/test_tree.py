@@ -135,10 +135,10 @@ def test_links_of_an_accepted_tree_resolve_inside_the_folder(
 
 
 def test_roots_are_equal_exactly_for_equal_folders() -> None:
-    one = tree_of([file(b"b"), file(b"a")])
-    assert one.root == tree_of([file(b"a"), file(b"b")]).root
+    tree = tree_of([file(b"b"), file(b"a")])
+    assert tree.root == tree_of([file(b"a"), file(b"b")]).root
     others = [[file(b"a")], [file(b"a"), file(b"b", b"y")], [file(b"a"), file(b"b", mode=0o755)]]
-    assert len({one.root, *(tree_of(entries).root for entries in others)}) == 4
+    assert len({tree.root, *(tree_of(entries).root for entries in others)}) == 4
 
 
 def test_a_large_file_cannot_be_given_the_id_of_a_small_one() -> None:

@@ -241,7 +241,7 @@ def test_verdict_is_final_once_the_job_has_exited(start):
 )
 def test_new_run_is_told_from_a_program_that_skips_existing_files(earlier, new, starts_again):
     path = Path("declared/out", earlier)
-    saves = roles.EarlierSaves({bytes(one) for one in (path, *path.parents[:-2])})
+    saves = roles.EarlierSaves({bytes(changed) for changed in (path, *path.parents[:-2])})
     assert saves.starts_again(b"declared/out/" + new.encode()) == starts_again
 
 

@@ -26,7 +26,7 @@ async def _defined(fleet):
 
 
 def program(job):
-    inputs = {path: one["version"] for path, one in job["inputs"].items()}
+    inputs = {path: job_input["version"] for path, job_input in job["inputs"].items()}
     return job["working_dir"], job["environment"], inputs, job["output_paths"], job["publish"]
 
 

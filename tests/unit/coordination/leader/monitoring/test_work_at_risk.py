@@ -131,7 +131,7 @@ async def test_a_gang_has_the_risk_of_its_slowest_member(leader: Leader) -> None
     full.short_of_disk = "no other node has room for 400 MB"
     record = await leader.shown(n1=saved(1, 2, 3, recorded=2), n2=full)
     assert record["at_risk"]["saves"] == 3
-    ((code, message),) = [(one["code"], one["message"]) for one in record["warning_details"]]
+    ((code, message),) = [(warning["code"], warning["message"]) for warning in record["warning_details"]]
     assert code == "disks_behind" and message.startswith("on n2: ")
     assert "no other node has room for 400 MB, and 3 saves are at risk" in message
 

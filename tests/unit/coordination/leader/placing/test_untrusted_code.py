@@ -69,7 +69,7 @@ async def finish(team, job, *, ok=True):
 def said(team, job):
     """The warnings about confinement, by code."""
     found = team.reader.job(job["id"])["warning_details"]
-    return {one["code"]: one["message"] for one in found if one["code"].endswith("confined")}
+    return {warning["code"]: warning["message"] for warning in found if warning["code"].endswith("confined")}
 
 
 @pytest.mark.parametrize("saves", ["snapshot", "checkpoint.json"])

@@ -48,7 +48,7 @@ async def test_passwords_are_masked_in_params_names_and_causes(fleet):
 def outline(flows):
     """The state, names and cause of each variant, by step."""
     return {
-        step["name"]: [(each["state"], each["reads"], each["why"]) for each in step["variants"]]
+        step["name"]: [(variant["state"], variant["reads"], variant["why"]) for variant in step["variants"]]
         for step in flows["steps"]
     }
 

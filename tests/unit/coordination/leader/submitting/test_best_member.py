@@ -68,7 +68,7 @@ async def test_name_that_contradicts_the_default_is_accepted_with_a_warning(lead
     jobs = [{"array": 2, "stop_early": "win_rate"}, {"from": {"m": {"job": "#0", "best": "win_rate"}}}]
     bodies = [{"command": ["true"], **job} for job in jobs]
     found = (await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest=""))["warnings"]
-    assert [one.partition(":")[0] for one in found if "win_rate:max" in one] == [
+    assert [warning.partition(":")[0] for warning in found if "win_rate:max" in warning] == [
         "jobs[0].stop_early",
         "jobs[1].from.m.best",
     ]
@@ -100,7 +100,7 @@ async def test_name_that_is_close_to_a_pattern_gives_a_warning(leader: Leader, n
     async def warned(*jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], **job} for job in jobs]
         found = (await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")).get("warnings", [])
-        return [one.partition(":")[0] for one in found if "did you mean val_loss?" in one]
+        return [warning.partition(":")[0] for warning in found if "did you mean val_loss?" in warning]
 
     array = {"array": 2, "metrics": {"val_loss": "loss (.+)"}}
     (earlier,) = await leader.post(array)

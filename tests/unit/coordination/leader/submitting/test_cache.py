@@ -27,7 +27,7 @@ BEST = {"from": {"model": {"job": "#0", "best": "val"}}}
 class Leader(test_pipelines.Leader):
     async def send(self, *steps: dict[str, Any], key: str = "", **more: Any) -> dict[str, Any]:
         return await self.dispatcher.submitter.submit(
-            [STEP | one for one in steps], batch=True, key=key, digest="", **more
+            [STEP | step for step in steps], batch=True, key=key, digest="", **more
         )
 
     async def ran(self, *steps: dict[str, Any]) -> list[str]:
@@ -104,8 +104,8 @@ async def test_new_version_of_an_input_runs_the_step_again(leader: Leader) -> No
 
 async def test_unfinished_and_concurrent_and_repeated_steps_are_created_once(leader: Leader) -> None:
     steps = [{}, {}, {"from": "#1:data"}]
-    one, other = await asyncio.gather(leader.send(*steps[:2]), leader.send(*steps[:2]))
-    assert len({*one["ids"], *other["ids"]}) == 1
+    first, other = await asyncio.gather(leader.send(*steps[:2]), leader.send(*steps[:2]))
+    assert len({*first["ids"], *other["ids"]}) == 1
     assert (await leader.send(*steps))["cached"] == [True, True, False]
     assert (await leader.send(*steps))["cached"] == [True, True, True]
 

@@ -71,7 +71,7 @@ class Leader(LeaderWithWorkers):
         self.apply(c.PutFiles(self.clock.now, name, root_of("old"), 1, 1, "model", (), 3, 0, user))
 
     def versions(self, name: str) -> list[str]:
-        return [one.root for one in reversed(self.reader.files.versions(name))]
+        return [version.root for version in reversed(self.reader.files.versions(name))]
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ def submit(queue: Queue, id: str, spec: dict[str, Any], **changes: Any) -> None:
 def slow(queue: Queue, now: int = T0) -> list[str]:
     reader = QueueReader(queue.state._path)
     try:
-        return [one["says"] for one in reader.timelines.slow_nodes(now)]
+        return [row["says"] for row in reader.timelines.slow_nodes(now)]
     finally:
         reader.close()
 

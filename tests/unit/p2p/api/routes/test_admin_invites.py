@@ -45,7 +45,7 @@ async def test_invite_ends_permanently_with_the_access_of_its_creator(team, invi
     with pytest.raises(Refused, match="the invite for gpu-1 has lapsed"):
         await invites.find(token)
     assert responses[0]["ended_invites"] == ["gpu-1"]
-    assert [(await invites.find(one)).record["node"] for one in others] == ["gpu-2", "gpu-3"]
+    assert [(await invites.find(other)).record["node"] for other in others] == ["gpu-2", "gpu-3"]
     assert len((await team.do("cluster", "GET", "/files"))["files"]) == 2, "the release of each open invite"
 
 

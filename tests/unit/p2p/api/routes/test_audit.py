@@ -11,7 +11,7 @@ from tests.unit.p2p.api.team import team  # noqa: F401
 async def audited(team, query=""):
     await team.nodes.b.context.audit.turn()
     page = await team.do("ada", "GET", f"/audit?{query}")
-    return [(one["user"], one["action"], one["target"]) for one in reversed(page["records"])]
+    return [(record["user"], record["action"], record["target"]) for record in reversed(page["records"])]
 
 
 async def test_each_write_is_recorded_once_with_its_user_and_target(team):

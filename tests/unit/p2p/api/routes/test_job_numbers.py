@@ -14,7 +14,7 @@ async def test_submission_returns_the_number_also_when_it_is_repeated(team: Team
     bodies = [TRUE | {"unique_key": "u"}, TRUE | {"array": "3,5,9"}, TRUE]
     for _ in range(2):
         got = [await team.do("ann", "POST", "/jobs", body, Idempotency_Key=f"k{n}") for n, body in enumerate(bodies)]
-        assert [one["number"] for one in got] == [1, 2, 6]
+        assert [job["number"] for job in got] == [1, 2, 6]
         team.nodes.queue.state.recent_numbers.clear()  # as after a restart
     assert (await team.do("ann", "POST", "/jobs", bodies[0]))["number"] == 1
 

@@ -54,12 +54,12 @@ async def test_files_are_listed_and_served_by_any_node(led: Boxes, tmp_path: Pat
     job = await left_on_c(led, tmp_path)
     for asked in (led.a, led.b, led.c):
         told = (await asked.ask("GET", f"/jobs/{job}/files")).body
-        assert [(one["attempt"], one["ok"], one["nodes"]) for one in told["left"]] == [
+        assert [(output["attempt"], output["ok"], output["nodes"]) for output in told["left"]] == [
             (2, True, ["c"]),
             (1, False, ["c"]),
         ]
         assert (told["attempt"], told["more"]) == (2, False)
-        by_path = {one["path"]: one for one in told["files"]}
+        by_path = {entry["path"]: entry for entry in told["files"]}
         assert list(by_path) == [os.fsdecode(STRANGE), "latest", "result", "sub/empty"]
         assert (by_path["latest"]["kind"], by_path["latest"]["target"]) == ("link", "result")
         assert by_path["result"]["permissions"] == f"{(tmp_path / 'out1/result').stat().st_mode & 0o777:o}"
@@ -73,7 +73,7 @@ async def test_files_are_listed_and_served_by_any_node(led: Boxes, tmp_path: Pat
     earlier = await led.b.ask("GET", f"/jobs/{job}/files/result?attempt=1")
     assert earlier.body == b"0123456789 of attempt 1"
     page = (await led.b.ask("GET", f"/jobs/{job}/files?after=1&limit=2")).body
-    assert ([one["path"] for one in page["files"]], page["more"]) == (["latest", "result"], True)
+    assert ([entry["path"] for entry in page["files"]], page["more"]) == (["latest", "result"], True)
 
 
 async def test_copy_that_the_leader_does_not_know_yet_is_served(led: Boxes, tmp_path: Path) -> None:

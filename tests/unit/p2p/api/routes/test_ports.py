@@ -36,7 +36,7 @@ async def test_bytes_go_both_ways_through_another_node(led: Boxes) -> None:  # n
     sent, said = random.Random(1).randbytes(300_000), []
     async with served(led) as target:
         told = (await led.a.ask("GET", f"/jobs/{target.job}/ports")).body
-        assert target.port in [one["port"] for one in told["ports"]]
+        assert target.port in [listener["port"] for listener in told["ports"]]
         theirs, ours = socket.socketpair()
         client = Client(f"http://{led.a.address}", None)
         carried = asyncio.create_task(asyncio.to_thread(carry, client, ours, lambda: target, said.append))

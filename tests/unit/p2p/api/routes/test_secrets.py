@@ -57,7 +57,7 @@ async def test_members_see_and_change_only_their_own_secrets(led):
     assert [answer.status for answer in answers] == [200, 200, 403, 403, 403, 404, 405]
     for caller, names in ((ann, ["ALL", "KEY"]), (bob, ["ALL"]), (ADMIN, ["ALL", "KEY"])):
         answers.append(await led.b.ask("GET", "/secrets", headers=caller))
-        assert [one["name"] for one in answers[-1].body["secrets"]] == names
+        assert [secret["name"] for secret in answers[-1].body["secrets"]] == names
     assert VALUE not in repr(answers)
     assert not [command for command in led.queue.commands if VALUE.encode() in c.encode(command)]
 
@@ -92,7 +92,7 @@ async def test_another_token_cannot_decrypt_but_can_set_secrets_again(led):
     assert await value_of(restarted(led, TOKEN)) == VALUE
     other = restarted(led, OTHER_TOKEN)
     await other.maintain()
-    assert [one["readable"] for one in await other.describe()] == [False]
+    assert [secret["readable"] for secret in await other.describe()] == [False]
     with pytest.raises(Refused, match="stored under another cluster token"):
         await value_of(other)
     await other.put("ann", "KEY", "again")

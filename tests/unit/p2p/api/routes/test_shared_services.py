@@ -31,7 +31,7 @@ async def test_only_the_named_members_reach_only_the_declared_port(team: Team) -
 
 
 async def test_new_user_does_not_inherit_the_share_of_a_removed_namesake(team: Team) -> None:
-    named, everyone = [await team.submit("ann", **WEB | {"name": one}, share=[one]) for one in ("bob", "members")]
+    named, everyone = [await team.submit("ann", **WEB | {"name": name}, share=[name]) for name in ("bob", "members")]
     await team.do("ada", "DELETE", "/users/bob")
     team.tokens["bob"] = (await team.do("ada", "POST", "/users", {"name": "bob"}))["token"]
     assert [await may_connect(team, "bob", job) for job in (named, everyone)] == [False, True]

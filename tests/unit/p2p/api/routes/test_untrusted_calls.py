@@ -95,8 +95,8 @@ async def test_root_that_was_not_deposited_is_not_recorded(rented: Rented) -> No
 
 
 async def test_member_of_a_gang_offers_only_its_own_part_of_a_snapshot(rented: Rented) -> None:
-    for one in (rented.own, rented.other):
-        await rented.finish(one)
+    for side in (rented.own, rented.other):
+        await rented.finish(side)
     gang = (await rented.admin("POST", "/jobs", {"command": ["true"], "nodes": 2}))["id"]
     seq, members = rented.nodes.queue.reader.job(gang)["number"], (c.Place("theirs", None), c.Place("rented", None))
     await rented.leader.propose(c.ClaimGang(rented.leader.now_ms(), seq, members))

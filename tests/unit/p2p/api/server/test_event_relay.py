@@ -90,9 +90,9 @@ def asked(box: Box) -> int:
 
 
 async def test_listeners_share_one_upstream_connection(three: Boxes) -> None:
-    async with listening(three.c) as one, listening(three.c) as two:
+    async with listening(three.c) as first, listening(three.c) as two:
         submit(three, "j1", "j2")
-        assert await one.until("j2") == await two.until("j2") == ["j1", "j2"]
+        assert await first.until("j2") == await two.until("j2") == ["j1", "j2"]
     assert (asked(three.a), asked(three.b)) == (1, 0), "only the leader is contacted"
 
 

@@ -45,7 +45,11 @@ def spy_on(monkeypatch, model):
 
 def test_probe_knows_every_route_that_reads_its_body_by_hand():
     """The probe finds the fields of a declared model by itself. Add inputs for any other route, and list it."""
-    undeclared = {stall_requests.template(one) for one in stall_requests.writes() if not stall_requests.models_of(one)}
+    undeclared = {
+        stall_requests.template(operation)
+        for operation in stall_requests.writes()
+        if not stall_requests.models_of(operation)
+    }
     assert undeclared == stall_requests.BY_HAND
 
 

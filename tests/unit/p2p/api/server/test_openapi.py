@@ -257,12 +257,12 @@ def test_each_path_has_one_tag_with_a_description(description: dict[str, Any]) -
     assert all(len(tag["description"]) > 10 for tag in description["tags"])
     tags = {path: {op["tags"][0] for op in methods.values()} for path, methods in description["paths"].items()}
     assert tags["/alerts"] == tags["/alerts/clear"] == {"alerts"}
-    assert all(len(each) == 1 for each in tags.values())
+    assert all(len(path_tags) == 1 for path_tags in tags.values())
 
 
 def test_tag_is_the_name_of_the_handlers_module() -> None:
-    one: Declared = next(declared(routes(ROUTES)))
-    assert (one.method, one.path, one.tag) == ("GET", "/", "node")
+    operation: Declared = next(declared(routes(ROUTES)))
+    assert (operation.method, operation.path, operation.tag) == ("GET", "/", "node")
 
 
 @pytest.mark.system

@@ -21,8 +21,8 @@ def gpu(index: int, *bars: dict[str, Any], present: tuple[float, float] = (0, 40
 def drawn(*gpus: dict[str, Any]) -> list[str]:
     data = {"since": 0, "until": 40, "gpus": list(gpus), "unreachable": ["n9"]}
     lines: list[str] = []
-    for one in draw_gpus.timeline(data, 2 + 6 + 1 + 40):
-        lines += aligned(one) if isinstance(one, Table) else [one]
+    for block in draw_gpus.timeline(data, 2 + 6 + 1 + 40):
+        lines += aligned(block) if isinstance(block, Table) else [block]
     return lines
 
 

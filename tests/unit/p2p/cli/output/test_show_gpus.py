@@ -35,8 +35,8 @@ def shown(
     totals = {"all": len(gpus), "allocated": 0, "free": 1, "stranger": 0, "unhealthy": 0, "unknown": 0}
     data = {"gpus": list(gpus), "totals": totals, "unreachable": unreachable or []}
     lines: list[str] = []
-    for one in show_gpus.held(data, NOW, by_node=by_node):
-        lines += terminal.aligned(one, room=room) if isinstance(one, Table) else [one]
+    for block in show_gpus.held(data, NOW, by_node=by_node):
+        lines += terminal.aligned(block, room=room) if isinstance(block, Table) else [block]
     return lines
 
 

@@ -33,7 +33,9 @@ def test_voter_problem_is_shown_in_its_line(told: dict[str, Any], said: str) -> 
             "autopilot": "nothing to do",
         }
     )
-    lines = [line for one in shown for line in (terminal.aligned(one) if isinstance(one, terminal.Table) else [one])]
+    lines = [
+        line for block in shown for line in (terminal.aligned(block) if isinstance(block, terminal.Table) else [block])
+    ]
     (line,) = (line for line in lines if line.startswith("b "))
     assert said in line
     assert "10" in line.split()

@@ -22,7 +22,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def options(**given: Any) -> dict[str, Any]:
-    return {name: one.default for name, one in inspect.signature(submit.submit).parameters.items()} | given
+    return {name: parameter.default for name, parameter in inspect.signature(submit.submit).parameters.items()} | given
 
 
 def sent(file: Path, text: str, **given: Any) -> list[dict[str, Any]]:

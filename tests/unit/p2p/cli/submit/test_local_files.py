@@ -52,4 +52,4 @@ def test_difference_from_the_projects_own_tool_is_named(tmp_path, files, how, ex
         (tmp_path / name).write_text(text)
     job = {"command": shlex.split(how)} if " " in how else {"environment": how, "command": ["python"]}
     found = environment_warnings(WorkingDir(tmp_path), [job, job])
-    assert [expected in one for one in found] == [True] if expected else found == [], found
+    assert [expected in notice for notice in found] == [True] if expected else found == [], found

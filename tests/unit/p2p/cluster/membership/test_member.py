@@ -95,8 +95,8 @@ def test_record_of_a_restarted_process_overrides_the_previous_one() -> None:
 
 
 def test_accuser_does_not_affect_record_equality() -> None:
-    one, other = (record("n1", state=State.SUSPECT, by=NodeId(by)) for by in ("n2", "n3"))
-    assert one == other and not one.overrides(other) and one.fingerprint() == other.fingerprint()
+    first, other = (record("n1", state=State.SUSPECT, by=NodeId(by)) for by in ("n2", "n3"))
+    assert first == other and not first.overrides(other) and first.fingerprint() == other.fingerprint()
 
 
 @pytest.mark.parametrize(

@@ -37,15 +37,15 @@ def test_digest_mismatch_returns_the_full_state() -> None:
 
 
 def test_two_nodes_converge_after_one_digest_exchange() -> None:
-    one = Driven(*PEERS[:3])
+    first = Driven(*PEERS[:3])
     other = Driven(*PEERS[3:], me=record("you"), seed=2)
-    one.hear(record("you"))
+    first.hear(record("you"))
     other.hear(record("me"))
-    digest = one.sends_until(Digest, "you")
-    answer = the_reply(other.ask(one.core.me, digest.message.body, to="you")).body
-    (push,) = [s for s in sends(one.answer(digest, answer)) if isinstance(s.message.body, FullState)]
-    other.ask(one.core.me, push.message.body, to="you")
-    assert one.core.digest == other.core.digest and set(one.core.members) == set(other.core.members)
+    digest = first.sends_until(Digest, "you")
+    answer = the_reply(other.ask(first.core.me, digest.message.body, to="you")).body
+    (push,) = [s for s in sends(first.answer(digest, answer)) if isinstance(s.message.body, FullState)]
+    other.ask(first.core.me, push.message.body, to="you")
+    assert first.core.digest == other.core.digest and set(first.core.members) == set(other.core.members)
 
 
 def test_the_digest_does_not_depend_on_the_order_of_events() -> None:

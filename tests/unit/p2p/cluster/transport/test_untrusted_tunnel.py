@@ -20,7 +20,7 @@ async def world(network):
     url = await site.start()
     anchor, hidden = (Endpoint(network.links(voter), VoterId(voter)) for voter in ("a@1", "o@1"))
     anchor.transport.serve = partial(anchor.transport.serve, untrusted=HIDDEN)
-    near, far = (Tunnel(one.transport, base_url=url, token="sesame") for one in (anchor, hidden))
+    near, far = (Tunnel(node.transport, base_url=url, token="sesame") for node in (anchor, hidden))
     await network.listen(anchor)
     for part in (near, far, hidden.transport):
         await part.start()

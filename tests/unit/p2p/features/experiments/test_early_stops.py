@@ -23,7 +23,7 @@ NAN = math.nan
 
 
 def points(values, steps=range(1, 100)):
-    return [Point(*one) for one in zip(steps, values, strict=False)]
+    return [Point(*pair) for pair in zip(steps, values, strict=False)]
 
 
 @pytest.mark.parametrize(

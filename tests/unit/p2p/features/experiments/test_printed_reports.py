@@ -36,7 +36,10 @@ class Job:
                 file.write(text.encode())
         while (samples := self.source.read(final=final)) is not None:
             self.samples += [sample.numbers for sample in samples]
-        return [(one.get("epoch"), one["val"]) if "epoch" in self.patterns else one["val"] for one in self.samples]
+        return [
+            (sample.get("epoch"), sample["val"]) if "epoch" in self.patterns else sample["val"]
+            for sample in self.samples
+        ]
 
     @property
     def warnings(self):

@@ -26,7 +26,9 @@ class Stored(Queue):
         while after is not None:
             more, after = cost_routes.read_slice(self.reader, {A, B}, after=after, since_ms=T0 + since, now_ms=self.now)
             found += more
-        return sorted((one.job, one.node, one.from_ms - T0, one.to_ms - T0) for one in found)
+        return sorted(
+            (allocation.job, allocation.node, allocation.from_ms - T0, allocation.to_ms - T0) for allocation in found
+        )
 
 
 @pytest.fixture
@@ -93,6 +95,6 @@ def test_allocation_has_the_user_and_jobs_and_arrays_have_names(queue: Stored) -
     spec = b'{"command":["true"],"user":"ann","name":"train"}'
     queue.submit(new_job("j", spec=spec, group="vision"), new_job("a", array="1-2", spec=spec))
     queue.claim("j", worker=A)
-    [one], _ = cost_routes.read_slice(queue.reader, {A}, after=0, since_ms=0, now_ms=queue.now)
-    assert (one.user, one.group, one.kind) == ("ann", "vision", "command")
+    [allocation], _ = cost_routes.read_slice(queue.reader, {A}, after=0, since_ms=0, now_ms=queue.now)
+    assert (allocation.user, allocation.group, allocation.kind) == ("ann", "vision", "command")
     assert [cost_routes.name_of(queue.reader, id) for id in ("j", "a", "gone")] == ["train", "train", None]

@@ -55,13 +55,13 @@ class Queue:
             return {"nodes": {"a": alive, "b": alive, "c": {**alive, "running_jobs": 2}, "d": {"state": "dead"}}}
         if where == f"/jobs/{ONE}":
             return self.jobs[0]
-        rows = [one for one in self.jobs if one["state"] == asked["state"]]
+        rows = [row for row in self.jobs if row["state"] == asked["state"]]
         if where == "/job_list":
-            rows = [one for one in rows if one["id"] in NUMBERS] + [self.array] * (asked["state"] == "waiting")
+            rows = [row for row in rows if row["id"] in NUMBERS] + [self.array] * (asked["state"] == "waiting")
         for name in {"user", "mine"} & asked.keys():
             if self.is_older:
                 raise Failed("there is no such parameter", status=422, field=name)
-            rows = [one for one in rows if one["user"] == asked.get("user", self.caller)]
+            rows = [row for row in rows if row["user"] == asked.get("user", self.caller)]
         return {"jobs": rows, "cursor": None}
 
     def post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:

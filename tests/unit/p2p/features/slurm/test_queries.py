@@ -70,17 +70,17 @@ class Queue:
             node = {"state": "alive", "address": "n:1", "resources": {"cpus": 4.0, "memory_mb": 900, "gpus": [{}]}}
             return {"nodes": {"n1": node | {"running_jobs": 3}, "n10": node | {"cordoned": True}, "n2": node}}
         if where == "/job_ids":
-            return {"ids": [one for one in (*self.jobs, self.array) if str(one["number"]) == asked["number"]]}
+            return {"ids": [row for row in (*self.jobs, self.array) if str(row["number"]) == asked["number"]]}
         if where.startswith("/jobs/"):
-            return next(one for one in (*self.jobs, self.array) if where == f"/jobs/{one['id']}")
-        rows = [one for one in reversed(self.jobs) if one["state"] == asked.get("state", one["state"])]
+            return next(row for row in (*self.jobs, self.array) if where == f"/jobs/{row['id']}")
+        rows = [row for row in reversed(self.jobs) if row["state"] == asked.get("state", row["state"])]
         if where == "/job_list":
             state = "waiting" if self.array["to_come"] else "cancelled"
-            has_member = asked["state"] == state or any("array" in one for one in rows)
-            rows = [self.array] * has_member + [one for one in rows if "array" not in one]
+            has_member = asked["state"] == state or any("array" in row for row in rows)
+            rows = [self.array] * has_member + [row for row in rows if "array" not in row]
         user = "ann" if "mine" in asked else asked.get("user")
-        rows = [one for one in rows if user in (None, one["user"]) and one["id"].startswith(asked.get("array", ""))]
-        rows = [one for one in rows if one["number"] < int(asked.get("cursor", sys.maxsize))]
+        rows = [row for row in rows if user in (None, row["user"]) and row["id"].startswith(asked.get("array", ""))]
+        rows = [row for row in rows if row["number"] < int(asked.get("cursor", sys.maxsize))]
         page = rows[: int(asked["limit"])]
         return {"jobs": page, "cursor": str(page[-1]["number"]) if page != rows else None}
 

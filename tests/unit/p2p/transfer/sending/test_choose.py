@@ -255,7 +255,7 @@ def test_empty_folders_of_a_nested_repository_follow_its_own_rules(folder: Path)
     git(folder / "inner", "init")
     chosen = choose(folder)
     assert names(chosen) == {"inner/code", "inner/kept"}
-    assert [one[:2] for one in chosen.omitted] == [("inner/gone/", "inner/.gitignore:1:gone/")]
+    assert [omission[:2] for omission in chosen.omitted] == [("inner/gone/", "inner/.gitignore:1:gone/")]
 
 
 @pytest.mark.parametrize("limit", ["MAX_UNLISTED_FOLDERS", "MAX_UNLISTED_ENTRIES", "MAX_ASKED"])
@@ -268,7 +268,7 @@ def test_the_search_for_empty_folders_is_limited_and_says_so(
     chosen = choose(folder)
     assert names(chosen) == {"a", "b"}
     assert chosen.notes == ["too many folders have no files to send; not created: 'c/' and 1 more"]
-    assert [one.pattern for one in chosen.omitted] == ["a/x.jpg", "b/x.jpg"]
+    assert [omission.pattern for omission in chosen.omitted] == ["a/x.jpg", "b/x.jpg"]
 
 
 # -- .p2pignore --------------------------------------------------------------------------------------------------------

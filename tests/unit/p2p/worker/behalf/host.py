@@ -20,8 +20,8 @@ class Host:
     def __init__(self, folder: Path, *, confines: bool) -> None:
         self.folder, self.confines = folder, confines
         self.private, self.shared, self.readable, self.jobs = (folder / n for n in ("private", "rw", "ro", "node/jobs"))
-        for one in (self.private, self.shared, self.readable, self.jobs):
-            one.mkdir(parents=True)
+        for path in (self.private, self.shared, self.readable, self.jobs):
+            path.mkdir(parents=True)
         (self.private / "token").write_bytes(TOKEN)
         read = tuple(map(os.path.realpath, (sys.prefix, sys.base_prefix, "/usr", ROOT / "p2p", self.readable)))
         self._site = SimpleNamespace(paths=Paths(read, (str(self.shared),)), homes=folder / "node/homes", user=None)

@@ -16,7 +16,9 @@ from tests.unit.p2p.worker.agent.inputs.test_remote_inputs import files, server 
 
 async def bring(files, job):
     found = await RemoteInputs(files, TreeCache(files)).brought(job)
-    return [files.store.read_object(one.object, one.size) for one in files.store.tree(found["data"]["root"]).entries]
+    return [
+        files.store.read_object(entry.object, entry.size) for entry in files.store.tree(found["data"]["root"]).entries
+    ]
 
 
 @pytest.fixture
@@ -75,9 +77,12 @@ def test_cloud_storage_gets_only_the_jobs_own_credentials(confining):
     jobs = [confining.job(n, env={"AWS_SECRET_ACCESS_KEY": key} if key else {}) for n, key in enumerate(("", "a", "b"))]
     accesses = [url_access.of(job, "s3://bucket/data") for job in jobs]
     variables = [access.environment(node) for access in accesses]
-    assert "node's" not in str(variables) and {one["AWS_ENDPOINT_URL"] for one in variables} == {"http://s3.test"}
-    assert [one.get("AWS_SECRET_ACCESS_KEY") for one in variables] == [None, "a", "b"]
-    assert len({url_scope.key_of("s3://bucket/data", node, one.scope) for one in (*accesses, url_access.OF_NODE)}) == 4
+    assert "node's" not in str(variables) and {env["AWS_ENDPOINT_URL"] for env in variables} == {"http://s3.test"}
+    assert [env.get("AWS_SECRET_ACCESS_KEY") for env in variables] == [None, "a", "b"]
+    assert (
+        len({url_scope.key_of("s3://bucket/data", node, access.scope) for access in (*accesses, url_access.OF_NODE)})
+        == 4
+    )
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,7 @@ def output_of(command: Sequence[str], kernel: Kernel, *, files: Sequence[Path] =
 def _open_software(top: str) -> Iterator[str]:
     """Commands that let the user reach a checkout or a Python in a folder such as /root, in this mount namespace."""
     needed = dict.fromkeys(Path(folder).resolve() for folder in (ROOT, sys.prefix, sys.base_prefix))
-    closed = {path: [one for one in path.parents if not one.stat().st_mode & stat.S_IXOTH] for path in needed}
+    closed = {path: [parent for parent in path.parents if not parent.stat().st_mode & stat.S_IXOTH] for path in needed}
     held = {path: f"{top}/held-{number}" for number, path in enumerate(needed) if closed[path]}
     for path, place in held.items():
         yield shlex.join(["mount", "--mkdir", "--rbind", str(path), place])

@@ -90,7 +90,7 @@ def run(shards: Sequence[Iterable[str]], kernel: Kernel) -> dict[str, Result]:
 def reference(shards: Sequence[Iterable[str]]) -> dict[str, Result]:
     results = run(shards, UNCONFINED)
     outcomes = Counter(result.outcome for result in results.values())
-    failures = {case: one.detail.splitlines()[-1:] for case, one in results.items() if one.outcome == "failed"}
+    failures = {case: result.detail.splitlines()[-1:] for case, result in results.items() if result.outcome == "failed"}
     print("unconfined:", outcomes, json.dumps(failures, indent=1))
     assert outcomes["passed"] >= LEAST_PASSED[shards] and not any("_FailedTest" in case for case in results)
     return results
@@ -110,7 +110,7 @@ def differences(shards: Sequence[Iterable[str]], kernel: Kernel) -> dict[str, tu
 
 def _differing(cases: Iterable[str], *runs: dict[str, Result]) -> dict[str, tuple[Result, Result]]:
     pairs = {case: tuple(one.get(case, Result()) for one in runs) for case in sorted(cases)}
-    return {case: (one, other) for case, (one, other) in pairs.items() if one.outcome != other.outcome}
+    return {case: (first, other) for case, (first, other) in pairs.items() if first.outcome != other.outcome}
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def _differing(cases: Iterable[str], *runs: dict[str, Result]) -> dict[str, tupl
 )
 def test_only_the_listed_cases_differ_in_a_confined_job(shards, kernel):
     found = differences(shards, KERNELS[kernel])
-    listed = [one.cases for one in MUST_DIFFER if kernel in one.kernels]
+    listed = [difference.cases for difference in MUST_DIFFER if kernel in difference.kernels]
     expected = {case for case in reference(shards) if any(fnmatch(case, pattern) for pattern in listed)}
     assert {case: found[case] for case in found.keys() - expected} == {}
     assert expected - found.keys() == set(), "these no longer differ"

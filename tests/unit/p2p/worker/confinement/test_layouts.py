@@ -65,7 +65,7 @@ def test_disk_that_is_mounted_later_in_a_read_only_folder_is_read_only(new_worke
         with waiting(worker, "sh", "-c", script) as finish, mounted("-t", "tmpfs", "none", data / "disk"):
             (data / "disk/set").write_text("rows")
             finish()
-            assert {one.name: one.read_text() for one in (data / "disk").iterdir()} == {"set": "rows"}
+            assert {file.name: file.read_text() for file in (data / "disk").iterdir()} == {"set": "rows"}
 
 
 @pytest.mark.parametrize("abi", [1, 4])
@@ -110,7 +110,7 @@ def test_weights_in_tmpdir_are_found(new_worker, abi):
     job.started_ms = int(time.time() * 1000)
     assert confined(worker, *job.spec.command).returncode == 0
     found = Search(job, int(time.time() * 1000) + 1000).files([], is_alone=True)
-    assert [Path(one.path).name for one in found] == ["model.pt"]
+    assert [Path(entry.path).name for entry in found] == ["model.pt"]
 
 
 @pytest.mark.parametrize("abi", [1, 4])

@@ -106,9 +106,9 @@ def program(rng, groups, count=150):
     steps = [["mkdir", f"{place}/d{inner}"] for group in groups for place in group for inner in ("", "/sub")]
     for _ in range(count):
         group = rng.choice(groups)
-        one, other = (f"{rng.choice(group)}/d/{rng.choice(['', 'sub/'])}{rng.choice(NAMES)}" for _ in range(2))
-        alone = [[name, one] for name in ("write", "write", "write", "read", "truncate", "unlink", "mkdir")]
-        steps.append(rng.choice([*alone, ["rename", one, other], ["rename", one, other], ["link", one, other]]))
+        path, other = (f"{rng.choice(group)}/d/{rng.choice(['', 'sub/'])}{rng.choice(NAMES)}" for _ in range(2))
+        alone = [[name, path] for name in ("write", "write", "write", "read", "truncate", "unlink", "mkdir")]
+        steps.append(rng.choice([*alone, ["rename", path, other], ["rename", path, other], ["link", path, other]]))
     return steps + [["names", f"{place}/d{inner}"] for group in groups for place in group for inner in ("", "/sub")]
 
 
@@ -155,7 +155,7 @@ def test_socket_in_a_closed_folder_cannot_be_reached(new_worker, abi, around):
             held.enter_context(socket.create_server(str(folder / "s"), family=socket.AF_UNIX))
             (folder / "s").chmod(0o777)
         steps = [["write", f"{top}/team/scratch/file"], *(["connect", f"{folder}/s"] for folder in folders)]
-        assert [one is None for one in outcomes(worker, steps)] == [True] + [False] * len(folders)
+        assert [outcome is None for outcome in outcomes(worker, steps)] == [True] + [False] * len(folders)
         assert unconfined(top, steps) == [None] * len(steps)
 
 

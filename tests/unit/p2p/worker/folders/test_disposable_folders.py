@@ -35,14 +35,14 @@ def test_only_space_that_deleting_would_free_counts(root: Path) -> None:
 def test_only_copies_stay(root: Path) -> None:
     folders = JobFolders(root)
     folders.dispose(folders.disposable({"running.1"}), Space(50 * MB), {})
-    assert {one.name for one in root.iterdir()} == {"only-copy.1", "running.1"}
+    assert {child.name for child in root.iterdir()} == {"only-copy.1", "running.1"}
 
 
 def test_an_inherited_mode_marks_no_only_copy(root: Path) -> None:
     (folder := root / "stored.1").chmod(0o2755)
     note_end(folder, failed=False)
     os.utime(folder, (1, 1))
-    assert "stored.1" in {one.name for one in JobFolders(root).disposable(())}
+    assert "stored.1" in {child.name for child in JobFolders(root).disposable(())}
 
 
 def test_a_folder_keeps_only_its_logs_while_the_full_disk_cannot_store_them(root: Path) -> None:
@@ -53,5 +53,5 @@ def test_a_folder_keeps_only_its_logs_while_the_full_disk_cannot_store_them(root
     os.utime(folder, (1, 1))
     folders = JobFolders(root)
     folders.dispose(folders.disposable({"running.1"}), Space(4 * MB), {folder.name: ("stderr",)})
-    assert {one.name for one in folder.iterdir()} == {"stderr", "stderr.old"}
+    assert {child.name for child in folder.iterdir()} == {"stderr", "stderr.old"}
     assert (root / "running.1/model.pt").exists()

@@ -77,14 +77,14 @@ def test_ownership(holder: Holder, whose: tuple[str, int] | None) -> None:
          "a lost GPU does nothing"],
 )  # fmt: skip
 def test_use_of_a_job(told: Reading, use: float | None) -> None:
-    one = claim()
-    assert utilization(one, told, ownership([one, claim(B)])) == use
+    job_claim = claim()
+    assert utilization(job_claim, told, ownership([job_claim, claim(B)])) == use
 
 
 def test_a_job_of_two_gpus_works_if_one_of_them_does() -> None:
-    one = claim(A, "G1", "G2")
-    assert utilization(one, reading(use=50.0), ownership([one])) == 50.0
-    assert utilization(one, reading(use=None), ownership([one])) is None, "the other may be busy"
+    job_claim = claim(A, "G1", "G2")
+    assert utilization(job_claim, reading(use=50.0), ownership([job_claim])) == 50.0
+    assert utilization(job_claim, reading(use=None), ownership([job_claim])) is None, "the other may be busy"
 
 
 @pytest.mark.parametrize(

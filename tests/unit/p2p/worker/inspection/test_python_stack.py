@@ -110,7 +110,7 @@ async def test_stack_is_saved_before_the_time_limit_and_named_in_the_error(
             id=name, attempt=1, spec=ClaimedSpec(description), directory=str(folder), started_ms=round(now * 1e3)
         )
 
-    jobs = {one.key: one for one in (job("soon", 3.0), job("later", 1_000.0), job("free", None))}
+    jobs = {local_job.key: local_job for local_job in (job("soon", 3.0), job("later", 1_000.0), job("free", None))}
     allocations: Any = SimpleNamespace(jobs=jobs, node="n1", smallest_gpu_mb=lambda job: 0)
 
     async def pids(key: final_stacks.Key) -> list[int]:
@@ -121,8 +121,8 @@ async def test_stack_is_saved_before_the_time_limit_and_named_in_the_error(
     looks.plan(10.0)
     await asyncio.gather(*looks._planned.values())
     errors = {}
-    for one in jobs.values():
-        report = AttemptReport(job=one.id, attempt=1, state="exited", reason="timeout", error="timeout after 3 s")
-        errors[one.id] = result_of(allocations, report, one).error
+    for local_job in jobs.values():
+        report = AttemptReport(job=local_job.id, attempt=1, state="exited", reason="timeout", error="timeout after 3 s")
+        errors[local_job.id] = result_of(allocations, report, local_job).error
     assert errors["soon"] == "timeout after 3 s; for its stack trace: p2pctl logs ID --stack"
     assert errors["later"] == errors["free"] == "timeout after 3 s"

@@ -41,7 +41,10 @@ class Member(Node):
         """Each member is the files below its working directory."""
         roots = []
         for files in members:
-            write(folder := self.folder / os.urandom(4).hex(), {f"declared/{path}": one for path, one in files.items()})
+            write(
+                folder := self.folder / os.urandom(4).hex(),
+                {f"declared/{path}": content for path, content in files.items()},
+            )
             scanned = scan(folder)
             self.remote.add(scanned.tree, scanned.files, link=False)
             roots.append(scanned.tree.root)

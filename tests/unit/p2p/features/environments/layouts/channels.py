@@ -16,7 +16,7 @@ def make_channel(folder: Path, *packages: str) -> str:
     """Returns the channel's URL. Each package is "NAME VERSION BUILD DEPENDENCY...", and has a program of its name."""
     for subdir in (SUBDIR, "noarch", "osx-arm64"):
         (folder / subdir).mkdir(parents=True)
-        records = dict(_make_package(folder / subdir, *one.split()) for one in packages if subdir != "noarch")
+        records = dict(_make_package(folder / subdir, *package.split()) for package in packages if subdir != "noarch")
         (folder / subdir / "repodata.json").write_text(json.dumps({"info": {"subdir": subdir}, "packages": records}))
     return folder.as_uri()
 

@@ -44,7 +44,8 @@ def each(*layouts: Layout):
     """Parametrizes a test by `layout`."""
     campaign = [pytest.mark.campaign("libraries")]
     return pytest.mark.parametrize(
-        "layout", [pytest.param(one, id=one.name, marks=campaign if one.is_campaign else []) for one in layouts]
+        "layout",
+        [pytest.param(layout, id=layout.name, marks=campaign if layout.is_campaign else []) for layout in layouts],
     )
 
 

@@ -75,7 +75,7 @@ def comparison(node, indexes, tmp_path, monkeypatch):
     for name in ("PIP_INDEX_URL", "UV_DEFAULT_INDEX"):
         monkeypatch.setenv(name, public.url)
     # uv starts each of pyenv's shims when it looks for a Python, which takes seconds.
-    folders = [one for one in os.environ["PATH"].split(os.pathsep) if not one.endswith("/shims")]
+    folders = [folder for folder in os.environ["PATH"].split(os.pathsep) if not folder.endswith("/shims")]
     monkeypatch.setenv("PATH", os.pathsep.join([f"{sys.base_prefix}/bin", *folders]))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))  # without this machine's other indexes
     node.restart()
