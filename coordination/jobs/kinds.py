@@ -27,7 +27,7 @@ from coordination.jobs.grids import param_text
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_SCHEDULES
 from coordination.jobs.schedules import Schedule
-from coordination.jobs.series import Series
+from coordination.jobs.series import JobSeries
 from coordination.jobs.training_loops import LoopName, TrainingLoop
 from coordination.jobs.values import name_params
 from coordination.jobs.values.image_paths import follows_docker
@@ -150,13 +150,13 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         distinct = ({param_text(value): value for value in varied[name]}.values() for name in names)
         return [dict(zip(names, values, strict=True)) for values in islice(product(*distinct), MAX_TRIGGERS)]
 
-    def series(self, name: str, params: Mapping[str, Any]) -> Series:
+    def series(self, name: str, params: Mapping[str, Any]) -> JobSeries:
         """The series of a job with these params. `name` is that of the kind."""
         texts = self.param_texts(params)
         varied = self.populate.vary if self.populate is not None else {}
-        return Series(name, tuple(sorted((param, texts[param]) for param in varied if param in texts)))
+        return JobSeries(name, tuple(sorted((param, texts[param]) for param in varied if param in texts)))
 
-    def trigger_of(self, series: Series) -> dict[str, int]:
+    def trigger_of(self, series: JobSeries) -> dict[str, int]:
         """Its `trigger`, with the params filled in. Raises InvalidInput."""
         texts = self.param_texts(dict(series.params))
         try:
@@ -311,7 +311,7 @@ class Kinds:
 
     def _timeout_seconds(self, name: str) -> float | None:
         variables = timeout_variables(name, self.by_name[name])
-        variable = next((each for each in variables if each in self._environment), None)
+        variable = next((candidate for candidate in variables if candidate in self._environment), None)
         if variable is None:
             return self.by_name[name].timeout_seconds
         text = self._environment[variable]
@@ -389,7 +389,7 @@ def field_steps(field: str) -> list[str | int]:
 def timeout_variables(name: str, kind: Kind) -> list[str]:
     """The variables that override a kind's timeout. The first that is set counts."""
     names = (name, *kind.aliases, *SHIPPED_LOOP.get(name, ()))
-    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', each).upper()}_TIMEOUT" for each in names]
+    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', spelling).upper()}_TIMEOUT" for spelling in names]
 
 
 def _seconds(text: str) -> float:

@@ -19,7 +19,7 @@ from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.queue.tables.image_pins import Pinned, TaggedJob
-from coordination.reads.cached import Earlier
+from coordination.reads.cached import CachedJob
 
 CHECK_SECONDS = 7.0  # for all checks of a submission, which must be answered within the deadline of a write
 LEAST_SECONDS = 2.0  # that a check needs
@@ -54,7 +54,9 @@ def _has_tag(spec: StoredSpec) -> bool:
 
 def _nodes(leader: LeaderCore, feature: str) -> list[str]:
     capacities = leader.rounds.capacities
-    return [node for node, one in capacities.items() if feature in one.free.features and leader.is_present(node)]
+    return [
+        node for node, capacity in capacities.items() if feature in capacity.free.features and leader.is_present(node)
+    ]
 
 
 # -- pins --------------------------------------------------------------------------------------------------------------
@@ -103,7 +105,7 @@ class TagChecks:
     def __init__(self, leader: LeaderCore) -> None:
         self._leader, self._known, self._spent_ms = leader, dict[tuple[str, str], TagStatus](), 0
 
-    async def status(self, earlier: Earlier, spec: StoredSpec) -> TagStatus:
+    async def status(self, earlier: CachedJob, spec: StoredSpec) -> TagStatus:
         """Whether the tag of a new job with this spec still names the image of `earlier`."""
         if not _has_tag(spec):
             return TagStatus()

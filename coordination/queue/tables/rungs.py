@@ -57,8 +57,8 @@ def reach(run: Run, arrays: ArrayTable, command: c.ReachRungs) -> bool:
     return False
 
 
-def _votes(run: Run, array_seq: int, size: int) -> list[direction.Vote]:
-    return [direction.Vote(*row) for row in run(_VOTES, (array_seq, array_seq + size, MOST_COMPARED))]
+def _votes(run: Run, array_seq: int, size: int) -> list[direction.TrendVote]:
+    return [direction.TrendVote(*row) for row in run(_VOTES, (array_seq, array_seq + size, MOST_COMPARED))]
 
 
 def warnings(run: Run, array_seq: int, size: int, stop_early: str) -> list[str]:
@@ -76,7 +76,7 @@ def _judge(run: Run, array: Array, reports: int, value: float | None, command: c
     start = f"{STOPPED_EARLY_REASON} at report {reports} of {command.metric}"
     if value is None:
         return f"{start}: it was not a finite number"
-    earlier = [one for (one,) in run(_EARLIER, (reports, array.seq, array.seq + array.size, MOST_COMPARED))]
+    earlier = [score for (score,) in run(_EARLIER, (reports, array.seq, array.seq + array.size, MOST_COMPARED))]
     needed = halving.cutoff(value, earlier, factor=command.factor, highest=command.highest)
     if needed is None:
         return None

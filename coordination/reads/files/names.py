@@ -57,7 +57,7 @@ class FileVersion(TypedDict):
     missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
 
-class Version(NamedTuple):
+class NameVersion(NamedTuple):
     """One version of a name."""
 
     name: str
@@ -93,7 +93,7 @@ class Version(NamedTuple):
         return shown | {"times": self.times} if self.times else shown
 
 
-class Left(NamedTuple):
+class LeftOutputs(NamedTuple):
     """The outputs of one attempt, or of one member of a gang."""
 
     attempt: int
@@ -193,10 +193,10 @@ class FileReads:
         self.targets = partial(file_usage.targets, run)
         self.logs_of = partial(log_table.of_attempt, run)
 
-    def versions(self, name: str) -> list[Version]:
+    def versions(self, name: str) -> list[NameVersion]:
         """All versions of a name, the newest first."""
         rows = self._run(f"SELECT {_WITH_TIMES} FROM files WHERE name = ? ORDER BY version DESC", (name,))  # noqa: S608
-        return [Version(*row) for row in rows]
+        return [NameVersion(*row) for row in rows]
 
     def users_of(self, names: Iterable[str]) -> dict[str, str]:
         """The owners of those names that have one."""
@@ -206,19 +206,21 @@ class FileReads:
         """Warnings about the inputs of a job or array with dependencies, if they got a newer version while it waited.
         The user may have expected the version that a dependency stores. Also about sources of which it got a part."""
         sources = record["from"].items()
-        warnings = [INPUTS(f"{path!r} {one['warning']}", path=path) for path, one in sources if "warning" in one]
+        warnings = [
+            INPUTS(f"{path!r} {source['warning']}", path=path) for path, source in sources if "warning" in source
+        ]
         since = record["created_at"] * 1000
         until = ((None if "counts" in record else record["claimed_at"]) or record["finished_at"] or math.inf) * 1000
-        for path, one in record["inputs"].items() if record["depends_on"] else ():
-            if "name" in one and "published_by" not in one and "choice" not in one:
+        for path, job_input in record["inputs"].items() if record["depends_on"] else ():
+            if "name" in job_input and "published_by" not in job_input and "choice" not in job_input:
                 rows = self._run(
                     "SELECT version, at_ms FROM files WHERE name = ? AND version > ? ORDER BY version LIMIT 1",
-                    (one["name"], one["version"]),
+                    (job_input["name"], job_input["version"]),
                 )
                 warnings += [
                     INPUTS(
-                        f"{path!r} is {one['name']}@{one['version']}, because versions are fixed at "
-                        f"submission; {one['name']}@{version} was stored later, perhaps by a dependency",
+                        f"{path!r} is {job_input['name']}@{job_input['version']}, because versions are fixed at "
+                        f"submission; {job_input['name']}@{version} was stored later, perhaps by a dependency",
                         path=path,
                     )
                     for version, at_ms in list(rows)
@@ -226,36 +228,36 @@ class FileReads:
                 ]
         return warnings
 
-    def all_versions(self, after: tuple[str, int], limit: int) -> list[Version]:
+    def all_versions(self, after: tuple[str, int], limit: int) -> list[NameVersion]:
         """A page of all versions of all names, starting after the (name, version) `after`."""
         rows = self._run(
             f"SELECT {_COLUMNS} FROM files WHERE (name, version) > (?, ?) ORDER BY name, version LIMIT ?",  # noqa: S608
             (*after, limit),
         )
-        return [Version(*row) for row in rows]
+        return [NameVersion(*row) for row in rows]
 
-    def newest(self, *, after: str = "", prefix: str = "", limit: int = 1_000) -> list[Version]:
+    def newest(self, *, after: str = "", prefix: str = "", limit: int = 1_000) -> list[NameVersion]:
         """The newest version of each name with this prefix, sorted by name and starting after `after`."""
         rows = self._run(
             f"SELECT {_COLUMNS}, max(version) FROM files "  # noqa: S608 - a constant
             "WHERE name > ? AND substr(name, 1, length(?)) = ? GROUP BY name ORDER BY name LIMIT ?",
             (after, prefix, prefix, limit),
         )
-        return [Version(*row[:-1]) for row in rows]
+        return [NameVersion(*row[:-1]) for row in rows]
 
     def model_names(self) -> list[str]:
         """The first thousand names that have a version of the category ``model``, or with the tag ``promoted``."""
         query = "SELECT DISTINCT name FROM files WHERE kind = 'model' OR instr(' ' || tags || ' ', ?) LIMIT 1000"
         return [name for (name,) in self._run(query, (f" {choices.PROMOTED} ",))]
 
-    def find(self, name: str, version: int) -> Version | None:
+    def find(self, name: str, version: int) -> NameVersion | None:
         """A version of a name; 0: the newest."""
         found = self.newest_up_to(name, version or _ANY_VERSION)
         return found if found is not None and version in (0, found.version) else None
 
-    def newest_up_to(self, name: str, version: int) -> Version | None:
+    def newest_up_to(self, name: str, version: int) -> NameVersion | None:
         query = f"SELECT {_WITH_TIMES} FROM files WHERE name = ? AND version <= ? ORDER BY version DESC LIMIT 1"  # noqa: S608
-        return next((Version(*row) for row in self._run(query, (name, version)).fetchall()), None)
+        return next((NameVersion(*row) for row in self._run(query, (name, version)).fetchall()), None)
 
     def select(self, name: str, form: str, now_ms: int) -> list[int]:
         """See `choosing.select`."""
@@ -270,19 +272,22 @@ class FileReads:
         ranges = choices.ranges_of(versions)
         return choosing.deleted(name, ranges, (row[0] for row in choosing.rows_in(self._run, name, ranges)))
 
-    def lineage_of(self, versions: Iterable[Version]) -> dict[tuple[str, int], Lineage]:
+    def lineage_of(self, versions: Iterable[NameVersion]) -> dict[tuple[str, int], Lineage]:
         """By name and number, for those of these versions that a job has made."""
-        found = ((one.name, one.version, lineage.of_version(self._run, one.name, one.version)) for one in versions)
+        found = (
+            (version.name, version.version, lineage.of_version(self._run, version.name, version.version))
+            for version in versions
+        )
         return {(name, version): made_by for name, version, made_by in found if made_by is not None}
 
-    def left_by(self, seq: int) -> list[Left]:
+    def left_by(self, seq: int) -> list[LeftOutputs]:
         """The outputs of the attempts of job number `seq`, newest first."""
         rows = self._run(
             "SELECT attempt, rank, o.root, size, files, ok, coalesce(times, '') FROM outputs o "
             "LEFT JOIN output_times USING (seq, attempt, rank) WHERE seq = ? ORDER BY attempt DESC, rank",
             (seq,),
         )
-        found = [Left(*row) for row in rows]
+        found = [LeftOutputs(*row) for row in rows]
         projects: dict[tuple[int, int], FileTree] = {  # see `FileTable.publish`
             (-row.attempt, row.rank): {"root": row.root, "size": row.size, "files": row.files} for row in found
         }
@@ -305,7 +310,7 @@ class FileReads:
         saved = _checkpoints(snapshots) if snapshots else [SavedBy(*row) for row in self._run(query, (seq,))]
         fields: SavedFields = {
             "snapshot": snapshots[0].with_projects() if snapshots else None,
-            "checkpoints": [one.as_json() for one in saved],
+            "checkpoints": [version.as_json() for version in saved],
         }
         kept, dropped = attempt_snapshots.earlier(self._run, seq, attempt)
         if kept:

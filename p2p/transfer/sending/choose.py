@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from p2p.transfer import ignore_files
 from p2p.transfer.holes import data_bytes_at
-from p2p.transfer.ignore_files import IgnoreFile, Level
+from p2p.transfer.ignore_files import IgnoreFile, IgnoreLevel
 from p2p.transfer.sending import credentials, git
 from p2p.transfer.sending.omitted import CREDENTIAL, ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
 from p2p.transfer.tree import MAX_ENTRIES, BadTree, shown
@@ -84,7 +84,7 @@ class _Rules(NamedTuple):
     """``.gitignore`` rules for use without git. `before` is the path from the checkout to the chosen folder."""
 
     before: str = ""
-    level: Level | None = None
+    level: IgnoreLevel | None = None
 
     def takes(self, path: str, name: str, *, is_folder: bool) -> bool:
         return self.level is None or not self.level.says(self.before + path, name, is_folder=is_folder)
@@ -102,7 +102,7 @@ class _Folder(NamedTuple):
     path: str
     judge: _Listing | _Rules
     own: bool | None = None
-    level: Level | None = None
+    level: IgnoreLevel | None = None
     is_ignored: bool = False
 
     @property
@@ -161,7 +161,7 @@ class _Choice:
         folders, max_entries = 0, self._entries + MAX_UNLISTED_ENTRIES
         skipped: list[str] = []
         while self._unlisted:
-            unlisted, self._unlisted = sorted(self._unlisted, key=lambda one: one[0].path), []
+            unlisted, self._unlisted = sorted(self._unlisted, key=lambda pair: pair[0].path), []
             asked = [Ignored(folder.path, None, repository) for folder, repository in unlisted[:MAX_ASKED]]
             for (folder, _), rule in zip(unlisted, chain(self._rules_of(asked), repeat(None)), strict=False):
                 is_within_limits = folders < MAX_UNLISTED_FOLDERS and self._entries < max_entries
@@ -216,23 +216,23 @@ class _Choice:
 
     def _rules_of(self, paths: list[Ignored]) -> list[str | None]:
         """The rule that ignores each path; None if git does not ignore it."""
-        rules = {one.path: one.rule for one in paths}
-        for repository in {one.repository for one in paths if one.rule is None}:
-            asked = [one.path for one in paths if one.rule is None and one.repository == repository]
+        rules = {omitted.path: omitted.rule for omitted in paths}
+        for repository in {omitted.repository for omitted in paths if omitted.rule is None}:
+            asked = [omitted.path for omitted in paths if omitted.rule is None and omitted.repository == repository]
             try:
                 found = git.rules(self._top / repository, [path[len(repository) :] for path in asked], self._top)
             except git.GitFails as error:
                 self._note(f"empty folders may be missing, because git cannot check its ignore rules ({error})")
                 found = [UNKNOWN] * len(asked)
             rules.update(zip(asked, found, strict=True))
-        return [rules[one.path] for one in paths]
+        return [rules[omitted.path] for omitted in paths]
 
     def _rules_above(self, checkout: Path) -> _Rules:
         """The ignore files between the checkout and the folder."""
         level, before = None, ""
         for name in self._top.resolve().relative_to(checkout).parts:
             if (file := checkout / before / GITS).is_file():
-                level = Level(ignore_files.read(file, str(file)), len(before), level)
+                level = IgnoreLevel(ignore_files.read(file, str(file)), len(before), level)
             before += f"{name}/"
         return _Rules(before, level)
 
@@ -272,20 +272,20 @@ class _Choice:
                 elif not folder.is_ignored:
                     self._chosen.never_sent.append(path + name + "/" * is_folder)
                 continue
-            one = path + name
-            own = folder.level.says(one, name, is_folder=is_folder) if folder.level is not None else None
+            child_path = path + name
+            own = folder.level.says(child_path, name, is_folder=is_folder) if folder.level is not None else None
             if own is False and not is_folder:
-                self._chosen.included.add(os.fsencode(one))
+                self._chosen.included.add(os.fsencode(child_path))
             elif own is None and folder.own is False and not is_folder:
-                self._chosen.included_by_folder.add(os.fsencode(one))
+                self._chosen.included_by_folder.add(os.fsencode(child_path))
             own = folder.own if own is None else own
-            takes = own is False or (own is None and folder.judge.takes(one, name, is_folder=is_folder))
+            takes = own is False or (own is None and folder.judge.takes(child_path, name, is_folder=is_folder))
             if self._is_archived and own is None and not takes:
                 takes = is_folder or not credentials.is_dotenv(os.fsencode(name))
             if is_folder:
                 inner += self._inner(folder, name, own, takes=takes)
             elif takes:
-                self._take(one, entry)
+                self._take(child_path, entry)
             elif not folder.is_ignored:
                 self._add_ignored(folder, name, own, is_folder=False)
         return inner
@@ -333,14 +333,14 @@ class _Choice:
             if isinstance(judge, _Rules):
                 if not self._is_archived:
                     self._warn_of(path + GITS, file)  # in a checkout, `git status` shows what its lines do
-                judge = judge._replace(level=Level(file, len(judge.before + path), judge.level))
+                judge = judge._replace(level=IgnoreLevel(file, len(judge.before + path), judge.level))
             elif judge is not NOTHING and not file.is_known_to_git:
-                level = Level(file, len(path), level)
+                level = IgnoreLevel(file, len(path), level)
         if OWN in entries and entries[OWN].is_file():
             file = ignore_files.read(self._top / path / OWN, path + OWN, is_lenient=True)
             self._warn_of(path + OWN, file)
             self._own.append((path + OWN, file))
-            level = Level(file, len(path), level)
+            level = IgnoreLevel(file, len(path), level)
         return folder._replace(judge=judge, level=level)
 
     def _take(self, path: str, entry: os.DirEntry[str]) -> None:

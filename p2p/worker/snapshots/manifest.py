@@ -4,8 +4,8 @@ it leaves out or could not capture, hard links, and the open files in folders th
 Programs find their newest checkpoint by its times, and mark finished files by their modes, so those must be restored.
 
 The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open, statuses, flaws, omitted]``.
-`statuses` has a `Status` or nil for each item of `times`. Older releases write and read only the first three to seven
-items.
+`statuses` has a `FileStatus` or nil for each item of `times`. Older releases write and read only the first three to
+seven items.
 """
 
 from __future__ import annotations
@@ -24,8 +24,9 @@ VERSION = 1
 MOST_PHRASE_BYTES = 300
 
 
-class Status(NamedTuple):
-    """`mode` has the permissions and the special bits, and not the kind."""
+class FileStatus(NamedTuple):
+    """The metadata of a path that a restore reproduces. `mode` has the permissions and the special bits, but not the
+    type of the file."""
 
     mode: int
     ctime_ns: int
@@ -33,15 +34,22 @@ class Status(NamedTuple):
 
 
 class Flaw(NamedTuple):
-    """Why a path was not captured, to follow its name. With `is_earlier`, its entry is from an earlier snapshot."""
+    """A path that a snapshot could not capture.
+
+    `phrase` gives the reason, and follows the path's name in a warning. `is_earlier` means that the snapshot has the
+    version from an earlier snapshot instead.
+    """
 
     phrase: str
     is_earlier: bool
 
 
-class Manifest(NamedTuple):
-    """All keys are the paths of a listing. `times` are of the last modification, in nanoseconds. For `paths`, see
-    `folder_paths`."""
+class SnapshotManifest(NamedTuple):
+    """The metadata of one snapshot. All keys are paths as a listing has them.
+
+    `times` are the modification times, in nanoseconds. `paths` are the absolute paths of the job's folder, which
+    `folder_paths` describes.
+    """
 
     times: dict[bytes, int]
     links: dict[bytes, bytes]
@@ -49,9 +57,9 @@ class Manifest(NamedTuple):
     left_out: Sequence[bytes] = ()
     hard_links: Sequence[Sequence[bytes]] = ()  # the paths of each file that has several
     open: Mapping[bytes, bool] = {}  # each with whether only for appending
-    statuses: Mapping[bytes, Status] = {}
+    statuses: Mapping[bytes, FileStatus] = {}
     flaws: Mapping[bytes, Flaw] = {}
-    omitted: Sequence[bytes] = ()  # see `Omitted.changed`
+    omitted: Sequence[bytes] = ()  # see `OmittedFiles.changed`
 
     def packed(self) -> bytes:
         times = sorted(self.times.items())
@@ -76,7 +84,7 @@ class Manifest(NamedTuple):
                     [*map(os.fsencode, left_out)],
                     [[*map(os.fsencode, group)] for group in groups],
                     dict(open),
-                    {path: Status(*map(int, status)) for path, status in of_paths},
+                    {path: FileStatus(*map(int, status)) for path, status in of_paths},
                     {os.fsencode(path): _flaw(phrase, is_earlier) for path, phrase, is_earlier in flaws},
                     [*map(os.fsencode, omitted)],
                 )

@@ -47,13 +47,13 @@ class Final(NamedTuple):
     project: Tree | None = None  # in the store; only of a job with that field
     is_passed_over: bool = False
     declared: Sequence[Place] = ()
-    deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `Watcher.finish`
+    deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`
     output_times: Times = NO_TIMES
     checkpoint_times: Times = NO_TIMES
 
 
 def large_objects(entries: Iterable[Entry], store: Store) -> dict[str, int]:
-    """Their sizes without holes. Blocks."""
+    """The sizes of the large objects among these entries, without their holes. Blocks."""
     sizes = {entry.object: store.data_bytes(entry) for entry in entries if entry.size >= LARGE_BYTES}
     return {id: size for id, size in sizes.items() if size >= LARGE_BYTES}
 

@@ -19,7 +19,7 @@ from p2p.api.server.operation import Json, integer, number, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.features.experiments.routes.curves import MissingAttempt, attempts_of, reported
 from p2p.worker.reports.progress_log import Reported
-from p2p.worker.reports.report_file import Window
+from p2p.worker.reports.report_file import SampleWindow
 
 routes = Routes()
 
@@ -54,18 +54,18 @@ async def reports(request: web.Request) -> Json[Reports]:
     job = await find_one(node_context, id, "reports")
     attempts = attempts_of(job)
     limit = LIMIT.of(request)
-    wanted = Window.of(AFTER.of(request), limit + 1)  # one more shows whether there are more
+    wanted = SampleWindow.of(AFTER.of(request), limit + 1)  # one more shows whether there are more
     found = await asyncio.gather(*(reported(request, id, attempt, node, wanted) for attempt, node in attempts))
     rows: list[Report] = []
     missing: list[MissingAttempt] = []
     warnings: list[str] = []
-    for (attempt, node), one in zip(attempts, found, strict=True):
-        if isinstance(one, Reported):
-            new = (sample for sample in one.samples if sample.at > wanted.after)
+    for (attempt, node), result in zip(attempts, found, strict=True):
+        if isinstance(result, Reported):
+            new = (sample for sample in result.samples if sample.at > wanted.after)
             rows += (Report(at=sample.at, attempt=attempt, numbers=sample.numbers) for sample in new)
-            warnings += [f"attempt {attempt}: {gap}" for gap in one.gaps if gap.startswith(COPY_FROM)]
+            warnings += [f"attempt {attempt}: {gap}" for gap in result.gaps if gap.startswith(COPY_FROM)]
         else:
-            missing.append({"job": id, "attempt": attempt, "node": node, "why": one})
+            missing.append({"job": id, "attempt": attempt, "node": node, "why": result})
     page, more = rows[:limit], len(rows) > limit
     body = Reports(job=id, state=JobState(job["state"]), reports=page, more=more, missing=missing, warnings=warnings)
     return answer(request, body)
