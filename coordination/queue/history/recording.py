@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from itertools import islice
 from typing import Any, Protocol
 
@@ -32,6 +33,7 @@ MOST_VARIANT_CHARS = 1_000  # a longer variant is merged into its kind
 LONGEST_MS = 366 * steps.DAY  # of an attempt, whatever start its worker reports
 _LOOPS = name_of("")
 _NO_VARIANT = "{}"
+_NO_RESULTS = (None, b"{}")
 _GIVEN_UP = (
     "SELECT max(at_ms) FROM history WHERE seq = ? AND attempt = ? AND reason IN ('retry: lease_lapsed', 'lease_lapsed')"
 )
@@ -104,7 +106,7 @@ class Recording:
 
     def reported(self, job: Job, result: bytes | None, metrics: bytes | None) -> None:
         """For a job that is about to complete."""
-        if self.is_on and (result is not None or metrics is not None):
+        if self.is_on and (result not in _NO_RESULTS or metrics is not None):
             subject, spec = self._subject_of(job)
             self._add(subject, Totals.of_numbers(numbers.of_job(result, metrics, _thresholds(spec))))
 
@@ -149,10 +151,10 @@ class Recording:
     def _subject_of(self, job: Job) -> tuple[Subject, StoredSpec]:
         """Also returns the spec of a tracked job. Anyone may submit to a loop's group, but only the leader marks a job
         as recurring."""
-        spec: StoredSpec = {}
         is_in_loop_group = job.group.startswith(_LOOPS)
-        if is_in_loop_group or self._is_tracked(job.seq):
-            spec = specs.parsed(self._run("SELECT spec FROM jobs WHERE seq = ?", (job.seq,)).fetchall()[0][0])
+        if not (is_in_loop_group or self._is_tracked(job.seq)):
+            return _subject_of_kind(job.kind, self._schedule_of(job.seq)), {}
+        spec = specs.parsed(self._run("SELECT spec FROM jobs WHERE seq = ?", (job.seq,)).fetchall()[0][0])
         mark = place_of(spec)
         if mark is not None and mark["by"] == POPULATOR:
             submitter: str = POPULATOR
@@ -213,6 +215,12 @@ class Recording:
         fields = {name: record.get(name) for name in ("version", "user", "reverted_to")}
         id = self._subjects.id_of(Subject(subjects.DEFINITION), at_ms)
         moments.add(self._run, id, moments.DEFINITION, at_ms, fields)
+
+
+@lru_cache(maxsize=64)
+def _subject_of_kind(kind: str, schedule: str | None) -> Subject:
+    """The subject of a job that belongs to no series or loop. It is cached, because such jobs complete in thousands."""
+    return Subject(subjects.KIND, kind, _NO_VARIANT, USER if schedule is None else f"{SCHEDULE} {schedule}")
 
 
 def _thresholds(spec: StoredSpec) -> list[str]:
