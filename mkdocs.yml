@@ -88,6 +88,7 @@ nav:
       - Events: reference/events.md
       - Alerts: reference/alerts.md
       - Warnings: reference/warnings.md
+      - Retry rules: reference/retries.md
       - Prometheus metrics: reference/metrics.md
       - Restarts: reference/restarts.md
       - Limits: reference/limits.md

@@ -21,7 +21,7 @@ KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something
 class Repetition(NamedTuple):
     cause: str  # also the code of its rule
     warning: job_warnings.Kind
-    description: str  # for docs/concepts/failures.md
+    description: str  # for docs/reference/retries.md
     fields: Mapping[str, bool]  # of `ClaimedSpec`, for the later attempts
     is_lasting: bool = True  # otherwise the fields apply until the next failed exit or manual retry
 
@@ -29,20 +29,23 @@ class Repetition(NamedTuple):
 HUB_CACHE = Repetition(
     causes.HUB_CACHE_MISS,
     job_warnings.HUB_CACHE_MISS,
-    "It missed a file in the `HF_HUB_CACHE` that `PATH=hf://` inputs set. It is repeated once without that.",
+    "The program did not find a file in the `HF_HUB_CACHE` that the node sets for `PATH=hf://` inputs. "
+    "The job is repeated once without that setting.",
     {"own_hub_cache": True},
     is_lasting=False,  # the program may need its inputs in that cache as well
 )
 LOG_FILES = Repetition(
     causes.NEEDS_LOG_FILES,
     job_warnings.NEEDS_LOG_FILES,
-    "Under a piped `run`, it called `fsync` or `seek` on its output. Later attempts get log files.",
+    "The output of `run` goes to a pipe, and the program called `fsync` or `seek` on it, which a pipe does not "
+    "support. Later attempts write to log files instead.",
     {"piped_logs": False, "switched_to_log_files": True},
 )
 PAUSE = Repetition(
     causes.AFTER_PAUSE,
     job_warnings.AFTER_PAUSE,
-    f"It failed or began to hang within {PAUSE_SECONDS:g} s of a pause of any rank. Later attempts are not paused.",
+    f"The attempt failed or began to hang within {PAUSE_SECONDS:g} seconds of a pause for a snapshot, on any of its "
+    "nodes. Later attempts are not paused.",
     {"may_be_paused": False},
 )
 REPETITIONS = (HUB_CACHE, LOG_FILES, PAUSE)  # the first that a failure shows applies

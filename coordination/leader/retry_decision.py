@@ -46,17 +46,17 @@ _ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE)  # `HUB_CACHE` renews the attempts instead
 
 
 class Outcome(Enum):
-    FAILS = "It fails."
-    COUNTS = "It is retried if an attempt is left."
-    RENEWS = "It is retried, and its attempts are renewed."
-    IS_FREE = "It is retried, and the attempt does not count."
-    REPEATS = "It is repeated once, and the attempt does not count."
+    FAILS = "The job fails."
+    COUNTS = "The job is retried if an attempt is left."
+    RENEWS = "The job is retried, and its attempts are renewed."
+    IS_FREE = "The job is retried, and the attempt does not count."
+    REPEATS = "The attempt is repeated once, and does not count."
 
 
 class Rule(NamedTuple):
     code: str
     outcome: Outcome
-    description: str  # for docs/concepts/failures.md
+    description: str  # for docs/reference/retries.md
     applies: Callable[[Failure], object]
     ending: Callable[[Failure], str] = lambda failure: ""  # why the job is not tried again, for its error
     cause: str = ""  # replaces the attempt's cause
@@ -76,57 +76,69 @@ def _rule_of(repetition: Repetition) -> Rule:
 
 # fmt: off
 RULES = (
-    Rule("not_started", Outcome.IS_FREE, "Its machine or GPU failed before the program started.",
+    Rule("not_started", Outcome.IS_FREE, "The machine or the GPU failed before the program started.",
          lambda f: not f.has_started and (f.done.cause == GPU_FAILED or (f.is_lapse and not f.may_exceed_attempts))),
-    Rule("not_retryable", Outcome.FAILS, "A retry cannot help, as when a secret is missing. Services are exempt.",
+    Rule("not_retryable", Outcome.FAILS,
+         "A retry cannot help, as when a secret is missing. This rule does not apply to services.",
          lambda f: not (f.done.retryable or f.policy.is_service or f.done.cause in c.UNSPENT)),
-    Rule("port_taken", Outcome.RENEWS, "It is a component, and another program on its node has one of its ports.",
+    Rule("port_taken", Outcome.RENEWS, "Another program on the node uses a port that this component needs.",
          lambda f: f.done.cause == PORT_TAKEN and f.job.attempt < MAX_RENEWED_ATTEMPTS),
-    Rule("need_down", Outcome.RENEWS, "It is a component, and one that it `needs` was down, or the first had exited.",
+    Rule("need_down", Outcome.RENEWS,
+         "This component failed while one that it `needs` was down, or after the job's first component had exited.",
          lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
     *map(_rule_of, _ADD_ONE_ATTEMPT),
-    Rule("listed_signal", Outcome.FAILS, "`--no-retry-on` lists its signal N as 128 + N, or its time limit as 143.",
+    Rule("listed_signal", Outcome.FAILS,
+         "A signal killed the program, and `--no-retry-on` lists it. Signal N is listed as 128 + N, "
+         "and the time limit as 143.",
          lambda f: f.signal_code in f.policy.listed_signals,
          ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code)),
-    Rule("needs_indexes", Outcome.COUNTS, "It cannot parse the UUIDs of its GPUs. Later attempts get indexes.",
+    Rule("needs_indexes", Outcome.COUNTS,
+         "The program cannot parse the GPU UUIDs in `CUDA_VISIBLE_DEVICES`. Later attempts get indexes instead.",
          lambda f: f.needs_indexes, cause=GPU_UUIDS),
     Rule("hub_cache_miss", Outcome.RENEWS, HUB_CACHE.description,
          lambda f: f.needs_own_hub_cache, cause=HUB_CACHE.cause),
-    Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists its exit code.",
+    Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists the program's exit code.",
          lambda f: f.is_listed and not f.is_own_error, cause="exit"),  # the only cause for which the queue reads codes
-    Rule("interactive", Outcome.FAILS, "It is interactive, and has started.",
+    Rule("interactive", Outcome.FAILS, "The job is an interactive session that had already started.",
          lambda f: f.policy.is_interactive and f.has_started),
-    Rule("interrupted", Outcome.RENEWS, "It saved new work, and then lost its machine or GPU, or was preempted.",
+    Rule("interrupted", Outcome.RENEWS,
+         "The attempt saved new work, and then lost its machine or GPU, or was preempted.",
          lambda f: f.may_renew and f.done.cause in INTERRUPTIONS),
-    Rule("preempted", Outcome.IS_FREE, "It was preempted, or its node was drained.",
+    Rule("preempted", Outcome.IS_FREE, "The attempt was preempted, or its node was drained.",
          lambda f: f.done.cause in c.UNSPENT),
     Rule("replaced", Outcome.RENEWS,
-         "It is a component after the first, and lost its machine or GPU, or ran for ten minutes and has no `ports`.",
+         "A component other than the first lost its machine or GPU. The rule also covers any other failure of such a "
+         "component, if it has no `ports` and had run for ten minutes.",
          lambda f: f.is_replaced),
-    Rule("memory_limit", Outcome.FAILS, "It exceeded `--memory` within ten minutes, saved nothing, and is no service.",
+    Rule("memory_limit", Outcome.FAILS,
+         "The attempt exceeded `--memory` in its first ten minutes, before it saved anything. "
+         "This rule does not apply to services.",
          lambda f: f.done.cause == "memory_limit" and not (f.may_have_advanced or f.policy.is_service),
          ending=lambda f: "the same limit would apply on any node"),
-    Rule("setup_failed", Outcome.FAILS, "Its setup has failed on two nodes.",
+    Rule("setup_failed", Outcome.FAILS, "The job's setup has failed on two nodes.",
          lambda f: f.done.cause == c.SETUP_FAILED and f.missing and len(f.tried_nodes) > 1,
          ending=lambda f: f"it failed in the same way on two nodes: {first_of(f.tried_nodes)}"),
-    Rule("no_other_node", Outcome.FAILS, "Every node that it fits lacked the same program, module, folder or memory.",
+    Rule("no_other_node", Outcome.FAILS,
+         "The job has failed on every node that it fits, for lack of the same program, module or folder, or of memory.",
          lambda f: f.missing and not f.has_untried_node, ending=lambda f: _no_other_node(f.tried_nodes)),
-    Rule("crash_loop", Outcome.FAILS, f"Under `run`, it saved new work and crashed {MAX_CRASHES} times in an hour.",
+    Rule("crash_loop", Outcome.FAILS,
+         f"A job of `run` has crashed {MAX_CRASHES} times in an hour, although it saved new work each time.",
          lambda f: f.has_crashed_after_work and f.recent_crashes + 1 >= MAX_CRASHES,
          ending=lambda f: f"it crashed {MAX_CRASHES} times within an hour, although it saved a checkpoint each time"),
-    Rule("crashed", Outcome.RENEWS, "Under `run`, it saved new work, and then crashed or hung.",
+    Rule("crashed", Outcome.RENEWS, "A job of `run` saved new work, and then crashed or hung.",
          lambda f: f.has_crashed_after_work),
-    Rule("disk_quota", Outcome.COUNTS, "Its node's disk quota was exceeded.",
+    Rule("disk_quota", Outcome.COUNTS, "The node's disk quota was exceeded.",
          lambda f: f.done.cause == DISK_QUOTA and not (f.is_own_error and f.signs.bug)),
-    Rule("not_resumed", Outcome.COUNTS, "Under `run`, it seems to have started over, then saved and crashed.",
+    Rule("not_resumed", Outcome.COUNTS, "A job of `run` seems to have started over, and then saved and crashed.",
          lambda f: f.is_own_error and f.job.started_over and f.job.saved and f.has_attempt_left and not f.would_recur,
          cause=NOT_RESUMED),
     Rule("fallback", Outcome.COUNTS,
-         "It was restored, and failed within ten minutes without saving. The other snapshot is tried once.",
+         "A restored attempt failed within ten minutes, before it saved anything. "
+         "The next attempt tries the job's other snapshot, once.",
          lambda f: f.falls_back and f.has_attempt_left),
-    Rule("own_error", Outcome.FAILS, "Under `run` on one node, it exited with an error in any other case.",
+    Rule("own_error", Outcome.FAILS, "The program of a job of `run` on one node exited with an error.",
          lambda f: f.is_own_error, ending=lambda f: f.would_recur or _why_not_renewed(f)),
-    Rule("other", Outcome.COUNTS, "It failed in any other way. A service always has an attempt left.",
+    Rule("other", Outcome.COUNTS, "The attempt failed in any other way. A service always has an attempt left.",
          lambda f: True),
 )
 # fmt: on

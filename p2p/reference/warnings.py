@@ -11,7 +11,7 @@ This page is generated from `coordination/job_warnings.py` (`python -m p2p.refer
 
 In a job's record (`p2pctl job --json`), each item of `warning_details` and `not_retried` has a `code`, `fields` and a
 `message`. Decide by the code and the fields, because messages may be reworded. Ignore codes that you do not know. A
-`rule` is one of [the retry rules](../concepts/failures.md). `not_retried` may be empty if no attempt was left.
+`rule` is one of [the retry rules](retries.md). `not_retried` may be empty if no attempt was left.
 
 The table names the fields of each code. In a gang, a warning also has `rank` and `attempt`, or `node` while that
 rank runs. In an array, it has `job`. Lists have at most 20 items. Any field may be absent, as it is in the warnings

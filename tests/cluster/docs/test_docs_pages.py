@@ -25,6 +25,8 @@ from tests.support.sources.documents import Page, activated, run
 from tests.support.sources.monitoring import MONITORING
 
 SAID = {
+    "docs/concepts/failures.md": ("attempt1savedepoch1\nattempt2savedepoch2\nattempt2savedepoch3\n",),
+    "docs/concepts/files.md": ("3data/words",),
     "docs/concepts/jobs.md": ("part4", "allpartsaredone", "0.93"),
     "docs/concepts/scheduling.md": ("fitsonnonode,evenwhenidle:needs4096cores", "guest"),
     "examples/README.md": (

@@ -1,4 +1,4 @@
-"""The queue carries out what the retry rules decide, and docs/concepts/failures.md lists those rules."""
+"""The queue carries out what the retry rules decide, and docs/reference/retries.md lists those rules."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.coordination.leader.generated_failures import play
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import leading
 
-PAGE = ROOT / "docs/concepts/failures.md"
+PAGE = ROOT / "docs/reference/retries.md"
 BEGIN, END = "<!-- retries:begin -->\n", "<!-- retries:end -->"
 OUTCOMES = {rule.code: rule.outcome for rule in RULES}
 JOBS, COPIES = 400, 30
@@ -25,7 +25,7 @@ JOBS, COPIES = 400, 30
 
 def test_documented_rules_match_the_code() -> None:
     rows = "".join(f"| `{rule.code}` | {rule.description} | {rule.outcome.value} |\n" for rule in RULES)
-    table = f"| Rule | The attempt | The job |\n|---|---|---|\n{rows}"
+    table = f"| Rule | Condition | Decision |\n|---|---|---|\n{rows}"
     before, _, rest = PAGE.read_text(encoding="utf-8").partition(BEGIN)
     found, _, after = rest.partition(END)
     if os.environ.get("P2P_REGENERATE"):
