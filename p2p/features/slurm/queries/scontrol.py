@@ -28,7 +28,8 @@ app = typer.Typer()
 SUPPORTED = "use show job, show node, show partition, show config, show hostnames, show hostlist or requeue"
 MIN_JOB_AGE = 300  # seconds for which `show job` lists finished jobs without being given their numbers
 Record = list[str]  # lines of KEY=VALUE pairs
-# A field of `SlurmJobRow` in braces, with the text for an empty value after a bar. A line without any value is left out.
+# A field of `SlurmJobRow` in braces, with the text for an empty value after a bar.
+# A line without any value is left out.
 JOB = (
     "UserId={user}",
     "Priority={priority} Account={account|(null)} QOS={qos}",
