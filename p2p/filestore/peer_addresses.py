@@ -10,7 +10,7 @@ from dataclasses import replace
 from coordination.errors import InvalidInput
 from coordination.http.endpoint import Endpoint, bearer
 from coordination.http.link import DIRECT, Address, address
-from coordination.http.pool import Pool
+from coordination.http.pool import ConnectionPool
 from coordination.queue.commands import FILES, PUSHED_TREES, UNTRUSTED
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
@@ -40,7 +40,7 @@ class PeerAddresses:
     ) -> None:
         self._untrusted_nodes, self.is_untrusted = untrusted_nodes, is_untrusted
         self._cluster, self._node, self._here, self._tls = cluster, node, here, tls
-        self._pool = Pool()
+        self._pool = ConnectionPool()
         # All addresses share these, so that a long transfer follows a rotation of the token.
         self._own_headers = {ASKER: node, **bearer(token)}
         self._headers = self._own_headers if is_untrusted else {**self._own_headers, DIRECT: "1"}
@@ -58,10 +58,12 @@ class PeerAddresses:
         """The other members with which this node exchanges files. Gossip may mark an untrusted node before this node
         has its record."""
         untrusted = self._untrusted_nodes()
-        members = [one for one in self._cluster.members() if one.node != self._node and one.node not in untrusted]
+        members = [
+            member for member in self._cluster.members() if member.node != self._node and member.node not in untrusted
+        ]
         if self.is_untrusted:
-            return [one for one in members if one.address and level_of(one) >= UNTRUSTED]
-        return [one for one in members if not is_marked(one)]
+            return [member for member in members if member.address and level_of(member) >= UNTRUSTED]
+        return [member for member in members if not is_marked(member)]
 
     def staying(self) -> set[str]:
         """This node and the `others`, without those that are leaving."""
@@ -80,7 +82,7 @@ class PeerAddresses:
     def to(self, nodes: Iterable[str]) -> list[Address]:
         """The addresses of those of these nodes that are not dead, except this one, grouped by node."""
         here = {str(member.node) for member in self.partners() if member.state.here}
-        return [one for node in dict.fromkeys(nodes) if node in here for one in self._to(node)]
+        return [candidate for node in dict.fromkeys(nodes) if node in here for candidate in self._to(node)]
 
     def own(self) -> Address:
         """This node's client-facing address, which relays to other nodes and falls back to the archive."""

@@ -19,7 +19,7 @@ from itertools import takewhile
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links
 from p2p.transfer import listing, stripes
 from p2p.transfer.content import CHUNK_BYTES
-from p2p.transfer.incoming import BadPart, Incoming
+from p2p.transfer.incoming import BadPart, IncomingTree
 from p2p.transfer.parts import batches, ranges
 from p2p.transfer.rates import RateMeter
 from p2p.transfer.sparse_body import SPARSE, PartsResponse, shows_rate
@@ -57,7 +57,7 @@ class _Enough(Exception):
     """The rest of a response is not needed."""
 
 
-class Pace:
+class BandwidthLimit:
     """A bandwidth limit shared by all transfers of this process. 0 means no limit."""
 
     def __init__(self, bytes_per_second: float = 0.0) -> None:
@@ -85,7 +85,7 @@ def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None
     return fetch_listing(root, sources, links or Links(), with_content=False).tree
 
 
-def fetch_listing(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> listing.Listing:
+def fetch_listing(root: str, sources: Sequence[Address], links: Links, *, with_content: bool) -> listing.TreeListing:
     """Raises Unavailable."""
     try:
         return listing.from_any(root, sources, links, with_content=with_content)
@@ -112,10 +112,10 @@ class Download:
 
     def __init__(
         self,
-        arrival: Incoming,
+        arrival: IncomingTree,
         *,
         links: Links | None = None,
-        pace: Pace | None = None,
+        pace: BandwidthLimit | None = None,
         meter: RateMeter | None = None,
         done: Callable[[int], None] = lambda size: None,
         on_data: Callable[[], None] = lambda: None,
@@ -125,7 +125,7 @@ class Download:
         """`done` gets the bytes received for new parts, from one thread at a time. Ending `links` cancels the download.
         `turn` gets whether no request is open, and returns whether the next one may be sent now. `on_data` is
         also called while a part is incomplete. `needs_stripes` is whether one connection to a node is too slow."""
-        self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or Pace(), done
+        self._arrival, self._links, self._pace, self._done = arrival, links or Links(), pace or BandwidthLimit(), done
         self._turn = turn
         self._on_data = on_data
         self._needs_stripes = needs_stripes
@@ -152,8 +152,10 @@ class Download:
             by_node.setdefault(address.node, []).append(address)
         while missing := [number for number in self._arrival.missing() if number not in but]:
             self._missing, self._left = set(missing), deque(missing)
-            each = STREAMS // min(len(by_node) or 1, STREAMS) if self._arrival.missing_bytes > MOST_BATCH_BYTES else 1
-            self._sources = deque((addresses, turn > 0) for turn in range(each) for addresses in by_node.values())
+            per_node = (
+                STREAMS // min(len(by_node) or 1, STREAMS) if self._arrival.missing_bytes > MOST_BATCH_BYTES else 1
+            )
+            self._sources = deque((addresses, turn > 0) for turn in range(per_node) for addresses in by_node.values())
             self._is_fast = dict.fromkeys(by_node, False)
             if threads := min(len(self._sources), STREAMS):
                 with ThreadPoolExecutor(threads, thread_name_prefix="fetch") as pool:
@@ -227,8 +229,10 @@ class Download:
         with self._changed:
             while not self._is_over() and (is_fast := self._is_fast.get(link.address.node)) is not None:
                 now = time.monotonic()
-                late = [one for to, one in self._asked.items() if not one.doubled and to.address != link.address]
-                first = min(late, key=lambda one: one.late_at, default=None)
+                late = [
+                    request for to, request in self._asked.items() if not request.doubled and to.address != link.address
+                ]
+                first = min(late, key=lambda request: request.late_at, default=None)
                 if not self._left and not self._asked:
                     return None
                 is_due = (self._left or (first and first.late_at <= now)) and (is_fast or not is_extra)
@@ -254,10 +258,10 @@ class Download:
             if batch is not None:
                 if link.address.node in self._is_fast:
                     self._is_fast[link.address.node] &= not batch.parts and time.monotonic() < batch.late_at
-                elsewhere = {number for one in self._asked.values() for number in one.parts}
+                elsewhere = {number for request in self._asked.values() for number in request.parts}
                 self._left.extend(n for n in batch.parts if n in self._missing and n not in elsewhere)
-                for one in self._asked.values() if batch.parts else ():
-                    one.doubled = False  # this link may have been the duplicate
+                for request in self._asked.values() if batch.parts else ():
+                    request.doubled = False  # this link may have been the duplicate
                 self._changed.notify_all()
 
     def _fetch(self, link: Link, batch: _Batch, buffer: memoryview) -> None:

@@ -27,7 +27,7 @@ from coordination.jobs.values.components import MAX_COMPONENTS
 from p2p.cli.client import Client
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import components, file_or_flag, job_keys, steps
-from p2p.cli.submit.job_keys import FREE, BadKey, Settings, arguments_of
+from p2p.cli.submit.job_keys import FREE, BadKey, JobSettings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
 from p2p.cli.submit.submission import folder_of, is_other_component, post_jobs, report_reuse
 from p2p.system.errors import CliError, Failed, Usage
@@ -261,8 +261,8 @@ def _of_document(text: _Text) -> Iterator[FileJob]:
         if not isinstance(listed, list) and listed is not None:
             raise Unreadable("jobs must be a list", text.line_of("jobs"))
     if isinstance(listed, list):
-        for number, one in enumerate(listed):
-            yield _job(text, (*at, number), one)
+        for number, job in enumerate(listed):
+            yield _job(text, (*at, number), job)
     elif listed is not None:
         yield _job(text, at, listed)
 
@@ -272,8 +272,8 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
     if not isinstance(body, dict):
         raise Unreadable("a job is a mapping, such as command: echo hello", text.line_of(*at))
     body = {name: value for name, value in body.items() if not name.startswith(FREE)}
-    for name, one in parts.items() if isinstance(parts := body.get(components.KEY), dict) else ():
-        parts[name] = _job(text, (*at, components.KEY, name), one).body if isinstance(one, dict) else one
+    for name, part in parts.items() if isinstance(parts := body.get(components.KEY), dict) else ():
+        parts[name] = _job(text, (*at, components.KEY, name), part).body if isinstance(part, dict) else part
     for name in ("cwd", "working_dir", "working-dir", "outputs", "output"):
         if text.is_tilde(*at, name):
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
@@ -319,10 +319,10 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
     """The jobs with the fields of ``POST /jobs``, after the overrides. Raises Unreadable and Usage."""
     if overrides is not None:
         overrides.check_shared_by([job.body for job in jobs])
-    settings: list[Settings] = []
+    settings: list[JobSettings] = []
     found: list[FileJob] = []
     parts: list[FileJob] = []
-    whole: list[Settings] = []  # without the components after the first
+    whole: list[JobSettings] = []  # without the components after the first
     has_components = any(components.KEY in job.body for job in jobs)
     for number, job in enumerate(jobs):
         if has_components:
@@ -332,38 +332,40 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
             components.complete(own, beside)
         whole.append(own[0])
         settings += own
-        parts += [as_component(job, one) for one in own] if components.KEY in job.body else [job]
+        parts += [as_component(job, component) for component in own] if components.KEY in job.body else [job]
     single = {
         str(name)
-        for number, one in enumerate(whole)
-        if one.fields.get("array") is None and one.fields.get("grid") is None
-        for name in (f"#{number}", one.fields.get("name"))
+        for number, job_settings in enumerate(whole)
+        if job_settings.fields.get("array") is None and job_settings.fields.get("grid") is None
+        for name in (f"#{number}", job_settings.fields.get("name"))
     }
-    for number, (job, one) in enumerate(zip(parts, settings, strict=True)):
+    for number, (job, job_settings) in enumerate(zip(parts, settings, strict=True)):
         try:
-            found.append(job._replace(body=one.body(beside, single), spelled=one.spelled))
+            found.append(job._replace(body=job_settings.body(beside, single), spelled=job_settings.spelled))
         except BadKey as error:
-            raise problem_of(job._replace(spelled=one.spelled), number, len(jobs), *error.args) from None
+            raise problem_of(job._replace(spelled=job_settings.spelled), number, len(jobs), *error.args) from None
     return found
 
 
-def settings_of(job: FileJob, number: int, of: int, beside: Path, overrides: Overrides | None = None) -> list[Settings]:
+def settings_of(
+    job: FileJob, number: int, of: int, beside: Path, overrides: Overrides | None = None
+) -> list[JobSettings]:
     """The settings of job `number` out of `of`, or those of each of its components. Raises Unreadable and Usage."""
-    found = [top := Settings()]
+    found = [top := JobSettings()]
     try:
         if components.KEY in job.body:
             found = components.settings_of(job.body, beside, number)
         else:
             top.read(job.body, beside)
         if overrides is not None:
-            for one in found:
-                overrides.apply(one)
+            for settings in found:
+                overrides.apply(settings)
     except BadKey as error:
         raise problem_of(job._replace(spelled=top.spelled), number, of, *error.args) from None
     return found
 
 
-def as_component(job: FileJob, settings: Settings) -> FileJob:
+def as_component(job: FileJob, settings: JobSettings) -> FileJob:
     """One component of the job, whose errors have the line of its own key, or else of the one that it inherits."""
     name = settings.fields["component"]["name"]
 

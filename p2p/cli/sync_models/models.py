@@ -45,7 +45,7 @@ class Model(NamedTuple):
 
 
 @dataclass
-class Share:
+class NodeModels:
     """A node's models, the bytes that it downloaded (`took`), and why each missing model is missing (`lacks`)."""
 
     state: str
@@ -68,21 +68,28 @@ def versions_of(client: Client, names: Iterable[str]) -> Iterator[list[Model]]:
     for name in names or _all_names(client):
         found = client.read(f"/files/{quote(name)}")["versions"]
         yield [
-            Model(one["name"], one["version"], one["root"], one["size"], tuple(one["tags"]), frozenset(one["nodes"]))
-            for one in found
+            Model(
+                version["name"],
+                version["version"],
+                version["root"],
+                version["size"],
+                tuple(version["tags"]),
+                frozenset(version["nodes"]),
+            )
+            for version in found
         ]
 
 
 def _all_names(client: Client) -> Iterator[str]:
     after = ""
     while page := client.read(f"/files?limit=1000&after={quote(after, safe='')}")["files"]:
-        yield from (one["name"] for one in page if one["kind"] == KIND)
+        yield from (row["name"] for row in page if row["kind"] == KIND)
         after = page[-1]["name"]
 
 
 def best(versions: Sequence[Model]) -> Model:
     """The current version."""
-    return next((one for one in versions if PROMOTED in one.tags), versions[0])
+    return next((version for version in versions if PROMOTED in version.tags), versions[0])
 
 
 def promoted(client: Client, names: Sequence[str]) -> list[Model]:
@@ -104,9 +111,9 @@ def _again(client: Client, model: Model) -> Model:
 
 def distribute(
     client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar, *, dry: bool
-) -> dict[str, Share]:
+) -> dict[str, NodeModels]:
     """Make every node download every model, and return each node's result. With `dry`, send no requests."""
-    shares, done = {node: Share(state) for node, state in nodes.items()}, 0
+    shares, done = {node: NodeModels(state) for node, state in nodes.items()}, 0
     for model in models:
         for node, why in _spread(client, model, shares, bar, dry=dry):
             if why:
@@ -119,7 +126,7 @@ def distribute(
 
 
 def _spread(
-    client: Client, model: Model, shares: dict[str, Share], bar: Bar, *, dry: bool
+    client: Client, model: Model, shares: dict[str, NodeModels], bar: Bar, *, dry: bool
 ) -> Iterator[tuple[str, str]]:
     """Each node, and why it lacks the model, if it does."""
     having, left = set(model.nodes), []
@@ -147,7 +154,7 @@ def _spread(
                 yield node, why
 
 
-def _take(client: Client, model: Model, node: str, share: Share, bar: Bar) -> str:
+def _take(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
     """Make a node download a model. Return the error, or ""."""
     began, all_of_it = time.monotonic(), 0
 
@@ -172,9 +179,9 @@ def _until(client: Client, path: str, is_done: Callable[[JsonObject], bool]) -> 
     return ask_until(lambda: client.post(path, {}), is_done, patience=PATIENCE_SECONDS)
 
 
-def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar) -> dict[str, Share]:
-    """Make every node check its copies and download corrupt data again. `Share.took` counts those bytes."""
-    shares, done = {node: Share(state) for node, state in nodes.items()}, 0
+def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar) -> dict[str, NodeModels]:
+    """Make every node check its copies and download corrupt data again. `NodeModels.took` counts those bytes."""
+    shares, done = {node: NodeModels(state) for node, state in nodes.items()}, 0
 
     def read(node: str) -> None:
         nonlocal done
@@ -197,7 +204,7 @@ def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: 
     return shares
 
 
-def _read(client: Client, model: Model, node: str, share: Share, bar: Bar) -> str:
+def _read(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
     """Make a node check and repair its copy. Return the error, or ""."""
     try:
         path = f"/trees/{model.root}/verify?node={quote(node, safe='')}"
@@ -209,7 +216,12 @@ def _read(client: Client, model: Model, node: str, share: Share, bar: Bar) -> st
 
 def old_versions(client: Client, names: Sequence[str]) -> list[Model]:
     """The versions that are older than the current one."""
-    return [one for versions in versions_of(client, names) for one in versions if one.version < best(versions).version]
+    return [
+        version
+        for versions in versions_of(client, names)
+        for version in versions
+        if version.version < best(versions).version
+    ]
 
 
 def drop(client: Client, model: Model) -> None:

@@ -23,7 +23,7 @@ _DECISIVE = re.compile(
 )
 
 
-class Config(NamedTuple):
+class UvConfig(NamedTuple):
     """The decisive settings in one place."""
 
     place: str  # a file's path, or "" for variables
@@ -47,8 +47,8 @@ class Config(NamedTuple):
 
     def _indexes(self) -> list[tuple[str, bool]]:
         listed = self.settings.get("index")
-        tables = [one for one in listed if isinstance(one, dict)] if isinstance(listed, list) else []
-        found = [(str(one.get("url", "")), bool(one.get("default"))) for one in tables]
+        tables = [table for table in listed if isinstance(table, dict)] if isinstance(listed, list) else []
+        found = [(str(table.get("url", "")), bool(table.get("default"))) for table in tables]
         for name in ("default-index", "index-url", "extra-index-url", "index"):
             urls = _words(self.settings.get(name))
             found += [(re.sub(r"^[\w.-]+=", "", url), name in ("default-index", "index-url")) for url in urls]
@@ -57,16 +57,16 @@ class Config(NamedTuple):
 
 def _words(value: object) -> list[str]:
     if isinstance(value, list):
-        return [one for one in value if isinstance(one, str)]
+        return [word for word in value if isinstance(word, str)]
     return value.split() if isinstance(value, str) else []
 
 
-def of_variables(env: Mapping[str, str]) -> Config:
+def of_variables(env: Mapping[str, str]) -> UvConfig:
     names = {name[3:].lower().replace("_", "-"): value for name, value in env.items() if name.startswith("UV_")}
-    return Config("", {name: value for name, value in names.items() if value and _DECISIVE.match(name)})
+    return UvConfig("", {name: value for name, value in names.items() if value and _DECISIVE.match(name)})
 
 
-def of_machine(env: Mapping[str, str]) -> list[Config]:
+def of_machine(env: Mapping[str, str]) -> list[UvConfig]:
     """The user's file and the system's, in order of precedence."""
     home = env.get("XDG_CONFIG_HOME") or env.get("APPDATA") or f"{env.get('HOME', '')}/.config"
     usual = [] if is_on(env.get("UV_NO_CONFIG")) else [f"{home}/uv/uv.toml", "/etc/xdg/uv/uv.toml", "/etc/uv/uv.toml"]
@@ -79,23 +79,23 @@ def of_machine(env: Mapping[str, str]) -> list[Config]:
 
 def of_project(
     folder: str, packages: Iterable[str], load: Callable[[str], str], env: Mapping[str, str]
-) -> list[Config]:
+) -> list[UvConfig]:
     """What applies to ``uv pip install`` in `folder`, which installs the projects at the paths `packages`."""
     is_read = not is_on(env.get("UV_NO_CONFIG")) and not env.get("UV_CONFIG_FILE")
     paths = [posixpath.join(up, name) for up in folders_up(folder) for name in ("uv.toml", "pyproject.toml") if is_read]
     found = [_parse(path, load(path)) for path in paths]
-    found = [one for one in found if one.settings.keys() - {"sources"}][:1]
+    found = [config for config in found if config.settings.keys() - {"sources"}][:1]
     for package in packages:
         path = posixpath.normpath(posixpath.join(folder, package, "pyproject.toml"))
         if sources := _parse(path, load(path)).settings.get("sources"):
-            found.append(Config(path, {"sources": sources}))
+            found.append(UvConfig(path, {"sources": sources}))
     return found
 
 
-def _parse(path: str, text: str) -> Config:
+def _parse(path: str, text: str) -> UvConfig:
     with suppress(ValueError, AttributeError, TypeError):  # uv reports a malformed file
         table = tomllib.loads(text)
         table = table.get("tool", {}).get("uv", {}) if path.endswith("pyproject.toml") else table
         settings = table | table.get("pip", {})
-        return Config(path, {name: value for name, value in settings.items() if value and _DECISIVE.match(name)})
-    return Config(path, {})
+        return UvConfig(path, {name: value for name, value in settings.items() if value and _DECISIVE.match(name)})
+    return UvConfig(path, {})

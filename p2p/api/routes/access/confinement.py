@@ -18,7 +18,7 @@ from coordination.reads.reader import QueueReader
 from coordination.responses import says
 from coordination.wording import plain
 from p2p.access import confinement, users
-from p2p.access.records import Change
+from p2p.access.records import RecordChange
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import Json, fresh, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
@@ -119,7 +119,7 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
     if len(record["allowed"]) > MOST_ALLOWED:
         raise Refused(409, f"{MOST_ALLOWED} nodes and pools are allowed already", field="allow")
     record |= body.model_dump(include={"enabled", "untrusted_code", "avoid_open_hosts"}, exclude_none=True)
-    await node.access.change(Change(confinement.KIND, confinement.NAME, record, expected=before))
+    await node.access.change(RecordChange(confinement.KIND, confinement.NAME, record, expected=before))
     return answer(request, await _report(node))
 
 
@@ -181,9 +181,11 @@ def _obstacle(advertised: frozenset[str], capabilities: Mapping[str, Any] | None
 async def _unconfined_jobs(dispatcher: Dispatcher) -> list[UnconfinedJob]:
     rounds = dispatcher.rounds
     running = {
-        (one.job, one.seq, one.attempt): one.user
-        for one in rounds.planner.usage
-        if one.attempt and one.user in rounds.trust.confined_users and (one.job, one.attempt) not in rounds.being_noted
+        (attempt.job, attempt.seq, attempt.attempt): attempt.user
+        for attempt in rounds.planner.usage
+        if attempt.attempt
+        and attempt.user in rounds.trust.confined_users
+        and (attempt.job, attempt.attempt) not in rounds.being_noted
     }
 
     def read(reader: QueueReader) -> list[UnconfinedJob]:

@@ -11,7 +11,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from config import documents
 from coordination.jobs.field_types import Seconds, StrictModel, Text
-from coordination.pools.records import Pool, Resources
+from coordination.pools.records import OfferedResources, Pool
 
 Object = dict[str, Any]
 
@@ -88,7 +88,9 @@ def _at(value: Any, path: str) -> Any:
 
 
 def _is_named_list(value: Any) -> bool:
-    return isinstance(value, list) and all(isinstance(one, dict) and isinstance(one.get("name"), str) for one in value)
+    return isinstance(value, list) and all(
+        isinstance(element, dict) and isinstance(element.get("name"), str) for element in value
+    )
 
 
 class KubernetesOptions(StrictModel):
@@ -171,7 +173,7 @@ def _script(wall_seconds: float | None) -> str:
     return "; ".join([*lines, """eval "exec $join" '"$@"'"""])
 
 
-def _resources(resources: Resources) -> Object:
+def _resources(resources: OfferedResources) -> Object:
     """The disk has no limit, because Kubernetes enforces one by evicting the Pod and the node cannot detect it."""
     limits = {"cpu": f"{math.ceil(round(resources.cpus * 1_000, 6))}m"}
     limits |= {"memory": f"{resources.memory_mb}Mi"} if resources.memory_mb else {}
@@ -190,12 +192,12 @@ def _merge(ours: Object, template: Object) -> Object:
         if isinstance(current, dict) and isinstance(value, dict):
             merged[key] = _merge(current, value)
         elif key == "containers":
-            by_name = {one["name"]: one for one in ours[key]}
-            by_name |= {one["name"]: _merge(by_name.get(one["name"], {}), one) for one in value}
+            by_name = {element["name"]: element for element in ours[key]}
+            by_name |= {element["name"]: _merge(by_name.get(element["name"], {}), element) for element in value}
             merged[key] = list(by_name.values())
         elif current and _is_named_list(current) and _is_named_list(value):
-            replaced = {one["name"] for one in value}
-            merged[key] = [*(one for one in current if one["name"] not in replaced), *value]
+            replaced = {element["name"] for element in value}
+            merged[key] = [*(element for element in current if element["name"] not in replaced), *value]
         else:
             merged[key] = value
     return merged

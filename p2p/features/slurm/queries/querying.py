@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 import typer.core
 
-from p2p.cli.call import Answer, Call, command, flag, option
+from p2p.cli.call import Call, CommandResult, command, flag, option
 from p2p.cli.complete import a_group
 from p2p.cli.output import terminal
 from p2p.features.slurm.notation import VERSION
@@ -67,14 +67,15 @@ def words(values: Several) -> list[str]:
 
 def unknown(option: str, name: str, names: Iterable[str]) -> Usage:
     """The error for a field that is not among `names`."""
-    known = {one.lower(): one for one in names}
+    known = {candidate.lower(): candidate for candidate in names}
     near = difflib.get_close_matches(name[:40].lower(), known, 1)
     guess = f"; did you mean {known[near[0]]}?" if near else ""
     return Usage(f"{option}: the field {name[:40]!r} is not supported{guess}", f"use {' '.join(known.values())}")
 
 
-def printed(call: Call, data: Any, lines: Sequence[str]) -> Answer:
-    """Prints lines whose values are already escaped. `Answer.shown` would also escape a tab in the user's format."""
+def printed(call: Call, data: Any, lines: Sequence[str]) -> CommandResult:
+    """Prints lines whose values are already escaped. `CommandResult.shown` would also escape a tab in the user's
+    format."""
     if lines and not call.as_json:
         terminal.out("\n".join(lines))
-    return Answer(data)
+    return CommandResult(data)
