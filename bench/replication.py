@@ -32,7 +32,7 @@ def by_turns(alone: NodeProcess, leader: NodeProcess, jobs: int) -> tuple[float,
     """Jobs a second of one voter and of three, and the ratio."""
     turns = [[asyncio.run(noop(node.url, jobs, BATCH)) for node in (alone, leader)] for _ in range(1 + TURNS)][1:]
     one_voter, three = map(median, zip(*turns, strict=True))
-    return one_voter, three, median(three / one for one, three in turns)
+    return one_voter, three, median(three / one_voter for one_voter, three in turns)
 
 
 @contextmanager

@@ -39,7 +39,7 @@ class Cost(NamedTuple):
 
 def hosts_cpu_seconds(lab: Lab) -> float:
     total = 0.0
-    for process in (one for host in lab.hosts.values() for one in host.processes()):
+    for process in (found for host in lab.hosts.values() for found in host.processes()):
         with suppress(psutil.Error):
             total += sum(process.cpu_times()[:4])  # with the children that have exited
     return total

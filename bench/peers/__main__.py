@@ -123,7 +123,7 @@ def main() -> None:
 
 def _middle(rounds: list[Measures]) -> Measures:
     def of(name: str) -> float | None:
-        values = [value for one in rounds if (value := one[name]) is not None]
+        values = [value for measured_round in rounds if (value := measured_round[name]) is not None]
         return round(median(values), 2) if values else None
 
     return {name: of(name) for name in ("empty", "processes", "start_ms")}

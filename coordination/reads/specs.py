@@ -84,9 +84,8 @@ class StoredJobs:
                     found[f"inputs.{path}"] = f"its input {deleted}"
             elif "root" in job_input:
                 version = self._files.find(job_input["name"], job_input["version"])
-                if (
-                    version is None or version.root != job_input["root"]
-                ):  # older releases reuse the numbers of dropped ones
+                # Older releases reuse the numbers of dropped versions.
+                if version is None or version.root != job_input["root"]:
                     found[f"inputs.{path}"] = f"its input {job_input['name']}@{job_input['version']} was deleted"
         for path, received in carried.get("from", {}).items():
             source = received.get("member", received["job"])

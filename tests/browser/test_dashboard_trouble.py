@@ -176,7 +176,7 @@ def test_manual_alert_can_be_cleared(tab: Watched, node: NodeProcess) -> None:
     expect(alert).to_contain_text("the backup failed")
     alert.get_by_role("button", name="Clear backup").click()
     expect(alert).to_have_count(0)
-    assert "backup" not in [one["alert"] for one in node.request("GET", "/alerts")[1]["alerts"]]
+    assert "backup" not in [active["alert"] for active in node.request("GET", "/alerts")[1]["alerts"]]
 
 
 def test_page_reconnects_and_misses_no_event(watch: Callable[..., Watched], node: NodeProcess) -> None:

@@ -64,39 +64,39 @@ def machine(plane, pool_kubeconfig):
         return made[-1]
 
     yield make
-    for one in made:
-        one.down()
+    for pod_machine in made:
+        pod_machine.down()
     wait_until(lambda: not plane.objects(NAMESPACE, "pods"))
     wait_until(lambda: plane.objects(NAMESPACE, "secrets").keys() == {"p2p-pool"})
 
 
 def test_pod_runs_the_join_command_which_is_only_in_its_secret(plane, machine):
-    one = machine(resources=OfferedResources(cpus=0.5, memory_mb=512, disk_mb=100, gpus=2)).up()
-    wait_until(lambda: one.explain() == "joining", every=0.5)
-    assert one.listed() == Listed()
-    pod = plane.objects(NAMESPACE, "pods")[one.name]
+    pod_machine = machine(resources=OfferedResources(cpus=0.5, memory_mb=512, disk_mb=100, gpus=2)).up()
+    wait_until(lambda: pod_machine.explain() == "joining", every=0.5)
+    assert pod_machine.listed() == Listed()
+    pod = plane.objects(NAMESPACE, "pods")[pod_machine.name]
     assert TOKEN not in json.dumps(pod)
     assert [volume["name"] for volume in pod["spec"]["volumes"]] == ["data", "shm"], "no service account token"
     assert pod["status"]["qosClass"] == "Guaranteed"
     with pytest.raises(ProviderError, match="already exists"):
-        one.up()
+        pod_machine.up()
 
 
 def test_unschedulable_pod_is_queued_with_the_message_of_the_scheduler(machine):
-    one = machine(resources=OfferedResources(cpus=1, gpus=8)).up()
-    assert one.wait_for("Insufficient nvidia.com/gpu").presence is Presence.QUEUED
+    pod_machine = machine(resources=OfferedResources(cpus=1, gpus=8)).up()
+    assert pod_machine.wait_for("Insufficient nvidia.com/gpu").presence is Presence.QUEUED
 
 
 def test_image_that_cannot_be_pulled_is_reported(machine):
-    one = machine(image=MISSING_IMAGE).up()
-    assert one.wait_for("ErrImagePull").presence is Presence.RUNNING
-    assert one.explain() == "ErrImagePull: image not found"
+    pod_machine = machine(image=MISSING_IMAGE).up()
+    assert pod_machine.wait_for("ErrImagePull").presence is Presence.RUNNING
+    assert pod_machine.explain() == "ErrImagePull: image not found"
 
 
 def test_failed_join_is_explained_by_its_output(machine):
-    one = machine().up("print('noise' * 999, flush=True); raise SystemExit('no node could be verified')")
-    assert one.wait_for("exited with code 1").presence is Presence.ENDED
-    explanation = one.explain()
+    pod_machine = machine().up("print('noise' * 999, flush=True); raise SystemExit('no node could be verified')")
+    assert pod_machine.wait_for("exited with code 1").presence is Presence.ENDED
+    explanation = pod_machine.explain()
     assert explanation.startswith("the container node exited with code 1: ")
     assert explanation.endswith("no node could be verified")
     assert len(explanation) <= 1_000
@@ -105,34 +105,34 @@ def test_failed_join_is_explained_by_its_output(machine):
 def test_evicted_pod_gets_sigterm_and_is_running_until_it_exits(plane, machine):
     code = "import signal as s\ns.signal(s.SIGTERM, lambda n, _: print('notice', flush=True))\n"
     code += "print('joining', flush=True); s.pause(); s.pause()"
-    one = machine(grace_seconds="10m").up(code)
-    wait_until(lambda: one.explain() == "joining", every=0.5)
-    assert plane.evict(NAMESPACE, one.name) == 201
-    wait_until(lambda: one.explain().endswith("notice"), every=0.5)
-    one.down()
-    assert one.wait_for("Eviction").presence is Presence.RUNNING
-    assert plane.objects(NAMESPACE, "pods")[one.name]["metadata"]["deletionGracePeriodSeconds"] == 600
-    plane.kubectl("delete", "pod", one.name, "--namespace", NAMESPACE, "--now")
-    assert (one.listed(), one.explain()) == (None, "")
+    pod_machine = machine(grace_seconds="10m").up(code)
+    wait_until(lambda: pod_machine.explain() == "joining", every=0.5)
+    assert plane.evict(NAMESPACE, pod_machine.name) == 201
+    wait_until(lambda: pod_machine.explain().endswith("notice"), every=0.5)
+    pod_machine.down()
+    assert pod_machine.wait_for("Eviction").presence is Presence.RUNNING
+    assert plane.objects(NAMESPACE, "pods")[pod_machine.name]["metadata"]["deletionGracePeriodSeconds"] == 600
+    plane.kubectl("delete", "pod", pod_machine.name, "--namespace", NAMESPACE, "--now")
+    assert (pod_machine.listed(), pod_machine.explain()) == (None, "")
 
 
 def test_pod_of_a_leader_that_died_before_the_secret_is_listed(machine, monkeypatch):
     monkeypatch.setattr(kubernetes_pod, "secret", lambda *_: 1 / 0)
-    one = machine()
+    pod_machine = machine()
     with pytest.raises(ZeroDivisionError):
-        one.up()
-    one.wait_for(f'secret "{one.name}" not found')
+        pod_machine.up()
+    pod_machine.wait_for(f'secret "{pod_machine.name}" not found')
 
 
 def test_secret_that_arrives_after_its_pod_was_deleted_is_collected(plane, machine, monkeypatch):
-    one, secret = machine(), kubernetes_pod.secret
+    pod_machine, secret = machine(), kubernetes_pod.secret
 
     def late(*arguments):
-        plane.kubectl("delete", "pod", one.name, "--namespace", NAMESPACE)
+        plane.kubectl("delete", "pod", pod_machine.name, "--namespace", NAMESPACE)
         return secret(*arguments)
 
     monkeypatch.setattr(kubernetes_pod, "secret", late)
-    one.up()
+    pod_machine.up()
 
 
 def test_pods_without_our_labels_are_not_touched(plane, machine):

@@ -89,7 +89,7 @@ class ComponentRun:
     def processes(self) -> list[psutil.Process]:
         """The processes of all copies, on the hosts that are on."""
         found = []
-        for process in (one for host in self.lab.machines if host.is_on for one in host.processes()):
+        for process in (line for host in self.lab.machines if host.is_on for line in host.processes()):
             with suppress(psutil.Error):
                 if process.environ().get("P2P_JOB_ID", "").partition(".")[0] in self.ids.values():
                     found.append(process)

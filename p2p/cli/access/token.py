@@ -93,8 +93,8 @@ def _places(call: Call, old: str) -> Places:
         for name in contexts.names():
             with suppress(SettingsError):
                 if (context := contexts.load(name)).token == old:
-                    places[f"the context {name}"] = lambda new, one=context: contexts.save(  # type: ignore[misc]
-                        one.name, one.urls, new, one.ca, make_current=False
+                    places[f"the context {name}"] = lambda new, context=context: contexts.save(  # type: ignore[misc]
+                        context.name, context.urls, new, context.ca, make_current=False
                     )
     if os.environ.get("RINGRIFT_CLUSTER_AUTH_TOKEN") == old:
         places["stdout"] = terminal.out  # only the user can change a variable

@@ -177,9 +177,8 @@ class LocalPaths:
             return found[0]
         relative = posixpath.relpath(f"/{inside}", f"/{self._place}")
         self.redirected[written] = relative
-        ending = next(
-            (suffix for suffix in ("/", "/.") if portable.with_slashes(written).endswith(suffix)), ""
-        )  # for rsync
+        # The ending matters to rsync.
+        ending = next((suffix for suffix in ("/", "/.") if portable.with_slashes(written).endswith(suffix)), "")
         return ("file:" if found["url"] else "") + start_paths.marked(relative) + ending
 
     def _note_relative(self, text: str) -> None:

@@ -239,7 +239,7 @@ def test_shared_service_behind_nat_is_reached_by_a_colleague_and_her_job(team: T
             assert "shared with joy" in joy("jobs").out
             assert {"ida/llm", "A=***"} <= set(joy("job", "ida/llm").out.split())
 
-            listening = {one["port"] for one in team.leader.request("GET", f"/jobs/{id}/ports")[1]["ports"]}
+            listening = {listener["port"] for listener in team.leader.request("GET", f"/jobs/{id}/ports")[1]["ports"]}
             (other,) = listening - {port}
             assert (
                 with_token(team.leader, tokens["joy"]).request("GET", f"/ports/n2/{id}/1/{other}/{'a' * 16}")[0] == 403
@@ -267,7 +267,7 @@ def test_shared_service_behind_nat_is_reached_by_a_colleague_and_her_job(team: T
         finally:
             forward.kill()
     records = team.p2pctl("audit", "CONNECT", "--json").json["records"]
-    assert {(one["user"], one["via"], one["target"]) for one in records} == {
+    assert {(record["user"], record["via"], record["target"]) for record in records} == {
         ("joy", via, f"port={port}") for via in ("token", "job")
     }
     team.p2pctl("cancel", id)

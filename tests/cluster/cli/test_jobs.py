@@ -503,9 +503,8 @@ def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
     ids = [p2pctl("submit", "--gpus", 64, "--name", "one", "--", "true", via=idle_node).id for _ in range(2)]
     same = os.path.commonprefix(ids)  # noqa: RUF071 - ids are no paths
     prefix, other = (id[:-1] for id in ids)
-    array = p2pctl(
-        "submit", "--gpus", 64, "--array", "1-12", "--name", prefix, "--", "true", via=idle_node
-    ).out.split()[0]
+    submitted = p2pctl("submit", "--gpus", 64, "--array", "1-12", "--name", prefix, "--", "true", via=idle_node)
+    array = submitted.out.split()[0]
     assert p2pctl("job", prefix, "--json", via=idle_node).json["id"] == ids[0], "and no job of that name"
     assert p2pctl("why", prefix, via=idle_node).out.startswith(f"{ids[0]} is pending")
     assert p2pctl("logs", prefix, via=idle_node).code == DONE

@@ -47,8 +47,10 @@ class Sharing(ClusterProcesses):
         token.write_text(TOKEN)
         token.chmod(0o600)
         shared = ("--no-populate", "--host", "127.0.0.1", "--auth-token-file", str(token))
-        each = {name: ("--no-worker", *ours.flags(name)) for name in VOTERS}
-        super().__init__(folder, flags=shared, settings={**QUICK, "files": {"replace_after_seconds": 1}}, each=each)
+        node_flags = {name: ("--no-worker", *ours.flags(name)) for name in VOTERS}
+        super().__init__(
+            folder, flags=shared, settings={**QUICK, "files": {"replace_after_seconds": 1}}, each=node_flags
+        )
         (folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 8, "memory_mb": 8_000, "gpus": []}))
         self.make(
             *(HIDDEN, "--no-voter", "--advertise", "none", "--resources", str(folder / "resources.yaml")),

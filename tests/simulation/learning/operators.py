@@ -115,7 +115,7 @@ class Operator:
     async def tidy(self, node: Node) -> None:
         """Deletes what is old and that no `keep` covers, so that a long run does not slow down."""
         before_ms = node.dispatcher.now_ms() - 2 * DAY * 1000
-        for version in [one for versions in self._ledger.versions.values() for one in versions.values()]:
+        for version in [known for versions in self._ledger.versions.values() for known in versions.values()]:
             if version.at_ms < before_ms and (version.tags or version.series is None):
                 await self._drop(node, version.name, version.number)
         await node.dispatcher.operator.purge(tuple(sorted(FINISHED)), older_than_ms=2 * DAY * 1000)

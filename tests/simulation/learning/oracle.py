@@ -165,7 +165,7 @@ class Oracle:
         return set(self._reader.query("SELECT version, root, at_ms FROM files WHERE name = ?", (name,)))
 
     def _compare_versions(self, name: str) -> None:
-        expected = {(one.number, one.root, one.at_ms) for one in self._ledger.versions[name].values()}
+        expected = {(version.number, version.root, version.at_ms) for version in self._ledger.versions[name].values()}
         if different := self._stored_versions(name) ^ expected:
             raise Violation("versions", f"the queue and the ledger differ in {name}: {sorted(different)[:2]}")
 
@@ -173,8 +173,12 @@ class Oracle:
         stored = self._reader.files.find(version.name, version.number)
         found = self._reader.files.lineage_of([stored]).get((version.name, version.number))
         job, read = version.job, found["made_from"] if found else ()
-        got = {one["path"]: (one["name"], inputs.numbers_in(one["versions"])) for one in read if one["path"] != "state"}
-        expected = {path: (one.name, one.numbers) for path, one in job.inputs.items()} if job else {}
+        got = {
+            recorded["path"]: (recorded["name"], inputs.numbers_in(recorded["versions"]))
+            for recorded in read
+            if recorded["path"] != "state"
+        }
+        expected = {path: (job_input.name, job_input.numbers) for path, job_input in job.inputs.items()} if job else {}
         if (found and found["job"], got) != (job and job.id, expected):
             raise Violation("lineage", f"{version} was made by {job} from {expected}, but the queue has {found}")
 

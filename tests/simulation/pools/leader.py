@@ -30,7 +30,7 @@ class Journal:
         pools = [*(pool.name for pool in decision.pools), *decision.dropped_pools]
         if any(self.pools.get(name) != before.pools.get(name) for name in pools):
             return False
-        if any(self.machines.get(one.name) != before.machines.get(one.name) for one in decision.machines):
+        if any(self.machines.get(machine.name) != before.machines.get(machine.name) for machine in decision.machines):
             return False
         if decision.last_number != before.last_number:
             if self.last_number != before.last_number:
@@ -38,7 +38,9 @@ class Journal:
             self.last_number = decision.last_number
         self.pools |= {pool.name: pool for pool in decision.pools}
         self.machines |= {machine.name: machine for machine in decision.machines}
-        self.machines = {name: one for name, one in self.machines.items() if one.state is not State.RELEASED}
+        self.machines = {
+            name: machine for name, machine in self.machines.items() if machine.state is not State.RELEASED
+        }
         for name in decision.dropped_pools:
             del self.pools[name]
         return True

@@ -38,4 +38,4 @@ def _outside_campaigns(file: str) -> set[str]:
 def _is_campaign(mark: ast.expr) -> bool:
     """Whether this is a campaign mark, or a list of marks with one."""
     marks = mark.elts if isinstance(mark, ast.List | ast.Tuple) else [mark]
-    return any(ast.unparse(one).startswith("pytest.mark.campaign(") for one in marks)
+    return any(ast.unparse(decorator).startswith("pytest.mark.campaign(") for decorator in marks)

@@ -105,7 +105,7 @@ def _slot(part: ast.expr) -> str:
     assert isinstance(part, ast.FormattedValue)
     spec = part.format_spec
     text = (
-        "".join(one.value for one in spec.values if isinstance(one, ast.Constant))
+        "".join(piece.value for piece in spec.values if isinstance(piece, ast.Constant))
         if isinstance(spec, ast.JoinedStr)
         else ""
     )

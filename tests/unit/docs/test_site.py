@@ -196,14 +196,18 @@ def _wrong(order: Any, words: list[str]) -> str | None:
 
 def _options(order: Any) -> dict[str, bool]:
     """Map each option name to whether it is a switch."""
-    names = {name: getattr(one, "is_flag", False) for one in order.params for name in (*one.opts, *one.secondary_opts)}
+    names = {
+        name: getattr(parameter, "is_flag", False)
+        for parameter in order.params
+        for name in (*parameter.opts, *parameter.secondary_opts)
+    }
     slurm = {"sbatch": SBATCH, "srun": SRUN}.get(order.name, {})  # these commands parse their own options
     names |= {f"--{name}": option.value is not ValueRule.REQUIRED for name, option in slurm.items()}
     return {"--help": True, **names}
 
 
 def test_every_mentioned_endpoint_exists() -> None:
-    there = [(one.method, one.path.split("/")) for one in declared(routes(ROUTES))]
+    there = [(operation.method, operation.path.split("/")) for operation in declared(routes(ROUTES))]
     for name in PAGES:
         for method, path in re.findall(r"`(GET|POST|DELETE) (/(?!peer/)[^`?\s]*)", Page(name).text):
             parts = path.split("/")

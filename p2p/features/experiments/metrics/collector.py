@@ -153,9 +153,8 @@ class MetricCollector:
     def _start(self) -> AttemptStart:
         job = self._job
         has_checkpoint = bool(job.spec.checkpoint or job.spec.checkpoints or job.spec.snapshots)
-        repeats_files = any(
-            restored.skipped for restored in self._restored.values()
-        )  # then their values are only in the history
+        # The values of restored files that were skipped are only in the history.
+        repeats_files = any(restored.skipped for restored in self._restored.values())
         replaced = job.resumption.replaced_unread and not repeats_files
         has_read = job.spec.checkpoint is not None or job.resumption.has_read_restored
         return AttemptStart(

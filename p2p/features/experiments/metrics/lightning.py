@@ -53,7 +53,7 @@ def header_in(line: str) -> CsvHeader | None:
         step, is_indexed = step_name(names), False
         if step is None:
             spelled = {re.sub(r"[\W_]", "", name.rpartition("/")[2].lower()): at for at, name in enumerate(names)}
-            if spelling := next((one for one in _SPELLINGS if one in spelled), None):
+            if spelling := next((candidate for candidate in _SPELLINGS if candidate in spelled), None):
                 step = names[spelled[spelling]] = _SPELLINGS[spelling]
             elif names[0] in _INDEX and names[1]:
                 step, names[0], is_indexed = "step", "step", True

@@ -49,4 +49,4 @@ def test_machine_of_a_released_recipe_joins_and_its_process_is_the_supervisor(se
     assert len(command) - len(join) + MAX_COMMAND_CHARS < VAST_START_CHARS
     process = pool.start(command, **variables)
     pool.wait_joined(name, process)
-    assert any(one.pid == process.pid and "python" in one.cmdline()[0] for one in pool.processes())
+    assert any(candidate.pid == process.pid and "python" in candidate.cmdline()[0] for candidate in pool.processes())

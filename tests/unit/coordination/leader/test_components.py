@@ -83,7 +83,7 @@ async def test_copy_that_keeps_failing_fails_the_job_which_keeps_its_files(clust
     outputs = Outputs("a" * 64, 1, 1).packed()
     done = c.AttemptDone(learner, 1, "gpu", False, None, "stopped", -15, True, 1, "exit", outputs=outputs)
     await cluster.dispatcher.results.finish((done,))
-    assert [one["root"] for one in cluster.record(learner)["outputs"]] == ["a" * 64]
+    assert [output["root"] for output in cluster.record(learner)["outputs"]] == ["a" * 64]
 
 
 @pytest.mark.parametrize("waiter", [0, 1])
@@ -96,7 +96,7 @@ async def test_broken_dependency_of_any_component_ends_the_job_until_both_are_re
     if is_broken_already:
         await cluster.dispatcher.operator.cancel([data], "by hand", key="")
     ids = await cluster.post(
-        *({**one, "depends_on": [data] * (n == waiter)} for n, one in enumerate((LEARNER, PLAYERS)))
+        *({**spec, "depends_on": [data] * (n == waiter)} for n, spec in enumerate((LEARNER, PLAYERS)))
     )
     if not is_broken_already:
         await cluster.run_for(5)

@@ -42,17 +42,23 @@ class Leader:
     def __init__(self, *pools):
         self.decider, self.listed = Decider(), {}
         self.facts = Facts(
-            now_ms=10**9, label=LABEL, pools={one.name: one for one in pools}, machines={}, nodes={}, ups={}, downs={}
+            now_ms=10**9,
+            label=LABEL,
+            pools={known.name: known for known in pools},
+            machines={},
+            nodes={},
+            ups={},
+            downs={},
         )
 
     def turn(self, seconds=1.0, **changes):
         facts = self.facts = replace(self.facts, now_ms=self.facts.now_ms + round(seconds * 1000), **changes)
         facts.listings = {name: ProviderListing(facts.now_ms, dict(self.listed)) for name in facts.pools}
         decision = self.decider.decide(facts)
-        pools = {**facts.pools, **{one.name: one for one in decision.pools}}
-        facts.pools = {name: one for name, one in pools.items() if name not in decision.dropped_pools}
-        machines = {**facts.machines, **{one.name: one for one in decision.machines}}
-        facts.machines = {name: one for name, one in machines.items() if one.state is not State.RELEASED}
+        pools = {**facts.pools, **{known.name: known for known in decision.pools}}
+        facts.pools = {name: known for name, known in pools.items() if name not in decision.dropped_pools}
+        machines = {**facts.machines, **{machine.name: machine for machine in decision.machines}}
+        facts.machines = {name: machine for name, machine in machines.items() if machine.state is not State.RELEASED}
         facts.last_number = decision.last_number
         for machine in decision.delete:
             self.listed.pop(machine.name, None)

@@ -25,9 +25,9 @@ def held(job: str, start: float, end: float, *, user: str | None = "ann", **requ
     return BilledAttempt("m", int(start * HOUR_MS), int(end * HOUR_MS), job, user, "g", "k", json.dumps(requires))
 
 
-def divided(one: Machine, *allocations: BilledAttempt, by: str = "job", since: int = 0) -> dict:
+def divided(rented: Machine, *allocations: BilledAttempt, by: str = "job", since: int = 0) -> dict:
     """(cost, node hours, GPU hours) by key, in the first ten hours."""
-    costs = divide([one], {"m": allocations}, by=by, since_ms=since * HOUR_MS, until_ms=10 * HOUR_MS)
+    costs = divide([rented], {"m": allocations}, by=by, since_ms=since * HOUR_MS, until_ms=10 * HOUR_MS)
     amounts = {**costs.used, "idle": total(costs.idle.values())}
     return {key: tuple(round(value, 6) for value in astuple(amount)) for key, amount in amounts.items()}
 

@@ -42,7 +42,7 @@ class Job(FileQueue):
             self.apply(c.Release(self.now, ("a",), "asked"))
         (claimed,) = self.apply(c.Claim(self.now, "w1", (c.Pick(1, None),)))
         self.apply(c.Begin(self.now, "w1", (c.Began("a", self.attempt, self.now),)))
-        return [one.members[0].whole.root for one in claimed.snapshots]
+        return [snapshot.members[0].whole.root for snapshot in claimed.snapshots]
 
     def snapshot(self, *saves, by_attempt=True):
         for save in saves:
@@ -101,7 +101,7 @@ def test_the_last_snapshot_of_an_earlier_attempt_can_be_fetched(job, state, save
 
 def test_the_latest_and_the_longest_attempts_are_kept_but_only_the_newest_are_restored(job):
     job.run(5, 900, 7, 60, 6, 1, 2)
-    assert [one["attempt"] for one in job.record("a")["earlier_snapshots"]] == [6, 4, 2]
+    assert [snapshot["attempt"] for snapshot in job.record("a")["earlier_snapshots"]] == [6, 4, 2]
     assert job.fetch(3) == f"a: the last snapshot of attempt 3 was dropped, because {attempt_snapshots.OVER_LIMIT}"
     assert (job.fetch(9), root(OUTPUTS, 3) in job.wanted) == ("a: attempt 9 left no files", False)
     assert job.start() == [root(WHOLE, 7), root(WHOLE, 6)]
@@ -153,8 +153,8 @@ def test_a_queue_from_before_these_tables_gets_them(job, tmp_path):
 def test_the_fallback_gives_way_first_and_the_longest_attempt_last(job):
     job.run(5, 900, 7, 1)
     job.snapshot(2)
-    spare = [one.snapshot for one in job.reader.files.spare_snapshots()]
-    assert [(one.attempt, one.n) for one in spare] == [(0, 4), (1, 0), (3, 0), (2, 0)]
+    spare = [old.snapshot for old in job.reader.files.spare_snapshots()]
+    assert [(snapshot.attempt, snapshot.n) for snapshot in spare] == [(0, 4), (1, 0), (3, 0), (2, 0)]
     job.apply(c.DropSnapshots(job.now, (*spare[:2], c.SpareSnapshot("a", 0, 5)), "space was needed on w1"))
     assert job.fetch(1) == "a: the last snapshot of attempt 1 was dropped, because space was needed on w1"
     assert job.start() == [root(WHOLE, 4, 2)]
@@ -168,7 +168,7 @@ def test_nothing_is_spare_that_the_next_attempt_or_a_pin_needs(job):
     job.start()
     job.snapshot(1)
     job.apply(c.MarkJobs(job.now, ("a",), "pin"))
-    assert [one.snapshot.attempt for one in job.reader.files.spare_snapshots()] == [0]
+    assert [old.snapshot.attempt for old in job.reader.files.spare_snapshots()] == [0]
 
 
 def test_the_warning_about_resuming_names_an_attempt_whose_snapshot_is_kept(job):

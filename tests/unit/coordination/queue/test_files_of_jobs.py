@@ -154,7 +154,7 @@ def test_name_gets_a_new_version_whenever_its_content_changes(queue: FileQueue) 
 def test_oldest_versions_beyond_the_limit_are_dropped(queue: FileQueue) -> None:
     for root in (A, B, C):
         queue.put(root, keep=2)
-    assert ([one.version for one in queue.reader.files.versions("data/a")], queue.needed) == ([3, 2], {B, C})
+    assert ([version.version for version in queue.reader.files.versions("data/a")], queue.needed) == ([3, 2], {B, C})
 
 
 def test_a_version_that_is_dropped_frees_its_files_unless_a_job_needs_them(queue: FileQueue) -> None:
@@ -193,7 +193,7 @@ def test_next_attempt_gets_the_checkpoints_however_the_last_one_stopped(running:
         running.finish("a", ok=False, cause=cause, saved=saved(B))
     (again,) = running.claim("a", worker="w2")
     told_with_its_end = [B] if end in ("failed", "preempted") else []
-    assert [one.root for one in again.saved] == [*told_with_its_end, A]
+    assert [checkpoint.root for checkpoint in again.saved] == [*told_with_its_end, A]
     assert running.needed == {A, *told_with_its_end}
 
 

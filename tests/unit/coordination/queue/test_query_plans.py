@@ -52,8 +52,8 @@ def test_statement_uses_an_index(empty: QueueState, name: str) -> None:
         assert scanned is None or SMALL.get(name) == scanned[1], f"{name} reads a whole table: {step}"
 
 
-def steps(state: QueueState, work: Callable[[], Any], each: int = 1) -> int:
-    """Return the number of SQLite VM instructions that `work` takes, in units of `each`."""
+def steps(state: QueueState, work: Callable[[], Any], interval: int = 1) -> int:
+    """Return the number of SQLite VM instructions that `work` takes, in units of `interval`."""
     n = 0
 
     def count() -> bool:
@@ -61,7 +61,7 @@ def steps(state: QueueState, work: Callable[[], Any], each: int = 1) -> int:
         n += 1
         return False
 
-    connection(state).set_progress_handler(count, each)
+    connection(state).set_progress_handler(count, interval)
     try:
         work()
     finally:
@@ -161,12 +161,12 @@ def settle(jobs: list[c.NewJob], end: str) -> int:
     state = open_queue()
     step(state, c.Submit(T0, tuple(jobs), "", ""))
     if end == "cancelled":
-        cost = steps(state, lambda: step(state, c.Cancel(T0, ("root",), "enough")), each=100)
+        cost = steps(state, lambda: step(state, c.Cancel(T0, ("root",), "enough")), interval=100)
     else:
         ok = end == "completed"
         (root,) = step(state, c.Claim(T0, "w", (c.Pick(1, None),)))
         done = c.AttemptDone(root.id, 1, "w", ok, None, None, 0 if ok else 1, False, 0, "exit")
-        cost = steps(state, lambda: step(state, c.Finish(T0, (done,))), each=100)
+        cost = steps(state, lambda: step(state, c.Finish(T0, (done,))), interval=100)
     assert state.unfinished_total == (len(jobs) - 1 if end == "completed" else 0)
     return cost
 

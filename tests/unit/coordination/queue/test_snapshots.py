@@ -39,7 +39,7 @@ class Job(FileQueue):
 
     def next_attempt(self):
         (claimed,) = self.apply(c.Claim(self.now, "w1", (c.Pick(self.record("a")["number"], None),)))
-        return [one.members[0].whole.root for one in claimed.snapshots]
+        return [recorded.members[0].whole.root for recorded in claimed.snapshots]
 
     def keep(self, *members, attempt=1):
         self.apply(c.KeepSnapshots(self.now, (c.JobSnapshot("a", attempt, self.now - 1_000, members),)))

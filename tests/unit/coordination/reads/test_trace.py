@@ -94,9 +94,9 @@ def test_manual_retry_gets_new_spans_in_the_same_trace() -> None:
         (2003.0, "completed", 2),
     )
     assert [name for name, *_ in told(again)] == ["job selfplay", "queue", "attempt 2", "start", "run"]
-    one, other = trace.spans_of(first), trace.spans_of(again)
+    spans, other = trace.spans_of(first), trace.spans_of(again)
     assert other[0].begin == 2000.0
-    assert not {span.id for span in one} & {span.id for span in other}
+    assert not {span.id for span in spans} & {span.id for span in other}
 
 
 def test_span_ids_are_deterministic_and_unique() -> None:

@@ -237,7 +237,7 @@ async def test_cordon_duration_doubles_until_a_job_succeeds(leader: LeaderWithWo
         await leader.run("n1", *some, ok=False)
         pauses.append(pause())
         await later(leader, pause() + 1_000)
-    assert [round(one / FIRST_PAUSE_MS) for one in pauses] == [1, 2, 4]
+    assert [round(pause_ms / FIRST_PAUSE_MS) for pause_ms in pauses] == [1, 2, 4]
     await leader.run("n1", "well", ok=True)
     await leader.run("n1", *"pqrst", ok=False)
     assert round(pause() / FIRST_PAUSE_MS) == 1

@@ -221,7 +221,9 @@ class History:
 
 
 def _stopped(preemptions: Any) -> list[Any]:
-    return [(each.seq, [(victim.job, victim.node) for victim in each.victims]) for each in preemptions]
+    return [
+        (preemption.seq, [(victim.job, victim.node) for victim in preemption.victims]) for preemption in preemptions
+    ]
 
 
 def _reserved(planner: Planner) -> dict[int, Any]:

@@ -23,7 +23,7 @@ ONE, PAIR = need(), need(nodes=2)
 class Sites(PlannedCluster):
     def __init__(self, *names, old=()):
         offers = [box(name, cpus=1) for name in names]
-        super().__init__(*(one if one.node in old else replace(one, features={ROUTE_CHECKS}) for one in offers))
+        super().__init__(*(offer if offer.node in old else replace(offer, features={ROUTE_CHECKS}) for offer in offers))
         self.routes, self.probes, self.blocked = self.planner.gangs.routes, 0, set()
 
     def measure(self):
@@ -129,7 +129,7 @@ def test_gang_preempts_only_where_it_can_connect(third, preempted):
     for _ in range(3):
         cluster.settle(6 * SECOND)
     assert {
-        name for name, jobs in cluster.planner.running.items() for one in jobs.values() if one.stopping
+        name for name, jobs in cluster.planner.running.items() for job in jobs.values() if job.stopping
     } == preempted
     assert bool(cluster.reserved) == bool(preempted)
 

@@ -131,9 +131,9 @@ def test_many_jobs_and_many_workers_are_matched_in_one_round() -> None:
 
 def test_only_the_given_lanes_are_planned() -> None:
     cluster = PlannedCluster(box("n"))
-    (one,), (other,) = cluster.jobs(ONE), cluster.jobs(need(cpus=2))
+    (first,), (other,) = cluster.jobs(ONE), cluster.jobs(need(cpus=2))
     assert cluster.places(lanes=[100 + other, 999]) == {other: "n"}
-    assert cluster.places() == {one: "n"}
+    assert cluster.places() == {first: "n"}
 
 
 # -- order -------------------------------------------------------------------------------------------------------------

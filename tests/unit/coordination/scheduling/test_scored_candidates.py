@@ -29,9 +29,9 @@ class Costs:
 def fleet_of(scoring: Any, *nodes: Node) -> Candidates:
     """Return a candidate index in which all these nodes are open."""
     fleet = Candidates(scoring)
-    for each in nodes:
-        fleet.put(each)
-        fleet.set_open(each.name, True)
+    for machine in nodes:
+        fleet.put(machine)
+        fleet.set_open(machine.name, True)
     return fleet
 
 
@@ -198,7 +198,7 @@ class History:
             case "close":
                 fleet.set_open(name, False)
             case "put":
-                self.running = [each for each in self.running if each[1] != name]
+                self.running = [attempt for attempt in self.running if attempt[1] != name]
                 now = draw(nodes(name)) if draw(st.booleans()) else fleet.nodes[name].copy()
                 now.cpu_milli = draw(st.integers(0, now.total_cpu_milli))
                 fleet.put(now)

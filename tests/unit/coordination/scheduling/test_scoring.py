@@ -126,7 +126,7 @@ ANY, H100 = need(gpus=1), need(gpus=1, gpu_model="H100")
 
 def prices(found: Tables) -> dict[frozenset[str], float]:
     """Return the price of each class, keyed by the GPU models that it accepts."""
-    return {frozenset(kind.model for kind in one.kinds): one.price for one in found.classes}
+    return {frozenset(kind.model for kind in gpu_class.kinds): gpu_class.price for gpu_class in found.classes}
 
 
 def test_price_of_a_class_rises_as_its_capacity_runs_out() -> None:
@@ -138,7 +138,7 @@ def test_price_of_a_class_rises_as_its_capacity_runs_out() -> None:
         found = prices(tables({ANY: 100, H100: 10}, *cluster, rare))
         assert set(found) == {every, few}
         ratios.append(found[few] / found[every])
-        rare.take(need(gpus=2), [n for n, each in enumerate(rare.gpus) if each.share][:2])
+        rare.take(need(gpus=2), [n for n, device in enumerate(rare.gpus) if device.share][:2])
     assert ratios[0] == pytest.approx((10 / 8**2) / (100 / 88**2))
     assert ratios == sorted(ratios)
     assert ratios[-1] > 10 * ratios[0]
@@ -192,7 +192,7 @@ def test_memory_capability_and_model_decide_which_gpus_are_suitable(wanted: Need
     box = node("n", "T4", "A100", "A100-80GB", "H100")
     assert {kind.model for kind, _, _ in inventory_of(box) if serves(kind, wanted)} == models
     found = tables({wanted: 1}, box).classes
-    assert {kind.model for each in found for kind in each.kinds} == models
+    assert {kind.model for gpu_class in found for kind in gpu_class.kinds} == models
 
 
 def test_needs_that_the_same_gpus_serve_are_one_class() -> None:
@@ -305,13 +305,13 @@ def test_cost_is_finite_and_deterministic_and_uses_only_free_gpus(
             assert set(taken) <= set(free)
             assert least_cost(wanted, before, free, again) == (cost, taken), "caching does not change the result"
             box.take(wanted, taken)
-            assert min([box.cpu_milli, box.memory_mb, *(each.share for each in box.gpus)]) >= 0
+            assert min([box.cpu_milli, box.memory_mb, *(device.share for device in box.gpus)]) >= 0
 
 
 @given(clusters(), DEMANDS)
 def test_every_price_is_finite_and_positive(cluster: list[Node], counts: dict[Need, int]) -> None:
     found = tables(counts, *cluster)
-    assert all(math.isfinite(each.price) and each.price > 0 for each in found.classes)
+    assert all(math.isfinite(gpu_class.price) and gpu_class.price > 0 for gpu_class in found.classes)
     assert all(profile.cpu_milli >= 1 and profile.memory_mb >= 0 for profile in found.profiles)
 
 

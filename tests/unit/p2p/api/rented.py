@@ -78,7 +78,7 @@ async def rented(tmp_path: Path) -> AsyncIterator[Rented]:
         await made.admin("POST", "/secrets/KEY?shared=1", {"value": SECRET})
         job = {"env": {"A": ENV}, "secrets": ["KEY"], "image": "train:1", "array": "1", "stop_early": "loss"}
         made.own, made.other = await made.start("rented", **job), await made.start("theirs", **job)
-        for one in (made.own, made.other):
-            pulled = {"job": one.job, "attempt": 1, "pulled": [IMAGE, IMAGE, "theirs"], "replaces": False}
+        for side in (made.own, made.other):
+            pulled = {"job": side.job, "attempt": 1, "pulled": [IMAGE, IMAGE, "theirs"], "replaces": False}
             assert (await made.call("image", pulled, TOKEN)).body["pin"]
         yield made

@@ -42,8 +42,8 @@ def test_unavailable_node_is_reported_once_by_a_connection_and_its_copies() -> N
     with socket.create_server(("127.0.0.1", 0)) as alive:
         urls = f"127.0.0.1:{free_port()},127.0.0.1:{alive.getsockname()[1]}"
         connection = Connection(urls, on_failover=said.append)
-        for one in (connection.another(), connection.another(), connection):
-            one.connect().close()
+        for attempt in (connection.another(), connection.another(), connection):
+            attempt.connect().close()
     assert len(said) == 1
 
 

@@ -11,21 +11,21 @@ from p2p.cli.sinks import LineSink, of_members
 
 def test_lines_are_written_whole_with_their_prefix() -> None:
     told: list[bytes] = []
-    one = LineSink(told.append, lambda line: b"1 | " + line)
-    one(b"first\nsec")
-    one(b"ond\n\nthi")
+    sink = LineSink(told.append, lambda line: b"1 | " + line)
+    sink(b"first\nsec")
+    sink(b"ond\n\nthi")
     assert told == [b"1 | first\n", b"1 | second\n1 | \n"]
-    one(b"")
+    sink(b"")
     assert told[2:] == [b"1 | thi\n"], "the end of the log flushes the partial line"
-    one(b"")
+    sink(b"")
     assert len(told) == 3
 
 
 def test_unterminated_line_is_not_buffered_forever() -> None:
     told: list[bytes] = []
-    one = LineSink(told.append, lambda line: b"> " + line)
+    sink = LineSink(told.append, lambda line: b"> " + line)
     for _ in range(100):
-        one(b"x" * 1_000)
+        sink(b"x" * 1_000)
     assert sum(map(len, told)) > 100_000 - sinks.LONGEST_LINE
     assert all(piece.startswith(b"> ") and piece.endswith(b"\n") for piece in told)
 

@@ -40,10 +40,10 @@ def test_ctrl_c_stops_transfers_from_an_unresponsive_node(tmp_path: Path, monkey
         with pytest.raises(KeyboardInterrupt):
             transfers.fetch_all(client, [WantedTrees({0: ROOT}, tmp_path / "a")], lambda wanted, landed: None)
         thread.join(HUNG)
-        for one in threading.enumerate():
-            if one.name == "fetch":
-                one.join(HUNG)
-                assert not one.is_alive()
+        for other in threading.enumerate():
+            if other.name == "fetch":
+                other.join(HUNG)
+                assert not other.is_alive()
         taken[0].close()
 
 
@@ -53,7 +53,9 @@ def test_failed_transfers_are_reported_in_order_and_leave_nothing(tmp_path: Path
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound but not listening
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
-        transfers.fetch_all(client, wanted, lambda one, landed: told.append((one.into.name, landed)), patience=0.0)
+        transfers.fetch_all(
+            client, wanted, lambda download, landed: told.append((download.into.name, landed)), patience=0.0
+        )
     assert [name for name, _ in told] == [str(n) for n in range(9)]
     assert all(isinstance(landed, TargetUnreachable) for _, landed in told)
     assert not list(tmp_path.iterdir())

@@ -28,9 +28,9 @@ def hosts(folder: Path, more: str = "") -> inventory.Inventory:
 
 
 def made(folder: Path, tls_dir: str = "tls") -> Authority:
-    one = authority_of(hosts(folder, f"tls_dir: {tls_dir}\n"))
-    assert one is not None
-    return one
+    authority = authority_of(hosts(folder, f"tls_dir: {tls_dir}\n"))
+    assert authority is not None
+    return authority
 
 
 def put(folder: Path, pem: bytes, ca: bytes) -> tuple[Path, Path]:
@@ -71,8 +71,8 @@ def test_lost_ca_certificate_is_recreated_from_the_key(tmp_path: Path) -> None:
 
 def test_node_certificate_is_valid_for_both_roles_and_all_names(tmp_path: Path) -> None:
     """Uses strict RFC 5280 verification, the default from Python 3.13."""
-    one = made(tmp_path)
-    node, ca = put(tmp_path, one.issue("box-1", NAMES), one.ca)
+    authority = made(tmp_path)
+    node, ca = put(tmp_path, authority.issue("box-1", NAMES), authority.ca)
     ends_at = Tls(node, node, ca).expires_at  # the constructor checks both roles
     assert ends_at == pytest.approx((DAY * 730).total_seconds() + node.stat().st_mtime, abs=60)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -122,34 +122,34 @@ def test_certificate_names_cover_all_addresses_of_a_node(tmp_path: Path) -> None
     ids=["31 days", "29 days", "ended"],
 )
 def test_certificate_is_renewed_30_days_before_expiry(tmp_path: Path, valid: timedelta, due: str | None) -> None:
-    one = made(tmp_path)
-    why = one.why_due(there(tmp_path, one.issue("box-1", NAMES, valid=valid)), NAMES)
+    authority = made(tmp_path)
+    why = authority.why_due(there(tmp_path, authority.issue("box-1", NAMES, valid=valid)), NAMES)
     assert why is None if due is None else why is not None and why.startswith(due)
 
 
 def test_reasons_for_renewing_a_certificate(tmp_path: Path) -> None:
-    one, other = made(tmp_path), made(tmp_path, "other")
-    pem = one.issue("box-1", NAMES)
-    assert one.why_due(there(tmp_path, pem), NAMES) is None
-    assert one.why_due(None, NAMES) == "it has none"
-    assert one.why_due("rubbish", NAMES) == "the current one is unreadable"
+    authority, other = made(tmp_path), made(tmp_path, "other")
+    pem = authority.issue("box-1", NAMES)
+    assert authority.why_due(there(tmp_path, pem), NAMES) is None
+    assert authority.why_due(None, NAMES) == "it has none"
+    assert authority.why_due("rubbish", NAMES) == "the current one is unreadable"
     assert other.why_due(there(tmp_path, pem), NAMES) == "the current one is from another CA"
-    assert one.why_due(there(tmp_path, pem), frozenset({"box-2"})) == "its names are box-2 now"
+    assert authority.why_due(there(tmp_path, pem), frozenset({"box-2"})) == "its names are box-2 now"
 
 
 def test_certificate_that_expires_with_its_ca_is_not_renewed_repeatedly(tmp_path: Path) -> None:
-    one = made(tmp_path)
-    last = one.issue("box-1", NAMES, valid=DAY * 10_000)
-    nine_years_on = one.certificate.not_valid_after_utc - DAY
+    authority = made(tmp_path)
+    last = authority.issue("box-1", NAMES, valid=DAY * 10_000)
+    nine_years_on = authority.certificate.not_valid_after_utc - DAY
     from p2p.deploy import certificates as module
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "_now", lambda: nine_years_on)
-        assert one.why_due(there(tmp_path, last), NAMES) is None
+        assert authority.why_due(there(tmp_path, last), NAMES) is None
         patch.setattr(module, "_now", lambda: nine_years_on + DAY * 2)
-        assert one.why_due(there(tmp_path, last), NAMES) is not None
+        assert authority.why_due(there(tmp_path, last), NAMES) is not None
         with pytest.raises(Usage, match="this CA has expired"):
-            one.check()
+            authority.check()
 
 
 def test_readable_or_missing_key_makes_a_certificate_due(tmp_path: Path) -> None:
@@ -163,9 +163,9 @@ def test_readable_or_missing_key_makes_a_certificate_due(tmp_path: Path) -> None
 
 
 def test_private_keys_and_token_do_not_appear_in_reports_or_reprs(tmp_path: Path) -> None:
-    one = made(tmp_path)
-    node, _ = put(tmp_path, one.issue("box-1", NAMES), b"")
-    told = f"{node_certificate(node)}{certificates(node)}{one!r}{FleetSecrets(token='a secret', authority=one)!r}"
+    ca = made(tmp_path)
+    node, _ = put(tmp_path, ca.issue("box-1", NAMES), b"")
+    told = f"{node_certificate(node)}{certificates(node)}{ca!r}{FleetSecrets(token='a secret', authority=ca)!r}"
     assert "BEGIN CERTIFICATE" in told and "PRIVATE KEY" not in told and "Key object" not in told
     assert "a secret" not in told
 
@@ -174,10 +174,10 @@ def test_missing_ca_key_prevents_issuing_but_certificates_stay_valid(tmp_path: P
     """The operator may keep the CA key offline."""
     pem = made(tmp_path).issue("box-1", NAMES)
     (tmp_path / "tls/ca.key").unlink()
-    one = made(tmp_path)
-    assert one.why_due(there(tmp_path, pem), NAMES) is None
+    authority = made(tmp_path)
+    assert authority.why_due(there(tmp_path, pem), NAMES) is None
     with pytest.raises(Usage, match=r"ca\.key is missing"):
-        one.check()
+        authority.check()
 
 
 def test_ca_rotation_never_breaks_trust(tmp_path: Path) -> None:

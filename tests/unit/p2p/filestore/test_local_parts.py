@@ -133,7 +133,7 @@ async def test_cancelled_fetch_leaves_its_file_and_its_space_at_once(node):
     await node.fetch(new)
     assert (new.sent, node.room[-1]) == ([2], CHUNK_BYTES)
     node.store.sweep()
-    assert [one.written_at for one in node.store.arrivals()] == [0]
+    assert [arrival.written_at for arrival in node.store.arrivals()] == [0]
     node.store.sweep(abandoned_seconds=COMING_SECONDS)
     assert not node.store.arrivals()
 

@@ -37,8 +37,8 @@ class Leader(test_rulings.Leader):
         self.dispatcher.files.report(FilesReport(node, "", 1, roots, whole=True))
 
     async def shown(self, **of_hosts: Protection) -> dict[str, Any]:
-        for host, one in of_hosts.items():
-            report = one.report("a", self.attempts["a"], 30.0 if host == "spot" else 0.0)
+        for host, protected in of_hosts.items():
+            report = protected.report("a", self.attempts["a"], 30.0 if host == "spot" else 0.0)
             await self.dispatcher.heartbeats.receive(host, [], first=False, saves=[report] if report else [])
         return dict(await self.operations().job("a"))
 
@@ -138,18 +138,18 @@ async def test_a_gang_has_the_risk_of_its_slowest_member(leader: Leader) -> None
 
 async def test_a_slow_link_is_reported_during_the_first_copy_and_until_it_recovers(leader: Leader, clock: Any) -> None:
     await leader.begin("n1")
-    one = saved(0)
-    with one.sending():
+    protected = saved(0)
+    with protected.sending():
         clock.now = 11
-        assert await leader.codes(n1=one) == []
-        one.note_save(11, 400 * MB)
+        assert await leader.codes(n1=protected) == []
+        protected.note_save(11, 400 * MB)
         clock.now = 12
-        (warning,) = (await leader.shown(n1=one))["warnings"]
+        (warning,) = (await leader.shown(n1=protected))["warnings"]
         assert "every 11 s, but copying a save of 400 MB takes over 12 s, and 2 saves are at risk" in warning
         clock.now = 13
-        one.note_copy(13)
-    one.note_copy(1)  # the second save shares most parts with the first
-    assert await leader.codes(n1=one) == []
+        protected.note_copy(13)
+    protected.note_copy(1)  # the second save shares most parts with the first
+    assert await leader.codes(n1=protected) == []
 
 
 @pytest.mark.parametrize(
@@ -159,12 +159,12 @@ async def test_a_copy_that_outlasts_the_notice_is_reported(
     leader: Leader, clock: Any, host: str, size: int, codes: list[str]
 ) -> None:
     await leader.begin(host)
-    one, clock.now = saved(0, size=size), 32
-    one.note_copy(32)
-    one.note_recorded(0)
+    protected, clock.now = saved(0, size=size), 32
+    protected.note_copy(32)
+    protected.note_recorded(0)
     clock.now = 60
-    one.note_copy(0.01)  # of a log
-    assert await leader.codes(**{host: one}) == codes
+    protected.note_copy(0.01)  # of a log
+    assert await leader.codes(**{host: protected}) == codes
 
 
 def test_following_a_job_prints_its_risk_rarely(clock: Any) -> None:

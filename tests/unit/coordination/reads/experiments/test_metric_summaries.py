@@ -17,7 +17,7 @@ from tests.unit.coordination.drive import Queue, connection, new_job
 
 
 def packed(first_step=1, **metrics):
-    points = {name: [Point(*one) for one in enumerate(values, first_step)] for name, values in metrics.items()}
+    points = {name: [Point(*point) for point in enumerate(values, first_step)] for name, values in metrics.items()}
     return metric_summary.packed({name: extent_of(some) for name, some in points.items()})
 
 

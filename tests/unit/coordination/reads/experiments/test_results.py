@@ -147,7 +147,7 @@ def test_run_has_what_the_warnings_and_the_outputs_of_its_job_say(queue: Stored)
         queue.apply(c.Finish(queue.now, (done._replace(metrics=b'{"val":[2,1,4,9,1]}'),)))
     queue.apply(c.DeleteFiles(queue.now, ("gone",), "by hand"))
     found = [
-        (one["outputs"], one["restarted"], "incomplete" in one["metrics"]["val"]) for one in queue.read(*errors)[0]
+        (row["outputs"], row["restarted"], "incomplete" in row["metrics"]["val"]) for row in queue.read(*errors)[0]
     ]
     assert found == [
         ("stored", False, False),
@@ -163,7 +163,7 @@ def test_run_with_an_attempt_that_did_not_resume_is_marked(queue: Stored) -> Non
     queue.claim("a.1", "a.2", "a.3")
     checks = (c.ResumeCheck(id, 1, id == "a.2", "'best.pt'", "", 0, "") for id in ("a.1", "a.2", "a.3"))
     queue.apply(c.KeepResumeChecks(queue.now, tuple(checks)))
-    assert [one["restarted"] for one in queue.read("a")[0]] == [True, False, True]
+    assert [row["restarted"] for row in queue.read("a")[0]] == [True, False, True]
 
 
 def run(number: int, params: dict | None = None, state: str = "completed", **series: list) -> dict:
@@ -180,13 +180,13 @@ def summary(values: list) -> dict:
 
 def page(some: list[dict], sort: str | None = None, *, desc=False, metrics=(), most=None, offset=0, limit=None) -> dict:
     table = results.ResultCollector(sort, desc=desc, metrics=metrics, most_metrics=most)
-    for one in some:
-        table.add([dict(one)])
+    for row in some:
+        table.add([dict(row)])
     return table.page(offset, limit)
 
 
 def order(found: dict) -> str:
-    return "".join(str(one["number"]) for one in found["runs"])
+    return "".join(str(row["number"]) for row in found["runs"])
 
 
 SWEEP = [
@@ -293,7 +293,7 @@ CUT = POOR | {"metrics": {"val": summary([5, 2]) | {"incomplete": "the last valu
 )
 def test_doubt_about_the_best_run_is_a_warning(some: list[dict], sort: str | None, warning: str | None) -> None:
     found = page(some, sort)["warnings"]
-    assert [warning in one for one in found if warning] == [True] if warning else not found, found
+    assert [warning in text for text in found if warning] == [True] if warning else not found, found
 
 
 def test_incomplete_values_are_marked_in_the_table() -> None:
@@ -342,10 +342,10 @@ def test_unknown_name_lists_the_known_ones_unless_nothing_was_reported_yet() -> 
 def test_only_the_chosen_or_most_informative_metrics_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     some = [run(1, epoch=[1], a=[1]), run(2, loss=[1], val_acc=[1], z=[1])]
     found = page(some, "z", most=2)
-    assert [one["name"] for one in found["metrics"]] == ["z", "val_acc", "loss", "a", "epoch"]
-    assert [list(one["metrics"]) for one in found["runs"]] == [["val_acc", "z"], []]
+    assert [metric["name"] for metric in found["metrics"]] == ["z", "val_acc", "loss", "a", "epoch"]
+    assert [list(row["metrics"]) for row in found["runs"]] == [["val_acc", "z"], []]
     monkeypatch.setattr(results, "MOST_SUMMARIES", 4)
-    assert [list(one["metrics"]) for one in page(some, "z", metrics=["a"])["runs"]] == [["z"], ["a"]]
+    assert [list(row["metrics"]) for row in page(some, "z", metrics=["a"])["runs"]] == [["z"], ["a"]]
     with pytest.raises(InvalidInput, match="choose some"):
         page(some)
 

@@ -38,7 +38,7 @@ class Wire:
         self.requests, self.refusals = [], 0
 
     def listens(self):
-        return any(one.port == self.target.port for one in listening([os.getpid()]))
+        return any(listener.port == self.target.port for listener in listening([os.getpid()]))
 
     async def on_interrupt(self):
         self.interrupted.set()
@@ -229,5 +229,5 @@ def test_connection_in_time_wait_does_not_take_a_port():
 def test_server_with_several_sockets_has_all_their_addresses():
     port = free_port()
     with socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.2", port)):
-        (found,) = (one for one in listening([os.getpid()]) if one.port == port)
+        (found,) = (listener for listener in listening([os.getpid()]) if listener.port == port)
     assert sorted(found.hosts) == ["127.0.0.1", "127.0.0.2"]

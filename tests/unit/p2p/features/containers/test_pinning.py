@@ -68,7 +68,7 @@ class Engine:
         return await self.find(Pin(wanted, "", ""))
 
     async def find(self, pin: Pin) -> Pulled | None:
-        version = next((one for one in ("one", "two") if digest(one) == pin.digest and pin.digest in self.has), "")
+        version = next((tag for tag in ("one", "two") if digest(tag) == pin.digest and pin.digest in self.has), "")
         return Pulled(digest(version + self.node), version, pin.digest) if version else None
 
 

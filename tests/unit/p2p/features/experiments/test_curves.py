@@ -59,9 +59,9 @@ async def test_attempts_of_a_job_form_one_line_on_any_node(led: Boxes) -> None:
         loss = told["charts"][0]
         assert (loss["name"], loss["over"]) == ("loss", "step")
         assert loss["lines"] == [{"jobs": [job], "points": [*([n, 10 - n] for n in range(1, 7)), [9, 0]]}]
-    one = (await led.a.ask("GET", f"/curves?jobs={job}&name=loss&over=time")).body
-    assert [chart["name"] for chart in one["charts"]] == ["loss"]
-    (first, _), (second, _), *_ = one["charts"][0]["lines"][0]["points"]
+    single = (await led.a.ask("GET", f"/curves?jobs={job}&name=loss&over=time")).body
+    assert [chart["name"] for chart in single["charts"]] == ["loss"]
+    (first, _), (second, _), *_ = single["charts"][0]["lines"][0]["points"]
     assert second - first == 1_000  # seconds
 
 
@@ -91,8 +91,8 @@ async def test_unavailable_attempts_are_listed_as_missing(led: Boxes) -> None:
     await led.b.stop()
     led.a.cluster.ways = {"b": (led.b.address, ())}
     told = (await led.a.ask("GET", f"/curves?jobs={job}")).body
-    assert all(", and no copy is stored on another node" in one["why"] for one in told["missing"])
-    assert [(one["attempt"], one["node"], one["why"].partition(", and")[0]) for one in told["missing"]] == [
+    assert all(", and no copy is stored on another node" in gap["why"] for gap in told["missing"])
+    assert [(gap["attempt"], gap["node"], gap["why"].partition(", and")[0]) for gap in told["missing"]] == [
         (1, "b", "the node is unreachable"),
         (2, "c", "the node has gone"),
     ]
@@ -107,7 +107,7 @@ async def test_several_jobs_and_array_members_are_overlaid(led: Boxes) -> None:
         await led.a.dispatcher.submitter.submit([{"command": ["true"], "array": "0-2"}], batch=True, key="", digest="")
     )["ids"][0]
     members = (await led.a.ask("GET", f"/curves?jobs={array}")).body["jobs"]
-    assert [one["id"] for one in members] == [f"{array}.{n}" for n in range(3)]
+    assert [member["id"] for member in members] == [f"{array}.{n}" for n in range(3)]
 
 
 @pytest.mark.parametrize(

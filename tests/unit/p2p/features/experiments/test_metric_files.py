@@ -43,7 +43,7 @@ def read_csv(folder, content):
 def test_table_is_read_in_its_usual_spellings(tmp_path, monkeypatch, content, step):
     monkeypatch.setattr(source, "BLOCK_BYTES", 32)
     found, warnings = read_csv(tmp_path, content)
-    assert ([one for one in found if "loss" in one], warnings) == (
+    assert ([report for report in found if "loss" in report], warnings) == (
         [{step: 1, "loss": 0.5}, {step: 2, "loss": 0.25}],
         "",
     )
@@ -72,7 +72,7 @@ def test_skipped_part_of_a_table_gives_a_warning(tmp_path, monkeypatch, content,
     monkeypatch.setattr(source, "BLOCK_BYTES", 32)
     monkeypatch.setattr(source, "LONGEST_LINE", 64)
     found, warnings = read_csv(tmp_path, content)
-    assert [one["loss"] for one in found if "loss" in one] == losses
+    assert [report["loss"] for report in found if "loss" in report] == losses
     assert words in warnings
 
 
@@ -80,7 +80,9 @@ def test_skipped_part_of_a_table_gives_a_warning(tmp_path, monkeypatch, content,
 def test_numbers_in_json_strings_are_read_for_summaries_and_curves(tmp_path, bad, words):
     (tmp_path / "reports.jsonl").write_text(f'{{"step": "1", "val": {{"loss": "0.9"}}, "name": "a"}}\n{{"x": {bad}}}\n')
     found, warnings = read(OwnReports(str(tmp_path)))
-    assert found == [one.numbers for one in ReportFiles().read(tmp_path, None)[0]] == [{"step": 1, "val.loss": 0.9}]
+    assert (
+        found == [report.numbers for report in ReportFiles().read(tmp_path, None)[0]] == [{"step": 1, "val.loss": 0.9}]
+    )
     assert words in warnings
 
 
@@ -120,4 +122,4 @@ def hparams(declared=None):
 def test_placeholder_of_hyperparameters_is_not_a_value(tmp_path, events, losses):
     (tmp_path / "tfevents").write_bytes(b"".join(events))
     found, warnings = read(tensorboard.EventFile(f"{tmp_path}/tfevents"))
-    assert ([one["loss"] for one in found], "placeholder" in warnings) == (losses, not losses)
+    assert ([report["loss"] for report in found], "placeholder" in warnings) == (losses, not losses)

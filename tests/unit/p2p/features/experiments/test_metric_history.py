@@ -63,7 +63,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
 def saved(values, steps=None, *, saved_at=100):
     """The values came at the times 10, 20 and so on, and each was read within a second."""
     pairs = enumerate(zip(steps or range(1, 99), values, strict=False), 1)
-    points = [Point(*one, n, n * 10, n * 10 - 1) for n, one in pairs]
+    points = [Point(*point, n, n * 10, n * 10 - 1) for n, point in pairs]
     return history.unpacked(history.packed({"val": SavedMetric(points, steps and "epoch", saved_at)}))["val"]
 
 

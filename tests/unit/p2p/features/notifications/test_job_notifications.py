@@ -35,10 +35,10 @@ class Leader(LocalLeader):
         self.apply(c.Finish(now, (done,)))
 
     def notifications(self, id: str) -> list[dict[str, Any]]:
-        return [shown(one) for one in self.reader.notifications.of_job(id, 100)][::-1]
+        return [shown(notification) for notification in self.reader.notifications.of_job(id, 100)][::-1]
 
     def events(self, id: str) -> list[str]:
-        return [one["event"] for one in self.notifications(id)]
+        return [notification["event"] for notification in self.notifications(id)]
 
     def prune(self) -> None:
         now = self.clock.now_ms()
@@ -102,7 +102,7 @@ async def test_array_sends_one_message_with_its_counts(leader: Leader) -> None:
     leader.run(f"{id}.2")
     assert leader.events(id) == ["begin"]
     await leader.dispatcher.operator.cancel([id], "enough", key="")
-    assert [one["message"] for one in leader.notifications(id)] == [
+    assert [notification["message"] for notification in leader.notifications(id)] == [
         f"Array {id} (run 1-4%1) of ann started",
         f"Array {id} (run 1-4%1) of ann failed: 1 completed, 1 failed, 2 cancelled (enough)",
     ]
@@ -138,7 +138,7 @@ async def test_each_user_gets_their_own_mail(leader: Leader, server: SmtpServer)
     for id in ids:
         leader.run(id)
     assert await leader.sender(destinations(server, user_domain="lab.org")).send_pending() is None
-    assert [one.recipients for one in server.received] == [["ann@example.org"], ["bob@lab.org"], ["cy@a.org"]]
+    assert [mail.recipients for mail in server.received] == [["ann@example.org"], ["bob@lab.org"], ["cy@a.org"]]
     assert server.subjects("bob@lab.org") == [f"[p2p] Job {ids[1]} of bob completed"]
     assert f"p2pctl results {ids[0]}" in server.received[0].message.get_content()
     assert await leader.sender(destinations(server)).send_pending() is None and len(server.received) == 3
@@ -154,7 +154,8 @@ async def test_outage_delays_only_its_channel_and_loses_nothing(leader: Leader, 
         assert await sender.send_pending() == 1.0
         assert len(chat.taken) == len(ids) and "&lt;!channel&gt;) of ann" in chat.taken[0]["text"]
         assert [
-            (one["state"], "421 busy" in str(one["error"])) for one in leader.notifications(ids[-1])[0]["deliveries"]
+            (delivery["state"], "421 busy" in str(delivery["error"]))
+            for delivery in leader.notifications(ids[-1])[0]["deliveries"]
         ] == [
             ("pending", True),
             ("sent", False),
@@ -189,7 +190,7 @@ async def test_bad_addresses_are_reported_and_block_no_other_mail(leader: Leader
     sender = leader.sender(destinations(server, allowed_domains=["A.org"]))
     await sender.send_pending()
     assert [leader.notifications(id)[0]["state"] for id in ids] == ["pending", "failed", "failed", "sent"]
-    assert [one.recipients for one in server.received] == [["cy@a.org"], ["bob@a.org"]]
+    assert [mail.recipients for mail in server.received] == [["cy@a.org"], ["bob@a.org"]]
     leader.clock.advance(GIVE_UP_MS)
     await sender.send_pending()
     (delivery,) = leader.notifications(ids[0])[0]["deliveries"]
@@ -214,7 +215,10 @@ async def test_mail_stays_pending_under_a_leader_without_a_mail_server(leader: L
     server.responses[""] = "421 busy"
     await leader.sender(destinations(server)).send_pending()
     await leader.sender(destinations(alerts={"command": ["true"]}), "n2").send_pending()
-    assert [one["error"] for one in leader.notifications(id)[0]["deliveries"]] == [None, "not configured on n2"]
+    assert [delivery["error"] for delivery in leader.notifications(id)[0]["deliveries"]] == [
+        None,
+        "not configured on n2",
+    ]
 
 
 def test_submission_warns_if_delivery_is_impossible(server: SmtpServer) -> None:

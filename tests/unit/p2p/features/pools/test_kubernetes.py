@@ -86,7 +86,7 @@ def test_template_adds_to_the_pod_and_replaces_items_of_the_same_name():
         {"name": "data", "hostPath": {"path": "/scratch"}},
         {"name": "keys", "secret": {"defaultMode": 0o400}},
     ]
-    assert [one["name"] for one in node["env"]] == ["P2P_JOIN_COMMAND", "NVIDIA_VISIBLE_DEVICES", "A"]
+    assert [variable["name"] for variable in node["env"]] == ["P2P_JOIN_COMMAND", "NVIDIA_VISIBLE_DEVICES", "A"]
     assert node["resources"]["limits"] == {"cpu": "1000m", "memory": "1Gi"}
     assert proxy == {"name": "proxy", "image": "proxy"}
 

@@ -30,8 +30,8 @@ class Job:
         self.root, self.members = root, []
 
     def start(self, script: str, nodes: int = 1, env: dict[str, str] | None = None, **fields: object) -> None:
-        each, port = lists.counts_text([2] * nodes), free_port()
-        variables = {"SLURM_TASKS_PER_NODE": each, "SLURM_JOB_CPUS_PER_NODE": each, "SLURM_JOB_NAME": "test"}
+        per_node, port = lists.counts_text([2] * nodes), free_port()
+        variables = {"SLURM_TASKS_PER_NODE": per_node, "SLURM_JOB_CPUS_PER_NODE": per_node, "SLURM_JOB_NAME": "test"}
         batch = slurm.SubmittedScript(script=f"#!/bin/bash\n{script}\n", variables=variables, **fields)
         for rank in range(nodes):
             folder = self.folder(rank)

@@ -70,7 +70,7 @@ def causes(leader, reports, applied_ms=None):
 
 def found(leader, *others, applied_ms=None):
     listed = differences.listed(causes(leader, [other.report() for other in others], applied_ms))
-    return {one["alert"]: one["says"] for one in listed}
+    return {alert["alert"]: alert["says"] for alert in listed}
 
 
 def test_comments_layout_units_and_stated_defaults_are_no_difference(node):
@@ -93,8 +93,8 @@ def test_voter_with_another_file_is_named_with_both_values(node):
 @pytest.mark.parametrize(("restarted", "other"), [("n1", "n2"), ("n2", "n1")])
 def test_equal_files_blame_only_the_node_that_has_not_read_its_own(node, restarted, other):
     nodes = {name: node(name) for name in ("n1", "n2")}
-    for one in nodes.values():
-        one.path.write_text(EDITED)
+    for member in nodes.values():
+        member.path.write_text(EDITED)
     nodes[restarted].start()
     (says,) = found(*nodes.values()).values()
     assert says.startswith(f"on {other}, jobs.yaml has changed since the node read it")

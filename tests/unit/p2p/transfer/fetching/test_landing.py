@@ -249,7 +249,7 @@ def test_a_gang_is_merged_and_conflicts_go_to_rank_folders(laptop: Laptop) -> No
     kept = {"rank-1/x/y": b"1", "rank-1/y": b"file", "rank-2_/log": b"2"}
     del zero["d"]
     assert laptop.files() == {**zero, "ckpt/1": b"1", "d/e": b"1", **kept}
-    assert [one.kept_at.decode() for one in landed.conflicts] == list(kept)
+    assert [conflict.kept_at.decode() for conflict in landed.conflicts] == list(kept)
 
 
 def test_rank_folders_share_their_files_with_the_merged_folder(laptop: Laptop) -> None:

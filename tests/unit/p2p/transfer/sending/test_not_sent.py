@@ -135,7 +135,7 @@ def test_every_ignored_file_is_covered_and_the_suggested_lines_send_it(folder: P
     if seed % 2:
         git(folder, "init")
     chosen = choose(folder)
-    patterns = [one.pattern for one in chosen.omitted]
+    patterns = [omission.pattern for omission in chosen.omitted]
     ignored = {path for path in files if os.fsencode(path) not in chosen.sizes}
     assert ignored
     assert all(any(covers(pattern, path) for pattern in patterns) for path in ignored)

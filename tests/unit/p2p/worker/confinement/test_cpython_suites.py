@@ -109,7 +109,7 @@ def differences(shards: Sequence[Iterable[str]], kernel: Kernel) -> dict[str, tu
 
 
 def _differing(cases: Iterable[str], *runs: dict[str, Result]) -> dict[str, tuple[Result, Result]]:
-    pairs = {case: tuple(one.get(case, Result()) for one in runs) for case in sorted(cases)}
+    pairs = {case: tuple(results.get(case, Result()) for results in runs) for case in sorted(cases)}
     return {case: (first, other) for case, (first, other) in pairs.items() if first.outcome != other.outcome}
 
 

@@ -111,8 +111,12 @@ def holder(pid: int, memory_mb: int | None, job: str | None = None) -> Holder:
     return Holder(pid, memory_mb, None, ProcessInfo(1, pid, "python", job, 1 if job else 0))
 
 
-def owner(one: Holder) -> tuple[str, int] | None:
-    return (one.process.job, one.process.attempt) if one.process is not None and one.process.job is not None else None
+def owner(gpu_holder: Holder) -> tuple[str, int] | None:
+    return (
+        (gpu_holder.process.job, gpu_holder.process.attempt)
+        if gpu_holder.process is not None and gpu_holder.process.job is not None
+        else None
+    )
 
 
 HIDDEN = Holder(9, None)

@@ -20,7 +20,7 @@ def failing(gpu, code):
 def faults(*readings, of="G1"):
     """The job's fault after each reading. The readings are ten seconds apart, and are tuples of GPUs or errors."""
     health = GpuHealthTracker()
-    made = (Reading(error=one) if isinstance(one, str) else Reading(gpus=one) for one in readings)
+    made = (Reading(error=reading) if isinstance(reading, str) else Reading(gpus=reading) for reading in readings)
     return [health.judge(reading, 10.0 * n).fault_of((of,)) for n, reading in enumerate(made)]
 
 

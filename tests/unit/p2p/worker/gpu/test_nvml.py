@@ -173,7 +173,7 @@ def test_page_cache_does_not_occupy_a_gpu_that_is_a_numa_node(recording: Path, c
     change(lambda body: [device.update(nvmlDeviceGetMemoryInfo_v2=memory) for device in body["devices"]])
     change(lambda body: body["devices"][0].update(nvmlDeviceGetNumaNodeId=0))
     gpus = NvmlReader(ReplayedLibrary(recording)).read().gpus
-    assert [any(one.holder is None for one in computing(gpu)) for gpu in gpus] == [False, True]
+    assert [any(occupant.holder is None for occupant in computing(gpu)) for gpu in gpus] == [False, True]
 
 
 def test_gpu_in_mig_mode_without_instances_is_not_lost(recording: Path, change: Change) -> None:

@@ -141,11 +141,11 @@ def test_oldest_records_are_deleted_by_age_and_by_size(tmp_path: Path, monkeypat
     record, now = GpuUseLog(tmp_path / "gpus.db"), NOON // HOUR_MS
     record.add([piece(now - 24 * 40, "old"), *(piece(now - n, f"j{n}-{m}") for n in range(1, 200) for m in range(20))])
     record.tidy(NOON)
-    assert "old" not in {one.job for one in record.since(0)}
-    assert "j199-0" in {one.job for one in record.since(0)}
+    assert "old" not in {row.job for row in record.since(0)}
+    assert "j199-0" in {row.job for row in record.since(0)}
     monkeypatch.setattr(gpu_record, "MAX_BYTES", 200_000)
     record.tidy(NOON)
-    left = {one.job for one in record.since(0)}
+    left = {row.job for row in record.since(0)}
     assert "j1-0" in left
     assert "j199-0" not in left
 
@@ -154,7 +154,7 @@ def test_corrupt_file_is_recreated(tmp_path: Path) -> None:
     (tmp_path / "gpus.db").write_bytes(b"not a database, but long enough to be taken for one" * 99)
     record = GpuUseLog(tmp_path / "gpus.db")
     record.add([piece(NOON // HOUR_MS, "a")])
-    assert [one.job for one in record.since(0)] == ["a"]
+    assert [row.job for row in record.since(0)] == ["a"]
 
 
 async def test_records_delayed_by_a_full_disk_are_written_later(node: RecordingNode) -> None:

@@ -30,7 +30,9 @@ def by_index(*gpus: str, **more: object) -> ClaimedSpec:
 @pytest.mark.parametrize("between", ["lost", "divided", "in MIG mode without instances"])
 def test_gpu_behind_an_irregular_one_is_named_by_uuid(tmp_path: Path, between: str) -> None:
     body = json.loads((DATA / "two_h100.json").read_text())
-    divided = next(one for one in json.loads((DATA / "a100_mig.json").read_text())["devices"] if one.get("mig"))
+    divided = next(
+        device for device in json.loads((DATA / "a100_mig.json").read_text())["devices"] if device.get("mig")
+    )
     irregular = {"lost": {"nvmlDeviceGetHandleByIndex": {"error": 15}}, "divided": divided}
     body["devices"].insert(1, irregular.get(between, {**divided, "mig": []}))
     (tmp_path / "recording.json").write_text(json.dumps(body))

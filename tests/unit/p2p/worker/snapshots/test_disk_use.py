@@ -221,17 +221,17 @@ def test_newest_snapshot_makes_room_only_for_the_next_and_never_that_of_a_compon
 
 
 def test_two_nodes_that_give_up_a_tree_together_do_not_lose_it(tmp_path):
-    one, other = Store(tmp_path / "one"), Store(tmp_path / "other")
-    copy_tree(one, other, root := add_tree(one, tmp_path / "files", os.urandom(10)))
-    one.drop_if(root, lambda: other.keeps(root) and (other.drop_if(root, lambda: one.keeps(root)) or True))
-    assert one.has(root) or other.has(root)
+    store, other = Store(tmp_path / "one"), Store(tmp_path / "other")
+    copy_tree(store, other, root := add_tree(store, tmp_path / "files", os.urandom(10)))
+    store.drop_if(root, lambda: other.keeps(root) and (other.drop_if(root, lambda: store.keeps(root)) or True))
+    assert store.has(root) or other.has(root)
 
 
 def test_copy_that_another_node_has_counted_on_is_no_longer_deleted_as_surplus(tmp_path):
-    one, other = Store(tmp_path / "one"), Store(tmp_path / "other")
-    copy_tree(one, other, root := add_tree(one, tmp_path / "files", os.urandom(10)))
+    store, other = Store(tmp_path / "one"), Store(tmp_path / "other")
+    copy_tree(store, other, root := add_tree(store, tmp_path / "files", os.urandom(10)))
     surplus = other.find(root)
-    assert one.drop_if(root, lambda: other.keeps(root))
+    assert store.drop_if(root, lambda: other.keeps(root))
     assert not other.drop(root, unused_since=surplus.used_at)
 
 

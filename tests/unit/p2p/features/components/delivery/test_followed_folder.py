@@ -352,7 +352,10 @@ def test_followers_in_one_directory_of_a_host_share_its_files(tmp_path, source):
     (host := tmp_path / "host").mkdir()
     first, second = (Follower(tmp_path, source.store, name=name, cwd=str(host)) for name in ("b.1", "c.1"))
     saves = [source.saved({"model": b"%d" % step}) for step in range(3)]
-    got = [one.get(saves[n])["model"] for one, n in ((first, 0), (second, 1), (first, 0), (first, 2), (second, 2))]
+    got = [
+        follower.get(saves[n])["model"]
+        for follower, n in ((first, 0), (second, 1), (first, 0), (first, 2), (second, 2))
+    ]
     assert (got, first.codes(), second.codes()) == ([b"0", b"1", b"1", b"2", b"2"], [], [])
 
 
