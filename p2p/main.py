@@ -25,7 +25,7 @@ from p2p.startup import allocator, start_folder, stored_node
 from p2p.startup.start_warnings import founding_note, new_cluster_warning, unencrypted_warning
 from p2p.system import temporary
 from p2p.system.patient_loop import PatientLoop
-from p2p.system.tasks import cancel_all
+from p2p.system.tasks import cancel_all, run_periodically
 from p2p.worker.machine.resources import ResourcesError
 
 log = logging.getLogger("p2p")
@@ -78,13 +78,9 @@ async def _run_and_repair(start: start_folder.NodeStart, output: NodeLog) -> Non
         output.follow_rotation()
         temporary.repair()
 
-    async def keep_repairing() -> None:
-        while True:
-            await asyncio.sleep(REPAIR_SECONDS)
-            await asyncio.to_thread(repair)
-
     repair()
-    repairs = asyncio.create_task(keep_repairing(), name="repairs")
+    repairing = run_periodically(lambda: asyncio.to_thread(repair), REPAIR_SECONDS, wait_first=True)
+    repairs = asyncio.create_task(repairing, name="repairs")
     try:
         await _run(start.settings, start.flags, start.founding_objection)
     finally:

@@ -27,6 +27,7 @@ from coordination.clock import Clock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.retries import STEADY
 from p2p.cluster import bootstrap
 from p2p.cluster.address_book import AddressBook, own_address
 from p2p.cluster.autopilot import LEAVING_PRIORITY
@@ -65,7 +66,6 @@ PROTOCOL = 1
 TURN_SECONDS = 1.0  # the interval of `_run_turns`
 MAX_FAILED_TURNS = 10  # in a row, after internal errors
 NEW_SECONDS = 5.0  # a node opens its tunnels within two seconds of joining, unless it is overloaded
-LEADERSHIP_RETRY_SECONDS = 0.5
 # A restarted outbound-only node can conflict with its previous process for this long: anchors vouch for that process
 # for 3 s, and joins are retried within 5 s.
 OWN_CONFLICT_SECONDS = 10.0
@@ -332,17 +332,15 @@ class Cluster:
         before = self._leadership_change
         callback = self._callbacks.on_leadership_gained if leads else self._callbacks.on_leadership_lost
 
+        def log_failure(error: Exception) -> None:
+            log.error("leadership could not be %s; retrying", "taken" if leads else "left", exc_info=error)
+
         async def change() -> None:
             if before is not None:
                 before.cancel()
                 await asyncio.gather(before, return_exceptions=True)
-            while True:
-                try:
-                    await callback()
-                    return
-                except Exception:  # retry, since an idle leader would block the whole cluster
-                    log.exception("leadership could not be %s; retrying", "taken" if leads else "left")
-                await asyncio.sleep(LEADERSHIP_RETRY_SECONDS)
+            # Any error is retried, since an idle leader would block the whole cluster.
+            await STEADY.retry_async(callback, on=Exception, on_retry=log_failure)
 
         self._leadership_change = self._own(change(), "leadership")
 

@@ -7,6 +7,7 @@ import time
 from collections.abc import Collection
 
 from coordination import removal
+from coordination.retries import QUICK
 from p2p.deploy.host import FleetHost, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
@@ -111,11 +112,8 @@ async def mark_removed(via: FleetHost, nodes: Collection[str]) -> list[str]:
 
 
 async def _ask(via: FleetHost, method: str, path: str, body: JsonObject | None = None) -> JsonObject:
-    until = time.monotonic() + ELECTION_SECONDS
-    while True:
-        try:
-            return await via.ask(method, path, body)
-        except Failed as error:
-            if error.status not in (503, 504) or time.monotonic() > until:
-                raise
-        await asyncio.sleep(POLL_SECONDS)
+    return await QUICK.retry_async(
+        lambda: via.ask(method, path, body),
+        on=lambda error: isinstance(error, Failed) and error.status in (503, 504),
+        seconds=ELECTION_SECONDS,
+    )

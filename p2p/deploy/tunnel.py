@@ -15,6 +15,7 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from coordination.retries import QUICK
 from p2p.deploy.credentials import copy_missing
 from p2p.deploy.host import FleetHost
 from p2p.deploy.inventory import HostPlan
@@ -32,7 +33,6 @@ POLL_SECONDS = 2.0  # between two checks of the node, and between two rounds of 
 SILENT_SECONDS = 10.0  # the tunnel moves when the node has not responded for this long
 HEAD_START_SECONDS = 3.0  # the next host is tried as well if a host has not connected by then
 HOLD_SECONDS = 60.0  # the longest that a local connection waits for a host
-RETRY_SECONDS = 0.2
 
 Writer = asyncssh.SSHWriter[bytes] | SshProcess
 Streams = tuple[ReadableStream, Writer]
@@ -194,7 +194,7 @@ class SshTunnel:
                 if self._route is not None:
                     with contextlib.suppress(CliError):
                         return await _open(self._route.host, self._route.traffic)
-                await asyncio.sleep(RETRY_SECONDS)
+                await asyncio.sleep(QUICK.pause_seconds())
 
 
 async def _open(host: FleetHost, traffic: Remote) -> Streams:

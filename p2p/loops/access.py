@@ -8,6 +8,7 @@ from contextlib import suppress
 from coordination.events import Event, EventType
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue.commands import TEAMS
+from coordination.retries import SLOW
 from p2p.access.records import UNREACHED, AccessRecords
 from p2p.access.removal import Removals
 from p2p.cluster.leader_tracker import LeaderTracker
@@ -16,7 +17,6 @@ from p2p.loops.base import Loop
 
 WAIT_SECONDS = 20  # of a long poll
 PAUSE_SECONDS = 0.05
-RETRY_SECONDS = 1.0
 LEADER_SECONDS = 3.0  # the leader rereads its table in case a change was committed after its request timed out
 LOCK_OUT_SECONDS = 5.0
 
@@ -33,13 +33,13 @@ class AccessSyncLoop(Loop):
     async def turn(self) -> None:
         try:
             if not await self._access.sync(WAIT_SECONDS):
-                await self._leadership.change(RETRY_SECONDS)
+                await self._leadership.change(SLOW.pause_seconds())
             elif self._leads():
                 await self._leadership.change(LEADER_SECONDS)
         except UNREACHED as error:
             self.stats["failed"] += 1
             is_older = isinstance(error, PeerRefused) and error.status == 404  # that release has no access records
-            await self._leadership.change(WAIT_SECONDS if is_older else RETRY_SECONDS)
+            await self._leadership.change(WAIT_SECONDS if is_older else SLOW.pause_seconds())
 
 
 class LockOutLoop(Loop):

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from coordination.queue.commands import PAUSED_FILE_REPORTS
+from coordination.retries import QUICK
 from p2p.access import untrusted
 from p2p.cluster.releases import voters_below
 from p2p.filestore.backup.archive import BackupArchive
@@ -28,10 +29,11 @@ from p2p.raft.storage.room import is_full
 from p2p.system import disk_space
 from p2p.system.job_user import UnusableJobUser
 from p2p.system.locks import CannotLock
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.launch import job_site
 
-RETRY_SECONDS, LOG_EVERY_SECONDS = 0.2, 5.0
+LOG_EVERY_SECONDS = 5.0
 T = TypeVar("T")
 
 
@@ -108,13 +110,11 @@ async def watch_quota(node: NodeParts) -> None:
     node.on_stop.append(lambda: asyncio.to_thread(quota.close))
     node.on_stop.append(lambda: disk_space.limits.remove(quota))
 
-    async def watch() -> None:
-        while True:
-            if quota.is_suspected or quota.capacity is not None:
-                await asyncio.to_thread(quota.turn)
-            await asyncio.sleep(TURN_SECONDS)
+    async def check() -> None:
+        if quota.is_suspected or quota.capacity is not None:
+            await asyncio.to_thread(quota.turn)
 
-    node.files.spawn(watch(), "disk-quota")
+    node.files.spawn(run_periodically(check, TURN_SECONDS), "disk-quota")
 
 
 async def _wait_for(node: NodeParts, what: str, attempt: Callable[[], T | None]) -> T:
@@ -132,7 +132,7 @@ async def _wait_for(node: NodeParts, what: str, attempt: Callable[[], T | None])
         if now - logged_at >= LOG_EVERY_SECONDS:
             logged_at = now
             log.warning("waiting for %s, which another process holds%s", what, holder)
-        await asyncio.sleep(RETRY_SECONDS)
+        await asyncio.sleep(QUICK.pause_seconds())
         if node.shutdown.requested:
             raise ShutdownRequested
     return result

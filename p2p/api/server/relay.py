@@ -17,6 +17,7 @@ from aiohttp import web
 
 from coordination.errors import Refused
 from coordination.http.link import BYTES
+from coordination.retries import QUICK
 from p2p.access.untrusted import is_untrusted
 from p2p.api.server.bodies import is_msgpack
 from p2p.api.server.context import Context, context
@@ -37,7 +38,6 @@ NO_TUNNEL = "X-P2P-No-Tunnel"  # set by an anchor that has no tunnel to the targ
 NOT_HERE = "X-P2P-Not-Here"  # set by a node that lacks the data, which another may have
 BEGIN_SECONDS = 5.0
 TUNNEL_SECONDS = 3.0
-AGAIN_SECONDS = 0.2
 CONNECT_SECONDS = 1.0
 LISTEN_SECONDS = 0.5
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
@@ -93,7 +93,7 @@ async def relay(
             if request.method in _READ_METHODS:
                 raise Problem(503, f"node {node[:80]} is unreachable: {reason}", field="node")
             raise Problem(504, f"node {node[:80]} did not respond ({reason}): it may have been done", field="node")
-        await asyncio.sleep(AGAIN_SECONDS)
+        await asyncio.sleep(QUICK.pause_seconds())
 
 
 async def ask(

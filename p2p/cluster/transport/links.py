@@ -21,7 +21,7 @@ from p2p.cluster.transport.link import LinkEnd, PeerLink, Socket
 from p2p.cluster.transport.link_table import LinkTable
 from p2p.cluster.transport.outbox import LIMITS, Outbox
 from p2p.system.ids import NodeId, VoterId, node_of
-from p2p.system.tasks import spawn
+from p2p.system.tasks import run_periodically, spawn
 from p2p.system.tls import describe_error
 
 log = logging.getLogger(__name__)
@@ -360,9 +360,11 @@ class PeerLinks:
     async def _sweep(self) -> None:
         """Closes idle outgoing links."""
         idle = self._timing.idle_seconds
-        while True:
-            await asyncio.sleep(idle / 4)
+
+        async def close_idle() -> None:
             for dialer in self._dialers.values():
                 link = dialer.link
                 if link is not None and not dialer.held and link.idle_seconds > idle:
                     link.shut(DONE, "idle")
+
+        await run_periodically(close_idle, idle / 4, wait_first=True)

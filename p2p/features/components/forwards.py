@@ -13,6 +13,7 @@ from typing import Any
 
 from coordination.errors import Refused
 from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, UNKNOWN, NeededPort
+from coordination.retries import QUICK
 from p2p.api.server import byte_streams
 from p2p.api.server.byte_streams import BROKEN, ByteStream
 from p2p.features.components.connections import ForwardedConnection, set_up
@@ -22,7 +23,7 @@ log = logging.getLogger(__name__)
 
 LOOPBACK = ("127.0.0.1", "::1")  # "localhost" may resolve to either
 MOST_CONNECTIONS = 500  # of one port; further ones wait in its backlog
-AGAIN_SECONDS, CLOSE_SECONDS = 0.25, 1.0
+CLOSE_SECONDS = 1.0
 CONNECT_SECONDS = 60.0  # how long a new connection waits for the other node
 
 
@@ -73,7 +74,7 @@ class Forward:
                 local, _ = await asyncio.get_running_loop().sock_accept(listener)
             except OSError as error:
                 log.warning("cannot accept a connection on port %d: %s", target.port, error)
-                await asyncio.sleep(AGAIN_SECONDS)
+                await asyncio.sleep(QUICK.pause_seconds())
             else:
                 spawn(self.connections, self._carry(local, target))
 
@@ -100,7 +101,7 @@ class Forward:
                         with suppress(TimeoutError):
                             async with asyncio.timeout(CLOSE_SECONDS):
                                 await byte_streams.close(stream)
-                await asyncio.sleep(AGAIN_SECONDS)
+                await asyncio.sleep(QUICK.pause_seconds())
                 if not (self._listeners and self.is_patient):
                     return
 

@@ -16,6 +16,7 @@ from coordination.jobs.values import images
 from coordination.jobs.values.images import Pin
 from p2p.features.containers.pulls import ImagePuller, Pulled, PullFailed
 from p2p.filestore.fetching.shared_work import SharedWork
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.job_secrets import Retrying
 from p2p.worker.attempt.local_job import LocalJob
 
@@ -103,12 +104,10 @@ class Pinning:
                 del self._pulling[key]
 
         async def show() -> None:
-            while True:
-                progress = self._pulling[key].output.progress if key in self._pulling else ""
-                job.doing = f"pulling its image {client.reference}" + (f" ({progress})" if progress else "")
-                await asyncio.sleep(PROGRESS_SECONDS)
+            progress = self._pulling[key].output.progress if key in self._pulling else ""
+            job.doing = f"pulling its image {client.reference}" + (f" ({progress})" if progress else "")
 
-        shown = asyncio.create_task(show(), name=f"pull-of-{job.id}")
+        shown = asyncio.create_task(run_periodically(show, PROGRESS_SECONDS), name=f"pull-of-{job.id}")
         try:
             return await self._pulls.result(key, work)
         finally:

@@ -41,7 +41,7 @@ from p2p.runner import logs
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.runner.stream import Stream, gap_notice
 from p2p.system.job_user import acting
-from p2p.system.tasks import cancel_all, spawn, wait_for_event
+from p2p.system.tasks import cancel_all, run_periodically, spawn, wait_for_event
 from p2p.transfer.durable import delete
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.hooks import CannotStart
@@ -192,11 +192,12 @@ class BuildRuns:
         return {run.root for runs in list(self._runs.values()) for run in list(runs.values()) if run.root}
 
     async def _follow(self, run: _Run, job: LocalJob, log: _LiveLog) -> None:
-        while True:
-            await asyncio.sleep(FOLLOW_SECONDS)
+        async def show_progress() -> None:
             phase = await self._files.run(run.build.phase) if run.build is not None else ""
             job.doing = ": ".join(filter(None, [run.doing or "getting its environment", phase]))
             await self._files.run(log.copy_from, run.folder / LOG)
+
+        await run_periodically(show_progress, FOLLOW_SECONDS, wait_first=True)
 
     async def _get_early(self, order: BuildOrder, run: _Run) -> Cached | Unstored:
         """Waits for `_get`, or leaves it running in the background once it has an `Unstored` result."""

@@ -32,6 +32,7 @@ from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.series import Point
 from p2p.runner.confinement.behalf import thread_time
 from p2p.system.job_user import acting
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -162,24 +163,26 @@ class MetricWatch(AttemptHook, MetricReader):
     # -- running attempts ----------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        pause = self._interval_seconds
         try:
-            while True:
-                await asyncio.sleep(pause)
-                jobs, started_by_ms = self._allocations.jobs, (time.time() - FIRST_SECONDS) * 1000
-                for key in set(self._attempts).difference(jobs):  # read once more just as they were reported
-                    self.forget(key)
-                running = [job for job in jobs.values() if _is_read(job) and (job.started_ms or 0) <= started_by_ms]
-                started = time.monotonic()
-                is_behind, changed = await asyncio.to_thread(self._read_all, running) if running else (False, [])
-                pause = (time.monotonic() - started) * (1 / BUSY_SHARE - 1) if is_behind else self._interval_seconds
-                if changed:
-                    await self._send_changed(changed)
-                if self._matcher.is_running and not any(job.spec.metrics for job in jobs.values()):
-                    await asyncio.to_thread(self._matcher.close)
+            await run_periodically(self._read_running, self._interval_seconds, wait_first=True)
         finally:
             if self._matcher.is_running:
                 await asyncio.to_thread(self._matcher.close)
+
+    async def _read_running(self) -> float:
+        """Reads and sends the new metrics of running attempts. Returns the seconds until the next reading."""
+        jobs, started_by_ms = self._allocations.jobs, (time.time() - FIRST_SECONDS) * 1000
+        for key in set(self._attempts).difference(jobs):  # read once more just as they were reported
+            self.forget(key)
+        running = [job for job in jobs.values() if _is_read(job) and (job.started_ms or 0) <= started_by_ms]
+        started = time.monotonic()
+        is_behind, changed = await asyncio.to_thread(self._read_all, running) if running else (False, [])
+        pause = (time.monotonic() - started) * (1 / BUSY_SHARE - 1) if is_behind else self._interval_seconds
+        if changed:
+            await self._send_changed(changed)
+        if self._matcher.is_running and not any(job.spec.metrics for job in jobs.values()):
+            await asyncio.to_thread(self._matcher.close)
+        return pause
 
     def _read_all(self, jobs: list[LocalJob]) -> tuple[bool, list[LiveMetrics]]:
         """Returns whether some attempt has unread data, and the summaries to send. Blocks."""

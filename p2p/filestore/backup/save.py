@@ -9,6 +9,7 @@ from itertools import compress
 from typing import Protocol
 
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links
+from coordination.retries import BACKOFF
 from p2p.filestore.backup.archive import BackupArchive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.transfer.content import digest_of, digests_of
 from p2p.transfer.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
@@ -42,15 +43,15 @@ class NodeSource:
         return fetch_tree(root, [self._node], self._links)
 
     def read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
-        for attempt in range(1, TRIES + 1):
-            try:
-                return self._read(root, parts, numbers)
-            except (LinkBroken, LinkRefused) as error:
-                problem = str(error)
-                if isinstance(error, LinkRefused) and error.status < 500:
-                    break
-            self._links.wait(0.2 * attempt)
-        raise Unavailable(problem)
+        def is_transient(error: Exception) -> bool:
+            return error.status >= 500 if isinstance(error, LinkRefused) else isinstance(error, LinkBroken)
+
+        try:
+            return BACKOFF.retry(
+                lambda: self._read(root, parts, numbers), on=is_transient, tries=TRIES, sleep=self._links.wait
+            )
+        except (LinkBroken, LinkRefused) as error:
+            raise Unavailable(str(error)) from None
 
     def _read(self, root: str, parts: Parts, numbers: list[int]) -> list[bytes]:
         chunks = []

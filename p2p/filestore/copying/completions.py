@@ -13,13 +13,13 @@ from collections.abc import Awaitable, Callable
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import NOT_NOW
+from coordination.retries import STEADY
 from coordination.scheduling.copies import LOST_AFTER, Completion, completion
 from p2p.cluster.cluster import Cluster
 from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.copying.targets import CopyTargets
 from p2p.filestore.peer_addresses import PeerAddresses
 
-AGAIN_SECONDS = 0.5
 LEADER_SECONDS = 5.0
 NO_LEADER_STATUSES = (NOT_NOW, 504)
 
@@ -50,7 +50,7 @@ class CompletionCopies:
                 return copies
             if decision is Completion.WARNS:
                 return copies if copies.refusals else self._with_absences(copies)
-            await asyncio.sleep(AGAIN_SECONDS)
+            await asyncio.sleep(STEADY.pause_seconds())
 
     def _with_absences(self, copies: Copies) -> Copies:
         reasons = [f"{node} is away" for node in sorted(self._targets.absent())] or ["the others were away"]

@@ -13,6 +13,7 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from coordination.http.link import NOT_NOW, Address, Link, LinkBroken, LinkRefused, Links
+from coordination.retries import QUICK
 from coordination.scheduling.copies import LEAVING, POOL, CopyNeed, Gap, StorageNodes
 from p2p.cluster.network import Network
 from p2p.filestore.copying.awaited import Copies
@@ -27,7 +28,7 @@ from p2p.transfer.sparse_offer import SparseOffer
 AT_ONCE = 8  # fewer than `deposits.MOST_OPEN`
 MOST_ATTEMPTS = 20  # that one request names
 BATCH_BYTES, BATCH_SPANS = 16 << 20, 300
-ELECTION_SECONDS, PAUSE_SECONDS = 15.0, 0.3
+ELECTION_SECONDS = 15.0
 
 
 class _Deposit:
@@ -131,11 +132,9 @@ class Depositor:
 
 def _post(link: Link, links: Links, path: str, body: bytes = b"") -> dict[str, Any]:
     """Waits for the election of a leader, which the other node must ask."""
-    until = time.monotonic() + ELECTION_SECONDS
-    while True:
-        try:
-            return link.post(path, body)
-        except LinkRefused as error:
-            if error.status not in (NOT_NOW, 504) or time.monotonic() > until:
-                raise
-        links.wait(PAUSE_SECONDS)
+    return QUICK.retry(
+        lambda: link.post(path, body),
+        on=lambda error: isinstance(error, LinkRefused) and error.status in (NOT_NOW, 504),
+        seconds=ELECTION_SECONDS,
+        sleep=links.wait,
+    )

@@ -22,6 +22,7 @@ from coordination.errors import Refused
 from coordination.leader.snapshots.offers import FUTILE
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
+from coordination.retries import SLOW
 from p2p.filestore.freeing.keeper import NO_ROOM
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.loans import LARGE_BYTES
@@ -64,7 +65,6 @@ FIRST_SCAN_SECONDS = 0.5  # the least age of a job; a shorter one is read only a
 SLOT_SECONDS = 8.0  # a job has at most one snapshot in each; the members of a gang have the same slots
 FOLLOWED_SLOT_SECONDS = 4.0
 CATCH_UP_SECONDS = 0.1  # between two checks
-AGAIN_SECONDS = 1.0
 STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
 GANG_OVERDUE_SECONDS = 120.0
@@ -476,8 +476,9 @@ class JobSnapshots:
 
     async def _record_last(self, attempt: _Attempt, taken: Taken | None) -> None:
         copying = asyncio.create_task(self._copy_last(attempt, taken))
+        seconds = SLOW.pause_seconds() if attempt.job.nodes > 1 else None
         try:
-            while not (await asyncio.wait([copying], timeout=AGAIN_SECONDS if attempt.job.nodes > 1 else None))[0]:
+            while not (await asyncio.wait([copying], timeout=seconds))[0]:
                 if attempt.copies.has_any:
                     with suppress(*NO_ANSWER):
                         await self._offer([attempt])
@@ -490,13 +491,14 @@ class JobSnapshots:
         await self._offer_unrecorded(attempt)
 
     async def _offer_unrecorded(self, attempt: _Attempt) -> None:
-        while attempt.copies.is_unrecorded:
-            try:
+        async def offer() -> None:
+            if attempt.copies.is_unrecorded:
                 await self._offer([attempt])
-                return
-            except NO_ANSWER as error:
-                log.info("a snapshot of job %s is offered again: %s", attempt.job.id, error)
-            await asyncio.sleep(AGAIN_SECONDS)
+
+        def log_failure(error: Exception) -> None:
+            log.info("a snapshot of job %s is offered again: %s", attempt.job.id, error)
+
+        await SLOW.retry_async(offer, on=NO_ANSWER, on_retry=log_failure)
 
     async def _copy_last(self, attempt: _Attempt, taken: Taken | None) -> None:
         if attempt.copying is not None:
@@ -510,13 +512,15 @@ class JobSnapshots:
         await attempt.copies.add(taken, partial(self._offer_unrecorded, attempt), is_final=True)
 
     async def _does_leader_rank(self) -> bool:
-        while True:
+        async def ask() -> bool:
             try:
                 return (await self._files.leader.offer_snapshots([])).ranks
-            except NO_ANSWER as error:
-                if isinstance(error, Refused) and error.status in PREDATES_SNAPSHOTS:
+            except Refused as error:
+                if error.status in PREDATES_SNAPSHOTS:
                     return False
-            await asyncio.sleep(AGAIN_SECONDS)
+                raise
+
+        return await SLOW.retry_async(ask, on=NO_ANSWER)
 
     def has_recorded(self, job: LocalJob) -> bool:
         """Whether the leader has recorded a snapshot of this attempt, and this node has its newest one apart from the

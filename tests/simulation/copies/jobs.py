@@ -9,9 +9,9 @@ import math
 from typing import NamedTuple
 
 from coordination.queue.tables.files import KEPT
+from coordination.retries import STEADY
 from coordination.scheduling import copies
 from coordination.scheduling.copies import Completion, CopyNeed, Gap, StorageNodes
-from p2p.filestore.copying.completions import AGAIN_SECONDS
 from tests.simulation.copies.checker import Checker
 from tests.simulation.copies.links import Links
 from tests.simulation.copies.queue import next_target
@@ -66,10 +66,10 @@ class Jobs:
                 return
             if self._votes.is_led(worker):
                 self._checker.waits(tree, began)
-                yield AGAIN_SECONDS
+                yield STEADY.pause_seconds()
             else:
                 yield world.views_changed  # stands for the retries, none of which could succeed
-                no_leader_at = world.now - AGAIN_SECONDS
+                no_leader_at = world.now - STEADY.pause_seconds()
         world.drop(tree)
 
     def _replicate(self, tree: Tree, worker: Node) -> Process:

@@ -20,7 +20,7 @@ from p2p.monitoring.alerting.delivery.command import Command
 from p2p.monitoring.alerting.delivery.mail import Mail
 from p2p.monitoring.alerting.delivery.notice import OF_ALERTS, AlertNotice, rank
 from p2p.monitoring.alerting.delivery.webhook import Webhook
-from p2p.system.tasks import cancel_all
+from p2p.system.tasks import cancel_all, run_periodically
 
 log = logging.getLogger(__name__)
 
@@ -125,11 +125,12 @@ class AlertNotifier:
             self._on_settled(notice.alert, notice.since, notice.severity)
 
     async def _repeat(self, seconds: float) -> None:
-        while True:
-            await asyncio.sleep(seconds)
+        async def remind() -> None:
             now = time.time()
             rows = [row for row in self._standing() if now - row["since"] >= seconds / 2]
             self._distribute([AlertNotice.of("standing", row, self._node, now) for row in rows])
+
+        await run_periodically(remind, seconds, wait_first=True)
 
 
 def webhook_sinks(settings: AlertSettings) -> list[Sink]:

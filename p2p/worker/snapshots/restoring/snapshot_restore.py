@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import os
 import stat
 import sys
-import time
 from collections.abc import Collection, Iterator, Mapping, Set
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -21,7 +19,8 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import JobWarning
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY
 from coordination.leader.files.lost import LOST
-from p2p.filestore.fetching.fetches import AGAIN_SECONDS, PATIENCE_SECONDS
+from coordination.retries import SLOW
+from p2p.filestore.fetching.fetches import PATIENCE_SECONDS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
 from p2p.system.job_user import acting
@@ -264,16 +263,16 @@ def read_borrowed(job: LocalJob) -> Borrowed:
 async def paths_in(files: NodeFiles, roots: Collection[str]) -> set[bytes]:
     """The paths in these trees, with their directories. Waits for nodes that are away as long as a download does.
     Raises Unavailable."""
-    until = time.monotonic() + PATIENCE_SECONDS
-    while True:
+
+    async def list_paths() -> set[bytes]:
         try:
             if not all(map((await files.leader.holders(list(roots))).get, roots)):
                 raise Unavailable("no node has the files of one of its ranks")
             return _with_directories([await files.listed_anywhere(root) for root in roots])
         except (Unavailable, Refused, OutcomeUnknown) as error:
-            if time.monotonic() >= until:
-                raise Unavailable(str(error)) from None
-        await asyncio.sleep(AGAIN_SECONDS)
+            raise Unavailable(str(error)) from None
+
+    return await SLOW.retry_async(list_paths, on=Unavailable, seconds=PATIENCE_SECONDS)
 
 
 def _with_directories(trees: Collection[Tree]) -> set[bytes]:

@@ -272,11 +272,8 @@ async def test_last_of_rapid_leadership_changes_wins() -> None:
     assert local.leads[-1] is False
 
 
-async def test_failed_leadership_startup_is_retried(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_failed_leadership_startup_is_retried(quick_retries: None, caplog: pytest.LogCaptureFixture) -> None:
     """A leader that fails to start its services serves no requests and prevents other nodes from leading."""
-    monkeypatch.setattr(module, "LEADERSHIP_RETRY_SECONDS", 0.001)
     local = LocalNode()
     taken = asyncio.Event()
     troubles = [OSError("busy"), RuntimeError("busy")]

@@ -11,7 +11,6 @@ import pytest
 
 from coordination.http.link import LinkBroken
 from p2p.cluster.membership.member import State
-from p2p.filestore.copying import completions
 from p2p.filestore.node_files import NodeFiles
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.test_node_files import here  # noqa: F401
@@ -45,8 +44,7 @@ class Worker:
 
 
 @pytest.fixture
-def worker(here, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(completions, "AGAIN_SECONDS", 0)
+def worker(here, quick_retries):  # noqa: F811
     return Worker(here)
 
 

@@ -193,8 +193,9 @@ async def test_next_anchor_is_tried_if_one_has_no_tunnel(led: Boxes) -> None:
     assert [len(box.cluster.tunnel.asked) for box in (led.b, led.c, led.a)] == [1, 1, 1]
 
 
-async def test_relay_waits_briefly_for_a_tunnel_to_return(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "AGAIN_SECONDS", 0.001)
+async def test_relay_waits_briefly_for_a_tunnel_to_return(
+    led: Boxes, monkeypatch: pytest.MonkeyPatch, quick_retries: None
+) -> None:
     job = await job_on_c(led)
     led.b.cluster.ways, led.b.cluster.anchors = {"c": (None, (led.a.address,))}, {"c": ("a",)}
     led.a.cluster.tunnel = ReturningTunnel(absent=3)

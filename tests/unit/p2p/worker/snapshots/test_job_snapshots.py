@@ -155,10 +155,9 @@ class Node:
 
 
 @pytest.fixture
-async def node(tmp_path, monkeypatch):
+async def node(tmp_path, monkeypatch, quick_retries):
     monkeypatch.setattr(rhythm, "LONGEST_QUIET_SECONDS", 0)
     monkeypatch.setattr("p2p.worker.snapshots.timing.LONGEST_QUIET_SECONDS", -math.inf)
-    monkeypatch.setattr(job_snapshots, "AGAIN_SECONDS", 0)
     return Node(tmp_path)
 
 
