@@ -156,14 +156,13 @@ async def test_copy_goes_to_a_node_that_has_the_previous_or_the_restored_snapsho
     ]
 
 
-async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use(node, monkeypatch):
+async def test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use(node, monkeypatch, quick_retries):
     async def never(*_, **__):
         await asyncio.Event().wait()
 
     async def futile(offers):
         return SnapshotReceipt([0], 0, [FUTILE])
 
-    monkeypatch.setattr("p2p.worker.snapshots.job_snapshots.AGAIN_SECONDS", 0)
     monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
     job, node.stay = node.job(0), {"n1", "n2"}
     await node.save(job, name="step-1")
