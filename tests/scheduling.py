@@ -21,7 +21,7 @@ GROUPS = (
     # Two halves of the lab's tests, with one lab each at a time. All tests of the shared lab are in the second.
     tuple(
         f"tests/lab/test_{name}.py"
-        for name in ("churn", "fleet_page", "large_checkpoints", "s3", "self_play", "slurm_clients", "team")
+        for name in ("churn", "fleet_page", "large_checkpoints", "s3", "self_play", "slurm_clients", "team", "upgrade")
     ),
     ("tests/lab/",),
 )

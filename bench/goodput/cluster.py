@@ -11,6 +11,7 @@ from pathlib import Path
 
 from bench.goodput.project import gpu
 from bench.goodput.schedule import Job
+from tests import pins
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.lab.machine import Folder
@@ -69,8 +70,8 @@ class Training:
         if job.nodes > 1:
             submit += f" --nodes {job.nodes}"
         if job.installs_packages:
-            packages.download(*packages.PYTORCH)
-            self._project.write({"requirements.txt": "\n".join(packages.PYTORCH)})
+            packages.download(*pins.PYTORCH)
+            self._project.write({"requirements.txt": "\n".join(pins.PYTORCH)})
             submit, python = submit + ("" if self._has_run else " --environment requirements.txt"), "python"
         self.id = self._project.run(f"p2pctl {submit} -- use-gpu {python} {self._arguments}").strip()
 

@@ -38,7 +38,7 @@ def main() -> int:
     started = time.monotonic()
     print("Starting the machines. The first start also downloads their packages.", file=sys.stderr)
     if options.packages:
-        packages.download(*options.packages)
+        packages.download(*options.packages, is_pinned=False)
     with Lab() as lab, control.serving(lab):
         lab.install()
         lab.write_inventory()

@@ -64,7 +64,7 @@ def execute(lab: Lab, words: list[str]) -> tuple[int, str]:
             lab.add_host(Spec(name=name, number=number, gpus=(RTX_4090,)))
             lab.write_inventory()
         case ["download", *names] if names and not any(name.startswith("-") for name in names):
-            packages.download(*names)
+            packages.download(*names, is_pinned=False)
         case _:
             return (0 if words[-1:] in (["--help"], ["-h"]) else 2), USAGE
     return 0, "Done."

@@ -1,4 +1,7 @@
-"""Software for the lab's machines, which have no internet: downloaded once, and mounted read-only on each machine."""
+"""Software for the lab's machines, which have no internet: downloaded once, and mounted read-only on each machine.
+
+`tests.pins` has the versions of the Python packages.
+"""
 
 from __future__ import annotations
 
@@ -10,39 +13,26 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any
 
 import uv
 
+from tests import pins
 from tests.support import garbage
 from tests.support.repository import ROOT
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "p2p-lab"
-WHEELS, ENVIRONMENTS = CACHE / "wheels", CACHE / "environments"
+WHEELS = CACHE / f"wheels-{pins.digest()}"  # a machine installs the newest wheel that it sees, so other pins stay out
+ENVIRONMENTS = CACHE / "environments"
 SYSTEM_PYTHON = "/usr/bin/python3"
 CONDA_PREFIX, APPTAINER_PREFIX, ENVIRONMENTS_PREFIX = "/opt/conda", "/opt/apptainer", "/opt/environments"
-PYTORCH = ("torch==2.13.0", "numpy")
-HUGGING_FACE = ("transformers==5.27.1", "accelerate==1.16.0")
-FRAMEWORKS = (*PYTORCH, *HUGGING_FACE, "lightning==2.6.6", "jsonargparse[signatures]<5")
 _FRAMEWORK_IMPORTS = """
 import torch._dynamo, torch.distributed.checkpoint, torch.distributed.fsdp, torch.distributed.run, lightning.pytorch.cli
 from transformers import GPT2LMHeadModel, Trainer
 """
-TRAINERS = (
-    *("torch==2.14.1", "torchvision==0.29.1"),  # PyPI's torchvision does not work with a CPU build of PyTorch
-    *(*HUGGING_FACE, "trl==1.20.0", "rl_zoo3==2.9.2", "ultralytics==8.4.190", "optuna==5.1.0"),
-    *("jax==0.10.2", "keras==3.16.0", "orbax-checkpoint==0.12.13"),
-    "pillow<12",  # rl_zoo3 brings moviepy, which has this limit. pip gives up before it finds that out.
-)
-OPTUNA_OVER_GRPC = ("optuna==5.1.0", "grpcio", "protobuf")
-FLOWER = ("flwr==1.42.0",)
-SHARD_WRITERS = ("pyarrow==27.0.0", "webdataset==1.0.2")
 KATAGO_VERSION = "1.16.4"
-KATAGO_SCRIPTS = (PYTORCH[0], "numpy==2.2.6", "packaging", "psutil", "scipy", "sgfmill")  # shuffle.py needs NumPy < 2.3
 _TRAINER_IMPORTS = """
 import os, tempfile
 with tempfile.TemporaryDirectory() as folder:
@@ -54,12 +44,13 @@ with tempfile.TemporaryDirectory() as folder:
 """
 
 
-def download(*requirements: str, wheels: Path = WHEELS) -> None:
+def download(*requirements: str, wheels: Path = WHEELS, is_pinned: bool = True) -> None:
     """Make these packages and their dependencies installable on every machine, including running ones.
 
     A wheel appears only when it is complete, because another lab may be installing from the same folder. The
-    machines see only the default folder of `wheels`.
+    machines see only the default folder of `wheels`. Only a person at the lab's prompt downloads without pins.
     """
+    constraints = ("--constraint", str(pins.constraints_for(*requirements))) if is_pinned else ()
     key = _key(*requirements)
     done = wheels / f".downloaded-{key}"
     with _locked(key), tempfile.TemporaryDirectory(dir=CACHE) as folder:
@@ -67,7 +58,7 @@ def download(*requirements: str, wheels: Path = WHEELS) -> None:
             for wheel in WHEELS.glob("*.whl"):  # so that pip does not download them again
                 Path(folder, wheel.name).hardlink_to(wheel)
             pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON, "--disable-pip-version-check"]
-            _run(*pip, "wheel", "--wheel-dir", folder, *requirements)
+            _run(*pip, "wheel", "--wheel-dir", folder, *constraints, *requirements)
             for wheel in Path(folder).glob("*.whl"):
                 with contextlib.suppress(FileExistsError):
                     (wheels / wheel.name).hardlink_to(wheel)
@@ -76,10 +67,7 @@ def download(*requirements: str, wheels: Path = WHEELS) -> None:
 
 def download_dependencies() -> None:
     """Download the packages that this project needs to be built, to run, and to run its examples."""
-    pyproject = _pyproject()
-    project, build = pyproject["project"], pyproject["build-system"]["requires"]
-    examples = project["optional-dependencies"]["examples"]
-    download("pip", "setuptools", "wheel", "editables", *build, *project["dependencies"], *examples)
+    download(*pins.PROJECT)
 
 
 def environment(*requirements: str, imports: str = "", wheels: Path = WHEELS) -> str:
@@ -95,7 +83,8 @@ def environment(*requirements: str, imports: str = "", wheels: Path = WHEELS) ->
             tool, python = (uv.find_uv_bin(), "--no-config", "--no-cache"), str(folder / "bin/python")
             _run(*tool, "venv", "--relocatable", "--python", SYSTEM_PYTHON, str(folder))
             install = ("pip", "install", "--python", python, "--no-index", "--find-links", str(wheels))
-            _run(*tool, *install, *(() if imports else ("--compile-bytecode",)), *requirements)
+            constraints = ("--constraint", str(pins.constraints_for(*requirements)))
+            _run(*tool, *install, *constraints, *(() if imports else ("--compile-bytecode",)), *requirements)
             (site_packages(str(folder)) / garbage.PTH_NAME).write_text(garbage.PTH_LINE)
             _run(python, "-I", "-c", imports)
             _run("chmod", "-R", "a+rX", str(folder))
@@ -110,7 +99,7 @@ def site_packages(environment: str) -> Path:
 
 def frameworks() -> str:
     """Return an `environment` with PyTorch, Lightning and Hugging Face Transformers."""
-    return environment(*FRAMEWORKS, imports=_FRAMEWORK_IMPORTS)
+    return environment(*pins.FRAMEWORKS, imports=_FRAMEWORK_IMPORTS)
 
 
 def trainers() -> str:
@@ -120,18 +109,18 @@ def trainers() -> str:
     """
     CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=CACHE) as wheels:
-        return environment(*TRAINERS, imports=_TRAINER_IMPORTS, wheels=Path(wheels))
+        return environment(*pins.TRAINERS, imports=_TRAINER_IMPORTS, wheels=Path(wheels))
 
 
 def shard_writers() -> str:
     """Return an `environment` with pyarrow and webdataset."""
-    return environment(*SHARD_WRITERS, imports="import pyarrow.parquet, webdataset")
+    return environment(*pins.SHARD_WRITERS, imports="import pyarrow.parquet, webdataset")
 
 
 def node_dependencies() -> str:
     """Return an `environment` with pip and the dependencies of this project."""
     download_dependencies()
-    return environment("pip", *_pyproject()["project"]["dependencies"])
+    return environment(*pins.NODE)
 
 
 @cache
@@ -158,7 +147,7 @@ def conda() -> Path:
             shutil.rmtree(folder, ignore_errors=True)
             _run(
                 *("micromamba", "create", "--yes", "--prefix", str(folder), "--relocate-prefix", CONDA_PREFIX),
-                *("--override-channels", "--channel", "conda-forge", f"python={python_version()}", "pip"),
+                *("--override-channels", "--channel", "conda-forge", f"python={python_version()}", "pip=26.2.1"),
             )
             (folder / ".complete").touch()
     return folder
@@ -171,19 +160,19 @@ def seaweedfs() -> Path:
 
 def apptainer() -> Path:
     """Return conda-forge's Apptainer, to be mounted at `APPTAINER_PREFIX`."""
-    return _from_conda("apptainer", "--relocate-prefix", APPTAINER_PREFIX, "apptainer=1.4")
+    return _from_conda("apptainer", "--relocate-prefix", APPTAINER_PREFIX, "apptainer=1.4.5")
 
 
 def katago() -> str:
     """Return a PATH, for every machine, with conda-forge's KataGo for CPUs and a Python that can run its scripts."""
     engine = _from_conda("katago", f"katago={KATAGO_VERSION}=cpu*", parent=ENVIRONMENTS)
-    python = environment(*KATAGO_SCRIPTS, imports="import scipy.special, scipy.stats, sgfmill.sgf, torch._dynamo")
+    python = environment(*pins.KATAGO_SCRIPTS, imports="import scipy.special, scipy.stats, sgfmill.sgf, torch._dynamo")
     return f"{ENVIRONMENTS_PREFIX}/{engine.name}/bin:{python}/bin:/usr/bin:/bin"
 
 
 def kubernetes() -> Path:
     """Return a folder with the programs of Kubernetes' control plane, kubectl and etcd, from conda-forge."""
-    return _from_conda("kubernetes", "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd") / "bin"
+    return _from_conda("kubernetes", "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd=3.4.16") / "bin"
 
 
 def container_tools() -> Path:
@@ -212,11 +201,12 @@ def _from_conda(name: str, *arguments: str, parent: Path = CACHE) -> Path:
 
 def s3_driver() -> Path:
     """Return a folder with s3fs for this interpreter's PYTHONPATH. The project does not depend on it."""
-    folder = CACHE / f"s3fs-{sys.implementation.cache_tag}"
+    folder = CACHE / f"s3fs-{sys.implementation.cache_tag}-{pins.digest()}"
     with _locked(folder.name):
         if not (folder / ".complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
-            _run(sys.executable, "-m", "pip", "install", "--target", str(folder), "s3fs")
+            constraints = ("--constraint", str(pins.constraints_for("s3fs")))
+            _run(sys.executable, "-m", "pip", "install", "--target", str(folder), *constraints, "s3fs")
             (folder / ".complete").touch()
     return folder
 
@@ -226,12 +216,8 @@ def python_version() -> str:
     return _run(SYSTEM_PYTHON, "-c", "import sys; print('%d.%d' % sys.version_info[:2])").strip()
 
 
-def _pyproject() -> dict[str, Any]:
-    return tomllib.loads((ROOT / "pyproject.toml").read_text())
-
-
 def _key(*words: str) -> str:
-    return hashlib.sha256(" ".join([python_version(), *words]).encode()).hexdigest()[:16]
+    return hashlib.sha256(" ".join([python_version(), pins.digest(), *words]).encode()).hexdigest()[:16]
 
 
 @contextlib.contextmanager

@@ -113,6 +113,7 @@ def voters(lab):
     return {row["node"] for row in lab.get("/admin/voters")["voters"]}
 
 
+@pytest.mark.campaign("hosts")
 class TestOneClusterLosesEveryMachine:
     """The second test continues with the machines that the first one leaves."""
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 import pytest
 import yaml
 
+from tests import pins
 from tests.lab import images, packages
 from tests.lab.components import SOURCES, ComponentRun
 from tests.lab.lab import eventually
@@ -164,9 +165,7 @@ def undisturbed_weights(lab, rounds):
     folder = Folder(lab.laptop, f"undisturbed-flower-{rounds}")
     folder.write({**sources("flower_server", "flower_client", "federated_task", "allowance"), "allowance": "inf"})
     variables = " ".join(f"{name}={value}" for name, value in {**OFFLINE, "STEPS": rounds}.items())
-    folder.run(
-        f"export {variables} HOME=$PWD PATH={packages.environment(*packages.FLOWER)}/bin:$PATH{UNDISTURBED_FLOWER}"
-    )
+    folder.run(f"export {variables} HOME=$PWD PATH={packages.environment(*pins.FLOWER)}/bin:$PATH{UNDISTURBED_FLOWER}")
     return weights(folder, rounds)
 
 
@@ -179,7 +178,7 @@ def test_optuna_study_with_a_grpc_storage_finishes(lab, outbound_only):
         "clients": {"command": "python optuna_worker.py", **ON_CLIENT_HOSTS},
     }
     files = sources("optuna_storage", "optuna_worker", "allowance")
-    with federation(lab, "optuna", packages.OPTUNA_OVER_GRPC, trials, components, files) as job:
+    with federation(lab, "optuna", pins.OPTUNA_OVER_GRPC, trials, components, files) as job:
         lose_each_host(job, outbound_only)
     best = json.loads(job.run.project.path("best.json").read_text())
     assert best["trials"] >= trials and best["value"] < 0.01
@@ -198,7 +197,7 @@ def test_flower_with_start_server_reaches_the_model_of_an_undisturbed_run(lab, o
         "clients": {"command": "python flower_client.py {array_index}", **ON_CLIENT_HOSTS},
     }
     files = sources("flower_server", "flower_client", "federated_task", "allowance")
-    with federation(lab, "flower", packages.FLOWER, rounds, components, files) as job:
+    with federation(lab, "flower", pins.FLOWER, rounds, components, files) as job:
         lose_each_host(job, outbound_only)
     assert weights(job.run.project, rounds) == pytest.approx(undisturbed_weights(lab, rounds), abs=1e-9)
 
@@ -219,7 +218,7 @@ def test_flower_with_a_superlink_reaches_the_model_of_an_undisturbed_run(lab, ou
     }
     files = {"app/pyproject.toml": FLOWER_APP, "flwr-home/config.toml": FLOWER_CONNECTION}
     files |= sources("flower_app", "federated_task", "allowance", folder="app/")
-    with federation(lab, "superlink", packages.FLOWER, rounds, components, files) as job:
+    with federation(lab, "superlink", pins.FLOWER, rounds, components, files) as job:
         lose_each_host(job, outbound_only)
     assert weights(fetch(job.run, "server"), rounds) == pytest.approx(undisturbed_weights(lab, rounds), abs=0.05)
 

@@ -294,6 +294,7 @@ def test_denied_path_is_named_with_the_setting_that_opens_it(scene):
     assert "confined yes" in shown.replace(":", "")
 
 
+@pytest.mark.campaign("hosts")
 def test_data_loader_with_workers_runs_confined(scene, torch_python):
     scene.bob.folder.write({"work/loader.py": LOADER})
     assert "/homes/bob\n" in scene.submit(f"--wait -- {torch_python} loader.py")

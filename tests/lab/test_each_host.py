@@ -78,6 +78,7 @@ def test_an_environment_is_built_once_and_copied_to_hosts_without_a_package_inde
             assert project.run(f"{submit} --node {name} -- {check}") == "six\n"
 
 
+@pytest.mark.campaign("hosts")
 def test_setup_builds_an_environment_and_leaves_the_nodes_own_alone(project, host, submit):
     packages.download("six")
     project.write({"requirements.txt": "six\n"})
@@ -87,6 +88,7 @@ def test_setup_builds_an_environment_and_leaves_the_nodes_own_alone(project, hos
     host.run("p2p-fleet/current/bin/python -c 'import six'", code=1)
 
 
+@pytest.mark.campaign("hosts")
 def test_a_trainer_under_a_shell_script_receives_sigterm(lab, project, submit):
     project.write(WRAPPED_TRAINER)
     job = project.run(f"{submit} --working-dir . --grace 12 -- bash run.sh").strip()
@@ -94,6 +96,7 @@ def test_a_trainer_under_a_shell_script_receives_sigterm(lab, project, submit):
     assert "saved" in project.attempt(f"p2pctl cancel {job}; p2pctl logs -f {job} 2>&1").stdout
 
 
+@pytest.mark.campaign("hosts")
 def test_a_killed_node_is_restarted_and_keeps_its_job(lab, project, host, submit):
     host.run("rm -f gate; mkfifo gate")
     job = project.run(f"{submit} --no-cwd -- sh -c 'cat ~/gate'").strip()
@@ -108,6 +111,7 @@ def test_a_killed_node_is_restarted_and_keeps_its_job(lab, project, host, submit
     assert project.run(f"p2pctl logs {job}") == "survived\n"
 
 
+@pytest.mark.campaign("hosts")
 def test_a_manually_started_node_starts_and_stops(host):
     shell = "PATH=~/p2p-fleet/current/bin:$PATH; export P2P_URL=127.0.0.1:9000"
     host.run(f"{shell}; p2pctl node start --no-populate --node-id own --port 9000")

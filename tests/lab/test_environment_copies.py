@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tests.lab import packages
 from tests.lab.lab import eventually
+
+pytestmark = pytest.mark.campaign("hosts")
 
 # sympy has enough small files to arrive in packs.
 VERIFY = """

@@ -52,6 +52,7 @@ def fetched_params(project, array, names):
     return {name: f"{model[name]:g}" for name in names}
 
 
+@pytest.mark.campaign("hosts")
 @as_member
 def test_best_of_a_grid_of_a_program_that_only_prints_is_fetched(lab, project):
     write(project, "print_only.py")

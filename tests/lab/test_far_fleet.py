@@ -15,6 +15,7 @@ from tests.lab.spec import Spec
 ROUND_TRIP_SECONDS = 0.1
 
 
+@pytest.mark.campaign("far-apart")
 def test_host_returns_to_its_site_after_a_power_cut():
     with Lab([Spec(name="far", number=11)]) as lab:
         host = lab["far"]

@@ -115,6 +115,7 @@ def test_readme_brings_a_model_home_with_three_commands(rented, three_commands, 
     assert [row["ready"] for row in rented.json("fleet status")["nodes"]] == [True] * 3  # from another folder
 
 
+@pytest.mark.campaign("hosts")
 @pytest.mark.usefixtures("three_commands")
 def test_fleet_page(rented):
     run, inventory = rented.laptop.run, rented.laptop.path(INVENTORY)
@@ -141,6 +142,7 @@ def test_fleet_page(rented):
     run(f"kill {pid}")
 
 
+@pytest.mark.campaign("hosts")
 @pytest.mark.usefixtures("three_commands")
 def test_machine_joins_with_one_pasted_line(rented):
     """docs/operating/join.md."""

@@ -5,9 +5,13 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack
 
+import pytest
+
 from tests.lab.lab import eventually
 from tests.lab.users import as_member
 from tests.support.patience import patient
+
+pytestmark = pytest.mark.campaign("hosts")
 
 TRAINER = """#!/bin/sh
 cat out/step || { mkdir out; echo saved by attempt 1 > out/step; exec sleep infinity; }

@@ -14,6 +14,8 @@ from tests.lab.checkpoints import Run, Traffic
 from tests.lab.lab import Lab
 from tests.support.nodes import wait_until
 
+pytestmark = pytest.mark.campaign("hosts")
+
 MEGABYTES = 40
 SIZE = MEGABYTES * 1_000_000
 # A third of the defaults, so that the repair of copies still starts before the next attempt.

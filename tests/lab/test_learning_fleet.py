@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.lab.checkouts import Operator
 from tests.lab.lab import Lab, eventually
 from tests.support.sources.documents import Page
+
+pytestmark = pytest.mark.campaign("hosts")
 
 PROGRAMS = Path(__file__).with_name("learning_programs")
 

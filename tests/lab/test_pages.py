@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests import pins
 from tests.cluster.client.test_python_page import LIBRARIES, SAID
 from tests.lab import packages
 from tests.lab.users import as_member
@@ -34,6 +35,7 @@ def test_a_sweep_with_an_input_runs_on_every_host_and_is_fetched(lab, project):
     assert sorted(hosts) == ["box-1", "box-1", "box-2", "box-3"]
 
 
+@pytest.mark.campaign("hosts")
 @as_member
 def test_sweep_page(lab, project):
     lab.laptop.write({"images/1.png": "1", "images/2.png": "2"})
@@ -48,6 +50,7 @@ def test_sweep_page(lab, project):
     assert len(set(weights.values())) == 30 and {len(one) for one in weights.values()} == {1_000}
 
 
+@pytest.mark.campaign("hosts")
 def test_named_files_are_stored_listed_downloaded_and_dropped(project):
     project.write({"hex5/weights.bin": "weights\n", "hex5/config.json": "{}\n"})
     assert "models/hex5@1: 2 files" in project.run(
@@ -65,7 +68,7 @@ def test_named_files_are_stored_listed_downloaded_and_dropped(project):
 @as_member
 def test_engines_page(project):
     packages.download("dask[distributed]", "ray")
-    packages.download(*packages.PYTORCH)
+    packages.download(*pins.PYTORCH)
     with Page("docs/guides/multi-node.md") as page:
         torchrun, dask, ray = page.take("bash")
     assert "0 | 328350 with 3 workers" in project.run(dask)
@@ -106,6 +109,7 @@ def test_python_page(lab, project):
     assert "train.log" in project.run(multirun)
 
 
+@pytest.mark.campaign("hosts")
 def test_slurm_script_runs_with_a_working_directory(project):
     """The guide's first example needs a shared disk; this is the form that it gives for machines without one."""
     project.write({"job.sh": "#!/bin/bash\n#SBATCH --output=train.out\nsrun cat greeting\n", "greeting": "hi\n"})

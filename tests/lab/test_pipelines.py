@@ -5,7 +5,11 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.lab.users import as_member
+
+pytestmark = pytest.mark.campaign("hosts")
 
 PROGRAMS = {
     "prepare.py": """

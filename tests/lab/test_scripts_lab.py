@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
+
 from tests.lab import packages
 from tests.support.repository import ROOT
+
+pytestmark = pytest.mark.campaign("hosts")
 
 
 def test_scripts_lab_runs_a_command_on_the_laptop_and_leaves_nothing_behind(tmp_path):

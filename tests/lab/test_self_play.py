@@ -1,4 +1,4 @@
-"""Follows the guide to a fleet with a loop. The campaign then changes its definition, and stages five stalls."""
+"""Follows the guide to a fleet with a loop. Then changes its definition, and stages five stalls."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.lab.lab import Lab, eventually
 from tests.support.sources.documents import Page
 from tests.support.warned_jobs import warned
 
-campaign = pytest.mark.campaign("unattended")
+pytestmark = pytest.mark.campaign("unattended")
 TICK = """  tick: {cron: "* * * * *", job: {command: [sh, -c, 'echo $P2P_JOB_ID >> ~/ticks'], priority: 90}}\n"""
 EVALUATE = "command: [python3, evaluate.py]"
 
@@ -63,7 +63,6 @@ def operator(after_guide: Operator) -> Iterator[Operator]:
         assert "node_cordoned" not in host.path("p2p/logs/coordination.log").read_text()
 
 
-@campaign
 def test_changed_definition_survives_a_killed_leader_and_its_restart_from_the_home_folder(operator):
     def ticks() -> list[str]:
         return [job for host in operator.lab.machines for job in host.run("touch ticks; cat ticks").split()]
@@ -96,7 +95,6 @@ def test_changed_definition_survives_a_killed_leader_and_its_restart_from_the_ho
     assert len(minutes) == len(set(minutes))
 
 
-@campaign
 def test_workers_that_claim_nothing_are_named(operator):
     for host in operator.hosts:
         operator.post(f"/nodes/{host}/cordon")
@@ -109,7 +107,6 @@ def test_workers_that_claim_nothing_are_named(operator):
         operator.post("/daemons/worker_pull/start", host)
 
 
-@campaign
 def test_stuck_job_is_named(operator):
     """The restarts shorten the ten minutes for which a job may leave its GPU idle."""
     for host in operator.hosts:
@@ -128,7 +125,6 @@ def test_stuck_job_is_named(operator):
     operator.post(f"/jobs/{stuck['id']}/cancel")
 
 
-@campaign
 def test_error_of_jobs_that_fail_everywhere_is_named_and_no_node_is_cordoned(operator):
     operator.edit("jobs.yaml", "pending: 1, every_seconds: 30", "pending: 8")
     for program in ("game/play.py", "game/evaluate.py"):
@@ -138,7 +134,6 @@ def test_error_of_jobs_that_fail_everywhere_is_named_and_no_node_is_cordoned(ope
     operator.wait_for_alert("populator_stalled", "main", "wieghts.json")
 
 
-@campaign
 def test_stopped_populator_is_named(operator):
     leader = operator.leader()
     operator.post("/daemons/queue_populator/stop", leader)
@@ -146,7 +141,6 @@ def test_stopped_populator_is_named(operator):
     operator.post("/daemons/queue_populator/start", leader)
 
 
-@campaign
 def test_wrong_configuration_is_named(operator):
     file = operator.lab["box-2"].path("p2p/config/jobs.yaml")
     original = file.read_text()

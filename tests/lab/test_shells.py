@@ -6,11 +6,15 @@ import os
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.lab.lab import eventually
 from tests.lab.machine import Machine
 from tests.lab.users import as_member
 from tests.support.platforms.programs import needs
 from tests.support.terminals import OnTerminal
+
+pytestmark = pytest.mark.campaign("hosts")
 
 
 def on_terminal(user: Machine, script: str) -> OnTerminal:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.lab.users import as_member, home_of_member
+
+pytestmark = pytest.mark.campaign("hosts")
 
 # The job has one GPU on each host, so two of the four steps must wait.
 SCRIPT = """\

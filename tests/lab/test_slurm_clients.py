@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests import pins
 from tests.lab import packages
 from tests.lab.lab import Lab, eventually
 from tests.lab.machine import Folder
@@ -18,8 +19,6 @@ from tests.lab.spec import HOSTS, LAPTOP, SHARED
 
 campaign = pytest.mark.campaign("workloads")
 
-SMALL_CLIENTS = ("submitit==1.5.4", "dask-jobqueue==0.9.0")
-LARGE_CLIENTS = ("parsl==2026.10.26", "snakemake==9.27.2", "snakemake-executor-plugin-slurm==2.8.0")
 SITE = [replace(spec, user=LAPTOP.user, user_id=LAPTOP.uid) for spec in HOSTS]
 
 
@@ -48,12 +47,12 @@ def activate(lab, environment):
 
 @pytest.fixture
 def small_clients(lab, project):
-    activate(lab, packages.environment(*SMALL_CLIENTS, imports="import dask_jobqueue, submitit"))
+    activate(lab, packages.environment(*pins.SMALL_SLURM_CLIENTS, imports="import dask_jobqueue, submitit"))
 
 
 @pytest.fixture
 def large_clients(lab, project):
-    activate(lab, packages.environment(*LARGE_CLIENTS))
+    activate(lab, packages.environment(*pins.LARGE_SLURM_CLIENTS))
 
 
 @pytest.fixture
@@ -140,6 +139,7 @@ print(step, restarts, job_id == job.job_id, "Requeued job" in job.stdout(), fina
 """
 
 
+@pytest.mark.campaign("hosts")
 @pytest.mark.parametrize(
     ("program", "expected"),
     [
@@ -211,6 +211,7 @@ rule broken:
 SNAKEMAKE = "snakemake --executor slurm --jobs 2 --slurm-init-seconds-before-status-checks 3"
 
 
+@pytest.mark.campaign("hosts")
 def test_dask_jobqueue_starts_workers_on_two_hosts_and_cancels_them(project, small_clients):
     assert run_python(project, DASK).split() == ["45", "2"]
     wait_for_empty_queue(project)

@@ -53,6 +53,7 @@ def test_rsync_and_a_forwarded_port_reach_a_host_without_inbound_connections(lab
     eventually(lambda: user.attempt("curl -fsS 127.0.0.1:9000").returncode == 7)  # ssh has exited
 
 
+@pytest.mark.campaign("hosts")
 def test_host_name_selects_the_rank_of_a_gang(lab, user, start):
     job = start("--nodes 2 --not-node box-2 --not-node box-3 --routes ignore -- sh -c 'echo started; sleep 100000'")
     for rank in (0, 1):

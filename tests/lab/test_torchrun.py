@@ -106,6 +106,7 @@ def test_an_interface_that_the_job_names_is_kept(project):
     assert shown == ["box-1 ib0 =eth0", "box-2 ib0 =enp5s0", "box-3 ib0 =ens3"]
 
 
+@pytest.mark.campaign("hosts")
 @as_member
 def test_the_job_exits_with_the_code_of_the_process_that_failed(lab, project, torch_python):
     project.write({"fail.py": "import os, signal, sys\nsys.exit(42) if os.environ['RANK'] == '3' else signal.pause()"})
@@ -117,6 +118,7 @@ def test_the_job_exits_with_the_code_of_the_process_that_failed(lab, project, to
     assert (record["exit_code"], record["attempt"]) == (42, 1)
 
 
+@pytest.mark.campaign("hosts")
 @pytest.mark.parametrize("ending", ["cancel", "crash"])
 def test_no_process_is_left_on_any_host(lab, project, torch_python, ending):
     project.write({"busy.py": "import signal\nprint('training')\nsignal.pause()"})
@@ -136,5 +138,6 @@ def test_no_process_is_left_on_any_host(lab, project, torch_python, ending):
         eventually(lambda host=host: host.attempt("pgrep -f 'busy[.]py'").returncode == 1)
 
 
+@pytest.mark.campaign("hosts")
 def test_processes_have_the_whole_grace_period_to_save(project, slow_save):
     assert "saved" in project.attempt(f"p2pctl logs -f {slow_save}").stdout

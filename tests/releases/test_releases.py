@@ -14,11 +14,12 @@ from tests.releases.selection import COMMITS, Suite
 from tests.support.platforms.builds import unpack
 
 pytestmark = pytest.mark.system
-PARTS = {"75a3d704": "releases-75a3d704", "cbc1c88c": "releases-cbc1c88c", "0afae84": "releases-0afae84"}
+# Every release must pass the tests of the previous one, so that one has the part with the fixed name.
+PARTS = {commit: f"releases-{commit}" for commit in COMMITS} | {COMMITS[0]: "releases"}
 
 
 @pytest.mark.parametrize(
-    "commit", [pytest.param(commit, marks=pytest.mark.campaign(PARTS.get(commit, "releases"))) for commit in COMMITS]
+    "commit", [pytest.param(commit, marks=pytest.mark.campaign(PARTS[commit])) for commit in COMMITS]
 )
 def test_suite_of_a_release_passes(commit: str, tmp_path: Path) -> None:
     faulthandler.cancel_dump_traceback_later()  # `release_plugin` limits each test of the release instead

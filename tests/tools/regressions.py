@@ -1,5 +1,10 @@
 """Fixed bugs that can be injected again, to check that the test suite still detects them.
 
+The list has only faults that break a promise: no work is lost or duplicated, results are right, stored data is durable,
+consensus is safe, access is controlled, earlier releases keep working, and a fleet goes on without an operator. Every
+entry must be repaired when its source text changes, so a fault of wording, display, convenience or speed gets a test
+but no entry.
+
 A fault replaces a piece of text that occurs exactly once in a file. Each names the cheapest test that fails with it.
 `python -m tests.tools.regressions` injects them into a copy of the project (`tests.tools.planting`).
 """
@@ -48,13 +53,6 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/transfer/sending/test_archived.py::test_job_sees_what_tar_extracts[25]",
     ),
-    "a shell's variable in a kind needs a param": Fault(
-        "32f527d9",
-        "coordination/jobs/kinds.py",
-        '_SHELL_VARIABLE.sub("$", part)',
-        "part",
-        "tests/unit/coordination/jobs/test_kinds.py::test_shell_variable_passes_through_unless_it_is_a_param",
-    ),
     "a schedule is due in the past": Fault(
         "068ca26b",
         "coordination/jobs/due_times.py",
@@ -69,13 +67,6 @@ FAULTS: dict[str, Fault] = {
         "return _Count(failures, failed_ms)",
         "tests/unit/coordination/leader/series/test_resuming.py::test_completion_under_an_earlier_definition_does_not_end_a_pause",
     ),
-    "a completion under an earlier definition ends an alert": Fault(
-        "034eb714",
-        "coordination/queue/tables/streaks.py",
-        "defined_seq = ?9 WHERE",
-        "defined_seq = 0 * ?9 WHERE",
-        "tests/unit/coordination/leader/series/test_recurring_work.py::test_completion_under_an_earlier_definition_of_the_kind_proves_nothing",
-    ),
     "a schedule is skipped for ever without an alert": Fault(
         "034eb714",
         "coordination/leader/auto_submit/schedules.py",
@@ -89,13 +80,6 @@ FAULTS: dict[str, Fault] = {
         "self._objection = objection",
         'self._objection = ""',
         "tests/unit/p2p/cluster/test_bootstrap.py::test_no_cluster_is_founded_with_a_node_that_objects",
-    ),
-    "the system's Python cannot start a node": Fault(
-        "83851d52",
-        "scripts/p2p_orchestrator.py",
-        "if not has_switched:",
-        "if False:",
-        "tests/cluster/nodes/test_surroundings.py::test_guides_line_for_a_reboot_switches_to_the_checkouts_python",
     ),
     # Versions and triggers
     "a lost gate publishes its scratch files": Fault(
@@ -176,21 +160,7 @@ FAULTS: dict[str, Fault] = {
         "",
         "tests/unit/p2p/filestore/test_snapshot_repairs.py::test_snapshots_reach_another_site_although_the_job_saves_faster",
     ),
-    "a link that has recovered stays unused": Fault(
-        "a2202342",
-        "p2p/filestore/copying/outgoing_copies.py",
-        "self._rechecks.is_due(other, self._now())",
-        "False",
-        "tests/unit/p2p/filestore/test_outgoing_copies.py::test_node_that_was_slow_is_tried_less_and_less_often_and_used_again_once_it_is_fast",
-    ),
     # Pauses, captures and restores
-    "a hub cache miss does not renew the attempts": Fault(
-        "842b8cd2",
-        "coordination/leader/retry_decision.py",
-        '"hub_cache_miss", Outcome.RENEWS',
-        '"hub_cache_miss", Outcome.REPEATS',
-        "tests/unit/coordination/leader/test_repetitions.py::test_hub_cache_miss_renews_the_attempts_once",
-    ),
     "a flawed snapshot deletes the complete one": Fault(
         "5c8c37bd",
         "coordination/queue/tables/snapshot_ranking.py",
@@ -204,13 +174,6 @@ FAULTS: dict[str, Fault] = {
         "complete.at_ms + WORTH_A_RISK_MS",
         "complete.at_ms",
         "tests/unit/coordination/queue/test_flawed_snapshots.py::test_unproven_snapshot_must_be_ten_minutes_newer",
-    ),
-    "a job that failed after a pause is paused again": Fault(
-        "5c8c37bd",
-        "coordination/repetitions.py",
-        '{"may_be_paused": False}',
-        "{}",
-        "tests/unit/coordination/leader/test_repetitions.py::test_failure_after_a_pause_adds_one_attempt_and_ends_the_pauses",
     ),
     "a restore loses the order of file times": Fault(
         "0e043aec",
@@ -261,13 +224,6 @@ FAULTS: dict[str, Fault] = {
         "and False:",
         "tests/unit/p2p/runner/pauses/test_stopping.py::test_root_without_the_capability_pauses_a_job_of_another_user",
     ),
-    "the pause of a confined job never counts": Fault(
-        "7a565d46",
-        "p2p/worker/snapshots/instant/reading.py",
-        "by_node(self.pause.is_on)",
-        "self.pause.is_on()",
-        "tests/unit/p2p/worker/snapshots/test_instant.py::test_pause_of_a_confined_job_is_checked_with_the_rights_of_the_node",
-    ),
     "a map is trusted although its writer runs": Fault(
         "08217f33",
         "p2p/worker/snapshots/instant/reading.py",
@@ -281,13 +237,6 @@ FAULTS: dict[str, Fault] = {
         "copy.copy_header(source)",
         "pass",
         "tests/unit/p2p/worker/snapshots/test_instant.py::test_flag_in_the_header_of_a_growing_file_belongs_to_its_length",
-    ),
-    "each commit looks like half a save": Fault(
-        "7a565d46",
-        "p2p/worker/snapshots/names.py",
-        "if not REPOSITORIES.isdisjoint(parts):",
-        "if False:",
-        "tests/unit/p2p/worker/snapshots/test_own_folders.py::test_program_that_commits_with_each_save_gets_a_snapshot_in_each_slot",
     ),
     "the holes of a map are compared": Fault(
         "7a565d46",
@@ -339,13 +288,6 @@ FAULTS: dict[str, Fault] = {
         "if sending.cancel():",
         "tests/unit/p2p/worker/agent/test_heartbeats.py::test_leases_are_renewed_by_a_late_heartbeat_or_by_the_next",
     ),
-    "a start during a heartbeat is reported late": Fault(
-        "e996903d",
-        "p2p/worker/agent/heartbeats.py",
-        "or beat.started_ms is",
-        "or job.started_ms is",
-        "tests/unit/p2p/worker/agent/test_heartbeats.py::test_start_during_a_heartbeat_is_still_to_be_reported",
-    ),
     "no connection gets through a full uplink": Fault(
         "e996903d",
         "p2p/cluster/peer_client.py",
@@ -360,33 +302,12 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/worker/agent/test_dispatcher_client.py::test_delayed_heartbeat_releases_only_a_much_older_claim",
     ),
-    "an overtaken capacity replaces a newer one": Fault(
-        "e996903d",
-        "coordination/leader/rounds.py",
-        "self.serial < other.serial",
-        "False",
-        "tests/unit/p2p/worker/agent/test_dispatcher_client.py::test_leader_keeps_the_newest_capacity",
-    ),
-    "a far GPU waits for a poll after an exit": Fault(
-        "e996903d",
-        "p2p/loops/worker_pull.py",
-        "self._capacity.note_exits(self._exits)",
-        "pass",
-        "tests/unit/p2p/loops/test_worker_pull.py::test_far_worker_gives_up_resources_in_its_first_report_after_the_exit",
-    ),
     "the code of a kind is deleted as unused": Fault(
         "569780bc",
         "coordination/reads/files/names.py",
         " | {root for _, root in self._run(FOLDERS, ())}",
         "",
         "tests/unit/coordination/leader/definitions/test_applying.py::test_folder_is_kept_and_copied_while_the_definition_names_it",
-    ),
-    "own kinds need the example's packages": Fault(
-        "569780bc",
-        "coordination/unified_queue_populator.py",
-        "if is_example(kind) and not",
-        "if not",
-        "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_only_the_kinds_of_the_example_need_its_packages",
     ),
     "a fixed kind stays paused": Fault(
         "569780bc",
@@ -402,40 +323,12 @@ FAULTS: dict[str, Fault] = {
         "set()",
         "tests/unit/coordination/leader/definitions/test_programs.py::test_job_with_its_own_command_does_not_publish_and_is_told",
     ),
-    "a restarted populator ignores its edited file": Fault(
-        "569780bc",
-        "coordination/operations.py",
-        "warnings.extend(await self.applier.read_file_again())",
-        "pass",
-        "tests/cluster/jobs/test_definition.py::test_restart_of_the_populator_reads_the_file_again_unless_it_is_invalid",
-    ),
-    "a cordon is not resent": Fault(
-        "527f18d3",
-        "p2p/cli/client.py",
-        "STATE_RESENDS = 3",
-        "STATE_RESENDS = 0",
-        "tests/cluster/cli/test_errors.py::test_mark_of_a_node_is_resent_while_its_outcome_is_unknown",
-    ),
     "a start from the home folder founds a cluster": Fault(
         "f0162e13",
         "p2p/startup/start_folder.py",
         "if there is None:",
         "if True:",
         "tests/cluster/nodes/test_restart.py::test_killed_node_returns_to_its_checkout_from_the_home",
-    ),
-    "a raised limit does not reach jobs": Fault(
-        "c41617e9",
-        "p2p/runner/session.py",
-        "inherited.take_over(wanted)",
-        "pass",
-        "tests/cluster/nodes/test_restart.py::test_new_jobs_get_raised_limits_and_the_doctors_remedy_applies_the_rest",
-    ),
-    "an unused jobs.yaml raises an alert forever": Fault(
-        "4be6bc6d",
-        "p2p/monitoring/drift/differences.py",
-        "report.file.edited_ms > applied_ms",
-        "True",
-        "tests/unit/p2p/monitoring/drift/test_differences.py::test_stale_file_is_only_information_even_if_it_is_new_or_gets_a_comment",
     ),
     "an alert shows a secret setting": Fault(
         "4be6bc6d",
@@ -451,21 +344,7 @@ FAULTS: dict[str, Fault] = {
         "True",
         "tests/unit/coordination/scheduling/test_blame_simulated.py::test_outage_of_all_nodes_and_its_repair_cordon_no_node",
     ),
-    "the first peer advertises loopback": Fault(
-        "70df4cb5",
-        "p2p/cluster/address_book.py",
-        "[*hosts, ANY_REMOTE_HOST]",
-        "hosts[:1]",
-        "tests/unit/p2p/cluster/test_own_address.py::test_own_name_among_the_peers_does_not_make_a_node_advertise_loopback",
-    ),
     # Messages and publishing
-    "a launcher's last line hides the program's exception": Fault(
-        "5b46aeb1",
-        "coordination/leader/attempt_ends.py",
-        "with_summary(failure.done)",
-        "failure.done",
-        "tests/unit/coordination/leader/test_retry_decisions.py::test_summary_of_a_failure_is_shown_and_decides_nothing",
-    ),
     "the sdist has a user's private files": Fault(
         "fd312414",
         "pyproject.toml",
@@ -532,13 +411,6 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/features/components/delivery/test_open_files.py::test_open_reader_gets_whole_lines_of_an_open_file",
     ),
-    "a client restarts twice with its server": Fault(
-        "f455806c",
-        "coordination/leader/components/admission.py",
-        "and self._is_held(copy)",
-        "and False",
-        "tests/unit/coordination/leader/test_readiness.py::test_client_restarts_once_for_each_power_cut_of_its_server",
-    ),
     "a server and its client excuse each other": Fault(
         "f455806c",
         "coordination/leader/components/readiness.py",
@@ -552,13 +424,6 @@ FAULTS: dict[str, Fault] = {
         "if run.completed_ms is not None:",
         "if True:",
         "tests/unit/coordination/scheduling/test_blame.py::test_similar_job_that_is_only_running_elsewhere_cordons_no_node",
-    ),
-    "a paused kind makes the populator unhealthy": Fault(
-        "5adf542d",
-        "coordination/unified_queue_populator.py",
-        "self._problems(self._rejected)",
-        "self._problems(self._paused)",
-        "tests/unit/coordination/leader/definitions/test_populator_reasons.py::test_populator_stays_healthy_while_a_kind_is_paused",
     ),
     "a follower sees two saves mixed": Fault(
         "16dec324",
@@ -576,13 +441,6 @@ FAULTS: dict[str, Fault] = {
         "::test_follow_drops_no_undeclared_file_and_a_misspelled_folder_is_reported",
     ),
     # Confinement on older kernels, and other software
-    "a member's inputs are copied for every job on Landlock 1": Fault(
-        "fe580d69",
-        "p2p/worker/agent/inputs/copies.py",
-        "job_moves.rename(source, _at(top, path))",
-        "os.rename(source, _at(top, path))",
-        "tests/unit/p2p/worker/behalf/test_moves.py::test_copy_of_an_input_is_parked_and_passes_to_the_next_job",
-    ),
     "a confined job cannot rename between folders on Landlock 1": Fault(
         "cb73953b",
         "p2p/runner/confinement/restriction.py",
@@ -612,105 +470,12 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/worker/confinement/test_like_unconfined.py"
         "::test_node_uses_an_older_version_if_the_kernel_rejects_the_one_that_it_reports",
     ),
-    "ssh rejects its configuration in a confined job": Fault(
-        "cb73953b",
-        "p2p/runner/confinement/restriction.py",
-        'policy.get("adopted", ())',
-        "()",
-        "tests/unit/p2p/worker/confinement/test_like_unconfined.py"
-        "::test_ssh_accepts_the_files_that_its_configuration_includes",
-    ),
-    "a confined job cannot lock memory for InfiniBand": Fault(
-        "cb73953b",
-        "p2p/runner/confinement/kernel.py",
-        "bits & IPC_LOCK",
-        "0",
-        "tests/unit/p2p/worker/confinement/test_like_unconfined.py::test_job_keeps_only_the_capability_to_lock_memory",
-    ),
     "the admin is not told about a way out of confinement": Fault(
         "4d8b1071",
         "p2p/monitoring/alerting/detectors/odd_nodes.py",
         "if not found:",
         "if True:",
         "tests/cluster/access/test_confinement_switch.py::test_way_out_raises_an_alert_and_why_names_it",
-    ),
-    "a member's GPU job starts before the devices exist": Fault(
-        "21d5319b",
-        "p2p/worker/attempt/local_job.py",
-        "bool(is_needed or (spec.confined and self.gpus))",
-        "bool(is_needed)",
-        "tests/unit/p2p/worker/confinement/test_gpu_devices.py::"
-        "test_first_confined_gpu_jobs_wait_for_one_call_that_creates_the_devices",
-    ),
-    "a fabric's partition key is withheld as a secret": Fault(
-        "9d3779ca",
-        "p2p/worker/confinement/variables.py",
-        '_FABRIC_KEY.sub("", name)',
-        "name",
-        "tests/unit/p2p/worker/confinement/test_variables.py::test_settings_of_gpu_and_fabric_libraries_are_inherited",
-    ),
-    "a job under MPS counts as idle": Fault(
-        "57e62f04",
-        "p2p/worker/gpu/devices.py",
-        " and not self.has_mps",
-        "",
-        "tests/unit/p2p/worker/gpu/test_accounting.py::test_use_of_a_job",
-    ),
-    "a GPU without a power limit is never stuck": Fault(
-        "57e62f04",
-        "p2p/worker/hangs/activity.py",
-        "limit_watts or self.earlier_watts(gpu)",
-        "limit_watts",
-        "tests/unit/p2p/worker/hangs/test_gpus.py::test_gpu_without_a_power_limit_is_compared_with_its_earlier_draw",
-    ),
-    "a process is matched to a stuck GPU by a guess": Fault(
-        "57e62f04",
-        "p2p/worker/hangs/samples.py",
-        "found if len(found) == len(listed) else frozenset()",
-        "found",
-        "tests/unit/p2p/worker/hangs/test_gpus.py::test_no_process_is_matched_by_a_guess",
-    ),
-    "doctor checks the GPUs only unconfined": Fault(
-        "bc7209c0",
-        "p2p/cli/doctor/gpu_jobs.py",
-        '"uuid", confine=True)',
-        '"uuid")',
-        "tests/unit/p2p/cli/test_doctor_confined_gpus.py::test_confined_jobs_run_first_and_only_while_confinement_is_on",
-    ),
-    "a sweep without orjson takes a number's notation from the previous job": Fault(
-        "db1dff95",
-        "config/fast_json.py",
-        "marshal.dumps(value, 2)",
-        "dumps(value)",
-        "tests/unit/config/test_fast_json.py::test_fingerprint_depends_on_types_and_not_on_identity",
-    ),
-    "EHLO has the short host name": Fault(
-        "9c6dc00b",
-        "p2p/monitoring/alerting/delivery/mail.py",
-        "_own_name(smtp)\n",
-        "socket.gethostname()\n",
-        "tests/unit/p2p/monitoring/alerting/test_mail.py::test_ehlo_has_an_address_literal_without_a_full_host_name",
-    ),
-    "a download ignores Retry-After": Fault(
-        "87d2c2e2",
-        "p2p/filestore/remote_fetch.py",
-        "time.sleep(max(pause, failures))",
-        "time.sleep(failures)",
-        "tests/unit/p2p/worker/agent/inputs/test_url_retries.py::test_requested_pause_is_kept",
-    ),
-    "a download that makes progress fails at its fifth interruption": Fault(
-        "87d2c2e2",
-        "p2p/filestore/remote_fetch.py",
-        "if have >= furthest + PIECE_BYTES:",
-        "if False:",
-        "tests/unit/p2p/worker/agent/inputs/test_url_retries.py::test_tries_that_make_progress_are_not_counted",
-    ),
-    "every node waits for a busy server in turn": Fault(
-        "87d2c2e2",
-        "p2p/worker/agent/inputs/remote.py",
-        "not in (NOT_FOUND, BUSY)",
-        "!= NOT_FOUND",
-        "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_no_other_node_is_asked_after_a_long_wait_for_the_server",
     ),
     "a node keeps running after its gossip has stopped": Fault(
         "d2ad8b45",
@@ -725,20 +490,6 @@ FAULTS: dict[str, Fault] = {
         "if is_new and not via:",
         "if False:",
         "tests/unit/p2p/cluster/test_new_tunnels.py::test_new_node_is_reached_through_the_anchors_that_it_will_choose",
-    ),
-    "a request does not wait for the first tunnel of a node": Fault(
-        "d2ad8b45",
-        "p2p/cluster/transport/tunnel.py",
-        "and self.is_opening(node):",
-        "and False:",
-        "tests/unit/p2p/cluster/test_new_tunnels.py::test_request_waits_for_the_first_tunnel_of_a_new_node",
-    ),
-    "a new token is rejected during a change of leader": Fault(
-        "b98d89b5",
-        "p2p/api/server/new_tokens.py",
-        "return await node.access.refresh()",
-        "return await node.access.refresh() or True",
-        "tests/unit/p2p/api/server/test_new_tokens.py::test_new_token_waits_for_the_next_leader",
     ),
     "the count limit deletes unfetched results without a day's warning": Fault(
         "bf719ab8",
@@ -799,13 +550,6 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/worker/snapshots/test_watcher.py"
         "::test_save_that_stalls_while_the_link_is_behind_is_in_no_snapshot",
     ),
-    "snapshots alternate between two small disks": Fault(
-        "07587469",
-        "coordination/scheduling/copies.py",
-        "safeties[name][:2], wishes",
-        "safeties[name][:3], wishes",
-        "tests/unit/p2p/filestore/test_node_files.py::test_node_with_the_previous_snapshot_gets_the_next_although_that_has_used_its_space",
-    ),
     "the older snapshot of a job is repaired": Fault(
         "52e56341",
         "p2p/loops/file_copies.py",
@@ -827,33 +571,12 @@ FAULTS: dict[str, Fault] = {
         "if has_silent else",
         "tests/unit/coordination/leader/test_gang_turns.py::test_gang_records_a_snapshot_for_each_copy_of_its_slowest_member",
     ),
-    "a survivor downloads the files in its earlier folder": Fault(
-        "46077d78",
-        "p2p/worker/snapshots/restoring/member_trees.py",
-        "if not large:",
-        "if True:",
-        "tests/unit/p2p/worker/snapshots/test_gang_restore.py::test_survivor_does_not_download_the_files_in_its_earlier_folder",
-    ),
     "a restore of a rank's own files deletes the uploaded ones": Fault(
         "46077d78",
         "p2p/worker/snapshots/restoring/snapshot_restore.py",
         "writer.of_gang = source.of_gang",
         "pass",
         "tests/unit/p2p/worker/snapshots/test_gang_restore.py::test_member_with_own_restore_gets_its_files_and_keeps_the_uploaded_ones",
-    ),
-    "a gang's restart waits for copies that nothing can use": Fault(
-        "de2f3256",
-        "p2p/worker/snapshots/job_snapshots.py",
-        "if attempt.is_futile:",
-        "if False:",
-        "tests/unit/p2p/worker/snapshots/test_gang_restore.py::test_survivor_reports_its_result_without_copies_that_no_snapshot_can_use",
-    ),
-    "a GPU is idle while outputs are copied": Fault(
-        "976ff4e9",
-        "coordination/leader/rounds.py",
-        "self.planner.ended(one.job, worker, self._mono_ms())",
-        "pass",
-        "tests/unit/coordination/leader/placing/test_exits.py::test_next_job_gets_the_gpu_of_a_job_that_still_stores_its_files",
     ),
     "results pile up behind a slow link": Fault(
         "976ff4e9",
@@ -862,89 +585,12 @@ FAULTS: dict[str, Fault] = {
         "holds = False",
         "tests/unit/p2p/worker/agent/test_exits.py::test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe",
     ),
-    "outputs go to a node that lacks the snapshot": Fault(
-        "184922f2",
-        "p2p/worker/agent/job_files.py",
-        "root, near=near,",
-        "root,",
-        "tests/unit/p2p/worker/agent/test_exits.py::test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has_the_snapshot",
-    ),
-    "a repair shares the link with a restore": Fault(
-        "01112d77",
-        "p2p/filestore/fetching/fetches.py",
-        "if one.priority > fetch.priority and one.left]",
-        "if False]",
-        "tests/unit/p2p/filestore/test_priorities.py::test_joined_fetch_takes_the_highest_priority",
-    ),
-    "a superseded snapshot keeps using the link": Fault(
-        "01112d77",
-        "p2p/filestore/node_files.py",
-        "if priority is not None and is_gone():",
-        "if False:",
-        "tests/unit/p2p/filestore/test_priorities.py::test_fetch_stops_when_the_polling_node_disconnects",
-    ),
-    "replicate waits for a tree that was given up": Fault(
-        "01112d77",
-        "p2p/filestore/copying/awaited.py",
-        "lambda: not self._senders.store.has(self._root))",
-        "bool)",
-        "tests/unit/p2p/filestore/test_priorities.py::test_replicate_returns_when_the_tree_is_given_up",
-    ),
-    "a copy goes to a slow node": Fault(
-        "6777ef8c",
-        "coordination/scheduling/copies.py",
-        "safeties[name], node.slowness, node.site not in sites",
-        "safeties[name], name",
-        "tests/unit/p2p/filestore/test_node_files.py::test_copy_and_download_avoid_a_slow_or_far_node",
-    ),
-    "a copy moves to a less durable node": Fault(
-        "6777ef8c",
-        "coordination/scheduling/copies.py",
-        "safeties[name] <= safeties[best] and ",
-        "",
-        "tests/unit/p2p/filestore/test_node_files.py::test_copy_neither_starts_on_nor_moves_to_a_faster_node_that_is_less_durable",
-    ),
-    "a slow uplink makes a copy start again": Fault(
-        "6777ef8c",
-        "p2p/filestore/copying/outgoing_copies.py",
-        "GAIN = 1.5",
-        "GAIN = 0.0",
-        "tests/unit/p2p/filestore/test_outgoing_copies.py::test_two_short_trials_show_that_the_uplink_or_every_node_is_slow",
-    ),
-    "every copy opens new connections": Fault(
-        "6777ef8c",
-        "p2p/filestore/peer_addresses.py",
-        "release=pool.give_back, ",
-        "",
-        "tests/unit/p2p/api/routes/test_copy_requests.py::test_copies_share_one_connection_in_each_direction",
-    ),
     "no copy reaches an older node": Fault(
         "fd741f98",
         "p2p/filestore/node_files.py",
         "error.status == 422 and",
         "error.status == 400 and",
         "tests/unit/p2p/filestore/test_priorities.py::test_older_release_is_asked_without_a_priority",
-    ),
-    "a file with one changed part is sent whole": Fault(
-        "f19e9349",
-        "p2p/filestore/fetching/fetches.py",
-        "local_parts.fill(self._store, arrival, lambda: fetch.links.ended)",
-        "pass",
-        "tests/unit/p2p/filestore/test_local_parts.py::test_only_changed_parts_are_downloaded_whatever_the_file_is_called",
-    ),
-    "concurrent trees download their common parts twice": Fault(
-        "f19e9349",
-        "p2p/filestore/fetching/fetches.py",
-        "if not _overlaps(fetch, self._ahead_of(fetch)):",
-        "if True:",
-        "tests/unit/p2p/filestore/test_local_parts.py::test_concurrent_trees_download_and_store_their_common_parts_once",
-    ),
-    "arriving trees store a common file twice": Fault(
-        "f19e9349",
-        "p2p/filestore/fetching/local_parts.py",
-        "arrival.take_over(id, other)",
-        "pass",
-        "tests/unit/p2p/filestore/test_local_parts.py::test_parts_of_a_superseded_tree_are_neither_downloaded_nor_stored_again",
     ),
     "a download takes over a job's file": Fault(
         "f19e9349",
@@ -953,26 +599,12 @@ FAULTS: dict[str, Fault] = {
         "not",
         "tests/unit/p2p/filestore/test_local_parts.py::test_linked_file_of_a_job_is_never_shared",
     ),
-    "a source gets one request at a time": Fault(
-        "f19e9349",
-        "p2p/transfer/download.py",
-        "(is_fast or not is_extra)",
-        "not is_extra",
-        "tests/unit/p2p/transfer/test_download.py::test_single_source_gets_concurrent_requests_for_different_parts",
-    ),
     "a download hangs when one of its threads fails": Fault(
         "cc5c763f",
         "p2p/transfer/download.py",
         "self._finish(Stopped())",
         "pass",
         "tests/unit/p2p/transfer/test_download.py::test_error_in_one_thread_ends_the_download",
-    ),
-    "an hf:// input is not in the job's cache": Fault(
-        "079e932b",
-        "p2p/worker/agent/inputs/work_folder.py",
-        "await self._show_in_hub_cache(job, inputs)",
-        "pass",
-        "tests/cluster/files/test_hugging_face.py::test_three_nodes_cause_one_download",
     ),
     "users share a Hugging Face cache": Fault(
         "079e932b",
@@ -981,33 +613,12 @@ FAULTS: dict[str, Fault] = {
         "owner = job.spec.confined,",
         "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_cache_of_a_user_is_not_deleted_while_that_user_has_a_job",
     ),
-    "a variable overrides the cache that a program in an image chooses": Fault(
-        "b63c2cd6",
-        "p2p/runner/containers/hub_home.py",
-        'if chosen.is_relative_to(env["P2P_JOB_DIR"]):',
-        "if True:",
-        "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_container_gets_a_link_and_no_variable",
-    ),
-    "a single file hides the cached model": Fault(
-        "b63c2cd6",
-        "p2p/worker/agent/inputs/hub_view.py",
-        "return old.name",
-        "pass",
-        "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_single_file_hides_no_cached_file",
-    ),
     "a URL input waits for a dead node": Fault(
         "6ac2c9c4",
         "p2p/worker/agent/inputs/remote.py",
         "await self._files.is_on_a_node(known.root)",
         "True",
         "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_url_is_downloaded_again_without_a_wait_for_the_dead_node_that_had_it",
-    ),
-    "a stale .no_exist hides an input": Fault(
-        "079e932b",
-        "p2p/worker/agent/inputs/hub_view.py",
-        "absent.unlink()",
-        "pass",
-        "tests/unit/p2p/worker/agent/inputs/test_hub_inputs.py::test_stale_note_that_a_file_is_missing_does_not_hide_the_input",
     ),
     "a job is placed where its snapshot does not fit": Fault(
         "c1d318d8",
@@ -1016,47 +627,12 @@ FAULTS: dict[str, Fault] = {
         "bisect_left(by_room, 0,",
         "tests/unit/coordination/leader/placing/test_restore_room.py::test_a_job_waits_for_a_node_with_room_for_its_snapshot",
     ),
-    "a job that waits for a full disk fits now": Fault(
-        "c1d318d8",
-        "coordination/scheduling/reasons.py",
-        "found[other.wants] = other",
-        "pass",
-        "tests/unit/coordination/leader/placing/test_restore_room.py::test_why_names_a_full_disk",
-    ),
-    "a slow link is reported only after its first copy": Fault(
-        "c1d318d8",
-        "p2p/worker/attempt/protection.py",
-        "max(so_far, self._copy_seconds)",
-        "self._copy_seconds",
-        "tests/unit/coordination/leader/monitoring/test_work_at_risk.py::test_a_slow_link_is_reported_during_the_first_copy_and_until_it_recovers",
-    ),
-    "a snapshot on its host alone counts as protected": Fault(
-        "c1d318d8",
-        "coordination/leader/monitoring/work_at_risk.py",
-        "saved.after_ms if saved and not is_exposed else 0",
-        "saved.after_ms if saved else 0",
-        "tests/unit/coordination/leader/monitoring/test_work_at_risk.py::test_a_snapshot_on_the_host_alone_protects_nothing",
-    ),
-    "a crashed job loses its GPU to a less urgent one": Fault(
-        "1159b1c5",
-        "p2p/worker/agent/capacity.py",
-        "if job.outcome.yields_place:",
-        "if True:",
-        "tests/unit/p2p/worker/agent/test_exits.py::test_attempt_that_may_be_retried_keeps_its_resources_from_less_urgent_jobs",
-    ),
     "guards ignore a quota": Fault(
         "e13f46bf",
         "p2p/system/disk_space.py",
         "    if quota is None:",
         "    if True:",
         "tests/unit/p2p/filestore/test_quota.py::test_declared_capacity_applies_to_its_volume_only",
-    ),
-    "a raised quota still limits the node": Fault(
-        "e13f46bf",
-        "p2p/filestore/quota/limit.py",
-        "elif is_steady and self._now() >= self._retest_at:",
-        "elif False:",
-        "tests/unit/p2p/filestore/test_quota.py::test_limit_is_forgotten_when_the_quota_is_raised",
     ),
     "a learned quota deletes results": Fault(
         "e13f46bf",
@@ -1071,13 +647,6 @@ FAULTS: dict[str, Fault] = {
         "learned=tenant.is_retry",
         "learned=True",
         "tests/unit/p2p/worker/snapshots/test_disk_use.py::test_learned_quota_takes_an_only_snapshot_only_from_a_retry",
-    ),
-    "run does not retry a failure at a quota": Fault(
-        "e13f46bf",
-        "coordination/leader/retry_decision.py",
-        "lambda f: f.done.cause == DISK_QUOTA",
-        "lambda f: False",
-        "tests/unit/coordination/leader/test_rulings.py::test_failure_at_a_disk_quota_is_retried_unless_the_user_forbids_it",
     ),
     "a hopeless request deletes all finished folders": Fault(
         "1159b1c5",
@@ -1120,14 +689,6 @@ FAULTS: dict[str, Fault] = {
         "if not end.is_preempted:",
         "if False:",
         "tests/unit/p2p/worker/snapshots/test_watcher.py::test_outputs_have_a_write_that_changed_no_timestamp",
-    ),
-    "an open shard delays every snapshot": Fault(
-        "36abe977",
-        "p2p/worker/snapshots/doubts/open_files.py",
-        "file.stays_open or seconds >= limit",
-        "file.stays_open",
-        "tests/unit/p2p/worker/snapshots/test_watcher.py"
-        "::test_program_that_always_has_a_shard_open_gets_each_save_protected",
     ),
     "a doubt outlasts the deadline": Fault(
         "36abe977",
@@ -1238,48 +799,6 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/worker/snapshots/test_project_trees.py::test_wiped_directory_deletes_nothing",
     ),
-    "run repeats its opening": Fault(
-        "93443277",
-        "p2p/cli/run/opening.py",
-        "self.is_complete = verbose\n",
-        "self.is_complete = True\n",
-        "tests/cluster/cli/test_run_opening.py::test_later_runs_print_only_what_has_changed",
-    ),
-    "a small ignored file is left out without a word": Fault(
-        "93443277",
-        "p2p/transfer/sending/not_sent.py",
-        "one.pattern not in large and not self._is_cache(one)",
-        "one.pattern in large",
-        "tests/unit/p2p/cli/test_run_settings.py::test_ignored_files_are_named_except_caches_and_those_of_p2pignore",
-    ),
-    "an absolute path in the project stays relative on the node": Fault(
-        "93443277",
-        "p2p/worker/launch/start_specs.py",
-        "start_paths.made_absolute(text, cwd)",
-        "text",
-        "tests/cluster/cli/test_run_opening.py::test_absolute_paths_lead_to_the_copy_even_after_a_change_of_directory",
-    ),
-    "a warning names an index that the nodes have": Fault(
-        "7045a14a",
-        "p2p/cli/submit/package_notices.py",
-        " if fingerprints.of_source(one) not in self._of_nodes()]",
-        "]",
-        "tests/unit/p2p/cli/submit/test_package_notices.py::test_settings_that_the_nodes_have_too_get_no_notice",
-    ),
-    "run on a terminal gives up while it is offline": Fault(
-        "81105081",
-        "p2p/cli/run/offline.py",
-        "if follow.is_past(self._until):",
-        "if True:",
-        "tests/unit/p2p/cli/test_far_follow.py::test_each_outage_prints_one_line",
-    ),
-    "a stopped download aborts the connection of another request": Fault(
-        "81105081",
-        "p2p/cli/transfers.py",
-        "self._made.discard(connection)",
-        "pass",
-        "tests/unit/p2p/cli/test_far_follow.py::test_stopped_download_spares_a_connection_that_it_has_released",
-    ),
     "a gap in redirected output exits with 0": Fault(
         "58771cd5",
         "p2p/cli/run/streams.py",
@@ -1300,13 +819,6 @@ FAULTS: dict[str, Fault] = {
         "if printed:",
         "if False:",
         "tests/cluster/cli/test_run_output.py::test_repeated_rows_are_reported_with_the_command_for_one_attempt",
-    ),
-    "--stdin waits silently on a terminal": Fault(
-        "58771cd5",
-        "p2p/cli/submit/submission.py",
-        "if source.isatty():",
-        "if False:",
-        "tests/unit/p2p/cli/submit/test_input_prompt.py::test_only_a_terminal_is_prompted_before_it_is_read",
     ),
     "the cap on logs drops rows of a run": Fault(
         "51f60e7c",
@@ -1336,35 +848,6 @@ FAULTS: dict[str, Fault] = {
         "return True or (",
         "tests/unit/p2p/worker/snapshots/test_same_path_of_runs.py::test_submitter_of_a_confined_job_can_name_only_a_place_for_attempts",
     ),
-    "fleet hangs if the ssh configuration forces a terminal": Fault(
-        "99a83c30",
-        "p2p/deploy/ssh/remote.py",
-        "request_pty=False, ",
-        "",
-        "tests/cluster/deploy/test_ssh_setups.py::test_settings_for_interactive_sessions_are_ignored",
-    ),
-    "fleet ignores the user's shared ssh connection": Fault(
-        "99a83c30",
-        "p2p/deploy/ssh/remote.py",
-        "return await self._program(self._target.address, self._target.port, self._target.user).has_master()",
-        "return False",
-        "tests/cluster/deploy/test_ssh_setups.py::test_shared_connection_to_a_jump_host_is_used",
-    ),
-    "fleet parses the output of start-up files": Fault(
-        "99a83c30",
-        "p2p/deploy/ssh/remote.py",
-        "frame = None if in_login_shell else Frame()",
-        "frame = None",
-        "tests/cluster/deploy/test_ssh_setups.py::test_output_of_start_up_files_is_ignored",
-    ),
-    "a lock file that came back causes a second build": Fault(
-        "385b4efb",
-        "p2p/features/environments/worker.py",
-        "if not new_locks or result.warnings:",
-        "if True:",
-        "tests/unit/p2p/features/environments/test_environments.py::"
-        "test_lock_file_that_a_build_wrote_causes_no_second_build",
-    ),
     "a source build serves another GPU model": Fault(
         "2fece863",
         "p2p/features/environments/reuse.py",
@@ -1389,21 +872,6 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/features/environments/test_early_start.py::"
         "test_interrupted_storing_spares_the_running_job_and_the_next_one_builds",
     ),
-    "the second job compiles its imports again": Fault(
-        "86714104",
-        "p2p/features/environments/worker.py",
-        "if earlier is not None:",
-        "if False:",
-        "tests/unit/p2p/features/environments/test_late_bytecode.py::"
-        "test_next_job_reuses_the_bytecode_of_unpatched_modules_while_the_compiler_runs",
-    ),
-    "MLflow's runs lack their commit": Fault(
-        "2647751b",
-        "p2p/features/experiments/trackers.py",
-        'for key in ("commit", "branch")',
-        "for key in ()",
-        "tests/unit/p2p/features/experiments/test_trackers.py::test_runs_are_named_tagged_and_grouped",
-    ),
     # Names, retries and hangs
     "a folder with a temporary name loses its checkpoint": Fault(
         "e363039e",
@@ -1427,33 +895,12 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/worker/snapshots/test_watcher.py"
         "::test_smaller_file_beside_a_whole_checkpoint_does_not_spoil_the_save",
     ),
-    "the suggested pattern has the first run's folder": Fault(
-        "315b250b",
-        "p2p/worker/snapshots/resume_check/advice.py",
-        "if is_fixed(folder):",
-        "if True:",
-        "tests/unit/p2p/worker/test_resume_advice.py::test_suggestion_selects_the_newest_checkpoint_of_another_run",
-    ),
-    "a replaced best model has no warning without a metric": Fault(
-        "7dfe610f",
-        "p2p/features/experiments/metrics/best_files.py",
-        "suspects.append(path)",
-        "pass",
-        "tests/unit/p2p/features/experiments/test_metric_history.py::test_without_a_metric_a_best_model_is_reported_if_the_first_save_replaces_it",
-    ),
     "a machine that is lost after a save uses an attempt": Fault(
         "8a74efd2",
         "coordination/leader/retry_decision.py",
         "lambda f: f.may_renew and f.done.cause in INTERRUPTIONS",
         "lambda f: False",
         "tests/unit/coordination/leader/test_rulings.py::test_loss_after_new_work_renews_the_attempts",
-    ),
-    "a job that was killed for its own memory limit is retried": Fault(
-        "ca10bb6",
-        "coordination/leader/retry_decision.py",
-        'lambda f: f.done.cause == "memory_limit" and not',
-        "lambda f: False and not",
-        "tests/unit/coordination/leader/test_retry_decisions.py::test_job_killed_for_its_memory_limit_is_not_retried",
     ),
     "a hung job is denied the restart that its new work has earned": Fault(
         "a53bc524",
@@ -1469,13 +916,6 @@ FAULTS: dict[str, Fault] = {
         "renews=ruling.renews",
         "tests/unit/coordination/leader/test_hangs.py::test_restart_is_followed_by_an_attempt_although_the_resume_check_fails_later",
     ),
-    "hangs after different checkpoints count as the same point": Fault(
-        "a53bc524",
-        "coordination/leader/hangs.py",
-        'if job.saved else "".join(',
-        'if False else "".join(',
-        "tests/unit/coordination/leader/test_hangs.py::test_new_work_makes_a_new_point_whatever_the_job_printed",
-    ),
     "a failed resume check fails a run that has attempts left": Fault(
         "a53bc524",
         "coordination/leader/retry_decision.py",
@@ -1483,27 +923,12 @@ FAULTS: dict[str, Fault] = {
         "False and",
         "tests/unit/coordination/leader/test_rulings.py::test_failed_resume_check_only_withholds_the_renewal",
     ),
-    "a delivered checkpoint.json is no progress after a memory kill": Fault(
-        "a53bc524",
-        "coordination/leader/retry_decision.py",
-        "self.job.saved is not None or ",
-        "",
-        "tests/unit/coordination/leader/test_rulings.py"
-        "::test_memory_kill_is_retried_after_a_checkpoint_json_that_a_heartbeat_delivered",
-    ),
     "a job that waits for a server through a library is restarted": Fault(
         "5420e263",
         "p2p/worker/hangs/verdict.py",
         "if self._may_wait_outside(id, is_gang):",
         "if False:",
         "tests/unit/p2p/worker/hangs/test_programs.py::test_only_hung_programs_are_restarted",
-    ),
-    "all hangs of a program that prints only its loss have one point": Fault(
-        "bf82a7ed",
-        "p2p/worker/hangs/output.py",
-        "measurements += 1",
-        "measurements += 0",
-        "tests/unit/p2p/worker/hangs/test_inquiry.py::test_point_depends_only_on_the_step",
     ),
     "a result waits for the next one after the runner's connection is lost": Fault(
         "23045edd",
@@ -1519,42 +944,12 @@ FAULTS: dict[str, Fault] = {
         "elif False:",
         "tests/unit/p2p/loops/test_worker_pull.py::test_running_attempt_that_a_new_runner_does_not_know_fails_and_is_not_started_again",
     ),
-    "a job's own output is taken for a warning": Fault(
-        "ce4bc883",
-        "coordination/leader/failure_signs.py",
-        "_checked(done.details) or _parsed(done)",
-        "_parsed(done)",
-        "tests/unit/coordination/leader/test_warning_codes.py::test_output_that_imitates_a_warning_is_part_of_the_failure",
-    ),
     "invalid warnings of an untrusted node reach the journal": Fault(
         "ce4bc883",
         "coordination/leader/failure_signs.py",
         "_checked(done.details) or _parsed(done)",
         "done.details or _parsed(done)",
         "tests/unit/p2p/api/routes/test_untrusted_calls.py::test_result_with_invalid_details_is_recorded_from_its_text",
-    ),
-    # Stalls of the event loop
-    "large jobs are validated on the event loop": Fault(
-        "36e67177",
-        "coordination/leader/submitting/submitter.py",
-        "is_quick = are_quick(bodies)",
-        "is_quick = True",
-        "tests/unit/p2p/api/server/test_large_bodies.py::test_only_small_plain_jobs_are_validated_on_the_event_loop",
-    ),
-    "the rows of a grid are validated before their size": Fault(
-        "36e67177",
-        "coordination/jobs/values/grid_syntax.py",
-        "if least_bytes(grid, MAX_JOB_BYTES) > MAX_JOB_BYTES:",
-        "if False:",
-        "tests/unit/p2p/api/server/test_large_bodies.py::"
-        "test_rows_beyond_a_jobs_size_are_refused_before_one_is_validated",
-    ),
-    "a wide report keeps the interpreter lock": Fault(
-        "b01c5054",
-        "p2p/system/parsing.py",
-        "if len(data) <= AT_ONCE:",
-        "if True:",
-        "tests/unit/p2p/system/test_parsing.py::test_wide_report_is_parsed_in_pieces",
     ),
     # Confinement
     "a confined job reaches its user's sockets on an older kernel": Fault(
@@ -1624,38 +1019,7 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/api/routes/test_shared_services.py::test_only_the_named_members_reach_only_the_declared_port",
     ),
-    # The first job of an environment
-    "the first job waits for bytecode": Fault(
-        "95137cfe",
-        "p2p/features/environments/build.py",
-        "is_late = is_outside and len(",
-        "is_late = False and len(",
-        "tests/unit/p2p/features/environments/test_late_bytecode.py::"
-        "test_bytecode_is_made_once_after_the_start_and_without_a_jobs_patches",
-    ),
-    "a fresh node starts a job without the bytecode that another has": Fault(
-        "95137cfe",
-        "p2p/features/environments/late_bytecode.py",
-        'what if what.startswith("copying") else ""',
-        '""',
-        "tests/unit/p2p/features/environments/test_late_bytecode.py::"
-        "test_interrupted_compilation_is_repeated_and_a_fresh_node_gets_its_result",
-    ),
-    "the error of a failed uv run has only uv's last line": Fault(
-        "95137cfe",
-        "p2p/features/environments/worker.py",
-        "order.job.outcome.known_failure = end, output.cause",
-        "del end",
-        "tests/unit/p2p/features/environments/test_environments.py::test_failures_name_their_cause",
-    ),
     # The switch of confinement
-    "fleet up does not name an open host": Fault(
-        "77ece302",
-        "p2p/cli/fleet/commands.py",
-        "warnings += output.open_hosts(inventory, result, tried_sudo=apparmor)",
-        "pass",
-        "tests/unit/p2p/deploy/test_open_hosts.py::test_up_names_the_open_host_and_only_prints_the_command",
-    ),
     "a job is sent to a node that may not run it if the rules change while its claim is committed": Fault(
         "a667d6b0",
         "coordination/leader/rounds.py",
@@ -1702,20 +1066,6 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/features/containers/test_as_docker.py::test_files_of_the_image_become_outputs_only_when_they_change",
     ),
     # Environments are built once
-    "a node builds an environment again during an election": Fault(
-        "7eb1ee8e",
-        "coordination/leader/files/cached_trees.py",
-        "return Turn(maker=awaited)",
-        "pass",
-        "tests/unit/p2p/filestore/test_tree_cache.py::test_waiter_does_not_begin_a_second_build_during_an_election",
-    ),
-    "a leaving node takes the only copy of an environment with it": Fault(
-        "998b4177",
-        "p2p/loops/departure.py",
-        "await self._handover.survey(staying)",
-        "0",
-        "tests/cluster/nodes/test_leaving.py::test_environment_that_only_a_leaving_node_has_is_not_built_again",
-    ),
     "a gang that may need no routes waits for ever for a busy site": Fault(
         "998b4177",
         "coordination/scheduling/gangs.py",
@@ -1745,28 +1095,6 @@ FAULTS: dict[str, Fault] = {
         "{sources[0]}",
         "tests/unit/p2p/cli/submit/test_package_notices.py::test_private_index_that_the_job_lacks_is_named_without_its_login",
     ),
-    # Timelines
-    "a save is timed by another node's clock": Fault(
-        "6233aea6",
-        "coordination/reads/timeline/kept_work.py",
-        'save + one.facts.get("clock_offset", 0)',
-        "save",
-        "tests/unit/coordination/reads/timeline/test_account.py::test_crash_and_lost_node_add_up_whatever_the_clocks_of_the_nodes",
-    ),
-    "the wait for a lost node counts as work": Fault(
-        "6233aea6",
-        "coordination/leader/attempts.py",
-        "await attempt_notes.keep(leader, notes)",
-        "pass",
-        "tests/unit/coordination/reads/timeline/test_account.py::test_checkpoint_json_of_a_lost_node_keeps_the_work_before_it",
-    ),
-    "a node is called slow for its smaller GPU": Fault(
-        "6233aea6",
-        "coordination/reads/timeline/slow_nodes.py",
-        'groups[run.work, run.facts["gpu"]]',
-        "groups[run.work]",
-        "tests/unit/coordination/reads/timeline/test_slow_nodes.py::test_members_are_compared_only_if_they_differ_by_seed_on_the_same_gpu",
-    ),
     # Hosts
     "the system's shutdown aborts the hand-over after a spot notice": Fault(
         "aac9de5a",
@@ -1781,13 +1109,6 @@ FAULTS: dict[str, Fault] = {
         "await poll_provider()",
         "pass",
         "tests/unit/p2p/node/test_shutdown.py::test_only_sigint_stops_a_reclaimed_machine_early",
-    ),
-    "no environment can be built on NFS": Fault(
-        "06a37a5b",
-        "p2p/system/locks.py",
-        "os.O_RDWR | os.O_CREAT, fcntl.LOCK_SH",
-        "os.O_WRONLY | os.O_CREAT, fcntl.LOCK_SH",
-        "tests/cluster/nodes/test_network_home.py::test_environments_are_built_on_nfs",
     ),
     # Gangs
     "a gang starts on nodes that cannot connect": Fault(
@@ -1804,41 +1125,13 @@ FAULTS: dict[str, Fault] = {
         "answer",
         "tests/unit/p2p/worker/test_route_probe.py::test_other_node_at_the_same_address_and_port_is_not_a_route",
     ),
-    "a pool rents machines for a gang that cannot connect": Fault(
-        "81f8589b",
-        "coordination/pools/backlog.py",
-        "gangs.are_apart if minds_routes else None",
-        "None",
-        "tests/unit/coordination/scheduling/test_gangs.py::test_pool_rents_only_machines_that_the_gang_could_use",
-    ),
     # Overload
-    "each retry starts another TLS handshake": Fault(
-        "ff2267d4",
-        "p2p/cluster/slow_peers.py",
-        "if self.closed or not dial.is_accepted:",
-        "if True:",
-        "tests/unit/p2p/cluster/test_slow_peers.py::test_retries_continue_one_handshake",
-    ),
-    "a leaving node stops its jobs one after another": Fault(
-        "11c9372c",
-        "p2p/loops/worker_pull.py",
-        'await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))',
-        '[await self.end_attempt(key, "drained", TAKEN_AWAY) for key in running]',
-        "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_all_its_jobs_together",
-    ),
     "a leaving node's last snapshot waits for another job's result": Fault(
         "d5b383aa",
         "p2p/loops/worker_pull.py",
         "await self._outbox.start_saving()",
         "pass",
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_saves_files_while_a_result_waits_for_the_leader",
-    ),
-    "a gang whose GPU failed is charged for a peer's crash": Fault(
-        "8f364040",
-        "coordination/leader/attempt_ends.py",
-        "if gpu.uuid in given and not gpu.healthy:",
-        "if False:",
-        "tests/unit/coordination/leader/test_rulings.py::test_gang_member_that_fails_before_the_gpu_fault_of_another_shows",
     ),
     "a full uplink deposes a far leader": Fault(
         "91aa0968",
@@ -1855,13 +1148,6 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/raft/test_replica_election.py::test_timeout_doubles_if_a_leader_misses_it_before_it_could_adapt",
     ),
     # The queue
-    "a job with a fresh snapshot waits for a tenth of its age": Fault(
-        "8a74efd2",
-        "coordination/leader/leases.py",
-        " - lease.safe_ms if",
-        " if",
-        "tests/unit/coordination/leader/test_rulings.py::test_patience_follows_the_work_at_risk",
-    ),
     "the restored checkpoint, written again, is new work": Fault(
         "8a74efd2",
         "p2p/worker/snapshots/new_work.py",
@@ -1882,20 +1168,6 @@ FAULTS: dict[str, Fault] = {
         "if row.state == S.CLAIMED and not item.may_have_started:\n                # It never ran",
         "if False:\n                # It never ran",
         "tests/unit/coordination/queue/test_queue_rules.py::test_expiring_an_attempt_that_never_started_does_not_spend_it",
-    ),
-    "a thousand jobs that depend on a thousand others take a million rows": Fault(
-        "6bcbe3e",
-        "coordination/leader/submitting/submission.py",
-        "if lists and len(ids) >= LISTED else []",
-        "if lists and len(ids) >= 1_000_000 else []",
-        "tests/unit/coordination/queue/test_dependencies.py::test_barrier_needs_a_linear_number_of_dependency_rows",
-    ),
-    "a single entry releases all dependents of a job": Fault(
-        "6bcbe3e",
-        "coordination/queue/dependencies.py",
-        "self._may_release -= 1",
-        "self._may_release -= 0",
-        "tests/unit/coordination/queue/test_dependencies.py::test_many_dependents_are_released_over_several_entries",
     ),
     "a replica responds before the requested entry is visible": Fault(
         "e4e9b72",
@@ -1940,13 +1212,6 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/transfer/sending/test_choose.py::test_node_data_folder_is_never_uploaded",
     ),
-    "p2pctl gives up on a folder when a file changes during the upload": Fault(
-        "45ba8c3",
-        "p2p/transfer/sending/sender.py",
-        "for _ in range(READS - 1):",
-        "for _ in range(0):",
-        "tests/cluster/files/test_working_dir.py::test_file_that_changes_during_upload_is_read_again",
-    ),
     # Leases
     "a leader that was frozen expires every lease": Fault(
         "badc694",
@@ -1954,13 +1219,6 @@ FAULTS: dict[str, Fault] = {
         "if self._last_turn_ms is not None and now - self._last_turn_ms >= self._longest_gap_ms:",
         "if False:",
         "tests/unit/p2p/loops/test_reaper.py::test_leader_that_was_frozen_reaps_no_jobs",
-    ),
-    "a gang's failure is counted against the wrong node": Fault(
-        "d40a689",
-        "coordination/queue/state_machine.py",
-        "worker=item.worker,\n                gpu_memory_mb",
-        'worker=row.worker or "",\n                gpu_memory_mb',
-        "tests/unit/coordination/leader/placing/test_gangs.py::test_member_failure_counts_only_against_its_node",
     ),
     # Placement
     "a faulty node that drained the queue first is never detected": Fault(
@@ -1976,14 +1234,6 @@ FAULTS: dict[str, Fault] = {
         "worker, bool(known.cordoned), False, 0, reason",
         "worker, False, False, 0, reason",
         "tests/unit/coordination/leader/test_node_maintenance.py::test_a_node_that_comes_back_does_not_lift_an_operators_cordon",
-    ),
-    # Arrays
-    "the log of an array's member is not found": Fault(
-        "c374349",
-        "p2p/api/routes/jobs/logs.py",
-        r'r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?"',
-        'r"[A-Za-z0-9_-]{1,64}"',
-        "tests/unit/p2p/api/server/test_forward.py::test_the_log_of_an_arrays_member_is_found_by_its_name",
     ),
     # Schedules
     "any client can read the credentials of a recurring job": Fault(
@@ -2007,13 +1257,6 @@ FAULTS: dict[str, Fault] = {
         'self.trouble = "its disk is full"',
         "raise",
         "tests/unit/p2p/raft/test_log_writer.py::test_full_disk_acknowledges_nothing_until_space_is_freed",
-    ),
-    "a replica is reported as diverged without a majority against it": Fault(
-        "aed9693",
-        "p2p/cluster/voter_alerts.py",
-        "if 2 * len(same) > len(copies) + 1:",
-        "if True:",
-        "tests/unit/p2p/cluster/test_roles.py::test_copy_is_blamed_only_if_a_majority_disagrees_with_it",
     ),
     # Election
     "a briefly delayed leader steps down": Fault(
@@ -2045,14 +1288,6 @@ FAULTS: dict[str, Fault] = {
         "elif False:",
         "tests/unit/p2p/cluster/membership/test_probing.py::test_unhealthy_last_survivor_detects_that_its_peers_are_dead",
     ),
-    "a node behind NAT learns of a new leader half a minute late": Fault(
-        "3559b65",
-        "p2p/cluster/membership/core.py",
-        "for node in self._feed.again(peer):",
-        "for node in ():",
-        "tests/unit/p2p/cluster/membership/test_state.py::"
-        "test_update_is_sent_to_an_outbound_only_member_in_three_replies",
-    ),
     "a dead fourth voter stays until it is replaced": Fault(
         "b004333",
         "p2p/cluster/autopilot.py",
@@ -2075,13 +1310,6 @@ FAULTS: dict[str, Fault] = {
         "connection.close()\n                continue",
         "tests/unit/p2p/api/server/test_tls_listener.py::test_oldest_incomplete_handshake_is_closed_at_the_limit",
     ),
-    "the most common rejection hides all others in the log": Fault(
-        "09160a1",
-        "p2p/api/server/listener.py",
-        '_refusals.log(logging.INFO, cause, "%s", sentence)',
-        '_refusals.log(logging.INFO, "", "%s", sentence)',
-        "tests/unit/p2p/api/server/test_tls_listener.py::test_rejections_are_rate_limited_per_cause",
-    ),
     # Jobs and their runner
     "a job that exits while its node restarts is forgotten": Fault(
         "badc694",
@@ -2097,27 +1325,12 @@ FAULTS: dict[str, Fault] = {
         "json.loads(raw)",
         "tests/unit/p2p/worker/attempt/test_allocations.py::test_a_jobs_file_is_read_as_json",
     ),
-    "an unused runner never exits": Fault(
-        "5b92c57",
-        "p2p/runner/daemon.py",
-        "if alone and not self._supervisor.attempts and not self._ending:",
-        "if False:",
-        "tests/unit/p2p/runner/test_idle_exit.py::test_idle_runner_without_a_client_exits",
-    ),
     "jobs lose their work when a machine is reclaimed while there is no leader": Fault(
         "96c23b4",
         "p2p/loops/worker_pull.py",
         'await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))',
         "pass",
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_its_jobs_in_time_without_a_leader",
-    ),
-    # Logs
-    "the log stream of a running job closes when its node restarts": Fault(
-        "2fdb2d2",
-        "p2p/monitoring/status/node_status.py",
-        "elif self.settings.worker:",
-        "elif False:",
-        "tests/unit/p2p/monitoring/status/test_node_status.py::test_starting_node_reports_that_it_does_not_know_what_it_runs",
     ),
     # The HTTP API
     "a deposed leader denies an acknowledged write": Fault(
@@ -2126,13 +1339,6 @@ FAULTS: dict[str, Fault] = {
         'return int(status["journal"]["commit_index"]) if confirmed else None',
         'return int(status["journal"]["commit_index"])',
         "tests/unit/p2p/api/server/test_forward.py::test_only_a_confirmed_leader_reports_that_an_entry_does_not_exist",
-    ),
-    "a wrong method waits for a leader": Fault(
-        "c02caa1",
-        "p2p/api/server/policy.py",
-        "UNKNOWN = Policy(VIEWER, LOCAL)",
-        "UNKNOWN = Policy(VIEWER, LEADER)",
-        "tests/unit/p2p/api/server/test_forward.py::test_unknown_path_or_method_is_rejected_locally",
     ),
     # Authorization
     "any local user can call the peer endpoints": Fault(
@@ -2158,30 +1364,7 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/cluster/cli/test_bad_responses.py::test_truncated_response_to_a_write_means_an_unknown_outcome",
     ),
-    "a quoted command line costs three attempts": Fault(
-        "aef0717",
-        "p2p/cli/submit/command.py",
-        "        submission.check_not_quoted(command)\n",
-        "",
-        "tests/unit/p2p/cli/submit/test_submission.py::test_quoted_command_line_is_rejected_with_a_hint",
-    ),
-    # The doctor
-    "the doctor suggests no fix for a closed port": Fault(
-        "8179c75",
-        "p2p/cli/doctor/judge_cluster.py",
-        "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
-        '    if m.state == "suspect":\n        return see(DAEMONS, "The node is down")\n'
-        "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
-        "tests/unit/p2p/cli/test_doctor_findings.py::test_fix_for_an_address_depends_on_the_connection_outcome",
-    ),
     # The dashboard
-    "the dashboard shows a replica of unknown age as fresh": Fault(
-        "4c48b7e",
-        "p2p/api/dashboard/format.js",
-        "Number.isFinite(age_seconds) ?",
-        "true ?",
-        "tests/browser/test_dashboard_words.py::test_copy_of_unknown_age_is_described_as_unknown",
-    ),
     "the dashboard reports an unknown outcome as a failure": Fault(
         "c66d8ff",
         "p2p/api/dashboard/api.js",
@@ -2190,34 +1373,12 @@ FAULTS: dict[str, Fault] = {
         "tests/browser/test_dashboard_words.py::test_outcome_is_unknown_without_a_complete_response",
     ),
     # Alerts
-    "a leader whose clock jumps blames the first node that it hears from": Fault(
-        "df6d1d4",
-        "p2p/cluster/clocks.py",
-        "            self._ahead.clear()\n",
-        "            pass\n",
-        "tests/unit/p2p/monitoring/alerting/test_repair_lines.py::test_jump_of_the_leaders_clock_is_not_blamed_on_other_nodes",
-    ),
-    "a cleared alert stays active after a leader change": Fault(
-        "8f39899",
-        "p2p/monitoring/alerting/delivery/channel.py",
-        "if notice.void:  # since the last try",
-        "if False:  # since the last try",
-        "tests/unit/p2p/monitoring/alerting/test_webhook.py::test_leader_deposed_between_tries_does_not_retry",
-    ),
     "an oversized stack dump blocks the node forever": Fault(
         "0a06ab8",
         "p2p/worker/inspection/python_stack.py",
         "await process.communicate()",
         "await process.wait()",
         "tests/unit/p2p/worker/inspection/test_python_stack.py::test_endless_output_is_truncated_without_hanging",
-    ),
-    # Metrics
-    "an alert fires for a leader that only Prometheus cannot reach": Fault(
-        "7ce82e8",
-        "config/monitoring/p2p.rules.yml",
-        "(p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 1",
-        "(p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 2",
-        "tests/unit/p2p/monitoring/prometheus/test_monitoring_files.py::test_every_alert_fires_when_it_should_and_only_then",
     ),
     # Fleets
     "a failed restart leaves the node stopped": Fault(
@@ -2235,13 +1396,6 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/deploy/test_package.py::test_invalid_package_is_rejected",
     ),
     # GPUs
-    "a foreign process's GPU memory is attributed to a job": Fault(
-        "be60bca",
-        "p2p/worker/gpu/devices.py",
-        "min(max(unattributed - before, 0), unmet)",
-        "min(unattributed, unmet)",
-        "tests/unit/p2p/worker/gpu/test_devices.py::test_memory_in_use_before_our_jobs_counts_as_foreign",
-    ),
     "a job resumes from what it saved after its GPU had failed": Fault(
         "c754c51d",
         "p2p/worker/snapshots/job_snapshots.py",
@@ -2285,20 +1439,6 @@ FAULTS: dict[str, Fault] = {
         "pass",
         "tests/unit/p2p/cluster/test_roles.py::test_restarted_node_tolerates_a_stale_name_conflict_from_an_anchor",
     ),
-    "the request after an unreadable one fails": Fault(
-        "24f4655",
-        "p2p/api/app.py",
-        "response.force_close()",
-        "pass",
-        "tests/unit/p2p/api/server/test_connections.py::test_unreadable_body_gets_connection_close",
-    ),
-    "the doctor crashes when a node closes its event stream": Fault(
-        "9bdf662",
-        "coordination/http/connection.py",
-        "sock.settimeout(silence)\n                except",
-        "connection.sock.settimeout(silence)\n                except",
-        "tests/unit/p2p/cli/test_doctor_facts.py::test_members_are_queried_directly_and_a_hung_one_hides_no_other",
-    ),
     # Outages and guarantees
     "p2pctl gives each retry of a request a different name": Fault(
         "f207d4d",
@@ -2314,26 +1454,12 @@ FAULTS: dict[str, Fault] = {
         "return",
         "tests/unit/p2p/api/server/test_forward.py::test_single_voter_remembers_rejected_requests",
     ),
-    "a job finds the node's packages instead of its user's": Fault(
-        "35f214b",
-        "p2p/worker/launch/start_specs.py",
-        "job_environment.environment(os.environ, commands)",
-        '{**os.environ, "PYTHONPATH": str(job_environment.ROOT)}',
-        "tests/cluster/jobs/test_job_environment.py::test_job_imports_the_same_modules_as_in_the_shell",
-    ),
     "a runner exits when the disk has no space for its log": Fault(
         "110ff31",
         "p2p/runner/daemon.py",
         "with contextlib.suppress(OSError):\n        os.write(2",
         "if True:\n        os.write(2",
         "tests/unit/p2p/test_full_disk.py::test_runner_survives_a_full_log_disk",
-    ),
-    "a full disk leaves half a line in coordination.log": Fault(
-        "6a3f352",
-        "coordination/event_log.py",
-        "if written < len(data):",
-        "if False:",
-        "tests/unit/p2p/test_full_disk.py::test_a_disk_that_becomes_full_leaves_no_half_line_in_a_log",
     ),
     "a rejected request is carried out later": Fault(
         "5f082f5",
@@ -2391,33 +1517,12 @@ FAULTS: dict[str, Fault] = {
         "if self._leader_state is None:",
         "tests/unit/p2p/raft/test_replica.py::test_sole_voter_stays_leader_while_its_disk_hangs",
     ),
-    "one long command pads every line of a pipe": Fault(
-        "2c0ef32",
-        "p2p/cli/output/terminal.py",
-        "min(width, MOST_PADDING)",
-        "width",
-        "tests/unit/p2p/cli/output/test_terminal.py::test_one_long_cell_does_not_pad_every_other_line_of_a_pipe",
-    ),
-    "a fleet has at most 64 hosts": Fault(
-        "2c0ef32",
-        "p2p/deploy/inventory.py",
-        "found[:NAMED_OF_MANY]",
-        "found",
-        "tests/unit/p2p/deploy/test_inventory.py::test_a_fleet_may_have_hundreds_of_hosts",
-    ),
     "any client can read jobs through a proxy on the same machine": Fault(
         "3992194",
         "p2p/api/server/security.py",
         " and not _came_through_proxy(request):",
         ":",
         "tests/unit/p2p/api/server/test_security.py::test_request_through_a_local_proxy_needs_the_token",
-    ),
-    "a GPU without dedicated memory is never offered": Fault(
-        "dce013c",
-        "p2p/worker/gpu/nvml.py",
-        "if error.code != NOT_SUPPORTED or not whole:",
-        "if True:",
-        "tests/unit/p2p/worker/gpu/test_nvml.py::test_gpu_with_unified_memory_reports_the_machines_memory",
     ),
     "a node offers GPUs outside its own CUDA_VISIBLE_DEVICES": Fault(
         "c503794a",
@@ -2432,41 +1537,6 @@ FAULTS: dict[str, Fault] = {
         "if len(reading.slots) >= len(self._slots):",
         "if True:",
         "tests/unit/p2p/worker/gpu/test_selection.py::test_selection_keeps_its_gpus_when_others_fail",
-    ),
-    "the page cache of a GH200 keeps jobs off its GPU": Fault(
-        "c77cb494",
-        "p2p/worker/gpu/nvml.py",
-        " or fixed.is_numa_node",
-        "",
-        "tests/unit/p2p/worker/gpu/test_nvml.py::test_page_cache_does_not_occupy_a_gpu_that_is_a_numa_node",
-    ),
-    "an invalid utilization sample makes a busy job look idle": Fault(
-        "c503794a",
-        "p2p/worker/gpu/nvml.py",
-        'if not sample["pid"] or sample["smUtil"] > 100:',
-        "if False:",
-        "tests/unit/p2p/worker/gpu/test_nvml.py::test_invalid_utilization_samples_are_ignored",
-    ),
-    "a job with several GPUs waits for ever on a cluster that has only MIG instances": Fault(
-        "c77cb494",
-        "coordination/scheduling/fit.py",
-        "if need.avoids_mig:",
-        "if False:",
-        "tests/unit/coordination/scheduling/test_occupied_gpus.py::test_mig_instances_are_combined_if_no_node_has_enough_whole_gpus",
-    ),
-    "a job gets two MIG instances and sees one": Fault(
-        "f23c05b",
-        "coordination/scheduling/fit.py",
-        "and (need.gpus == 1 or not gpu.alone)",
-        "and True",
-        "tests/unit/coordination/scheduling/test_reasons.py::test_mig_instances_are_never_assigned_together",
-    ),
-    "a client that reconnects to the event stream gets all events again": Fault(
-        "8be570c",
-        "p2p/api/routes/events.py",
-        "if last:  # an",
-        "if after is None and last:  # an",
-        "tests/unit/p2p/api/server/test_event_relay.py::test_last_event_id_overrides_after",
     ),
     "job cgroups escape the systemd unit of their node": Fault(
         "867ecec",
@@ -2533,33 +1603,12 @@ FAULTS: dict[str, Fault] = {
         "if True:",
         "tests/unit/p2p/worker/folders/test_job_folders.py::test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first",
     ),
-    "a long job loses its logs minutes after it finishes": Fault(
-        "7a0a667",
-        "p2p/worker/folders/job_folders.py",
-        "os.utime(folder)",
-        "folder.stat()",
-        "tests/unit/p2p/worker/folders/test_job_folders.py::test_finish_time_and_failure_are_recorded_on_the_folder",
-    ),
-    "restored voters never elect a leader and do not report why": Fault(
-        "dcc3230",
-        "p2p/cluster/voter_alerts.py",
-        "if not lost or len(voters) - len(lost) >= majority(len(voters)):",
-        "if True:",
-        "tests/unit/p2p/cluster/test_roles.py::test_losing_a_majority_of_voter_disks_raises_an_alert_with_a_remedy",
-    ),
     "a voter mistakes its own disk for a copy after a reboot": Fault(
         "3eb7664",
         "p2p/raft/storage/identity.py",
         "return same_boot and not anonymous and",
         "return not anonymous and",
         "tests/conformance/test_disk_log_opening.py::test_a_device_is_compared_with_the_one_since_the_last_reboot",
-    ),
-    "an outdated SQLite is reported as a corrupt journal": Fault(
-        "c8aa1cd",
-        "p2p/raft/storage/disk.py",
-        "except apsw.MisuseError as error:",
-        "except apsw.AbortError as error:",
-        "tests/conformance/test_disk_log_opening.py::test_outdated_sqlite_is_not_reported_as_corruption",
     ),
     # Stopping jobs
     "a job restarts from step 0 after its machine dies": Fault(
@@ -2599,13 +1648,6 @@ FAULTS: dict[str, Fault] = {
         "",
         "tests/unit/p2p/loops/test_reaper.py::test_inactive_job_with_a_time_limit_is_not_reaped",
     ),
-    "a spared attempt is counted as reaped": Fault(
-        "a79c510f",
-        "p2p/loops/job_reaper.py",
-        "            await self._look(silent)\n",
-        "            await self._look(silent)\n            self.stats.update(verdict.cause for verdict in silent)\n",
-        "tests/unit/p2p/loops/test_reaper_loop.py::test_inactive_attempt_is_inspected_before_it_is_reaped",
-    ),
     "a gang loses the checkpoint of its first member": Fault(
         "c62d368",
         "coordination/queue/state_machine.py",
@@ -2627,13 +1669,6 @@ FAULTS: dict[str, Fault] = {
         "heads = lane.heads",
         "tests/unit/coordination/leader/test_endings.py::test_gang_restarts_after_its_first_member_has_checkpointed",
     ),
-    "a gang gets a master port that is in use": Fault(
-        "bf36ecf",
-        "coordination/leader/rounds.py",
-        "if capacity is None or not capacity.ports:",
-        "if True:",
-        "tests/unit/coordination/leader/placing/test_rounds.py::test_gang_gets_a_port_that_is_free_on_its_first_member",
-    ),
     "a job that exits before its start is acknowledged stays running": Fault(
         "c2f1681",
         "p2p/worker/agent/job_files.py",
@@ -2649,40 +1684,12 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/filestore/test_adding.py::test_tree_whose_name_could_not_be_flushed_is_not_reported_but_stays_whole",
     ),
     # Logs, upgrades
-    "the log of a job that printed nothing is an error once its node is gone": Fault(
-        "56a0c44",
-        "p2p/worker/agent/logs/job_logs.py",
-        "self.empty.add(noted.empty)",
-        "self.empty.add(())",
-        "tests/unit/p2p/worker/agent/test_job_logs.py::test_empty_logs_are_recorded_without_a_tree_unless_they_may_have_been_lost",
-    ),
-    "a job with a secret waits for an upgrade of nodes that are upgraded": Fault(
-        "a942c80",
-        "coordination/scheduling/reasons.py",
-        "elif not lacks_only_runner(feature, node.features):",
-        "elif True:",
-        "tests/unit/coordination/jobs/test_features.py::test_an_upgraded_node_with_an_old_runner_is_not_reported_as_needing_an_upgrade",
-    ),
-    "a log's first lines are reported as dropped while they are written": Fault(
-        "2a78d52",
-        "p2p/runner/stream.py",
-        "return max(at, size)",
-        "return max(at, _size(fd))",
-        "tests/unit/p2p/runner/test_logs.py::test_data_written_during_a_lookup_is_not_reported_as_dropped",
-    ),
     "an older build becomes a voter and halts at an entry that it cannot read": Fault(
         "d53d803",
         "p2p/cluster/voter_admin.py",
         ">= written else False",
         ">= 0 else False",
         "tests/unit/p2p/cluster/test_roles.py::test_older_build_that_cannot_read_the_journal_gets_no_vote",
-    ),
-    "nodes that share a log directory write each event repeatedly": Fault(
-        "b18c3ff",
-        "coordination/shared_log.py",
-        "if event.entry <= entry and event.at_ms <= at_ms:",
-        "if False:",
-        "tests/unit/coordination/test_shared_logs.py::test_event_published_by_every_node_is_written_once",
     ),
     # Fairness
     "a user whose jobs are always preempted never completes one": Fault(
@@ -2721,13 +1728,6 @@ FAULTS: dict[str, Fault] = {
         "self._submit_large(command) if False",
         "tests/unit/coordination/queue/test_parts.py::test_submit_returns_after_all_jobs_are_created",
     ),
-    "a job of a large batch cannot be cancelled before it is created": Fault(
-        "8d0400c",
-        "coordination/queue/state_machine.py",
-        "                if is_blind(command):",
-        "                if command:",
-        "tests/unit/coordination/queue/test_parts.py::test_commands_see_jobs_of_parts_that_are_not_created_yet",
-    ),
     "the installed package shadows the modules of other packages": Fault(
         "072f13c",
         "p2p/installed.py",
@@ -2736,69 +1736,12 @@ FAULTS: dict[str, Fault] = {
         "tests/cluster/deploy/test_installed.py::test_conflicting_package_is_installed_after_ours",
     ),
     # Performance
-    "a batch of large arrays makes every voter iterate over all members": Fault(
-        "ee406d5",
-        "coordination/jobs/values/indexes.py",
-        "if any(before[-1] >= span[0] for before, span in pairwise(ordered)):",
-        "if spans:",
-        "tests/unit/coordination/queue/test_arrays.py::test_disjoint_ranges_are_not_enumerated",
-    ),
     "thousands of attempts that finish together block all other writes": Fault(
         "87770d9",
         "coordination/leader/proposals.py",
         "return (items[at : at + most] for at in range(0, len(items), most))",
         "return iter((items,))",
         "tests/unit/coordination/leader/test_new_leader.py::test_large_finish_request_is_split_into_several_entries",
-    ),
-    "the jobs of a batch are written one by one": Fault(
-        "c946a03",
-        "coordination/queue/bulk.py",
-        "ROWS = (100, 10, 1)",
-        "ROWS = (1,)",
-        "tests/unit/coordination/queue/test_query_plans.py::test_jobs_of_a_batch_are_written_together",
-    ),
-    # User input
-    "sbatch rejects --licenses, --reservation and --mpi": Fault(
-        "321b326",
-        "p2p/features/slurm/commands/options.py",
-        'self.warn(f"--{name} is ignored: {EXPLAINED[name]}")',
-        "raise self.wrong(name, EXPLAINED[name])",
-        "tests/unit/p2p/features/slurm/test_submit.py::test_ignored_options_of_the_command_line_and_of_variables_cause_warnings",
-    ),
-    "srun in a job rejects --mpi=pmix and other options that a step can do without": Fault(
-        "321b326",
-        "p2p/features/slurm/in_job/srun_options.py",
-        'self.warn(f"--{name} is ignored: {IGNORED[name]}")',
-        "raise InvalidOption(name)",
-        "tests/unit/p2p/features/slurm/test_batch.py::test_options_that_a_step_can_do_without_are_ignored_with_a_warning",
-    ),
-    "a loosely typed node name resolves only after the node has claimed": Fault(
-        "19e2e54",
-        "coordination/leader/core.py",
-        "yield from self.members()",
-        "yield from ()",
-        "tests/unit/coordination/leader/test_new_leader.py::test_new_leader_resolves_names_of_nodes_that_have_not_claimed_yet",
-    ),
-    "a duplicate JSON key is silently dropped": Fault(
-        "f535e3b",
-        "config/json_text.py",
-        "if len(found) < len(pairs):",
-        "if False:",
-        "tests/unit/config/test_json_text.py::test_duplicate_key_is_rejected",
-    ),
-    "an error in a YAML anchor is reported without its line": Fault(
-        "f535e3b",
-        "config/documents.py",
-        'if key.value == "<<" and _is_plain(key)]\n    bases',
-        "if False]\n    bases",
-        "tests/unit/config/test_documents.py::test_merged_key_has_the_line_of_its_anchor",
-    ),
-    "a GPU is found only by its exact name": Fault(
-        "f6ec99d",
-        "coordination/jobs/names.py",
-        "return re.compile(loose, re.IGNORECASE)",
-        "return re.compile(model)",
-        "tests/unit/coordination/jobs/test_names.py::test_gpu_model_matches_informal_names",
     ),
     # Settings
     "a heartbeat interval longer than the lease kills every job": Fault(
@@ -2843,13 +1786,6 @@ FAULTS: dict[str, Fault] = {
         "call.assign(job)",
         "call.job = job",
         "tests/cluster/client/test_released_programs.py::test_job_of_an_executors_future_has_the_calls_result",
-    ),
-    "a worker that completed counts as crashed": Fault(
-        "209b2b6f",
-        "p2p/client/warm/supervisor.py",
-        "        if not code:\n",
-        "        if False:\n",
-        "tests/cluster/client/test_released_programs.py::test_stored_id_of_a_worker_gives_a_small_result_and_explains_a_large_one",
     ),
     # Resuming, and p2pctl run
     "a job that started over has no warning": Fault(
@@ -2922,54 +1858,12 @@ FAULTS: dict[str, Fault] = {
         "False",
         "tests/unit/p2p/worker/launch/test_gpu_names.py::test_gpu_behind_an_irregular_one_is_named_by_uuid",
     ),
-    "a job that cannot parse UUIDs gets them again": Fault(
-        "4d607886",
-        "coordination/leader/rounds.py",
-        "if job.needs_gpu_indexes and ",
-        "if False and ",
-        "tests/cluster/jobs/test_gpu_names.py::test_job_that_cannot_parse_uuids_runs_again_with_indexes",
-    ),
-    "doctor accepts another GPU than the job was given": Fault(
-        "8384c490",
-        "p2p/cli/doctor/judge_gpus.py",
-        "(own and seen != [own[0]])",
-        "False",
-        "tests/cluster/cli/test_doctor_gpus.py::test_wrong_gpu_and_cuda_error_are_problems_with_a_remedy",
-    ),
     "a job gets a GPU that another program has filled": Fault(
         "c77cb494",
         "coordination/scheduling/fit.py",
         "free = [n for n in free if not gpus[n].occupied]",
         "pass",
         "tests/unit/coordination/scheduling/test_occupied_gpus.py::test_nothing_is_preempted_for_an_occupied_gpu",
-    ),
-    "a job reserves a node for a GPU that another program occupies": Fault(
-        "c77cb494",
-        "coordination/scheduling/planner.py",
-        "self.reserved.drop_occupied(node)",
-        "pass",
-        "tests/unit/coordination/scheduling/test_occupied_gpus.py::test_reservation_is_dropped_when_its_gpu_becomes_occupied",
-    ),
-    "a node in a container takes its own jobs for foreign processes": Fault(
-        "c77cb494",
-        "p2p/worker/attempt/allocations.py",
-        "self.occupancy.add(job)",
-        "pass",
-        "tests/unit/p2p/worker/attempt/test_occupancy.py::test_untraceable_use_belongs_to_the_job_until_it_outlasts_it",
-    ),
-    "run starts a local node when the cluster is unreachable": Fault(
-        "2fe6a3dc",
-        "p2p/cli/local_node.py",
-        "and not _is_configured(call, client) ",
-        "",
-        "tests/cluster/cli/test_run.py::test_unreachable_cluster_starts_no_node",
-    ),
-    "RunPod's list ends after its first page": Fault(
-        "78d29701",
-        "examples/pools/runpod/list",
-        '[ -n "$query" ] || break',
-        "break",
-        "tests/unit/p2p/features/pools/test_recipes.py::test_list_fails_if_a_later_page_fails",
     ),
     "vastai repeats a rental that may have succeeded": Fault(
         "78d29701",
@@ -2984,20 +1878,6 @@ FAULTS: dict[str, Fault] = {
         "until call DELETE '' '' ||",
         "until true ||",
         "tests/unit/p2p/features/pools/test_recipes.py::test_machine_that_has_lost_its_cluster_retries_its_deletion",
-    ),
-    "placement ignores the host that has prefetched": Fault(
-        "d1829007",
-        "coordination/scheduling/planner.py",
-        "preferred = self.preferred.get(head.seq, ())",
-        "preferred = ()",
-        "tests/unit/coordination/leader/placing/test_next_hosts.py::test_gang_keeps_its_survivors_at_their_ranks",
-    ),
-    "a prefetch continues after its hint is withdrawn": Fault(
-        "d1829007",
-        "p2p/worker/agent/prefetch.py",
-        "await cancel_all([task])",
-        "pass",
-        "tests/unit/p2p/worker/agent/test_prefetch.py::test_download_stops_when_the_hint_is_withdrawn",
     ),
     "a job gets a prefetched copy that failed its verification": Fault(
         "d1829007",
@@ -3052,34 +1932,6 @@ FAULTS: dict[str, Fault] = {
         "if not all(",
         "tests/unit/coordination/leader/test_hangs.py::test_gang_is_restarted_only_if_all_members_are_reachable_and_stuck",
     ),
-    "py-spy is not found where fleet reuses another environment": Fault(
-        "4239a342",
-        "p2p/worker/inspection/python_stack.py",
-        'metadata.files("py-spy") or ()',
-        "()",
-        "tests/unit/p2p/worker/inspection/test_python_stack.py::test_py_spy_of_a_reused_environment_is_found",
-    ),
-    "a Poetry project is installed by uv": Fault(
-        "6a6cfb67",
-        "coordination/jobs/values/project_tools.py",
-        "if (is_locked or self.has_poetry_tables) and not is_of_uv",
-        "if False",
-        "tests/unit/p2p/cli/test_run.py::test_choice_of_packages_names_what_it_leaves_out",
-    ),
-    "a job's record does not name an unused lock file": Fault(
-        "6a6cfb67",
-        "p2p/features/environments/worker.py",
-        "_warn(job, recipes.warnings(job.spec, project))",
-        "pass",
-        "tests/cluster/features/test_job_setup.py::test_unused_lock_file_is_named_by_submit_and_by_job",
-    ),
-    "conda installs the packages of another platform": Fault(
-        "6a6cfb67",
-        "p2p/features/environments/conda.py",
-        "if others := set(CONDA_PLATFORM.findall(text)) - {PLATFORM}:",
-        "if others := set():",
-        "tests/unit/p2p/features/environments/layouts/test_conda.py::test_file_for_other_packages_fails_with_the_cause",
-    ),
     # The life of a worker's credential
     "an untrusted node sends requests with its anchor's token": Fault(
         "60281e0a",
@@ -3118,14 +1970,6 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/p2p/worker/agent/inputs/test_hub_downloads.py"
         "::test_files_of_a_gated_model_are_not_reused_for_another_user",
     ),
-    "a gang mixes architectures although equal nodes are free": Fault(
-        "09a129dd",
-        "coordination/scheduling/architectures.py",
-        "return bool(self._sufficient)",
-        "return False",
-        "tests/unit/coordination/scheduling/test_architectures.py"
-        "::test_gang_mixes_architectures_only_if_it_could_not_run_otherwise",
-    ),
     "unified memory is granted twice": Fault(
         "09a129dd",
         "coordination/scheduling/running_usage.py",
@@ -3155,40 +1999,12 @@ FAULTS: dict[str, Fault] = {
         "True, await",
         "tests/unit/p2p/api/routes/test_untrusted_trees.py::test_node_reads_only_the_trees_of_its_own_jobs",
     ),
-    "gossip gives a far member no more time": Fault(
-        "686139e8",
-        "p2p/cluster/membership/core.py",
-        "extra_seconds = self._extra_seconds(node)",
-        "extra_seconds = 0.0",
-        "tests/unit/p2p/cluster/membership/test_far_members.py::test_far_member_has_longer_to_respond",
-    ),
-    "a waiting node keeps its first distance": Fault(
-        "52c20c4b",
-        "coordination/scheduling/candidates.py",
-        "if cost != self._remote_costs.get(name, 0.0):",
-        "if name not in self.open:",
-        "tests/unit/coordination/scheduling/test_remote_nodes.py::test_waiting_node_is_judged_again_with_its_next_claim",
-    ),
-    "a far download uses one connection": Fault(
-        "6777ef8c",
-        "p2p/transfer/download.py",
-        "self._fetch_stripes(link, batch, buffer)",
-        "pass",
-        "tests/unit/p2p/api/routes/test_copy_requests.py::test_far_source_sends_in_stripes_unless_it_is_known_to_be_fast",
-    ),
     "a write without a key uses a stale connection": Fault(
         "6c210889",
         "coordination/http/connection.py",
         "new: bool = not repeatable",
         "new: bool = False",
         "tests/unit/coordination/http/test_pool.py::test_write_without_a_key_never_meets_a_stale_connection",
-    ),
-    "a stale connection fails a request": Fault(
-        "6c210889",
-        "coordination/http/pool.py",
-        "return idle_seconds >= RECENT_SECONDS or not is_node_slow",
-        "return False",
-        "tests/unit/coordination/http/test_pool.py::test_request_on_a_stale_connection_is_repeated",
     ),
     "a forked child shares its parent's connections": Fault(
         "6c210889",
@@ -3197,112 +2013,7 @@ FAULTS: dict[str, Fault] = {
         "for pool in ():",
         "tests/unit/coordination/http/test_pool.py::test_forked_child_neither_uses_nor_breaks_its_parents_connection",
     ),
-    "a project is sent again to try another node": Fault(
-        "c2d902a0",
-        "p2p/transfer/sending/faster_node.py",
-        "if _size(parts, missing_there) <= most_bytes:",
-        "if True:",
-        "tests/unit/p2p/transfer/sending/test_faster_node.py::test_upload_stays_if_the_other_node_lacks_much_more",
-    ),
     # What users see, and full disks
-    "an alert's text becomes a button": Fault(
-        "1ab7074d",
-        "p2p/api/dashboard/alerts.js",
-        "say(what, says);",
-        'what.replaceChildren(h("button", {}, says));',
-        "tests/browser/test_dashboard_words.py::test_no_part_of_an_alert_or_warning_becomes_a_button_or_link",
-    ),
-    "running members fill an array's bar": Fault(
-        "d26599cc",
-        "p2p/api/dashboard/progress.js",
-        'name !== "running"',
-        'name !== ""',
-        "tests/browser/test_dashboard_words.py::test_progress_of_jobs_and_arrays",
-    ),
-    "a recovered job keeps its red banner": Fault(
-        "d26599cc",
-        "p2p/api/dashboard/job.js",
-        'const hasFailed = job.state === "failed";',
-        "const hasFailed = true;",
-        "tests/browser/test_dashboard_trainings.py::test_recovered_job_shows_its_log_and_no_error_even_after_it_is_cancelled",
-    ),
-    "a suggested command splits a user's path": Fault(
-        "1ab7074d",
-        "coordination/leader/ended_services.py",
-        "shlex.quote(cwd)",
-        "cwd",
-        "tests/unit/coordination/leader/test_ended_services.py::test_suggested_command_has_the_whole_directory_as_one_argument",
-    ),
-    "quoted text becomes code in a webhook": Fault(
-        "1ab7074d",
-        "p2p/monitoring/alerting/delivery/webhook.py",
-        '.replace("`", "\'")',
-        "",
-        "tests/unit/p2p/monitoring/alerting/test_webhook.py::test_quoted_text_becomes_neither_code_nor_a_labelled_link",
-    ),
-    "a message is glued to a progress bar": Fault(
-        "a528494f",
-        "p2p/cli/output/terminal.py",
-        "print(start + text + end,",
-        "print(text + end,",
-        "tests/unit/p2p/cli/output/test_open_line.py::test_message_starts_on_a_new_line",
-    ),
-    "the output of an unstarted attempt is missed": Fault(
-        "51ad948d",
-        "coordination/http/logs.py",
-        "if wrote_nothing and self._skip_unstarted:",
-        "if False:",
-        "tests/unit/p2p/cli/test_unstarted_attempts.py::test_output_is_missed_only_if_the_program_may_have_started",
-    ),
-    "why omits an array's runs on a dead node": Fault(
-        "dd31c240",
-        "p2p/cli/jobs/row_notes.py",
-        "in arrays[:MOST_ARRAYS]:",
-        "in arrays[:0]:",
-        "tests/unit/p2p/cli/output/test_show.py::test_array_names_its_runs_on_a_dead_node",
-    ),
-    "node stop misses a node with its own id": Fault(
-        "ef84098c",
-        "p2p/cli/commands/node.py",
-        "return _only_node(default)",
-        "return []",
-        "tests/unit/p2p/cli/test_node_commands.py::test_only_node_of_the_folder_is_stopped",
-    ),
-    "the doctor skips a check without naming it": Fault(
-        "27e543bb",
-        "p2p/cli/doctor/__init__.py",
-        "elif judge(cluster) is None:",
-        "elif False:",
-        "tests/unit/p2p/cli/test_doctor_findings.py::test_every_check_has_a_finding_or_is_named_as_skipped",
-    ),
-    "a superseded attempt shows its input's curves": Fault(
-        "3cdea932",
-        "p2p/features/experiments/metric_watch.py",
-        "not job.rank and not job.spec.is_unknown",
-        "not job.rank",
-        "tests/unit/p2p/features/experiments/test_metric_watch.py::test_superseded_attempt_keeps_its_curves_after_a_restart",
-    ),
-    "a job's own metrics are ignored for their age": Fault(
-        "bb6e16a8",
-        "p2p/features/experiments/metric_files.py",
-        "(_name(path), size) in known",
-        "True",
-        "tests/unit/p2p/features/experiments/test_metric_watch.py::test_own_metrics_with_an_old_time_are_read_unlike_those_of_an_input",
-    ),
-    "complete curves warn of missing values": Fault(
-        "25194e5e",
-        "p2p/features/experiments/routes/curves.py",
-        "if not is_replaced:",
-        "if True:",
-        "tests/unit/p2p/features/experiments/test_curves.py::test_partial_copy_warns_only_if_drawn_points_may_be_missing",
-    ),
-    "an evaluation's bar replaces the training's": Fault(
-        "3cdea932",
-        "p2p/features/experiments/log_progress/frames.py",
-        "_CURSOR_UP in line",
-        "False",
-        "tests/unit/p2p/features/experiments/test_log_progress.py::test_side_work_does_not_replace_the_training_bar",
-    ),
     "the runner cannot record an exit on a full disk": Fault(
         "24ec6219",
         "p2p/runner/store.py",
@@ -3337,13 +2048,6 @@ FAULTS: dict[str, Fault] = {
         "response.read(MAX_BYTES)",
         "pass",
         "tests/unit/p2p/filestore/test_job_room.py::test_tree_is_given_up_only_if_another_node_keeps_it",
-    ),
-    "a quota that has rejected the traceback is not found": Fault(
-        "cf0d1396",
-        "p2p/worker/agent/quota_faults.py",
-        " or self._may_lack_its_message(report)",
-        "",
-        "tests/unit/p2p/filestore/test_quota.py::test_only_the_nodes_own_write_blames_the_quota",
     ),
     "a restore that fills the quota blocks the journal": Fault(
         "cf0d1396",
@@ -3380,34 +2084,6 @@ FAULTS: dict[str, Fault] = {
         "growth.is_repeated(file)",
         "tests/unit/p2p/worker/snapshots/test_drafts.py::test_shards_of_a_first_draft_are_not_a_rotated_save",
     ),
-    "a submission is a reference cycle": Fault(
-        "bf2ae35e",
-        "coordination/leader/submitting/submission.py",
-        "partial(_field_prefix, batch=batch)",
-        "lambda n: _field_prefix(n, batch=self._batch)",
-        "tests/unit/coordination/leader/submitting/test_submission.py::test_submission_is_freed_without_the_garbage_collector",
-    ),
-    "a snapshot's staging is a reference cycle": Fault(
-        "af80754c",
-        "p2p/worker/snapshots/instant/reading.py",
-        "self.pause = Pause()",
-        "self.pause, self._cycle = Pause(), self",
-        "tests/unit/p2p/worker/snapshots/test_watcher.py::test_staging_of_a_snapshot_is_freed_without_the_garbage_collector",
-    ),
-    "a reported attempt is a reference cycle": Fault(
-        "af80754c",
-        "p2p/worker/snapshots/job_snapshots.py",
-        "attempt.watching = attempt.copying = None",
-        "pass",
-        "tests/unit/p2p/worker/snapshots/test_job_snapshots.py::test_watcher_of_a_reported_attempt_is_freed_without_the_garbage_collector",
-    ),
-    "an error on a job's behalf is a reference cycle": Fault(
-        "ae39b861",
-        "p2p/runner/confinement/behalf.py",
-        "del outcome",
-        "pass",
-        "tests/unit/p2p/worker/behalf/test_errors.py::test_frames_of_failed_work_are_freed_without_the_garbage_collector",
-    ),
     "a job's new outputs are missing": Fault(
         "5bf25c1c",
         "p2p/loops/file_copies.py",
@@ -3415,26 +2091,12 @@ FAULTS: dict[str, Fault] = {
         "pass",
         "tests/unit/p2p/filestore/test_file_copies.py::test_new_tree_is_absent_only_when_its_report_is_overdue",
     ),
-    "a job that is cancelled just after its start is not awaited": Fault(
-        "7740f208",
-        "coordination/leader/dispatcher.py",
-        "tell=True, is_cancelled=True",
-        "tell=True",
-        "tests/unit/coordination/leader/test_endings.py::test_job_cancelled_before_its_start_is_reported_is_stopping_on_its_worker",
-    ),
     "a job that is cancelled just after its start gets SIGTERM": Fault(
         "0169a568",
         "p2p/runner/supervisor.py",
         "attempt.deferred_signal = number",
         "pass",
         "tests/unit/p2p/runner/test_starts.py::test_job_stopped_before_its_start_is_recorded_gets_the_chosen_signal",
-    ),
-    "the most urgent bundle waits for the others": Fault(
-        "bb24cadd",
-        "p2p/filestore/copying/bulk_copies.py",
-        "for node in self._waiting:",
-        "for node in reversed(self._waiting):",
-        "tests/unit/p2p/filestore/test_evacuation.py::test_bundles_begin_with_the_trees_that_no_staying_node_has",
     ),
     "a follower remembers every empty lane": Fault(
         "860a7140",
@@ -3449,13 +2111,6 @@ FAULTS: dict[str, Fault] = {
         " or self._awaits_node()",
         "",
         "tests/unit/coordination/leader/test_retention.py::test_warning_continues_while_the_node_that_needs_space_is_away",
-    ),
-    "port-forward misses a signal": Fault(
-        "d21a9c19",
-        "p2p/features/services/commands.py",
-        "process.wait(LOOK_SECONDS)",
-        "process.wait()",
-        "tests/cluster/features/test_services.py::test_signal_is_passed_on_although_it_does_not_interrupt_the_wait",
     ),
 }
 

@@ -15,6 +15,7 @@ import pytest
 import uv
 
 from p2p.deploy import package
+from tests import pins
 from tests.cluster.crashes import job_processes
 from tests.lab import packages
 from tests.support.nodes import QUICK, ClusterProcesses, queue_of, wait_until
@@ -68,7 +69,7 @@ def hub(model):
 
 @pytest.fixture
 def cluster(folder, installed, hub):
-    packages.download(*packages.PYTORCH, *packages.HUGGING_FACE, "peft==0.22.0")
+    packages.download(*pins.PYTORCH, *pins.HUGGING_FACE, "peft==0.22.0")
     variables = hub.variables | {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(packages.WHEELS), "OMP_NUM_THREADS": "1"}
     with ClusterProcesses(folder, 3, flags=["--no-populate"], settings=QUICK) as cluster:
         for node in cluster.all:

@@ -13,8 +13,9 @@ import pytest
 import uv
 
 from p2p.deploy import package
+from tests import pins
 from tests.support import garbage
-from tests.support.platforms.programs import lack, needs_packages
+from tests.support.platforms.programs import lack
 
 SMALL = ("dask[distributed]", "hydra-core", "joblib", "submitit")
 
@@ -27,20 +28,24 @@ def shared_python(folders: pytest.TempPathFactory) -> Path:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (folder / "complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
-            python_with(folder, *SMALL)
+            python_with(folder, *SMALL, constraints=pins.constraints_for(*SMALL))
             (folder / "complete").touch()
     return folder / "bin/python"
 
 
-def python_with(folder: Path, *libraries: str) -> Path:
+def python_with(folder: Path, *libraries: str, constraints: Path | None = None) -> Path:
     """Creates an environment with the libraries and our wheel, and returns its Python.
 
-    Our dependencies and pytest come from the environment that runs the tests."""
-    needs_packages(*libraries)
+    Our dependencies and pytest come from the environment that runs the tests. Without `constraints`, the libraries
+    have their newest versions, with which the campaigns find out that an integration has broken."""
     python, program = folder / "bin/python", uv.find_uv_bin()
     subprocess.run([program, "venv", "--quiet", "--python", sys.executable, folder], check=True)
-    for arguments in (libraries, ("--no-deps", package.find(None).wheel())):
-        subprocess.run([program, "pip", "install", "--quiet", "--python", python, *arguments], check=True)
+    install = [program, "pip", "install", "--quiet", "--python", python]
+    pinned = ("--constraint", constraints) if constraints else ()
+    done = subprocess.run([*install, *pinned, *libraries], capture_output=True, text=True)
+    if done.returncode != 0:
+        lack(f"uv cannot install {', '.join(libraries)}, for which it needs PyPI:\n{done.stderr}")
+    subprocess.run([*install, "--no-deps", package.find(None).wheel()], check=True)
     (site,) = folder.glob("lib/python*/site-packages")
     (ours,) = Path(sys.prefix).glob("lib/python*/site-packages")
     (site / "dependencies.pth").write_text(f"{ours}\n")
