@@ -11,13 +11,14 @@ marks all attempts from then on, with those that are in progress. An array has t
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
-from typing import Any, Final, Literal
+from collections.abc import Sequence
+from typing import Final, Literal
 
 from coordination.queue import specs, traits
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.claimed import Claimed
 from coordination.queue.components import spec_of
+from coordination.queue.rows import RunStatement
 from coordination.queue.specs import UntrustedAttempts, UntrustedComponent
 from coordination.queue.tables.access import UNTRUSTED_NODE, AccessReads
 
@@ -40,10 +41,10 @@ _EARLIER_COPIES = (
     "AND state IN ('claimed', 'running') AND token < ?2 ORDER BY seq"
 )
 
-Run = Callable[..., Any]  # executes a statement
 
-
-def note_claims(run: Run, arrays: ArrayTable, jobs: Sequence[Claimed], workers: Sequence[str]) -> list[Claimed]:
+def note_claims(
+    run: RunStatement, arrays: ArrayTable, jobs: Sequence[Claimed], workers: Sequence[str]
+) -> list[Claimed]:
     """Marks the attempts that were just claimed on these workers. Returns them with their new specs."""
     untrusted = [name for name in workers if AccessReads(run).body(UNTRUSTED_NODE, name)]
     noted = [
@@ -61,7 +62,7 @@ def note_claims(run: Run, arrays: ArrayTable, jobs: Sequence[Claimed], workers: 
     return noted
 
 
-def _mark_components(run: Run, arrays: ArrayTable, id: str, node: str, token: int) -> None:
+def _mark_components(run: RunStatement, arrays: ArrayTable, id: str, node: str, token: int) -> None:
     """A process cannot be confined later, so the attempts in progress become outdated if the cluster demands that."""
     if COMPONENT not in (first := specs.parsed(spec_of(run, id))) and first:
         rules = json.loads(AccessReads(run).body("confinement", "members") or "{}")
@@ -78,7 +79,7 @@ def _mark_components(run: Run, arrays: ArrayTable, id: str, node: str, token: in
                 _mark_copy(run, seq, node, "components")
 
 
-def _mark_copy(run: Run, seq: int, node: str, cause: Literal["", "components"]) -> bytes:
+def _mark_copy(run: RunStatement, seq: int, node: str, cause: Literal["", "components"]) -> bytes:
     spec, attempt = run("SELECT spec, attempt FROM jobs WHERE seq = ?", (seq,)).fetchone()
     mark = specs.parsed(spec).get(ATTEMPTS) or UntrustedAttempts(first=attempt, last=0, node="", seen=0, cause="")
     mark |= {"last": attempt, "seen": attempt, "node": mark["node"] or node, "cause": mark["cause"] or cause}
@@ -86,7 +87,7 @@ def _mark_copy(run: Run, seq: int, node: str, cause: Literal["", "components"]) 
     return marked
 
 
-def _noted(run: Run, job: Claimed, untrusted: Sequence[str], nodes: int) -> Claimed:
+def _noted(run: RunStatement, job: Claimed, untrusted: Sequence[str], nodes: int) -> Claimed:
     before = _up_to(run, job.seq, job.spec, job.attempt - 1)
     has_input = ANY in job.spec and INPUT in specs.parsed(job.spec)
     if not (before or untrusted or has_input):
@@ -111,7 +112,7 @@ def _restores(job: Claimed, mark: UntrustedAttempts) -> bool:
     return any(mark["first"] <= snapshot.attempt <= mark["last"] for snapshot in job.snapshots)
 
 
-def _up_to(run: Run, seq: int, spec: bytes, attempt: int) -> UntrustedAttempts | None:
+def _up_to(run: RunStatement, seq: int, spec: bytes, attempt: int) -> UntrustedAttempts | None:
     """The job's mark. Attempts that were claimed while a voter was older count as descendants of untrusted ones."""
     if ANY in spec and (mark := specs.parsed(spec).get(ATTEMPTS)):
         return mark if mark["seen"] >= attempt else mark | {"last": attempt}
@@ -120,7 +121,7 @@ def _up_to(run: Run, seq: int, spec: bytes, attempt: int) -> UntrustedAttempts |
     return None
 
 
-def left_untrusted_files(run: Run, id: str) -> bool:
+def left_untrusted_files(run: RunStatement, id: str) -> bool:
     """For a finished job. One that did not complete may pass on the files of any attempt."""
     for seq, spec, attempt, state in run("SELECT seq, spec, attempt, state FROM jobs WHERE id = ?", (id,)).fetchall():
         if mark := _up_to(run, seq, spec, attempt):

@@ -5,8 +5,7 @@ This is part of the entry that completes the job. It therefore happens exactly o
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination import causes, job_warnings
 from coordination.errors import Refused
@@ -15,12 +14,11 @@ from coordination.jobs.series import MARK, WAS_STALE
 from coordination.jobs.values import publish_if
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
+from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.files import FileTable, Outputs
 from coordination.queue.versions import stale_starts
-
-Run = Callable[..., Any]  # executes a statement
 
 _NEWEST = "SELECT version, root, kind, tags, copies FROM files WHERE name = ? ORDER BY version DESC LIMIT 1"
 
@@ -45,7 +43,9 @@ class _Withheld(Exception):
         self.reason = reason
 
 
-def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: int, *, lineage: bool) -> c.AttemptDone:
+def publish(
+    run: RunStatement, files: FileTable, seq: int, item: c.AttemptDone, now_ms: int, *, lineage: bool
+) -> c.AttemptDone:
     """Publishes the outputs of a successful attempt, and notes the version in its job's spec. Returns the result to
     record: `item`, perhaps with a warning, or a failure without a retry. `lineage` is that of `commands.Finish`."""
     spec, kind = run("SELECT spec, kind FROM jobs WHERE seq = ?", (seq,)).fetchone()
@@ -75,7 +75,7 @@ def publish(run: Run, files: FileTable, seq: int, item: c.AttemptDone, now_ms: i
     return item
 
 
-def _outputs_to_publish(run: Run, kind: str, job: StoredSpec, item: c.AttemptDone, newest: _Newest) -> Outputs:
+def _outputs_to_publish(run: RunStatement, kind: str, job: StoredSpec, item: c.AttemptDone, newest: _Newest) -> Outputs:
     """A stale start comes before the job's verdict, because a loss against a dropped model says nothing either."""
     condition = job.get("publish_if")
     unmet = publish_if.unmet(condition, item.result, item.metrics) if isinstance(condition, dict) else []
@@ -110,7 +110,7 @@ def _tags(job: StoredSpec, item: c.AttemptDone, left: Outputs, newest: _Newest) 
     return (f"job-{item.id}", origins.TAG) if mark and mark["last"] == item.attempt else (f"job-{item.id}",)
 
 
-def _note_outcome(run: Run, seq: int, spec: bytes, version: int | None, *, was_stale: bool) -> None:
+def _note_outcome(run: RunStatement, seq: int, spec: bytes, version: int | None, *, was_stale: bool) -> None:
     """Replaces what an earlier run of the job has noted."""
     changes = {"published": version, WAS_STALE: was_stale or None}
     run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))

@@ -6,7 +6,7 @@ import json
 
 from coordination.job_warnings import CONFINED, UNCONFINED, JobWarning, about
 from coordination.jobs.records import JobRecord, add_warnings
-from coordination.queue.origins import Run
+from coordination.queue.rows import RunStatement
 from coordination.queue.tables.attempt_notes import Confinement
 
 # The first attempt with a cause. The last parameter omits those that were confined (true), or were not (false).
@@ -16,7 +16,7 @@ _FIRST = (
 )
 
 
-def describe(run: Run, record: JobRecord, note: Confinement) -> None:
+def describe(run: RunStatement, record: JobRecord, note: Confinement) -> None:
     """`note` is that of the newest attempt, which must not hide an earlier one that has run untrusted code."""
     if "unconfined_on" in note:
         record["unconfined_on"] = note["unconfined_on"]
@@ -29,7 +29,7 @@ def describe(run: Run, record: JobRecord, note: Confinement) -> None:
     add_warnings(record, _warnings(newest, note))
 
 
-def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
+def of_array(run: RunStatement, after: int, before: int) -> list[JobWarning]:
     """About the first member that was confined for another reason than its owner's role, and the first that was not."""
     if rows := run(_FIRST, (after, before, None)).fetchall():  # most arrays have none, and need only this scan
         rows += run(_FIRST, (after, before, json.loads(rows[0][2]).get("unconfined_on") == [])).fetchall()

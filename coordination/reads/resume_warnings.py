@@ -9,15 +9,15 @@ from coordination.job_warnings import MORE_MEMBERS, MOST_NAMED, NOT_RESUMED, Job
 from coordination.jobs.spelling import FLAGS, Spelling, spelling_of
 from coordination.queue import specs
 from coordination.queue.commands import ResumeCheck
+from coordination.queue.rows import RunStatement
 from coordination.queue.tables import attempt_snapshots
 from coordination.queue.tables import resume_checks as resume_check_table
-from coordination.queue.tables.resume_checks import Run
 
 MOST_CHARS = 300  # of each text in a `ResumeCheck`
 _OPTION = re.compile(r"--[\w-]+ |resume=")  # of a known trainer, before the path in `ResumeCheck.checkpoint`
 
 
-def of_job(run: Run, seq: int) -> list[JobWarning]:
+def of_job(run: RunStatement, seq: int) -> list[JobWarning]:
     """One warning for all attempts of a job, or none."""
     checks = resume_check_table.failed(run, seq)
     if not checks:
@@ -28,7 +28,7 @@ def of_job(run: Run, seq: int) -> list[JobWarning]:
     return [NOT_RESUMED(text([first, *later], spelling_of(specs.parsed(spec))), attempt=first.attempt)]
 
 
-def of_array(run: Run, after: int, before: int) -> list[JobWarning]:
+def of_array(run: RunStatement, after: int, before: int) -> list[JobWarning]:
     """The warning of the first member that has one, and the other members. They run the same program."""
     members = resume_check_table.failed_members(run, after, before)
     if not members:

@@ -16,9 +16,9 @@ from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.kinds import RETRY_FIELDS
 from coordination.jobs.limits import OWN_EXIT_CODES
 from coordination.queue import traits
+from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.queue.tables import resume_checks, snapshot_ranking, snapshots
-from coordination.queue.tables.resume_checks import Run
 
 _JOB = (
     "SELECT seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, spec, "
@@ -96,12 +96,12 @@ class Standing(NamedTuple):
         return None if self.started_over else self.saved
 
 
-def standings(run: Run, ids: Iterable[str]) -> dict[str, Standing]:
+def standings(run: RunStatement, ids: Iterable[str]) -> dict[str, Standing]:
     """Deleted jobs are left out."""
     return {id: job for id in ids if (job := _standing(run, id)) is not None}
 
 
-def _standing(run: Run, id: str) -> Standing | None:
+def _standing(run: RunStatement, id: str) -> Standing | None:
     if (row := run(_JOB, (id,)).fetchone()) is None:
         return None
     seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, raw_spec, requires = row
@@ -138,7 +138,7 @@ def _has_alternative(kept: list[snapshots.Recorded], attempt: int) -> bool:
     return was_restored and snapshot_ranking.switched(ranking) is not None
 
 
-def _has_used_fallback(run: Run, seq: int, spec: StoredSpec, first: snapshots.Recorded) -> bool:
+def _has_used_fallback(run: RunStatement, seq: int, spec: StoredSpec, first: snapshots.Recorded) -> bool:
     """With a bug in the program, the fallback repeats a save and leads to the same failure. A job therefore gets
     another fallback only after a later attempt has saved too, or after a manual retry."""
     if (note := spec.get("fallback")) is None:
@@ -189,7 +189,9 @@ def _saved(own_snapshots: list[snapshots.Recorded], attempt: int, spec: StoredSp
     return max(found, default=None)
 
 
-def _retries(run: Run, seq: int, renewing: list[int]) -> tuple[tuple[RetriedAttempt, ...], tuple[RetriedAttempt, ...]]:
+def _retries(
+    run: RunStatement, seq: int, renewing: list[int]
+) -> tuple[tuple[RetriedAttempt, ...], tuple[RetriedAttempt, ...]]:
     """Returns `Standing.retries` and `Standing.uncounted`."""
     retries, uncounted = [], list[RetriedAttempt]()
     for attempt, at_ms, worker, reason in run(_HISTORY, (seq,)).fetchall():

@@ -11,14 +11,13 @@ many incidents, the largest family loses its oldest.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import pairwise
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.alert_catalogue import SEVERITIES
 from coordination.queue.commands import Trouble
-
-Run = Callable[..., Any]  # executes a statement
+from coordination.queue.rows import RunStatement
 
 MOST_OF_SUBJECT = 40
 MOST = 2_000
@@ -40,7 +39,7 @@ class _Ended(NamedTuple):
     times: int
 
 
-def reconcile(run: Run, troubles: Iterable[Trouble], now_ms: int) -> None:
+def reconcile(run: RunStatement, troubles: Iterable[Trouble], now_ms: int) -> None:
     """Makes `troubles` the open incidents."""
     were = {trouble.key: trouble for trouble in map(Trouble._make, run(f"{ONGOING} ORDER BY n").fetchall())}
     are = {trouble.key: trouble for trouble in troubles}
@@ -54,7 +53,7 @@ def reconcile(run: Run, troubles: Iterable[Trouble], now_ms: int) -> None:
             _close(run, key, now_ms)
 
 
-def add_past(run: Run, trouble: Trouble, ended_ms: int) -> None:
+def add_past(run: RunStatement, trouble: Trouble, ended_ms: int) -> None:
     """Adds an incident that is over, unless it is known."""
     known = f"SELECT 1 FROM history_incidents {_SUBJECT} AND started_ms <= ?4 AND ?4 < ended_ms AND ?5 <= ended_ms"
     if not run(known, (*trouble.key, trouble.since_ms, ended_ms)).fetchall():
@@ -62,7 +61,7 @@ def add_past(run: Run, trouble: Trouble, ended_ms: int) -> None:
         _close(run, trouble.key, ended_ms)
 
 
-def _open(run: Run, trouble: Trouble, now_ms: int) -> None:
+def _open(run: RunStatement, trouble: Trouble, now_ms: int) -> None:
     """An alert that recurs in its quiet period keeps its date, but the occurrences of a subject must not overlap."""
     previous = run(f"SELECT ended_ms FROM history_incidents {_SUBJECT} ORDER BY n DESC LIMIT 1", trouble.key).fetchall()
     is_recurrence = previous and trouble.since_ms < previous[0][0]
@@ -84,7 +83,7 @@ def _family(trouble: Trouble) -> str:
     return "alert " + "_".join(trouble.subject.partition(":")[0].split("_")[:2])
 
 
-def _close(run: Run, key: tuple[str, str, str], now_ms: int) -> None:
+def _close(run: RunStatement, key: tuple[str, str, str], now_ms: int) -> None:
     run(
         "UPDATE history_incidents SET ended_ms = max(?4, started_ms), lasted_ms = max(?4 - started_ms, 0) "
         "WHERE type = ?1 AND subject = ?2 AND node = ?3 AND ended_ms IS NULL",
@@ -99,7 +98,7 @@ def _length_for_age(first: _Ended, second: _Ended, now_ms: int) -> float:
     return abs(second.ended_ms - first.started_ms) / (abs(now_ms - first.started_ms) + 1)
 
 
-def _merge(run: Run, first: _Ended, second: _Ended) -> None:
+def _merge(run: RunStatement, first: _Ended, second: _Ended) -> None:
     """Keeps the cause of the one whose occurrences were longer."""
     cause = max(first, second, key=lambda incident: incident.lasted_ms / incident.times).cause
     period = (min(first.started_ms, second.started_ms), max(first.ended_ms, second.ended_ms))
@@ -112,7 +111,7 @@ def _merge(run: Run, first: _Ended, second: _Ended) -> None:
     )
 
 
-def _drop_one(run: Run) -> None:
+def _drop_one(run: RunStatement) -> None:
     delete = f"DELETE FROM history_incidents WHERE n = ({_LARGEST_FAMILY}) RETURNING ended_ms"
     for (ended_ms,) in run(delete).fetchall():
         run("UPDATE history_start SET dropped_until_ms = max(dropped_until_ms, ?)", (ended_ms,))

@@ -7,10 +7,10 @@ are thinned: a moment goes first if it is old and has close neighbours. The firs
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-Run = Callable[..., Any]  # executes a statement
+from coordination.queue.rows import RunStatement
 
 PUBLICATION, DROP, DEFINITION = "publication", "drop", "definition"  # the types
 MOST = {PUBLICATION: 120, DROP: 120, DEFINITION: 1_000}  # of one subject
@@ -19,19 +19,19 @@ THINNED_AT_ONCE = 20  # so that most publications need no thinning
 _GROUP = "WHERE subject = ? AND type = ?"
 
 
-def add(run: Run, subject: int, type: str, at_ms: int, fields: Mapping[str, Any]) -> None:
+def add(run: RunStatement, subject: int, type: str, at_ms: int, fields: Mapping[str, Any]) -> None:
     insert = "INSERT INTO history_moments (subject, type, at_ms, fields) VALUES (?,?,?,?)"
     run(insert, (subject, type, at_ms, json.dumps(fields, separators=(",", ":"))))
     _thin(run, subject, type, at_ms)
 
 
-def move(run: Run, subject: int, to: int, now_ms: int) -> None:
+def move(run: RunStatement, subject: int, to: int, now_ms: int) -> None:
     run("UPDATE history_moments SET subject = ? WHERE subject = ?", (to, subject))
     for type in MOST:
         _thin(run, to, type, now_ms)
 
 
-def _thin(run: Run, subject: int, type: str, now_ms: int) -> None:
+def _thin(run: RunStatement, subject: int, type: str, now_ms: int) -> None:
     """The next moment counts those that were deleted before it, in `omitted`."""
     group = (subject, type)
     while run(f"SELECT count(*) FROM history_moments {_GROUP}", group).fetchall()[0][0] > MOST[type]:  # noqa: S608

@@ -6,12 +6,10 @@ oldest is added to the wider step that contains it. A subject therefore has the 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.queue.history.totals import Totals
-
-Run = Callable[..., Any]  # executes a statement
+from coordination.queue.rows import RunStatement
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 
@@ -37,7 +35,7 @@ _STEP = "WHERE subject = ? AND tier = ? AND at_ms = ?"
 _SURPLUS = "SELECT at_ms, body FROM history_steps WHERE subject = ? AND tier = ? ORDER BY at_ms DESC LIMIT 1 OFFSET ?"
 
 
-def add(run: Run, subject: int, at_ms: int, totals: Totals, tier: int = 0) -> None:
+def add(run: RunStatement, subject: int, at_ms: int, totals: Totals, tier: int = 0) -> None:
     step = (subject, tier, at_ms - at_ms % TIERS[tier].width_ms)
     if stored := run(f"SELECT body FROM history_steps {_STEP}", step).fetchall():  # noqa: S608 - a constant
         body = Totals.unpacked(stored[0][0]).plus(totals).packed()
@@ -50,7 +48,7 @@ def add(run: Run, subject: int, at_ms: int, totals: Totals, tier: int = 0) -> No
             add(run, subject, oldest_ms, Totals.unpacked(body), tier + 1)
 
 
-def move(run: Run, subject: int, to: int) -> None:
+def move(run: RunStatement, subject: int, to: int) -> None:
     """Adds all steps of a subject to those of another."""
     query = "SELECT tier, at_ms, body FROM history_steps WHERE subject = ? ORDER BY tier DESC, at_ms"
     for tier, at_ms, body in run(query, (subject,)).fetchall():

@@ -6,25 +6,21 @@ with that owner. Its `root` names the tree that has the times, if there is one, 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from coordination.jobs.values import file_times
-
-Run = Callable[..., Any]  # executes a statement
+from coordination.queue.rows import RunStatement
 
 # A column for a query of the table ``files``. It is empty for a version without times.
 OF_VERSION = "coalesce((SELECT times FROM version_times t WHERE t.name = files.name AND t.version = files.version), '')"
 
 
-def put_for_outputs(run: Run, seq: int, attempt: int, rank: int, text: str) -> None:
+def put_for_outputs(run: RunStatement, seq: int, attempt: int, rank: int, text: str) -> None:
     """Ignores a text that is empty or invalid."""
     if text := file_times.valid(text):
         row = seq, attempt, rank, text, file_times.root_of(text)
         run("INSERT OR REPLACE INTO output_times VALUES (?,?,?,?,?)", row)
 
 
-def put_for_version(run: Run, name: str, version: int, text: str) -> None:
+def put_for_version(run: RunStatement, name: str, version: int, text: str) -> None:
     """Likewise."""
     if text := file_times.valid(text):
         run("INSERT OR REPLACE INTO version_times VALUES (?,?,?,?)", (name, version, text, file_times.root_of(text)))

@@ -7,8 +7,7 @@ hand. That leaves a row without an image, so that the job's next node resolves t
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.job_warnings import OTHER_IMAGE, JobWarning
 from coordination.jobs.records import ImageFields
@@ -16,6 +15,7 @@ from coordination.jobs.values import images
 from coordination.jobs.values.images import Pin
 from coordination.queue import specs
 from coordination.queue.commands import PinImage
+from coordination.queue.rows import RunStatement
 
 _NUMBER = "SELECT seq FROM jobs WHERE id = ?1 UNION ALL SELECT seq FROM arrays WHERE id = ?1"
 _ROW = f"SELECT image, earlier, is_replaced FROM image_pins WHERE seq IN ({_NUMBER})"  # noqa: S608 - a constant
@@ -25,10 +25,8 @@ _REPLACED = """
     AND (is_replaced OR json_extract(image, '$[0]') <> json_extract(nullif(earlier, ''), '$[0]'))
 """
 
-Run = Callable[..., Any]  # executes a statement
 
-
-def add(run: Run, command: PinImage) -> None:
+def add(run: RunStatement, command: PinImage) -> None:
     for (seq,) in run(_NUMBER, (command.id,)).fetchall():
         first = [] if command.replaces else run(_OF_BATCH, (command.batch,)).fetchall()
         row = (seq, command.batch, first[0][0] if first else command.image, command.earlier, command.replaces)
@@ -36,7 +34,7 @@ def add(run: Run, command: PinImage) -> None:
         run("INSERT OR IGNORE INTO image_pins VALUES (?, ?, ?, ?, ?)", row)
 
 
-def release(run: Run, seq: int, id: str) -> None:
+def release(run: RunStatement, seq: int, id: str) -> None:
     """Lets a job that is retried by hand get an image that was fixed meanwhile."""
     if (pinned := ImageReads(run).pinned(id)) is not None:
         run("INSERT OR REPLACE INTO image_pins VALUES (?, '', '', ?, 0)", (seq, pinned.pin.packed()))
@@ -61,7 +59,7 @@ class TaggedJob(NamedTuple):
 class ImageReads:
     """On the connection of a `QueueReader`."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: RunStatement) -> None:
         self._run = run
 
     def pinned(self, id: str) -> Pinned | None:

@@ -5,17 +5,15 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Callable
-from typing import Annotated, Any, NotRequired
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
 from coordination.jobs.series import place_of
 from coordination.jobs.values import choices
 from coordination.queue import specs
+from coordination.queue.rows import RunStatement
 from coordination.responses import says
-
-Run = Callable[..., Any]  # executes a statement
 
 
 class Ingredient(TypedDict):
@@ -34,7 +32,7 @@ class Lineage(TypedDict):
     made_from: list[Ingredient]
 
 
-def add(run: Run, name: str, version: int, job: str) -> None:
+def add(run: RunStatement, name: str, version: int, job: str) -> None:
     """Only a version that the job has published itself belongs to its series, and not a loop's state."""
     for (stored,) in run("SELECT spec FROM jobs WHERE id = ?", (job,)).fetchall():
         spec = specs.parsed(stored)
@@ -51,13 +49,13 @@ def add(run: Run, name: str, version: int, job: str) -> None:
         run("INSERT OR REPLACE INTO lineage VALUES (?,?,?,?,?)", (name, version, job, key, json.dumps(read)))
 
 
-def of_version(run: Run, name: str, version: int) -> Lineage | None:
+def of_version(run: RunStatement, name: str, version: int) -> Lineage | None:
     """None for a version that a user has put, or that is older than this table."""
     rows = run("SELECT job, made_from FROM lineage WHERE name = ? AND version = ?", (name, version)).fetchall()
     return {"job": rows[0][0], "made_from": json.loads(rows[0][1])} if rows else None
 
 
-def made_from(run: Run, name: str, version: int) -> list[str]:
+def made_from(run: RunStatement, name: str, version: int) -> list[str]:
     """The versions whose jobs have read this one, such as ``best@4-6``. Reads the whole table."""
     query = "SELECT name, version, made_from FROM lineage WHERE instr(made_from, ?) ORDER BY name, version"
     found: defaultdict[str, list[int]] = defaultdict(list)

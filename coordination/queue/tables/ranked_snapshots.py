@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from coordination.queue import commands as c
 from coordination.queue import specs
+from coordination.queue.rows import RunStatement
 from coordination.queue.tables import attempt_snapshots, snapshot_ranking
-from coordination.queue.tables.resume_checks import Run
 from coordination.queue.tables.snapshot_ranking import DOUBTED, Ranked
 from coordination.queue.tables.snapshots import (
     Recorded,
@@ -25,7 +25,7 @@ from coordination.queue.tables.snapshots import (
 )
 
 
-def add(run: Run, seq: int, item: c.JobSnapshot, command: c.KeepSnapshots) -> set[str]:
+def add(run: RunStatement, seq: int, item: c.JobSnapshot, command: c.KeepSnapshots) -> set[str]:
     """Records a snapshot, unless it is a repetition. Returns the trees of the snapshots that it displaces."""
     members = {rank: Snapshot.unpacked(body) for rank, body in enumerate(item.members) if body is not None}
     new = Recorded(item.attempt, item.taken_ms, members)
@@ -54,7 +54,7 @@ def add(run: Run, seq: int, item: c.JobSnapshot, command: c.KeepSnapshots) -> se
     return displaced | attempt_snapshots.trim(run, seq)
 
 
-def switch(run: Run, seq: int, attempt: int) -> None:
+def switch(run: RunStatement, seq: int, attempt: int) -> None:
     """Gives the next attempt another snapshot, because this one has failed before it saved."""
     ranking = snapshot_ranking.switched([snapshot.ranked for snapshot in recorded(run, seq)])
     if ranking is None:
@@ -82,7 +82,7 @@ def _is_repeated(new: Recorded, before: Sequence[Recorded]) -> bool:
     return any(snapshot.attempt == new.attempt and without_flaws(snapshot.members) == members for snapshot in latest)
 
 
-def _store(run: Run, seq: int, ranking: Sequence[Ranked]) -> set[str]:
+def _store(run: RunStatement, seq: int, ranking: Sequence[Ranked]) -> set[str]:
     """Returns the trees of the dropped snapshots. One that moves up gets a new number, because a request to drop a
     spare snapshot by its number may be on its way."""
     rows = run("SELECT n, rank, body FROM snapshots WHERE seq = ? ORDER BY n, rank", (seq,)).fetchall()
@@ -106,10 +106,10 @@ def _store(run: Run, seq: int, ranking: Sequence[Ranked]) -> set[str]:
     return dropped
 
 
-def _spec(run: Run, seq: int) -> specs.StoredSpec:
+def _spec(run: RunStatement, seq: int) -> specs.StoredSpec:
     return specs.parsed(run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()[0])
 
 
-def _note(run: Run, seq: int, **changes: object) -> None:
+def _note(run: RunStatement, seq: int, **changes: object) -> None:
     (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
     run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, changes), seq))

@@ -8,13 +8,14 @@ How the newest attempt of a job with `resume_with` was started is noted in the j
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any
 
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.queue import specs
 from coordination.queue.commands import NoteResume, ResumeCheck
+from coordination.queue.rows import RunStatement
 
 MOST_ATTEMPTS = 20  # with a warning, per job: a service may restart without end
 _FAILED = "(steps <> '' OR (saved <> '' AND NOT has_read))"
@@ -23,10 +24,8 @@ _ROWS = (
     "FROM resume_checks r CROSS JOIN jobs USING (seq)"
 )
 
-Run = Callable[..., Any]  # executes a statement
 
-
-def add(run: Run, items: Iterable[ResumeCheck]) -> list[ResumeCheck]:
+def add(run: RunStatement, items: Iterable[ResumeCheck]) -> list[ResumeCheck]:
     """Records the reports, and returns the merged ones that are warnings."""
     warnings = []
     for item in items:
@@ -55,17 +54,17 @@ def merged(known: ResumeCheck | None, new: ResumeCheck) -> ResumeCheck:
     return ResumeCheck._make(old or value or old for old, value in zip(known, new, strict=True))
 
 
-def of_attempt(run: Run, id: str, attempt: int) -> ResumeCheck | None:
+def of_attempt(run: RunStatement, id: str, attempt: int) -> ResumeCheck | None:
     query = f"{_ROWS} WHERE seq = (SELECT seq FROM jobs WHERE id = ?) AND r.attempt = ?"  # noqa: S608 - a constant
     return next(iter(_checks(run(query, (id, attempt)))), None)
 
 
-def failed(run: Run, seq: int) -> list[ResumeCheck]:
+def failed(run: RunStatement, seq: int) -> list[ResumeCheck]:
     """The attempts of a job that did not resume, oldest first."""
     return _checks(run(f"{_ROWS} WHERE seq = ? AND {_FAILED} ORDER BY r.attempt", (seq,)))
 
 
-def failed_members(run: Run, after: int, before: int) -> list[int]:
+def failed_members(run: RunStatement, after: int, before: int) -> list[int]:
     """The numbers of the jobs between these two that did not resume."""
     query = f"SELECT DISTINCT seq FROM resume_checks WHERE seq > ? AND seq < ? AND {_FAILED} ORDER BY seq"  # noqa: S608
     return [seq for (seq,) in run(query, (after, before))]
@@ -78,7 +77,7 @@ def _checks(rows: Iterable[Any]) -> list[ResumeCheck]:
     ]
 
 
-def add_note(run: Run, command: NoteResume) -> None:
+def add_note(run: RunStatement, command: NoteResume) -> None:
     row = run("SELECT seq, spec FROM jobs WHERE id = ? AND attempt = ?", (command.id, command.attempt)).fetchone()
     if row is not None:
         note = {"attempt": command.attempt, "arguments": command.arguments, "warnings": command.warnings}

@@ -10,14 +10,12 @@ curve. No job is stopped while the trends of its array rise (`coordination.jobs.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs.experiments import direction, halving
 from coordination.jobs.records import Rung
 from coordination.queue import commands as c
 from coordination.queue.arrays import Array, ArrayTable
+from coordination.queue.rows import RunStatement
 
 MOST_COMPARED = 1_000  # members, so that the work of an entry is bounded
 _EARLIER = "SELECT value FROM rungs WHERE reports = ? AND seq > ? AND seq <= ? ORDER BY seq DESC LIMIT ?"
@@ -30,10 +28,8 @@ _COUNT_STOPPED = (
     "WHERE state = 'completed' AND seq > ? AND seq <= ? AND reason GLOB ?"
 )
 
-Run = Callable[..., Any]  # executes a statement
 
-
-def reach(run: Run, arrays: ArrayTable, command: c.ReachRungs) -> bool:
+def reach(run: RunStatement, arrays: ArrayTable, command: c.ReachRungs) -> bool:
     """Records the new rungs up to the first that the job does not pass. Returns whether the job must stop."""
     job = run("SELECT seq FROM jobs WHERE id = ? AND attempt = ?", (command.id, command.attempt)).fetchone()
     if job is None or (array := arrays.of(seq := job[0])) is None:
@@ -57,11 +53,11 @@ def reach(run: Run, arrays: ArrayTable, command: c.ReachRungs) -> bool:
     return False
 
 
-def _votes(run: Run, array_seq: int, size: int) -> list[direction.TrendVote]:
+def _votes(run: RunStatement, array_seq: int, size: int) -> list[direction.TrendVote]:
     return [direction.TrendVote(*row) for row in run(_VOTES, (array_seq, array_seq + size, MOST_COMPARED))]
 
 
-def warnings(run: Run, array_seq: int, size: int, stop_early: str) -> list[str]:
+def warnings(run: RunStatement, array_seq: int, size: int, stop_early: str) -> list[str]:
     """For the record of an array: why none of its members is stopped."""
     rule = halving.parse(stop_early)
     votes = _votes(run, array_seq, size) if rule.is_guessed else []
@@ -71,7 +67,7 @@ def warnings(run: Run, array_seq: int, size: int, stop_early: str) -> list[str]:
     return [rule.stops_nothing(f"{rule.objective.metric} rises in {rising:,} of {len(votes):,} runs")]
 
 
-def _judge(run: Run, array: Array, reports: int, value: float | None, command: c.ReachRungs) -> str | None:
+def _judge(run: RunStatement, array: Array, reports: int, value: float | None, command: c.ReachRungs) -> str | None:
     """The reason to stop the job at this rung, if any. Voters compare this text, so do not reword it."""
     start = f"{STOPPED_EARLY_REASON} at report {reports} of {command.metric}"
     if value is None:
@@ -86,23 +82,23 @@ def _judge(run: Run, array: Array, reports: int, value: float | None, command: c
     return f"{start}: {value:.{digits}g} missed the cutoff {needed:.{digits}g} ({share})"
 
 
-def stop_reason(run: Run, seq: int) -> str | None:
+def stop_reason(run: RunStatement, seq: int) -> str | None:
     """Why the job must stop, or None if it has passed all its rungs."""
     row = run("SELECT reason FROM rungs WHERE seq = ? AND reason IS NOT NULL", (seq,)).fetchone()
     return None if row is None else str(row[0])
 
 
-def forget_stop(run: Run, seq: int) -> None:
+def forget_stop(run: RunStatement, seq: int) -> None:
     """Drops the decision to stop a completed job that runs again, which would stop it before it had any outputs."""
     run("DELETE FROM rungs WHERE seq = ? AND reason IS NOT NULL", (seq,))
 
 
-def of_job(run: Run, seq: int) -> list[Rung]:
+def of_job(run: RunStatement, seq: int) -> list[Rung]:
     """The rungs that a job has reached, as its record shows them."""
     rows = run("SELECT reports, value, reason IS NULL FROM rungs WHERE seq = ? AND reports ORDER BY reports", (seq,))
     return [{"reports": reports, "value": value, "passed": bool(passed)} for reports, value, passed in rows]
 
 
-def count_stopped(run: Run, array_seq: int, size: int) -> int:
+def count_stopped(run: RunStatement, array_seq: int, size: int) -> int:
     """How many members of an array were stopped early. No other completed job has a reason."""
     return int(run(_COUNT_STOPPED, (array_seq, array_seq + size, f"{STOPPED_EARLY_REASON}*")).fetchone()[0])

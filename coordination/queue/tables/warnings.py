@@ -7,18 +7,15 @@ know this table. Without such a row, the error is from an entry below the level 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from typing import Any
 from zlib import crc32
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning, Trait
 from coordination.jobs import error_text
 from coordination.queue.commands import AttemptDone
+from coordination.queue.rows import RunStatement
 
 MOST_OF_GANG = 20  # warnings of all members together
-
-Run = Callable[..., Any]  # executes a statement
 
 
 def of_result(item: AttemptDone, *, completed: bool) -> list[JobWarning]:
@@ -27,7 +24,7 @@ def of_result(item: AttemptDone, *, completed: bool) -> list[JobWarning]:
     return list(item.details["warnings"])
 
 
-def of_job(run: Run, seq: int, error: str | None, *, completed: bool) -> list[JobWarning]:
+def of_job(run: RunStatement, seq: int, error: str | None, *, completed: bool) -> list[JobWarning]:
     """`error` is that of the job."""
     if not error:
         return []
@@ -35,13 +32,13 @@ def of_job(run: Run, seq: int, error: str | None, *, completed: bool) -> list[Jo
     return json.loads(row[0]) if row is not None else error_text.parse_stored(error, completed=completed)
 
 
-def put(run: Run, seq: int, error: str | None, warnings: list[JobWarning]) -> None:
+def put(run: RunStatement, seq: int, error: str | None, warnings: list[JobWarning]) -> None:
     """Call this only for a result that has `details`, because voters of earlier releases apply the others too."""
     if error:
         run("INSERT OR REPLACE INTO warnings VALUES (?, ?, ?)", (seq, crc32(error.encode()), json.dumps(warnings)))
 
 
-def add_of_member(run: Run, seq: int, item: AttemptDone, rank: int, *, is_last: bool) -> str | None:
+def add_of_member(run: RunStatement, seq: int, item: AttemptDone, rank: int, *, is_last: bool) -> str | None:
     """Adds the warnings of a gang's member that has completed to those of its attempt. Returns the job's error."""
     warnings = of_job(run, seq, _error(run, seq), completed=True)
     if not warnings or not _is_of_gang(warnings[0], item.attempt):
@@ -59,7 +56,7 @@ def add_of_member(run: Run, seq: int, item: AttemptDone, rank: int, *, is_last: 
     return error
 
 
-def add_late(run: Run, seq: int, item: AttemptDone, rank: int | None, max_chars: int) -> None:
+def add_late(run: RunStatement, seq: int, item: AttemptDone, rank: int | None, max_chars: int) -> None:
     """Adds the warnings about files of an attempt or a gang's member that was stopped, each only once."""
     stored = _error(run, seq)
     late = [warning for warning in of_result(item, completed=False) if job_warnings.has(warning, Trait.ABOUT_FILES)]
@@ -79,12 +76,12 @@ def _is_of_gang(warning: JobWarning, attempt: int) -> bool:
     return "rank" in warning["fields"] and warning["fields"].get("attempt") == attempt
 
 
-def _error(run: Run, seq: int) -> str | None:
+def _error(run: RunStatement, seq: int) -> str | None:
     error: str | None = run("SELECT error FROM jobs WHERE seq = ?", (seq,)).fetchone()[0]
     return error
 
 
-def _set_error(run: Run, seq: int, item: AttemptDone, error: str | None, warnings: list[JobWarning]) -> None:
+def _set_error(run: RunStatement, seq: int, item: AttemptDone, error: str | None, warnings: list[JobWarning]) -> None:
     run("UPDATE jobs SET error = ? WHERE seq = ?", (error, seq))
     if item.details is not None:
         put(run, seq, error, warnings)

@@ -8,15 +8,15 @@ free the space.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from coordination.jobs.records import Input
 from coordination.jobs.values import choices
 from coordination.queue import origins
+from coordination.queue.rows import RunStatement
 from coordination.queue.tables import file_times
 
-Run = Callable[..., Any]  # executes a statement
 Window = list[tuple[int, str, str]]  # the number, the root and the times of each version, oldest first
 
 MOST_SHOWN_CHARS = 200
@@ -47,7 +47,7 @@ def late_inputs(spec: Mapping[str, Any]) -> dict[str, Input]:
     return {path: given for path, given in spec.get("inputs", {}).items() if "choice" in given}
 
 
-def select(run: Run, name: str, form: str, now_ms: int, used: int = 0) -> list[int]:
+def select(run: RunStatement, name: str, form: str, now_ms: int, used: int = 0) -> list[int]:
     """The versions that a form stands for now, oldest first. `used` is the last version that ``@new`` leaves out."""
     if form == choices.NEW:
         rows = run(f"{_VERSIONS} AND version > ?", (name, used))
@@ -60,13 +60,13 @@ def select(run: Run, name: str, form: str, now_ms: int, used: int = 0) -> list[i
     return sorted(version for (version,) in rows.fetchall())
 
 
-def newest_with_tag(run: Run, name: str, tag: str, first: int) -> int | None:
+def newest_with_tag(run: RunStatement, name: str, tag: str, first: int) -> int | None:
     """Searches only the versions from `first` on."""
     query = f"{_VERSIONS} AND version >= ? AND {_HAS_TAG} ORDER BY version DESC LIMIT 1"
     return next((version for (version,) in run(query, (name, first, tag)).fetchall()), None)
 
 
-def choose(run: Run, seq: int, given: Input, now_ms: int, used: int) -> Chosen:
+def choose(run: RunStatement, seq: int, given: Input, now_ms: int, used: int) -> Chosen:
     """The input for the next attempt of job number `seq`. Raises Gone."""
     name, form = given["name"], given["choice"]
     if (
@@ -92,7 +92,7 @@ def choose(run: Run, seq: int, given: Input, now_ms: int, used: int) -> Chosen:
     return Chosen(stored, [row[:3] for row in rows], is_untrusted)
 
 
-def rows_in(run: Run, name: str, ranges: Iterable[choices.Range]) -> list[tuple[int, str, str, str]]:
+def rows_in(run: RunStatement, name: str, ranges: Iterable[choices.Range]) -> list[tuple[int, str, str, str]]:
     """The number, root, times and tags of the versions in these ranges that still exist, oldest first."""
     return [row for first, last in ranges for row in run(_BETWEEN, (name, first, last)).fetchall()]
 
@@ -103,7 +103,7 @@ def deleted(name: str, ranges: Iterable[choices.Range], present: Iterable[int]) 
     return text and f"{name}@{text[:MOST_SHOWN_CHARS]}{'…' * (len(text) > MOST_SHOWN_CHARS)} was deleted"
 
 
-def protect(run: Run, seq: int, inputs: Iterable[Input], *, with_trees: bool) -> None:
+def protect(run: RunStatement, seq: int, inputs: Iterable[Input], *, with_trees: bool) -> None:
     """Notes the versions that job number `seq` reads. `with_trees` requires that they were just found."""
     for given in inputs:
         held_root = ""
@@ -114,7 +114,7 @@ def protect(run: Run, seq: int, inputs: Iterable[Input], *, with_trees: bool) ->
             run(_NOTE, (seq, given["name"], first, last, held_root))
 
 
-def release(run: Run, seq: int) -> None:
+def release(run: RunStatement, seq: int) -> None:
     """Undoes `protect`."""
     run("DELETE FROM needed_files WHERE seq = ?1 AND root IN (SELECT held_root FROM readings WHERE seq = ?1)", (seq,))
     run("DELETE FROM readings WHERE seq = ?", (seq,))

@@ -7,13 +7,11 @@ is paused, so that a few broken combinations cannot pause the others.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.jobs.series import MARK, PAUSE_AFTER_FAILURES, SeriesMark
 from coordination.queue import specs
-
-Run = Callable[..., Any]  # executes a statement
+from coordination.queue.rows import RunStatement
 
 
 class MarkedJob(NamedTuple):
@@ -28,14 +26,14 @@ class _Count(NamedTuple):
     failed_ms: int = 0
 
 
-def marked_job(run: Run, id: str) -> MarkedJob | None:
+def marked_job(run: RunStatement, id: str) -> MarkedJob | None:
     """None if the job has been deleted."""
     for seq, created_ms, spec in run("SELECT seq, created_ms, spec FROM jobs WHERE id = ?", (id,)).fetchall():
         return MarkedJob(id, seq, created_ms, specs.parsed(spec)[MARK].get("definition", ""))
     return None
 
 
-def note_failed(run: Run, kind: str, mark: SeriesMark, id: str, now_ms: int) -> None:
+def note_failed(run: RunStatement, kind: str, mark: SeriesMark, id: str, now_ms: int) -> None:
     job = marked_job(run, id)
     assert job is not None
     own = _count(run, mark["key"], job)
@@ -49,14 +47,14 @@ def note_failed(run: Run, kind: str, mark: SeriesMark, id: str, now_ms: int) -> 
             _add(run, kind, whole, job, now_ms)
 
 
-def note_completed(run: Run, kind: str, mark: SeriesMark, id: str) -> None:
+def note_completed(run: RunStatement, kind: str, mark: SeriesMark, id: str) -> None:
     failing = run("SELECT key FROM series WHERE key IN (?, ?) AND failures > 0", (mark["key"], kind)).fetchall()
     for (key,) in failing:
         if (job := marked_job(run, id)) and _count(run, key, job):
             run("UPDATE series SET failures = 0 WHERE key = ?", (key,))
 
 
-def _count(run: Run, key: str, job: MarkedJob) -> _Count | None:
+def _count(run: RunStatement, key: str, job: MarkedJob) -> _Count | None:
     """The count under this job's definition, or None if a later definition has replaced it."""
     ((failures, failed_ms, failed_job),) = run(
         "SELECT failures, failed_ms, failed_job FROM series WHERE key = ?", (key,)
@@ -67,7 +65,7 @@ def _count(run: Run, key: str, job: MarkedJob) -> _Count | None:
     return _Count() if last.seq < job.seq else None
 
 
-def _add(run: Run, key: str, count: _Count, job: MarkedJob, now_ms: int) -> None:
+def _add(run: RunStatement, key: str, count: _Count, job: MarkedJob, now_ms: int) -> None:
     is_paused = count.failures >= PAUSE_AFTER_FAILURES
     # Jobs that were already in the queue are no further tries, and must not lengthen the delay.
     failures = count.failures + (not is_paused or job.created_ms > count.failed_ms)

@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.queue import origins
+from coordination.queue.rows import RunStatement
 from coordination.queue.tables.kept_jobs import IS_PINNED
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.versions.series import NO_LIMIT
 from coordination.queue.versions.tracking import COMPLETED, UNSUCCESSFUL
-
-Run = Callable[..., Any]  # executes a statement
 
 AT_ONCE = 500  # versions of a name, and jobs of an outcome
 _NEXT_NAME = "SELECT min(name) FROM lineage WHERE series = ? AND name > ?"
@@ -71,7 +70,7 @@ class Trimmed(NamedTuple):
     roots: list[str]  # of the versions, and of the jobs' results and logs; something else may still need them
 
 
-def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplus:
+def surplus(run: RunStatement, series: str, keep: int, used: Mapping[str, int]) -> Surplus:
     """`used` has the last version that all readers of ``@new`` have used, for the names that have such readers."""
     found = Surplus(list(_names(run, series)), [], [], [])
     for name in found.names:
@@ -86,7 +85,7 @@ def surplus(run: Run, series: str, keep: int, used: Mapping[str, int]) -> Surplu
     return found
 
 
-def delete(run: Run, found: Surplus, delete_jobs: Callable[[list[int]], None]) -> Trimmed:
+def delete(run: RunStatement, found: Surplus, delete_jobs: Callable[[list[int]], None]) -> Trimmed:
     """`delete_jobs` spares a job that another one awaits."""
     numbers = (json.dumps(found.jobs),)
     attempts, roots = dict(run(_ATTEMPTS, numbers).fetchall()), {root for (root,) in run(_RESULTS, numbers)}
@@ -100,7 +99,7 @@ def delete(run: Run, found: Surplus, delete_jobs: Callable[[list[int]], None]) -
     return Trimmed(len(found.versions) + len(attempts), attempts, sorted(roots - {EMPTY}))
 
 
-def _names(run: Run, series: str) -> Iterator[str]:
+def _names(run: RunStatement, series: str) -> Iterator[str]:
     name = ""
     while name := run(_NEXT_NAME, (series, name)).fetchall()[0][0]:
         yield name

@@ -7,21 +7,19 @@ twice, so no version is skipped or used twice.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Mapping
 
 from coordination.jobs.records import Input
 from coordination.jobs.series import JobSeries, SeriesMark, series_of
 from coordination.jobs.values import choices
-
-Run = Callable[..., Any]  # executes a statement
+from coordination.queue.rows import RunStatement
 
 NO_LIMIT = 1 << 62
 _USED = "SELECT params, version FROM used_versions WHERE kind = ? AND name = ? AND (series = ? OR axes <> ?)"
 _UNUSED = "SELECT count(*) FROM (SELECT 1 FROM files WHERE name = ? AND version > ? AND version <= ? LIMIT ?)"
 
 
-def note_submitted(run: Run, kind: str, mark: SeriesMark, now_ms: int) -> None:
+def note_submitted(run: RunStatement, kind: str, mark: SeriesMark, now_ms: int) -> None:
     run(
         "INSERT OR IGNORE INTO series (key, kind, axes) VALUES (?,?,?)", (mark["key"], kind, series_of(kind, mark).axes)
     )
@@ -29,7 +27,7 @@ def note_submitted(run: Run, kind: str, mark: SeriesMark, now_ms: int) -> None:
         run("UPDATE series SET populated_ms = ? WHERE key = ?", (now_ms, mark["key"]))
 
 
-def note_completed(run: Run, kind: str, mark: SeriesMark, *, was_stale: bool) -> None:
+def note_completed(run: RunStatement, kind: str, mark: SeriesMark, *, was_stale: bool) -> None:
     """Uses up the job's trigger."""
     run("UPDATE series SET stale_starts = iif(?, stale_starts + 1, 0) WHERE key = ?", (was_stale, mark["key"]))
     if was_stale or is_superseded(run, kind, mark):
@@ -39,18 +37,18 @@ def note_completed(run: Run, kind: str, mark: SeriesMark, *, was_stale: bool) ->
         run("INSERT OR REPLACE INTO used_versions VALUES (?,?,?,?,?,?)", (kind, name, *columns, last))
 
 
-def last_used(run: Run, series: JobSeries, name: str) -> int:
+def last_used(run: RunStatement, series: JobSeries, name: str) -> int:
     """The last version of a name that a series has used, or one that it continues. 0 if there is none."""
     rows = run(_USED, (series.kind, name, series.key, series.axes)).fetchall()
     return max((int(version) for params, version in rows if series.continues(json.loads(params))), default=0)
 
 
-def count_unused(run: Run, name: str, used: int, most: int, last: int = NO_LIMIT) -> int:
+def count_unused(run: RunStatement, name: str, used: int, most: int, last: int = NO_LIMIT) -> int:
     """The number of versions after `used` and up to `last`, counted no further than `most`."""
     return int(run(_UNUSED, (name, used, last, most)).fetchall()[0][0])
 
 
-def uses_of(run: Run, kind: str, mark: SeriesMark, inputs: Mapping[str, Input]) -> dict[str, list[int]]:
+def uses_of(run: RunStatement, kind: str, mark: SeriesMark, inputs: Mapping[str, Input]) -> dict[str, list[int]]:
     """The value of `SeriesMark.uses` for a triggered job whose inputs are chosen now."""
     names = {*mark["after"], *(given["name"] for given in inputs.values() if given.get("choice") == choices.NEW)}
     uses = {}
@@ -64,7 +62,7 @@ def uses_of(run: Run, kind: str, mark: SeriesMark, inputs: Mapping[str, Input]) 
     return uses
 
 
-def is_due(run: Run, mark: SeriesMark) -> bool:
+def is_due(run: RunStatement, mark: SeriesMark) -> bool:
     """Whether the trigger of a job with `uses` is due for those versions."""
     uses = mark["uses"]
     return all(
@@ -72,6 +70,6 @@ def is_due(run: Run, mark: SeriesMark) -> bool:
     )
 
 
-def is_superseded(run: Run, kind: str, mark: SeriesMark) -> bool:
+def is_superseded(run: RunStatement, kind: str, mark: SeriesMark) -> bool:
     """Whether another job has used this job's trigger, as happens before an old job is retried."""
     return any(last_used(run, series_of(kind, mark), name) > used for name, (used, _) in mark.get("uses", {}).items())

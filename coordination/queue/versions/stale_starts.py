@@ -6,20 +6,16 @@ after its start. The texts are stored, so their wording must never change.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 from coordination.jobs.records import Input
 from coordination.jobs.series import MARK
 from coordination.jobs.values import choices
+from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec
 from coordination.queue.tables import lineage
 from coordination.queue.versions import series
 
-Run = Callable[..., Any]  # executes a statement
 
-
-def why_stale(run: Run, kind: str, job: StoredSpec, newest: int) -> str:
+def why_stale(run: RunStatement, kind: str, job: StoredSpec, newest: int) -> str:
     """Why the job must not publish, or "". `newest` is the present version of the name that it publishes, or 0."""
     name = job["publish"]
     latest = [given for given in job.get("inputs", {}).values() if given.get("choice") == choices.LATEST]
@@ -33,7 +29,7 @@ def why_stale(run: Run, kind: str, job: StoredSpec, newest: int) -> str:
     return ""
 
 
-def doubt(run: Run, job: StoredSpec, newest: int) -> str:
+def doubt(run: RunStatement, job: StoredSpec, newest: int) -> str:
     """What a job that does publish has missed, or "". `newest` is the version that it replaces."""
     name = job["publish"]
     named = [given for given in job.get("inputs", {}).values() if "name" in given]
@@ -59,13 +55,13 @@ def _last(versions: str) -> int:
     return max((last for _, last in choices.ranges_of(versions)), default=0)
 
 
-def dropped_version_with(run: Run, name: str, root: str) -> int:
+def dropped_version_with(run: RunStatement, name: str, root: str) -> int:
     """The last version of a name with this content that was dropped by hand, or 0."""
     query = "SELECT coalesce(max(version), 0) FROM dropped_versions WHERE name = ? AND content = ?"
     return int(run(query, (name, root)).fetchall()[0][0])
 
 
-def _first_dropped(run: Run, inputs: list[Input]) -> str:
+def _first_dropped(run: RunStatement, inputs: list[Input]) -> str:
     query = "SELECT version FROM dropped_versions WHERE name = ? AND version BETWEEN ? AND ? ORDER BY version LIMIT 1"
     for given in inputs:
         ranges = choices.ranges_of(given["versions"]) if "versions" in given else [(given["version"], given["version"])]

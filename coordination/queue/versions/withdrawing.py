@@ -7,15 +7,13 @@ A trigger needs nothing here, since only a completion uses it up.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination import causes
 from coordination.jobs.series import MARK, REPLACED
 from coordination.queue import specs
 from coordination.queue.dependencies import has_dependents
-
-Run = Callable[..., Any]  # executes a statement
+from coordination.queue.rows import RunStatement
 
 AT_ONCE = 500  # jobs in one entry
 _UNFINISHED = (
@@ -39,17 +37,17 @@ class PopulatedJob(NamedTuple):
     definition: str  # see `SeriesMark.definition`
 
 
-def unfinished_jobs(run: Run) -> list[PopulatedJob]:
+def unfinished_jobs(run: RunStatement) -> list[PopulatedJob]:
     """Those that the populator has submitted, oldest first."""
     return [PopulatedJob(*row) for row in run(_UNFINISHED, ())]
 
 
-def may_withdraw(run: Run, seq: int) -> bool:
+def may_withdraw(run: RunStatement, seq: int) -> bool:
     """For a job of the populator. One that a user has retried is there at that user's request."""
     return bool(run(_STARTS_FROM_NOTHING, (seq, causes.BY_HAND)).fetchall()) and not has_dependents(run, seq)
 
 
-def note_withdrawn(run: Run, seq: int) -> None:
+def note_withdrawn(run: RunStatement, seq: int) -> None:
     """For a job that has just been cancelled. It returns its share of `total`, and its turn under `every_seconds`."""
     ((kind, spec),) = run("SELECT kind, spec FROM jobs WHERE seq = ?", (seq,)).fetchall()
     mark = specs.parsed(spec)[MARK]
