@@ -15,7 +15,7 @@ from coordination.leader.endings import Ending
 from coordination.leader.leases import ActivityReport, AttemptId, Lease, SaveReport
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.proposals import entry_slices
-from coordination.leader.results import Results, check_trees
+from coordination.leader.results import ResultRecorder, check_trees
 from coordination.queue import commands as c
 
 # A claimed job that its worker does not list counts as lost after this fraction of a lease, up to this limit.
@@ -41,8 +41,10 @@ class LiveWarning(NamedTuple):
     details: list[JobWarning] | None = None  # the same with its code; older workers send none
 
 
-class Heartbeats:
-    def __init__(self, leader: LeaderCore, attempts: Attempts, results: Results, maintenance: NodeMaintenance) -> None:
+class HeartbeatReceiver:
+    def __init__(
+        self, leader: LeaderCore, attempts: Attempts, results: ResultRecorder, maintenance: NodeMaintenance
+    ) -> None:
         self._leader, self._clock = leader, leader.clock
         self._attempts, self._results, self._maintenance = attempts, results, maintenance
 
@@ -105,7 +107,9 @@ class Heartbeats:
             await leader.propose(c.Begin(self._clock.now_ms(), worker, ()))
             listed = {AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats}
             leases = leader.leases.by_worker.get(worker, {})
-            await self._end_forgotten([one for one in leases.values() if AttemptId(one.job, one.attempt) not in listed])
+            await self._end_forgotten(
+                [lease for lease in leases.values() if AttemptId(lease.job, lease.attempt) not in listed]
+            )
         elif whole:
             patience_ms = min(round(leader.leases.lease_ms * ARRIVAL_SHARE), LONGEST_ARRIVAL_MS)
             if is_delayed:
@@ -135,9 +139,9 @@ class Heartbeats:
         if unstarted := [lease.job for lease in leases if lease.started_ms is None]:
             await self._leader.release_in_progress(unstarted, reason)
         if started := tuple(
-            c.AttemptDone(one.job, one.attempt, one.worker, False, None, reason, None, True, 0, "runner_lost")
-            for one in leases
-            if one.started_ms is not None
+            c.AttemptDone(lease.job, lease.attempt, lease.worker, False, None, reason, None, True, 0, "runner_lost")
+            for lease in leases
+            if lease.started_ms is not None
         ):
             await self._results.finish(started)
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from p2p.features.environments import activation
 from p2p.features.environments.host import Python
 from p2p.features.environments.installation import Installation
-from p2p.features.environments.result import INTERPRETER, Prepared, Result
+from p2p.features.environments.result import INTERPRETER, BuildResult, Prepared
 from p2p.filestore.storing.store import Store
 from p2p.filestore.storing.unpack import Write
 from p2p.transfer.durable import delete
@@ -72,7 +72,11 @@ class EnvironmentPlacer:
         result = prepared.result
         self._activate(job, prepared)
         tops = tuple(top + b"/" for top in result.manifest.environments)
-        if large := [one.path for one in result.relocated if one.size >= LARGE_BYTES and one.path.startswith(tops)]:
+        if large := [
+            relocated.path
+            for relocated in result.relocated
+            if relocated.size >= LARGE_BYTES and relocated.path.startswith(tops)
+        ]:
             with self._lock:
                 self._relocated.append((job, [job.work / os.fsdecode(path) for path in large]))
 
@@ -103,7 +107,7 @@ class EnvironmentPlacer:
         lower = self._store.shared_folder(prepared.result.tree).resolve()
         return [lower] if prepared.bytecode is None else [lower, self._store.shared_folder(prepared.bytecode).resolve()]
 
-    def _can_overlay(self, job: LocalJob, result: Result) -> bool:
+    def _can_overlay(self, job: LocalJob, result: BuildResult) -> bool:
         mode = mount_rules.mode_of(job)
         tops = [os.fsdecode(top) for top in result.manifest.environments]
         is_wanted = mode == "overlay" or (mode == "auto" and result.shared.size >= MOUNTED_BYTES)
@@ -137,8 +141,10 @@ class EnvironmentPlacer:
     def tidy(self) -> None:
         """Deletes the binaries that were adapted for jobs which have finished. A conda environment has tens of MB."""
         with self._lock:
-            finished = [one for one in self._relocated if one[0].ended]
-            self._relocated = [one for one in self._relocated if not any(one is other for other in finished)]
+            finished = [relocated for relocated in self._relocated if relocated[0].ended]
+            self._relocated = [
+                relocated for relocated in self._relocated if not any(relocated is other for other in finished)
+            ]
         for job, files in finished:
             job.act(_unlink, files)
 
@@ -159,7 +165,7 @@ def _overlaps(job: LocalJob, tops: list[str]) -> bool:
 
 
 def _write_private_files(
-    write: Write, result: Result, work: Path, python: Python | None, stop: threading.Event
+    write: Write, result: BuildResult, work: Path, python: Python | None, stop: threading.Event
 ) -> None:
     """Writes everything but `result.shared`. `python` replaces the interpreter of the virtual environments.
 

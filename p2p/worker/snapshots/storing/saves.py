@@ -18,7 +18,11 @@ ALIKE = 0.05  # the files of successive saves differ in size by at most this sha
 
 
 class Saves:
-    """Use it from one thread at a time. Other threads may read the attributes, which are replaced and never changed."""
+    """The observed saves of one attempt.
+
+    Call its methods from one thread at a time. Other threads may read the attributes, because those are replaced and
+    never changed in place.
+    """
 
     def __init__(self, on_save: Callable[[float, int], None]) -> None:
         """`on_save` gets the time of each save, and the bytes of its files."""
@@ -72,7 +76,7 @@ class Saves:
 
     def note_progress(self, listing: Listing) -> None:
         """A file that is rewritten needs no more space, but it needs back what its truncation has freed."""
-        growths = (sum(size for path, size in one.items() if path not in self.rewritten) for one in self._recent)
+        growths = (sum(size for path, size in save.items() if path not in self.rewritten) for save in self._recent)
         self.expected_bytes = max(self._settled_bytes + max(growths, default=self.size) - _bytes_of(listing), 0)
 
 
