@@ -25,6 +25,8 @@ jobs:
           - faults
           - versions
           - releases
+          - releases-93d43de6
+          - releases-2fa1dd11
           - releases-75a3d704
           - releases-cbc1c88c
           - releases-0afae84
@@ -33,6 +35,7 @@ jobs:
           - kubernetes
           - cpython
           - qemu
+          - hosts
           - churn
           - unattended
           - small-disks
