@@ -31,7 +31,7 @@ PROBE_SECONDS = 2.0
 PROBES_AT_ONCE = 20
 
 
-class Gone(StrEnum):
+class DeathKind(StrEnum):
     FROZEN = "frozen"
     ENDED = "ended"
     AWAY = "away"
@@ -39,20 +39,20 @@ class Gone(StrEnum):
 
 
 _IN_WORDS = {  # the problem and the remedy
-    Gone.FROZEN: (
+    DeathKind.FROZEN: (
         "is frozen: its process has accepted connections without responding",
         "Resume its process, or kill it and start it again",
     ),
-    Gone.ENDED: ("is dead: its machine responds, but no node has run there", "Start it again"),
-    Gone.AWAY: (
+    DeathKind.ENDED: ("is dead: its machine responds, but no node has run there", "Start it again"),
+    DeathKind.AWAY: (
         "is dead: its machine has not responded",
         "Check the machine and its network, then start the node again",
     ),
-    Gone.UNKNOWN: ("is dead: no node has heard from it", "Start it again"),
+    DeathKind.UNKNOWN: ("is dead: no node has heard from it", "Start it again"),
 }
 
 
-class Death(NamedTuple):
+class NodeDeath(NamedTuple):
     """`boot` identifies the node's process. It is "" if the node has not been seen since a full restart."""
 
     node: str
@@ -72,11 +72,11 @@ class DeadNodes:
         self._cluster, self._dispatcher, self._alerts = cluster, dispatcher, alerts
         self._missed_after_seconds, self._repair = missed_after_seconds, repair
         self._gpus: dict[str, tuple[Any, str]] = {}  # by node: the hash of its resources, and a description of its GPUs
-        self._jobs: dict[Death, int] = {}  # peak job count since it went silent, as leases may lapse first
-        self._alerted: set[Death] = set()
-        self._shared: set[Death] = set()  # the deaths in SHARED_ALERT
+        self._jobs: dict[NodeDeath, int] = {}  # peak job count since it went silent, as leases may lapse first
+        self._alerted: set[NodeDeath] = set()
+        self._shared: set[NodeDeath] = set()  # the deaths in SHARED_ALERT
         self._had_copy: set[str] = set()  # voters and standbys when last seen alive; they may be replaced by now
-        self.how_gone: Mapping[tuple[str, str], Gone] = {}  # set by the health monitor
+        self.how_gone: Mapping[tuple[str, str], DeathKind] = {}  # set by the health monitor
 
     def members(self) -> list[Member]:
         return self._cluster.members()
@@ -99,7 +99,7 @@ class DeadNodes:
         if not self._dispatcher.leads:
             self._jobs, self._shared = {}, set()
             return
-        silent = {Death(member.node, member.boot) for member in members.values() if member.state is State.SUSPECT}
+        silent = {NodeDeath(member.node, member.boot) for member in members.values() if member.state is State.SUSPECT}
         self._jobs = {death: max(self._jobs.get(death, 0), self._jobs_of(death.node)) for death in silent | dead.keys()}
         if SHARED_ALERT not in standing:  # an operator may have cleared it
             self._alerted |= self._shared & dead.keys()
@@ -124,7 +124,7 @@ class DeadNodes:
         self._alerts.reconcile(NODE_DEAD.source, breaches, now_ms)
 
     def _remaining(
-        self, standing: dict[str, dict[str, Any]], dead: Collection[Death], now_ms: int
+        self, standing: dict[str, dict[str, Any]], dead: Collection[NodeDeath], now_ms: int
     ) -> dict[AlertName, str]:
         """The active alerts that still apply, with their messages unchanged."""
         members = {member.node: member for member in self._cluster.members()}
@@ -134,19 +134,19 @@ class DeadNodes:
         for name, row in standing.items():
             node = name.removeprefix(NODE_DEAD.name)
             forgotten = node not in deaths and now_ms / 1000 - row["since"] >= REMEMBERED_SECONDS
-            expected = self._is_expected(deaths.get(node, Death(node, "")), members.get(NodeId(node)))
+            expected = self._is_expected(deaths.get(node, NodeDeath(node, "")), members.get(NodeId(node)))
             if name != SHARED_ALERT and node not in alive and not forgotten and not expected:
                 found[NODE_DEAD.about(node)] = row["message"]
         return found
 
-    def _dead(self, members: dict[NodeId, Member]) -> Iterator[tuple[Death, float]]:
+    def _dead(self, members: dict[NodeId, Member]) -> Iterator[tuple[NodeDeath, float]]:
         """Each dead node, and for how many seconds it has been dead."""
         for member in members.values():
             if member.state is State.DEAD:
-                yield Death(member.node, member.boot), self._cluster.last_seen_age(member.node) or 0.0
+                yield NodeDeath(member.node, member.boot), self._cluster.last_seen_age(member.node) or 0.0
         for voter in self._cluster.voting():
             if NodeId(voter) not in members:
-                yield Death(voter, ""), self._dispatcher.led_for_seconds()
+                yield NodeDeath(voter, ""), self._dispatcher.led_for_seconds()
 
     def _is_missed(self, node: str, member: Member | None) -> bool:
         """Whether the node held a copy of the queue or ran jobs. Any other node that announces a copy was removed
@@ -156,7 +156,7 @@ class DeadNodes:
         worked = member is not None and ("caps" in member.meta or node in self._dispatcher.leases.seen_at)
         return worked and member is not None and not member.meta.get("copy")
 
-    def _is_expected(self, death: Death, member: Member | None) -> bool:
+    def _is_expected(self, death: NodeDeath, member: Member | None) -> bool:
         short_lived = member is not None and (member.meta.get("spot") or member.meta.get("leaving"))
         if short_lived and death.node not in self._cluster.voting():
             return True
@@ -188,18 +188,18 @@ class DeadNodes:
     def _jobs_of(self, node: str) -> int:
         return len(self._dispatcher.leases.by_worker.get(node, {}))
 
-    def _message(self, death: Death, since_ms: int) -> str:
+    def _message(self, death: NodeDeath, since_ms: int) -> str:
         node, jobs = death.node, self._jobs[death]
         since = datetime.fromtimestamp(since_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
         vote = "its vote" if node in self._cluster.voting() else ""
         lost = [part for part in (vote, self._gpus_of(node)) if part]
         losses = f" The cluster lost {' and '.join(lost)}." if lost else ""
         losses += f" The node was running {count(jobs, 'job')} at the time." if jobs else ""
-        how = self.how_gone.get(death, Gone.UNKNOWN)
+        how = self.how_gone.get(death, DeathKind.UNKNOWN)
         says, fix = _IN_WORDS[how]
         line = ""
         if self._repair is not None:
-            line = self._repair.wake(node) if how is Gone.FROZEN else self._repair.start(node)
+            line = self._repair.wake(node) if how is DeathKind.FROZEN else self._repair.start(node)
         return (
             f"node {node} {says} since {since}.{losses} {fix}{f': {line}' if line else ''}; "
             f"if it is no longer needed: p2pctl cluster alerts clear {NODE_DEAD.about(node)}"
@@ -222,7 +222,7 @@ class DeadNodeProbe:
 
     def __init__(self, peers: PeerClient) -> None:
         self._peers = peers
-        self.how: dict[tuple[str, str], Gone] = {}
+        self.how: dict[tuple[str, str], DeathKind] = {}
 
     async def look(self, members: Iterable[Member]) -> None:
         dead = {(str(m.node), m.boot): m.address for m in members if m.state is State.DEAD}
@@ -231,22 +231,22 @@ class DeadNodeProbe:
         found = await asyncio.gather(*(self._ask(dead[key]) for key in new))
         self.how |= dict(zip(new, found, strict=True))
 
-    async def _ask(self, address: str | None) -> Gone:
+    async def _ask(self, address: str | None) -> DeathKind:
         if address is None:
-            return Gone.UNKNOWN
+            return DeathKind.UNKNOWN
         host, _, port = address.rpartition(":")
         try:
             async with asyncio.timeout(PROBE_SECONDS):
                 _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
             writer.close()
         except ConnectionRefusedError:
-            return Gone.ENDED
+            return DeathKind.ENDED
         except (OSError, ValueError):  # TimeoutError is an OSError
-            return Gone.AWAY
+            return DeathKind.AWAY
         try:
             await self._peers.call("GET", address, "/health", seconds=PROBE_SECONDS)
         except PeerRefused:
-            return Gone.UNKNOWN
+            return DeathKind.UNKNOWN
         except PeerUnreachable as error:
-            return Gone.FROZEN if error.sent else Gone.UNKNOWN
-        return Gone.UNKNOWN
+            return DeathKind.FROZEN if error.sent else DeathKind.UNKNOWN
+        return DeathKind.UNKNOWN

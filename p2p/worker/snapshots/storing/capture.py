@@ -48,7 +48,7 @@ NO_ROOM_ELSEWHERE = "did not fit on any other node's disk"
 class UncopiedFiles(NamedTuple):
     """The files that a capture does not copy, because they are `lent` or `left_out`.
 
-    Each file that is left out has a phrase with the reason, for `Files.flaws`.
+    Each file that is left out has a phrase with the reason, for `SnapshotContents.flaws`.
     """
 
     lent: set[bytes]

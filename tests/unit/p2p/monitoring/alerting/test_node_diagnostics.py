@@ -11,7 +11,7 @@ from p2p.cluster.membership.member import Member, State, first_record
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.refused_nodes import ASKER, CLOCK, FORGOTTEN_SECONDS, MOST, SPEAKS, RefusedNodes
 from p2p.monitoring.alerting.detectors import dead_nodes
-from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, Gone
+from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeathKind
 from p2p.monitoring.alerting.detectors.odd_nodes import other_code
 from p2p.system.ids import DiskId, NodeId
 from tests.support.ports import free_port
@@ -31,7 +31,7 @@ async def test_frozen_process_is_distinguished_from_an_exited_one(monkeypatch: p
         signs = DeadNodeProbe(peers)
         dead = [member("f", address=there, state=State.DEAD), member("e", address=gone, state=State.DEAD), member("a")]
         await signs.look(dead)
-        assert signs.how == {("f", "b"): Gone.FROZEN, ("e", "b"): Gone.ENDED}
+        assert signs.how == {("f", "b"): DeathKind.FROZEN, ("e", "b"): DeathKind.ENDED}
         await signs.look([member("f")])
         assert signs.how == {}
     await peers.stop()
