@@ -9,7 +9,8 @@ A loop that keeps state between its tries, such as a transfer that resumes, take
 `pause_seconds`.
 
 The first try does not involve tenacity, which is imported after the first failure. A call that succeeds therefore costs
-almost nothing, and `p2pctl` starts without that import.
+almost nothing, and `p2pctl` starts without that import. A node has already imported tenacity when it starts, so the
+import never blocks its event loop.
 """
 
 from __future__ import annotations
