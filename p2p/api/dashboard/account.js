@@ -84,7 +84,7 @@ export function keepAccount(button) {
     if (me === drawn) return;
     drawn = me;
     if (me) document.body.classList.toggle("team", !isLocal);
-    for (const one of document.querySelectorAll("[data-role]")) needs(one, rules.get(one).role, rules.get(one).owner);
+    for (const control of document.querySelectorAll("[data-role]")) needs(control, rules.get(control).role, rules.get(control).owner);
   };
 }
 

@@ -42,7 +42,7 @@ export function headline() {
     node,
     update() {
       const standing = worstFirst(state.alerts?.alerts ?? state.queue?.alerts ?? []);
-      const dead = Object.entries(state.nodes?.nodes ?? {}).filter(([, one]) => one.state === "dead" && !one.departure); // spot nodes raise no alert
+      const dead = Object.entries(state.nodes?.nodes ?? {}).filter(([, member]) => member.state === "dead" && !member.departure); // spot nodes raise no alert
       const message = standing.length ? standing[0].message || standing[0].alert : dead.length ? `${dead[0][0]} is down. Its jobs are retried on other nodes.` : "";
       node.hidden = !message;
       say(text, middle(sentences(message)[0].replace(/^((?:[^\s:]+ ){2,}[^\s:]+): .*/s, "$1."), 240)); // the details follow a colon

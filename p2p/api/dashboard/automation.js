@@ -129,7 +129,7 @@ function schedulesPart(signal) {
   const filter = h("input", { type: "search", placeholder: "name, command, note…", "aria-label": "Filter the schedules", "data-search": true, autocomplete: "off", oninput: () => draw() });
   const made = card("schedules-title", "Schedules", told, h("span", { class: "push" }), filter);
   const rows = table("Schedules by name", [["Schedule", null], ["Next run", "n"], ["Last run", null], ["Runs", "n extra"], ["Job", "extra what"], ["Actions", "acts"]], { tall: true });
-  const show = list(rows.body, (one) => one.name, scheduleRow);
+  const show = list(rows.body, (scheduled) => scheduled.name, scheduleRow);
   const idle = h("p", { class: "banner warn", hidden: true });
   made.add(idle, rows.node);
   say(told, "Asking…");
@@ -140,13 +140,13 @@ function schedulesPart(signal) {
   const warned = withWarnings(() => draw(), signal);
 
   function draw(body) {
-    known = body?.schedules.map((one) => ({ ...one, again })) ?? known;
+    known = body?.schedules.map((scheduled) => ({ ...scheduled, again })) ?? known;
     const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const wanted = known.filter((one) => words.every((word) => `${one.name} ${jobOf(one)} ${one.note ?? ""} ${one.last_state ?? ""}`.toLowerCase().includes(word)));
-    const listed = wanted.slice(0, MOST_ROWS).map((one) => ({ ...one, run: warned.whole({ id: one.last_job, state: one.last_state }) }));
+    const wanted = known.filter((scheduled) => words.every((word) => `${scheduled.name} ${jobOf(scheduled)} ${scheduled.note ?? ""} ${scheduled.last_state ?? ""}`.toLowerCase().includes(word)));
+    const listed = wanted.slice(0, MOST_ROWS).map((scheduled) => ({ ...scheduled, run: warned.whole({ id: scheduled.last_job, state: scheduled.last_state }) }));
     show(listed);
     warned.look(listed.map(({ run }) => ({ id: run.id, state: run.state })));
-    const paused = known.filter((one) => one.schedule.enabled === false).length;
+    const paused = known.filter((scheduled) => scheduled.schedule.enabled === false).length;
     const parts = [count(known.length), paused ? `${count(paused)} paused` : null, wanted.length < known.length ? `${count(wanted.length)} match` : null, wanted.length > MOST_ROWS ? `the first ${MOST_ROWS} are shown; use the filter to find the others` : null];
     say(told, known.length ? parts.filter(Boolean).join(" · ") : "None. Create one with p2pctl jobs schedules put, POST /schedules, or schedules: in config/jobs.yaml.");
     rows.node.hidden = filter.hidden = !known.length;
@@ -177,23 +177,23 @@ function scheduleRow(first) {
   const node = h("tr", {}, h("th", { scope: "row" }, h("span", { class: "strong" }, first.name), times, note), next, last, runs, job, acts);
   return {
     node,
-    update(one) {
-      const { schedule } = one;
+    update(scheduled) {
+      const { schedule } = scheduled;
       const paused = schedule.enabled === false;
       say(times, `${schedule.cron} ${schedule.timezone ?? "UTC"}`);
-      say(note, one.note ?? "");
-      const late = one.next_due_at !== null && one.next_due_at < now() - 5;
-      say(next, paused ? "paused" : one.next_due_at === null ? "never" : late ? `${duration(now() - one.next_due_at)} late` : `in ${duration(one.next_due_at - now())}`);
+      say(note, scheduled.note ?? "");
+      const late = scheduled.next_due_at !== null && scheduled.next_due_at < now() - 5;
+      say(next, paused ? "paused" : scheduled.next_due_at === null ? "never" : late ? `${duration(now() - scheduled.next_due_at)} late` : `in ${duration(scheduled.next_due_at - now())}`);
       next.classList.toggle("trouble", late && !paused);
-      next.title = paused || one.next_due_at === null ? "" : exact(one.next_due_at);
-      if (changed(last, one.run, one.last_due_at)) {
-        const ended = one.last_job ? h("a", { href: `#/jobs/${encodeURIComponent(one.last_job)}` }, one.last_state ? statePill(one.run) : pill("left", "forgotten")) : null;
-        place(last, one.last_due_at ? [ended, h("time", { class: "dim at", title: exact(one.last_due_at) }, ` ${clock(one.last_due_at)}`)] : [document.createTextNode(NONE)]);
+      next.title = paused || scheduled.next_due_at === null ? "" : exact(scheduled.next_due_at);
+      if (changed(last, scheduled.run, scheduled.last_due_at)) {
+        const ended = scheduled.last_job ? h("a", { href: `#/jobs/${encodeURIComponent(scheduled.last_job)}` }, scheduled.last_state ? statePill(scheduled.run) : pill("left", "forgotten")) : null;
+        place(last, scheduled.last_due_at ? [ended, h("time", { class: "dim at", title: exact(scheduled.last_due_at) }, ` ${clock(scheduled.last_due_at)}`)] : [document.createTextNode(NONE)]);
       }
-      say(runs, `${count(one.runs)}${one.skipped ? `, ${count(one.skipped)} skipped` : ""}`);
-      const words = jobOf(one);
+      say(runs, `${count(scheduled.runs)}${scheduled.skipped ? `, ${count(scheduled.skipped)} skipped` : ""}`);
+      const words = jobOf(scheduled);
       say(job, words.length > 160 ? `${words.slice(0, 160)}…` : words);
-      if (changed(acts, one.origin, paused, schedule.job.user)) place(acts, one.origin === "file" ? [h("span", { class: "dim" }, "from jobs.yaml")] : orders(one, paused));
+      if (changed(acts, scheduled.origin, paused, schedule.job.user)) place(acts, scheduled.origin === "file" ? [h("span", { class: "dim" }, "from jobs.yaml")] : orders(scheduled, paused));
     },
   };
 }
@@ -250,9 +250,9 @@ function daemonsPart(signal, asked, onScheduler) {
   function draw(body) {
     const leads = shown === state.peer?.leader_id;
     const rank = { failed: 0, backoff: 1, stopped: 2 };
-    const all = Object.entries(body).filter(([, one]) => one?.state);
+    const all = Object.entries(body).filter(([, daemon]) => daemon?.state);
     all.sort((a, b) => (rank[a[1].state] ?? 3) - (rank[b[1].state] ?? 3) || (DAEMONS[b[0]]?.[1] ?? false) - (DAEMONS[a[0]]?.[1] ?? false));
-    show(all.map(([type, one]) => [type, { ...one, leads, act }]));
+    show(all.map(([type, daemon]) => [type, { ...daemon, leads, act }]));
     if (leads) onScheduler(body.scheduler?.state ?? "running", shown);
     rows.node.hidden = false;
   }
@@ -305,18 +305,18 @@ function daemonRow([type]) {
   let newest = null;
   return {
     node,
-    update([, one]) {
-      newest = one;
+    update([, daemon]) {
+      newest = daemon;
       const [words, ofLeader] = DAEMONS[type] ?? ["", false];
-      say(about, ofLeader && !one.leads ? `${words}; idle here: runs only on the leader` : words);
-      say(error, one.last_error && one.state !== "running" ? one.last_error : one.last_error ? `before: ${one.last_error}` : "");
-      error.classList.toggle("trouble", one.state !== "running");
-      error.classList.toggle("dim", one.state === "running");
-      if (changed(at, one.state)) place(at, [pill(one.state)]);
-      say(since, clock(one.since));
-      since.title = exact(one.since);
-      say(restarts, count(one.restarts));
-      const fit = ["running", "backoff"].includes(one.state) ? ["restart", "stop"] : ["start"];
+      say(about, ofLeader && !daemon.leads ? `${words}; idle here: runs only on the leader` : words);
+      say(error, daemon.last_error && daemon.state !== "running" ? daemon.last_error : daemon.last_error ? `before: ${daemon.last_error}` : "");
+      error.classList.toggle("trouble", daemon.state !== "running");
+      error.classList.toggle("dim", daemon.state === "running");
+      if (changed(at, daemon.state)) place(at, [pill(daemon.state)]);
+      say(since, clock(daemon.since));
+      since.title = exact(daemon.since);
+      say(restarts, count(daemon.restarts));
+      const fit = ["running", "backoff"].includes(daemon.state) ? ["restart", "stop"] : ["start"];
       if (changed(acts, fit)) place(acts, fit.map((verb) => pressed(VERBS[verb][0], `${VERBS[verb][0]} ${type}`, (button) => newest.act(type, verb, button), verb === "stop" ? "danger" : null)));
     },
   };

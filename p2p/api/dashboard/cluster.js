@@ -166,8 +166,8 @@ export function mount(root) {
   /** The whole map is one tab stop, and the arrow keys move within it. */
   function reach() {
     const tiles = [...groups.querySelectorAll("a.tile")];
-    const current = tiles.find((one) => one === document.activeElement) ?? tiles.find((one) => one.tabIndex === 0) ?? tiles[0];
-    for (const one of tiles) if (one !== current) one.tabIndex = -1;
+    const current = tiles.find((candidate) => candidate === document.activeElement) ?? tiles.find((candidate) => candidate.tabIndex === 0) ?? tiles[0];
+    for (const candidate of tiles) if (candidate !== current) candidate.tabIndex = -1;
     if (current) current.tabIndex = 0;
   }
 
@@ -175,7 +175,7 @@ export function mount(root) {
     const tiles = [...groups.querySelectorAll("a.tile")];
     const at = tiles.indexOf(document.activeElement);
     if (at < 0) return;
-    const box = (one) => one.getBoundingClientRect();
+    const box = (candidate) => candidate.getBoundingClientRect();
     const here = box(tiles[at]);
     const along = (from, step, fits) => {
       for (let i = from + step; i >= 0 && i < tiles.length; i += step) if (fits(box(tiles[i]))) return i;

@@ -71,7 +71,7 @@ export function mount(root, { query }) {
   }
 
   function removeButton({ id, number }) {
-    const others = ids.filter((one) => one !== id && one !== String(number));
+    const others = ids.filter((other) => other !== id && other !== String(number));
     const rest = { jobs: others.join(), sort: "", desc: "", offset: "" };
     return others.length < ids.length && h("button", { type: "button", "aria-label": `Remove ${names.get(id)}`, onclick: () => go(rest) }, "Remove");
   }
@@ -107,7 +107,7 @@ export function mount(root, { query }) {
   function drawCurves(answer) {
     const some = telling(answer);
     const listed = [...names.keys()];
-    note(missing, [...answer.missing.map((one) => `${names.get(one.job)}, attempt ${one.attempt} on ${one.node}: ${one.why}`), ...(answer.warnings ?? [])]);
+    note(missing, [...answer.missing.map((gap) => `${names.get(gap.job)}, attempt ${gap.attempt} on ${gap.node}: ${gap.why}`), ...(answer.warnings ?? [])]);
     const axes = new Set(["time", ...answer.charts.map((chart) => chart.over), query.get("over")].filter((name) => name && !["index", "job"].includes(name)));
     options(over, [["", "over steps"], ...[...axes].map((name) => [name, `over ${name}`])], query.get("over"));
     over.hidden = false;

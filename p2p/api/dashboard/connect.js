@@ -18,7 +18,7 @@ export function connect(id, signal) {
 
   function draw() {
     const member = rank ? ` --rank ${rank}` : "";
-    const ports = new Map(found?.attempt === job.attempt ? found.ports.map((one) => [one.port, one.command]) : []);
+    const ports = new Map(found?.attempt === job.attempt ? found.ports.map((listener) => [listener.port, listener.command]) : []);
     const lines = [
       ["Shell", `p2pctl jobs shell ${job.number}${member}`],
       ...(job.service ? [["The service, wherever it runs", `p2pctl jobs port-forward ${job.name}`]] : []),

@@ -39,13 +39,13 @@ export function plots() {
   let [charts, label, number] = [[], null, null];
   const made = new WeakMap(); // each chart by its element
   const show = list(all, (chart) => `${chart.name} ${chart.over}`, () => {
-    const one = plot();
-    made.set(one.node, one);
+    const figure = plot();
+    made.set(figure.node, figure);
     const update = (chart) => {
       const view = { log: log.checked, weight: Number(smooth.value) };
-      if (changed(one.node, chart, view, chart.lines.map(({ jobs }) => [label(jobs[0]), number(jobs[0])]))) one.update(chart, (job) => label(job), (job) => number(job), view);
+      if (changed(figure.node, chart, view, chart.lines.map(({ jobs }) => [label(jobs[0]), number(jobs[0])]))) figure.update(chart, (job) => label(job), (job) => number(job), view);
     };
-    return { node: one.node, update };
+    return { node: figure.node, update };
   });
 
   function draw() {
@@ -105,7 +105,7 @@ export function curvesOf(job, signal) {
         const { missing, warnings = [] } = body;
         some = telling(body);
         node.hidden = !some.length;
-        const without = missing.length ? [`without ${missing.map((one) => `attempt ${one.attempt} on ${one.node}: ${one.why}`).join("; ")}`] : [];
+        const without = missing.length ? [`without ${missing.map((gap) => `attempt ${gap.attempt} on ${gap.node}: ${gap.why}`).join("; ")}`] : [];
         say(told, [...without, ...warnings.map((text) => text.replace(`${job}, `, ""))].join("; "));
         told.hidden = !told.textContent;
         draw();

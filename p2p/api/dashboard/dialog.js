@@ -13,7 +13,7 @@ export function ask({ title, text, fields = [], confirm = "OK", danger = false, 
     const inputs = fields.map(field);
     const go = h("button", { type: "submit", class: danger ? "danger" : "primary" }, confirm);
     const check = () => {
-      go.disabled = !inputs.every((one) => one.right());
+      go.disabled = !inputs.every((input) => input.right());
     };
     const form = h(
       "form",
@@ -21,12 +21,12 @@ export function ask({ title, text, fields = [], confirm = "OK", danger = false, 
       h("h2", { id: "dialog-title" }, title),
       text ? h("p", {}, text) : null,
       note,
-      inputs.map((one) => one.node),
+      inputs.map((input) => input.node),
       h("div", { class: "row end" }, back ? h("button", { type: "button", onclick: () => close(null) }, "Back") : null, go),
     );
     const dialog = h("dialog", { "aria-labelledby": "dialog-title", oncancel: (event) => (event.preventDefault(), close(null)) }, form);
     let answered = false;
-    const values = () => Object.fromEntries(inputs.map((one) => [one.name, one.value()]));
+    const values = () => Object.fromEntries(inputs.map((input) => [input.name, input.value()]));
     function close(answer) {
       if (answered) return;
       answered = true;

@@ -52,17 +52,17 @@ export function doing(job, signal) {
   };
 }
 
-function row(one) {
-  const moved = one.read_bytes_per_second === null ? NONE : `${bytes(one.read_bytes_per_second + one.written_bytes_per_second)}/s`;
+function row(process) {
+  const moved = process.read_bytes_per_second === null ? NONE : `${bytes(process.read_bytes_per_second + process.written_bytes_per_second)}/s`;
   return h(
     "tr",
     {},
-    h("th", { scope: "row", title: `pid ${one.pid}` }, h("code", {}, "\u2003".repeat(Math.min(one.depth, 8)), one.command)),
-    h("td", {}, one.says),
-    h("td", { class: "n" }, one.state === "works" ? NONE : duration(one.idle_seconds)),
-    h("td", { class: "n" }, percent(one.cpu_percent)),
-    h("td", { class: "n" }, megabytes(one.memory_mb)),
+    h("th", { scope: "row", title: `pid ${process.pid}` }, h("code", {}, "\u2003".repeat(Math.min(process.depth, 8)), process.command)),
+    h("td", {}, process.says),
+    h("td", { class: "n" }, process.state === "works" ? NONE : duration(process.idle_seconds)),
+    h("td", { class: "n" }, percent(process.cpu_percent)),
+    h("td", { class: "n" }, megabytes(process.memory_mb)),
     h("td", { class: "n extra" }, moved),
-    h("td", { class: "n extra" }, one.gpu_memory_mb === null ? NONE : megabytes(one.gpu_memory_mb)),
+    h("td", { class: "n extra" }, process.gpu_memory_mb === null ? NONE : megabytes(process.gpu_memory_mb)),
   );
 }

@@ -51,7 +51,7 @@ function factsOf(job) {
     ["Started", job.started_at ? clock(job.started_at) : ""],
     ["Finished", job.finished_at ? clock(job.finished_at) : ""],
     ["Ran for", ranFor(job, now()) === null ? "" : duration(ranFor(job, now()))],
-    ["Storing", job.storing?.length ? `its process has exited on ${job.storing.map((one) => one.worker).join(", ")}, and its files are being copied` : ""],
+    ["Storing", job.storing?.length ? `its process has exited on ${job.storing.map((member) => member.worker).join(", ")}, and its files are being copied` : ""],
     ["Last activity", Number.isFinite(job.last_sign_of_life_seconds) ? `${duration(job.last_sign_of_life_seconds)} ago` : ""],
     ["Exit code", job.exit_code ?? ""],
     ["Timeout", job.timeout_seconds ? duration(job.timeout_seconds) : ""],
@@ -63,7 +63,7 @@ function factsOf(job) {
     ["Resume with", job.resume_with?.join(" ") ?? ""],
     ["Resumed", job.resumed_with?.length ? `attempt ${job.attempt} got ${job.resumed_with.join(" ")}` : ""],
     ["Stop early", job.stop_early ?? ""],
-    ["Depends on", job.depends_on?.length ? h("span", {}, job.depends_on.slice(0, 50).map((one) => [link("jobs", one.split(":")[0], one), " "])) : ""],
+    ["Depends on", job.depends_on?.length ? h("span", {}, job.depends_on.slice(0, 50).map((dependency) => [link("jobs", dependency.split(":")[0], dependency), " "])) : ""],
     ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", subfolder ")],
     ["Git", job.git ? gitState(job.git) : ""],
     ["Rerun of", job.rerun_of ? link("jobs", job.rerun_of) : ""],
@@ -71,8 +71,8 @@ function factsOf(job) {
     ["Image", [job.image, job.image_digest].filter(Boolean).join(" ")],
     ["Packages", job.environment ?? ""],
     ["Setup", job.setup ?? ""],
-    ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? version(one)}`).join(", ")],
-    ["From", Object.entries(job.from ?? {}).map(([path, one]) => `${path}: ${one.member ?? one.job}${choiceOf(one)}`).join(", ")],
+    ["Inputs", Object.entries(job.inputs ?? {}).map(([path, input]) => `${path}: ${input.url ?? version(input)}`).join(", ")],
+    ["From", Object.entries(job.from ?? {}).map(([path, source]) => `${path}: ${source.member ?? source.job}${choiceOf(source)}`).join(", ")],
     ["Publishes", job.published ? `${job.publish}@${job.published}` : (job.publish ?? "")],
     ["Verdict", job.not_published ?? ""],
     ["Outputs", (job.output_paths ?? []).join(", ")],
@@ -90,8 +90,8 @@ function gitState({ commit, branch, dirty }) {
 
 function deliveryOf({ event, state: overall, deliveries }) {
   const words = { sent: "sent", pending: "not delivered yet", failed: "not delivered" };
-  const each = deliveries.map((one) => `${words[one.state]}${one.to === "-" ? "" : ` (${one.to})`}${one.error ? `: ${one.error}` : ""}`);
-  return `${event}: ${each.join("; ") || words[overall]}`;
+  const outcomes = deliveries.map((delivery) => `${words[delivery.state]}${delivery.to === "-" ? "" : ` (${delivery.to})`}${delivery.error ? `: ${delivery.error}` : ""}`);
+  return `${event}: ${outcomes.join("; ") || words[overall]}`;
 }
 
 /** The age and size of the latest snapshot. A completed job has its result instead. Arrays and older nodes have no such field. */

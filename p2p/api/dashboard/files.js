@@ -18,7 +18,7 @@ export function mount(root, { id }) {
   const trouble = warningBanner();
   const filter = h("input", { type: "search", placeholder: "name, kind, tag…", "aria-label": "Filter the files", "data-search": true, autocomplete: "off", hidden: true, oninput: () => draw() });
   const rows = table(id ? `Versions of ${id}` : "Files by name", [[id ? "Version" : "Name", null], ["Size", "n"], ["Files", "n extra"], ["Kind, tags", "extra"], ["On", null], ["When", "n extra"]]);
-  const show = list(rows.body, (one) => `${one.name}@${one.version}`, () => row(id));
+  const show = list(rows.body, (file) => `${file.name}@${file.version}`, () => row(id));
   let known = [];
   rows.node.hidden = true;
   place(root, [
@@ -34,7 +34,7 @@ export function mount(root, { id }) {
   function draw(body) {
     known = body ? (body.versions ?? body.files) : known;
     const words = filter.value.toLowerCase().split(/\s+/).filter(Boolean);
-    const wanted = known.filter((one) => words.every((word) => `${one.name} ${one.kind} ${one.tags.join(" ")}`.toLowerCase().includes(word)));
+    const wanted = known.filter((file) => words.every((word) => `${file.name} ${file.kind} ${file.tags.join(" ")}`.toLowerCase().includes(word)));
     show(wanted);
     rows.node.hidden = !known.length;
     filter.hidden = Boolean(id) || !known.length;
@@ -50,13 +50,13 @@ function row(id) {
   const cells = ["n", "n extra", "extra", null, "n extra"].map((kind) => h("td", { class: kind }));
   return {
     node: h("tr", {}, h("th", { scope: "row" }, name, version), cells),
-    update(one) {
-      say(name, id ? String(one.version) : one.name);
-      if (!id) name.setAttribute("href", `#/files/${encodeURIComponent(one.name)}`);
-      say(version, id ? "" : ` @${one.version}`);
-      [bytes(one.size), count(one.files), [one.kind, ...one.tags].join(", "), where(one.nodes), ago(one.created_at, now())].forEach((text, i) => say(cells[i], text));
-      cells[3].classList.toggle("trouble", !one.nodes.length);
-      cells[4].title = exact(one.created_at);
+    update(file) {
+      say(name, id ? String(file.version) : file.name);
+      if (!id) name.setAttribute("href", `#/files/${encodeURIComponent(file.name)}`);
+      say(version, id ? "" : ` @${file.version}`);
+      [bytes(file.size), count(file.files), [file.kind, ...file.tags].join(", "), where(file.nodes), ago(file.created_at, now())].forEach((text, i) => say(cells[i], text));
+      cells[3].classList.toggle("trouble", !file.nodes.length);
+      cells[4].title = exact(file.created_at);
     },
   };
 }

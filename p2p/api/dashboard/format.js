@@ -145,8 +145,8 @@ export function inPairs(params) {
   return Object.entries(params).map(([name, value]) => `${name}=${typeof value === "string" ? value : JSON.stringify(value)}`).join(" ");
 }
 
-export function plural(n, one, many = `${one}s`) {
-  return `${count(n)} ${n === 1 ? one : many}`;
+export function plural(n, singular, many = `${singular}s`) {
+  return `${count(n)} ${n === 1 ? singular : many}`;
 }
 
 /** Shortens a long name in the middle, because names tend to differ at their ends. */

@@ -59,7 +59,7 @@ export function mount(root) {
     const since = (row) => Math.min(...row.jobs.map((job) => job.since ?? now()), now());
     const rows = alike(known.gpus, (gpu) => [gpu.node, gpu.model, gpu.state, gpu.why, gpu.jobs.map((job) => [job.id, job.attempt]), others(gpu).length ? gpu.uuid : ""]);
     rows.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || since(a) - since(b));
-    showHeld(first(heldCut, rows.filter((row) => fits([row.node, row.model, row.state, ...row.jobs.flatMap((job) => [job.id, job.name, job.user, job.group]), ...others(row).flatMap((one) => [one.name, one.user, one.job])]))));
+    showHeld(first(heldCut, rows.filter((row) => fits([row.node, row.model, row.state, ...row.jobs.flatMap((job) => [job.id, job.name, job.user, job.group]), ...others(row).flatMap((occupant) => [occupant.name, occupant.user, occupant.job])]))));
   }
 
   function drawPast() {
@@ -74,7 +74,7 @@ export function mount(root) {
     showSpent([...body.rows.slice(0, MOST_ROWS), { of: "(no job)", allocated_hours: Math.max(body.present_hours - had, 0) }]);
   }
 
-  const update = () => [current, timeline, sums].forEach((one) => one.look());
+  const update = () => [current, timeline, sums].forEach((section) => section.look());
   update();
   return { update, stop: () => ending.abort() };
 }
@@ -98,9 +98,9 @@ function alike(gpus, story) {
 }
 
 /** Formats indexes as ranges, such as "0–3, 6". */
-function numbers(each) {
+function numbers(devices) {
   const runs = [];
-  for (const { index } of each) {
+  for (const { index } of devices) {
     if (runs.at(-1)?.[1] === index - 1) runs.at(-1)[1] = index;
     else runs.push([index, index]);
   }
@@ -114,13 +114,13 @@ function whose(row) {
 /** The processes on a GPU that do not belong to its jobs. Those that keep jobs away come first. */
 function others(gpu) {
   const occupants = gpu.occupants ?? [];
-  return [...occupants, ...gpu.strangers.filter((one) => !occupants.some(({ pid }) => pid === one.pid))];
+  return [...occupants, ...gpu.strangers.filter((occupant) => !occupants.some(({ pid }) => pid === occupant.pid))];
 }
 
-function holding(one) {
-  const facts = [one.job && `job ${one.job}, which was not given this GPU`, one.user && `user ${one.user}`, one.pid !== null && `pid ${one.pid}`].filter(Boolean);
-  const who = facts.length ? `${one.name ?? "a program"} (${facts.join(", ")})` : "an unlisted program";
-  return one.memory_mb === null ? who : `${who} holds ${megabytes(one.memory_mb)}`;
+function holding(occupant) {
+  const facts = [occupant.job && `job ${occupant.job}, which was not given this GPU`, occupant.user && `user ${occupant.user}`, occupant.pid !== null && `pid ${occupant.pid}`].filter(Boolean);
+  const who = facts.length ? `${occupant.name ?? "a program"} (${facts.join(", ")})` : "an unlisted program";
+  return occupant.memory_mb === null ? who : `${who} holds ${megabytes(occupant.memory_mb)}`;
 }
 
 function heldRow() {
@@ -132,13 +132,13 @@ function heldRow() {
       const known = row.each.map((gpu) => gpu.utilization).filter(Number.isFinite);
       const [least, most] = [Math.min(...known), Math.max(...known)];
       const since = Math.min(...row.jobs.map((job) => job.since ?? Infinity));
-      const strangers = others(row).map((one) => h("span", { class: "dim at" }, holding(one)));
+      const strangers = others(row).map((occupant) => h("span", { class: "dim at" }, holding(occupant)));
       const jobs = row.jobs.map((job) => h("div", {}, h("a", { href: `#/jobs/${encodeURIComponent(job.id)}` }, job.name ?? job.id), job.share < 1 ? ` (${job.share} of it)` : ""));
       if (changed(name, row.key)) place(name, whose(row));
       if (changed(cells[0], row.key, others(row))) place(cells[0], [...(jobs.length ? jobs : [h("span", { class: row.state === "free" ? "dim" : "trouble" }, STATES[row.state] ?? row.state, row.why ? `: ${row.why}` : "")]), ...strangers]);
-      say(cells[1], [...new Set([...row.jobs.map((job) => job.user ?? NONE), ...others(row).flatMap((one) => (one.user && !one.job ? [one.user] : []))])].join(", "));
+      say(cells[1], [...new Set([...row.jobs.map((job) => job.user ?? NONE), ...others(row).flatMap((occupant) => (occupant.user && !occupant.job ? [occupant.user] : []))])].join(", "));
       say(cells[2], Number.isFinite(since) ? duration(now() - since) : "");
-      say(cells[3], !known.length ? NONE : most - least > 30 ? `${Math.round(least)}–${percent(most)}` : percent(known.reduce((sum, one) => sum + one, 0) / known.length));
+      say(cells[3], !known.length ? NONE : most - least > 30 ? `${Math.round(least)}–${percent(most)}` : percent(known.reduce((sum, use) => sum + use, 0) / known.length));
       say(cells[4], `${megabytes(Math.max(...row.each.map((gpu) => gpu.used_mb ?? 0)))} of ${megabytes(row.memory_mb)}`);
       say(cells[5], row.model);
     },

@@ -61,7 +61,7 @@ export function mount(root, { query }) {
     // Many short jobs must not hide a training.
     const reporting = running.jobs.filter((job) => job.how_far || job.counts);
     const shown = [[...new Set([...warned, ...reporting, ...running.jobs])], waiting.jobs, ended.jobs].map((jobs, i) => jobs.slice(0, PARTS[i].most));
-    sections.forEach((one, i) => one.update(shown[i], body.parts[i], owner));
+    sections.forEach((part, i) => part.update(shown[i], body.parts[i], owner));
     const many = ({ jobs, isCut }, words) => jobs.length && `${count(jobs.length)}${isCut ? " or more" : ""} ${words}`;
     const failed = shown[2].filter((job) => job.state === "failed" && now() - job.finished_at < RECENT_SECONDS);
     say(sums, [many(running, "running"), many(waiting, "waiting")].filter(Boolean).join(" · "));

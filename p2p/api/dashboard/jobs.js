@@ -22,7 +22,7 @@ export function mount(root, { page: path, query }) {
   const here = `#/${path}`;
   const ending = new AbortController();
   const search = h("input", { type: "search", name: "q", placeholder: "Search id, name, command, error…", "aria-label": "Search the jobs", "data-search": true, autocomplete: "off", spellcheck: "false" });
-  const at = h("select", { name: "state", "aria-label": "State" }, [["", "any state"], ...STATES.map((one) => [one, activityOf({ state: one })])].map(([value, text]) => h("option", { value }, text)));
+  const at = h("select", { name: "state", "aria-label": "State" }, [["", "any state"], ...STATES.map((name) => [name, activityOf({ state: name })])].map(([value, text]) => h("option", { value }, text)));
   const kinds = h("datalist", { id: "kinds" });
   const groups = h("datalist", { id: "groups" });
   const workers = h("datalist", { id: "workers" });

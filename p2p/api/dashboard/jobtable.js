@@ -55,7 +55,7 @@ export function jobTable(caption, { runs = false, signal }) {
 
   function draw() {
     showRows(listed.map(warned.whole));
-    const values = COLUMNS.map(([, , value]) => value && [...new Set(jobs.map(value))].filter((one) => one !== undefined));
+    const values = COLUMNS.map(([, , value]) => value && [...new Set(jobs.map(value))].filter((cell) => cell !== undefined));
     const hidden = COLUMNS.map(([, kind], i) => (kind === "metric" ? !jobs.some((job) => latest?.of(job)) : values[i]?.length < 2));
     for (const cells of [headings, ...[...rows.body.querySelectorAll("tr:not(.part)")].map((row) => row.children)]) hidden.forEach((is, i) => attr(cells[i], "hidden", is));
     const arrays = jobs.filter((job) => job.counts); // their rows say nothing about their members' workers and attempts

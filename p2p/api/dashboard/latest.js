@@ -57,11 +57,11 @@ function stampOf({ state, attempt, counts }) {
 
 /** The last value of the most informative metric of these runs, or the range of their last values. The node has ranked `metrics`. */
 export function latestOf(runs, metrics) {
-  const name = metrics.find((one) => !COUNTER.test(one.name) && runs.some((run) => Object.hasOwn(run.metrics, one.name)))?.name;
+  const name = metrics.find((metric) => !COUNTER.test(metric.name) && runs.some((run) => Object.hasOwn(run.metrics, metric.name)))?.name;
   if (name === undefined) return null;
   const all = runs.filter((run) => Object.hasOwn(run.metrics, name)).map((run) => run.metrics[name]);
   const values = all.map(({ last }) => last).filter(Number.isFinite);
   const ends = values.length ? [...new Set([Math.min(...values), Math.max(...values)].map(figure))] : [];
   const text = [ends.join(" to "), values.length < all.length && "NaN"].filter(Boolean).join(", ");
-  return { name, text: all.some((one) => one.incomplete) ? `${text} (incomplete)` : text };
+  return { name, text: all.some((summary) => summary.incomplete) ? `${text} (incomplete)` : text };
 }

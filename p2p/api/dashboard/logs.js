@@ -15,7 +15,7 @@ export function logCard(job, onmember) {
   const ranks = h("select", { class: "push", "aria-label": "Rank", hidden: true, onchange: () => showMember(Number(ranks.value)) });
   const [showAttempts, showRanks] = [attempts, ranks].map(optionsOf);
   const panes = ["stdout", "stderr"].map((stream) => pane(stream, (more) => path({ stream, ...more })));
-  const node = h("section", { class: "card log-card", "aria-labelledby": "log-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "log-title" }, "Log"), attempts), h("div", { class: "logs" }, panes.map((one) => one.node)));
+  const node = h("section", { class: "card log-card", "aria-labelledby": "log-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "log-title" }, "Log"), attempts), h("div", { class: "logs" }, panes.map((member) => member.node)));
   let newest = 0;
 
   function path(query) {
@@ -31,7 +31,7 @@ export function logCard(job, onmember) {
 
   function start() {
     offerRanks();
-    for (const one of panes) one.start();
+    for (const logPane of panes) logPane.start();
   }
 
   function showMember(rank) {
@@ -44,10 +44,10 @@ export function logCard(job, onmember) {
     node,
     ranks,
     showMember,
-    stop: () => panes.forEach((one) => one.stop()),
+    stop: () => panes.forEach((logPane) => logPane.stop()),
     update({ attempt: n = 0, members = [] }) {
       node.hidden = n === 0;
-      showRanks(members.map((one) => [String(one.rank), `rank ${one.rank}, ${one.worker ?? "nowhere"}`]));
+      showRanks(members.map((member) => [String(member.rank), `rank ${member.rank}, ${member.worker ?? "nowhere"}`]));
       showAttempts([["", "newest attempt"], ...Array.from({ length: Math.min(n, 50) }, (_, i) => [String(n - i), `attempt ${n - i}`])]);
       attempts.hidden = n < 2;
       offerRanks();

@@ -33,22 +33,22 @@ export function arrayOf(id, signal) {
 export function gangOf(onlog) {
   const rows = table("Ranks of the gang", [["Rank", "n"], ["Worker", null], ["State", null], ["GPUs", "extra"], ["Started", "n extra"], ["Log", "acts"]]);
   const node = h("section", { class: "card", "aria-label": "Gang", hidden: true }, h("h2", {}, "Gang"), rows.node);
-  const row = (one, over) =>
+  const row = (member, over) =>
     h(
       "tr",
       {},
-      h("th", { scope: "row", class: "n" }, String(one.rank)),
-      h("td", {}, one.worker ? h("a", { href: `#/nodes/${encodeURIComponent(one.worker)}` }, one.worker) : NONE),
-      h("td", {}, standing(one, over)),
-      h("td", { class: "extra" }, (one.gpus ?? []).map((gpu) => (typeof gpu === "string" ? gpu : (gpu.uuid ?? JSON.stringify(gpu)))).join(", ") || NONE),
-      h("td", { class: "n extra" }, clock(one.started_at)),
-      h("td", { class: "acts" }, h("button", { type: "button", "aria-label": `Show the log of rank ${one.rank}`, onclick: () => onlog(one.rank) }, "Show")),
+      h("th", { scope: "row", class: "n" }, String(member.rank)),
+      h("td", {}, member.worker ? h("a", { href: `#/nodes/${encodeURIComponent(member.worker)}` }, member.worker) : NONE),
+      h("td", {}, standing(member, over)),
+      h("td", { class: "extra" }, (member.gpus ?? []).map((gpu) => (typeof gpu === "string" ? gpu : (gpu.uuid ?? JSON.stringify(gpu)))).join(", ") || NONE),
+      h("td", { class: "n extra" }, clock(member.started_at)),
+      h("td", { class: "acts" }, h("button", { type: "button", "aria-label": `Show the log of rank ${member.rank}`, onclick: () => onlog(member.rank) }, "Show")),
     );
   return {
     node,
     update(job) {
       node.hidden = !job.members?.length;
-      if (changed(node, job.members, isOver(job))) place(rows.body, (job.members ?? []).map((one) => row(one, isOver(job))));
+      if (changed(node, job.members, isOver(job))) place(rows.body, (job.members ?? []).map((member) => row(member, isOver(job))));
     },
   };
 }
@@ -71,10 +71,10 @@ export function componentsOf() {
   };
 }
 
-function componentRow(one) {
+function componentRow(component) {
   const link = (id, words) => h("a", { href: `#/jobs/${encodeURIComponent(id)}` }, words);
-  const why = one.copy ? h("p", {}, link(one.copy, one.name + one.copy.slice(one.id.length)), `: ${one.why}`) : null;
-  const warnings = one.warnings.map((message) => warningLine({ code: "other", message }));
-  const copies = h("span", { class: "badges" }, copiesOf(one).map(([name, words]) => pill(name, words)));
-  return h("tr", {}, h("th", { scope: "row" }, link(one.id, one.name)), h("td", {}, copies), h("td", { class: "extra" }, one.nodes.length > 5 ? plural(one.nodes.length, "node") : one.nodes.join(", ") || NONE), h("td", { class: "what" }, why, warnings));
+  const why = component.copy ? h("p", {}, link(component.copy, component.name + component.copy.slice(component.id.length)), `: ${component.why}`) : null;
+  const warnings = component.warnings.map((message) => warningLine({ code: "other", message }));
+  const copies = h("span", { class: "badges" }, copiesOf(component).map(([name, words]) => pill(name, words)));
+  return h("tr", {}, h("th", { scope: "row" }, link(component.id, component.name)), h("td", {}, copies), h("td", { class: "extra" }, component.nodes.length > 5 ? plural(component.nodes.length, "node") : component.nodes.join(", ") || NONE), h("td", { class: "what" }, why, warnings));
 }

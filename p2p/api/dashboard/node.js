@@ -101,7 +101,7 @@ export function mount(root, { id }) {
       ...(has?.gpu_error ? [["GPU error", has.gpu_error]] : []),
       ...(has?.gpus_left_out ? [["GPUs left out", `It ${has.gpus_left_out}`]] : []),
     ]);
-    showCards((has?.gpus ?? []).map((gpu, at) => ({ ...gpu, number: at, past: past?.gpus?.find((one) => one.uuid === gpu.uuid), at: past?.at })));
+    showCards((has?.gpus ?? []).map((gpu, at) => ({ ...gpu, number: at, past: past?.gpus?.find((earlier) => earlier.uuid === gpu.uuid), at: past?.at })));
     if (!has?.gpus?.length && !cards.firstChild) place(cards, [h("p", { class: "dim" }, "This node offers no GPU.")]);
     look();
   }
@@ -229,7 +229,7 @@ function gpuCard() {
       use.update((busy ?? 0) / 100);
       say(memoryWords, `Memory ${of(megabytes(used), megabytes(gpu.memory_mb))}`);
       memory.update((used ?? 0) / (gpu.memory_mb || 1));
-      say(who, (gpu.holders ?? []).map((one) => `${one.name ?? `pid ${one.pid}`} holds ${megabytes(one.memory_mb)}${one.job ? ` (job ${one.job})` : ""}`).join("; "));
+      say(who, (gpu.holders ?? []).map((holder) => `${holder.name ?? `pid ${holder.pid}`} holds ${megabytes(holder.memory_mb)}${holder.job ? ` (job ${holder.job})` : ""}`).join("; "));
       who.hidden = !who.textContent;
       if (gpu.past && gpu.at) {
         if (!charts.firstChild) place(charts, [usePast.node, memoryPast.node]);

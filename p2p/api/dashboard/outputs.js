@@ -11,16 +11,16 @@ import { where } from "./files.js";
 const MOST = 200; // on a page of all files
 const FIRST = 5; // of the files that the job wrote
 
-const keyOf = (one) => `${one.attempt}.${one.rank}.${one.isSnapshot ? 1 : 0}`;
+const keyOf = (output) => `${output.attempt}.${output.rank}.${output.isSnapshot ? 1 : 0}`;
 
-const partsOf = ({ members, attempt: number, at }) => members.filter((one) => one.outputs).map(({ rank, outputs: tree }) => ({ ...tree, attempt: number, rank, at, isSnapshot: true }));
+const partsOf = ({ members, attempt: number, at }) => members.filter((member) => member.outputs).map(({ rank, outputs: tree }) => ({ ...tree, attempt: number, rank, at, isSnapshot: true }));
 
 /** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.routes.files.outputs`), its published outputs, and the last snapshots of earlier attempts that have none. */
 function treesOf({ outputs: left = [], snapshot, earlier_snapshots: earlier = [], state }) {
-  const supersedes = (one) => one.attempt > snapshot.attempt || (one.attempt === snapshot.attempt && (one.ok || snapshot.final));
-  const latest = snapshot && state !== "completed" ? partsOf(snapshot).filter(({ rank }) => !left.some((one) => one.rank === rank && supersedes(one))) : [];
+  const supersedes = (output) => output.attempt > snapshot.attempt || (output.attempt === snapshot.attempt && (output.ok || snapshot.final));
+  const latest = snapshot && state !== "completed" ? partsOf(snapshot).filter(({ rank }) => !left.some((output) => output.rank === rank && supersedes(output))) : [];
   const trees = [...latest, ...left];
-  return [...trees, ...earlier.flatMap(partsOf).filter((part) => !trees.some((one) => one.attempt === part.attempt && one.rank === part.rank))];
+  return [...trees, ...earlier.flatMap(partsOf).filter((part) => !trees.some((output) => output.attempt === part.attempt && output.rank === part.rank))];
 }
 
 export function outputs(job, signal) {
@@ -59,8 +59,8 @@ export function outputs(job, signal) {
   }
 
   function draw({ left, attempt: number, rank, snapshot, files, more: others, total }) {
-    const one = snapshot ?? left.find((each) => each.attempt === number && each.rank === rank);
-    const which = isAll ? `${plural(one.files, "file")}, ${bytes(one.size)}, on ${where(one.nodes)}` : `${count(total)} written`;
+    const output = snapshot ?? left.find((candidate) => candidate.attempt === number && candidate.rank === rank);
+    const which = isAll ? `${plural(output.files, "file")}, ${bytes(output.size)}, on ${where(output.nodes)}` : `${count(total)} written`;
     say(told, `${snapshot ? `snapshot of ${clock(snapshot.at)}: ` : ""}${which}`);
     if (changed(rows.body, files)) place(rows.body, files.map(row));
     [back.hidden, on.hidden] = [!after, !isAll || !others];
@@ -112,14 +112,14 @@ export function outputs(job, signal) {
       node.hidden = !left.length;
       if (!left.length || !changed(node, left)) return;
       earlier = new Set((record.earlier_snapshots ?? []).flatMap(partsOf).map(keyOf));
-      const gang = left.some((one) => one.rank);
+      const gang = left.some((output) => output.rank);
       const newestFirst = [...left].sort((a, b) => b.attempt - a.attempt);
       // A new snapshot of the same attempt leaves the selection as it is.
       const hasOtherChoices = changed(whose, newestFirst.map(keyOf));
-      options(newestFirst.map((one) => [keyOf(one), `attempt ${one.attempt}${gang ? `, rank ${one.rank}` : ""}${one.isSnapshot ? ", snapshot" : one.ok ? "" : ", failed"}`]));
+      options(newestFirst.map((output) => [keyOf(output), `attempt ${output.attempt}${gang ? `, rank ${output.rank}` : ""}${output.isSnapshot ? ", snapshot" : output.ok ? "" : ", failed"}`]));
       const [newest] = newestFirst;
       if (hasOtherChoices) after = 0;
-      if (hasOtherChoices) whose.value = keyOf(newest.isSnapshot ? newest : (left.find((one) => one.ok) ?? newest));
+      if (hasOtherChoices) whose.value = keyOf(newest.isSnapshot ? newest : (left.find((output) => output.ok) ?? newest));
       whose.hidden = left.length < 2;
       look();
     },

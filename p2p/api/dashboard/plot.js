@@ -66,10 +66,10 @@ export function plot() {
   }
 
   function stress(chosen) {
-    for (const one of drawn) {
-      one.raw?.classList.toggle("faint", Boolean(chosen) && one !== chosen);
-      one.mark.classList.toggle("faint", Boolean(chosen) && one !== chosen);
-      one.mark.classList.toggle("chosen", one === chosen && drawn.length > 1);
+    for (const line of drawn) {
+      line.raw?.classList.toggle("faint", Boolean(chosen) && line !== chosen);
+      line.mark.classList.toggle("faint", Boolean(chosen) && line !== chosen);
+      line.mark.classList.toggle("chosen", line === chosen && drawn.length > 1);
     }
   }
 
@@ -126,6 +126,6 @@ function rows(lines) {
 
 /** The path through these points, with a gap for each null. A path of one point ends in "h0", which app.css draws as a large dot. */
 function pathOf(spots) {
-  const path = spots.map((one, i) => (!one ? "" : `${spots[i - 1] ? "L" : "M"}${Math.round(one.across * W * 10) / 10} ${Math.round(one.down * H * 10) / 10}${spots[i - 1] || spots[i + 1] ? "" : "h.1"}`)).join("");
+  const path = spots.map((spot, i) => (!spot ? "" : `${spots[i - 1] ? "L" : "M"}${Math.round(spot.across * W * 10) / 10} ${Math.round(spot.down * H * 10) / 10}${spots[i - 1] || spots[i + 1] ? "" : "h.1"}`)).join("");
   return spots.filter(Boolean).length === 1 ? `${path}h0` : path;
 }

@@ -53,7 +53,7 @@ export function mount(root) {
     showCosts([...body.rows.map((row) => ({ ...row, isJob: body.by === "job" })), ...others, ...idle, { ...body.total, label: "Total" }]);
   }
 
-  const update = () => [pools, costs].forEach((one) => one.look());
+  const update = () => [pools, costs].forEach((section) => section.look());
   update();
   return { update, stop: () => ending.abort() };
 }
@@ -73,12 +73,12 @@ function poolCard({ name }) {
     node: h("section", { class: "card", "aria-label": `Pool ${name}` }, h("div", { class: "row" }, h("h2", {}, name), status, h("span", { class: "push" }), spent), bar.node, about, limit, error, machines.node, cut),
     update(pool) {
       const { cpus, gpus, gpu_model } = pool.resources;
-      const each = [`${cpus} CPU${cpus === 1 ? "" : "s"}`, gpus && (gpu_model ? `${gpus} × ${gpu_model}` : plural(gpus, "GPU")), pool.price_per_hour && `${figure(pool.price_per_hour)} per hour`];
+      const perMachine = [`${cpus} CPU${cpus === 1 ? "" : "s"}`, gpus && (gpu_model ? `${gpus} × ${gpu_model}` : plural(gpus, "GPU")), pool.price_per_hour && `${figure(pool.price_per_hour)} per hour`];
       if (changed(status, pool.status)) place(status, [badge(pool.status)]);
       say(spent, `${figure(pool.spent)}${pool.budget === null ? "" : ` of ${figure(pool.budget)}`} spent`);
       bar.node.classList.toggle("gone", !pool.budget);
       bar.update(pool.spent / pool.budget);
-      say(about, `${count(pool.machines.length)} of ${plural(pool.max_nodes, "machine")} (${pool.provider}). Each: ${each.filter(Boolean).join(", ")}.`);
+      say(about, `${count(pool.machines.length)} of ${plural(pool.max_nodes, "machine")} (${pool.provider}). Each: ${perMachine.filter(Boolean).join(", ")}.`);
       note(limit, pool.limit && `This pool ${pool.limit}`);
       const isLimitTheError = Boolean(pool.error && pool.limit?.includes(pool.error));
       limit.classList.toggle("warn", isLimitTheError);

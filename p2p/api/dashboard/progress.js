@@ -52,7 +52,7 @@ export function copiesOf({ counts }) {
 export function newsOf(job) {
   const failure = job.state === "failed" || job.why_pending ? causeOf(job) : "";
   const reason = (job.state === "cancelled" || job.stopped_early || (job.state === "failed" && !failure)) && inWords(job.reason)?.replace(/^by /, `${job.state} by `);
-  const others = (job.components ?? []).slice(1).map((one) => `${one.name}: ${copiesOf(one).map(([, words]) => words).join(", ")}`);
+  const others = (job.components ?? []).slice(1).map((component) => `${component.name}: ${copiesOf(component).map(([, words]) => words).join(", ")}`);
   return [outageOf(job), waitsFor(job), job.state === "running" && readiness(job), farOf(job)?.words, job.why_pending, job.why_pending && failure ? `before: ${failure}` : failure, reason, ...others].filter(Boolean).join("; ");
 }
 

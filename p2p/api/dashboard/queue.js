@@ -71,10 +71,10 @@ function given({ kind, group, max_age_hours }) {
 }
 
 /** Asks for confirmation, runs the action and reports the outcome. */
-export async function order(one, button) {
-  const told = await ask({ title: one.title, text: one.text + whoseJobs(), fields: one.fields, confirm: one.name.replace("…", ""), danger: one.danger });
+export async function order(action, button) {
+  const told = await ask({ title: action.title, text: action.text + whoseJobs(), fields: action.fields, confirm: action.name.replace("…", ""), danger: action.danger });
   if (!told) return;
-  await attempt(button, () => one.act(told), one.told);
+  await attempt(button, () => action.act(told), action.told);
   refresh("queue", "history");
 }
 
@@ -140,7 +140,7 @@ export function mount(root) {
   const { signal } = ending;
   const glance = summary({ signal, most: 10 });
   const facts = h("p", { class: "dim" });
-  const actions = h("div", { class: "row actions" }, ORDERS.map((one) => needs(h("button", { type: "button", class: one.danger ? "danger" : null, onclick: (event) => order(one, event.currentTarget) }, one.name), one.role ?? "admin")));
+  const actions = h("div", { class: "row actions" }, ORDERS.map((action) => needs(h("button", { type: "button", class: action.danger ? "danger" : null, onclick: (event) => order(action, event.currentTarget) }, action.name), action.role ?? "admin")));
   const kinds = sumsTable("Kind by state", "kind", { past: true });
   const groups = sumsTable("Group by state", "group");
   const span = h("h2", { id: "hour-title" }, "The last hour");

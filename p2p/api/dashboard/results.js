@@ -30,7 +30,7 @@ export function runLink(id, text) {
 
 /** The paragraphs above the table: the best run, the common parameters, and the metrics that have no column. */
 export function summary({ best, best_note, passed_over, sort, counts, common_params, metrics }) {
-  const hidden = metrics.filter((one) => !one.included).length;
+  const hidden = metrics.filter((metric) => !metric.included).length;
   const common = assignments(common_params);
   const goal = sort?.value === "last" ? `${sort.descending ? "highest" : "lowest"} last` : WORDS[sort?.value];
   return [
@@ -57,7 +57,7 @@ export function totals({ total, counts, stopped_early, gpu_hours }) {
 
 /** Each column is {head, key, cell, kind}. `key` is its `sort` parameter, and `kind` is its class. */
 function columnsOf({ params, common_params, metrics, display_order, gpu_hours }, seen) {
-  const included = new Map(inOrder(metrics, display_order).filter((one) => one.included).map((one) => [one.name, one]));
+  const included = new Map(inOrder(metrics, display_order).filter((metric) => metric.included).map((metric) => [metric.name, metric]));
   for (const name of included.keys()) seen.add(name);
   const own = (from, name) => (Object.hasOwn(from, name) ? from[name] : undefined);
   const number = (summary, part) => (!summary ? NONE : `${summary[part] === null ? "NaN" : figure(summary[part])}${summary.incomplete ? " (incomplete)" : ""}`);
@@ -94,7 +94,7 @@ export function resultsTable(results, { sortBy, action, point, seen }) {
   };
   const row = (run, i) => {
     const id = isArray ? `#${run.id.split(".")[1]}` : `job ${run.number}`;
-    const name = run.name && !(isArray && Object.keys(run.params).some((one) => run.name.includes(`${one}=`))) ? run.name : id;
+    const name = run.name && !(isArray && Object.keys(run.params).some((param) => run.name.includes(`${param}=`))) ? run.name : id;
     const first = h("th", { scope: "row" }, swatch(i), " ", runLink(run.id, middle(name, WIDEST)), name !== id && h("span", { class: "dim id" }, id));
     const cells = columns.map(({ cell, kind }) => [cell(run), kind]).map(([value, kind]) => h("td", { class: kind, title: value.length > WIDEST && value }, value.length > WIDEST ? middle(value, WIDEST) : value));
     return h("tr", { onpointerenter: () => point(run.id), onpointerleave: () => point(null) }, first, cells, action && h("td", { class: "acts" }, action(run)));

@@ -34,9 +34,9 @@ export function timelineOf(signal) {
 
   async function lookForSlowNodes(names) {
     const found = await get("/work_queue/slow_nodes", { signal }).then(({ body }) => body.nodes, () => []);
-    const here = found.filter((one) => names.includes(one.node));
+    const here = found.filter((verdict) => names.includes(verdict.node));
     slow.hidden = !here.length;
-    place(slow, here.map((one) => h("p", {}, h("strong", {}, "Slow node: "), one.says)));
+    place(slow, here.map((verdict) => h("p", {}, h("strong", {}, "Slow node: "), verdict.says)));
   }
 
   function update({ timeline, requires }) {
@@ -48,7 +48,7 @@ export function timelineOf(signal) {
     if (changed(notes, timeline.notes)) place(notes, timeline.notes.map((text) => h("p", {}, `Note on ${text.startsWith("attempt") ? "" : "the timeline: "}${text}.`)));
     attempts.node.hidden = timeline.attempts.length < 2;
     place(attempts.body, timeline.attempts.map(row));
-    const names = timeline.attempts.flatMap((one) => one.nodes);
+    const names = timeline.attempts.flatMap((attempt) => attempt.nodes);
     if (requires?.gpus && changed(slow, names)) lookForSlowNodes(names);
   }
 
@@ -57,7 +57,7 @@ export function timelineOf(signal) {
 
 /** The bar starts at the first listed claim. */
 function rects(attempts) {
-  const spans = attempts.flatMap((one) => Object.entries(one.seconds).filter(([part]) => part in PARTS).map(([part, seconds]) => [one.attempt, part, seconds]));
+  const spans = attempts.flatMap((attempt) => Object.entries(attempt.seconds).filter(([part]) => part in PARTS).map(([part, seconds]) => [attempt.attempt, part, seconds]));
   const whole = spans.reduce((sum, [, , seconds]) => sum + seconds, 0);
   let x = 0;
   return spans.map(([attempt, part, seconds]) => {
