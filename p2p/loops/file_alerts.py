@@ -158,7 +158,7 @@ class FileAlertsLoop(Loop):
         if any(shortage(holders.free_bytes.get(node)) for node in self._alive()):
             breaches = {name: f"{text}. Some nodes are short of space: {FREE_SPACE}" for name, text in breaches.items()}
         # An active alert lasts until the files are found, so a new leader does not clear it and raise it again.
-        lost = [one for one in missing if one.absence.state == LOST or FILES_LOST.name in standing]
+        lost = [loss for loss in missing if loss.absence.state == LOST or FILES_LOST.name in standing]
         if lost:
             breaches[FILES_LOST.name] = _loss_in_words(lost)
             self._alerts.update(FILES_LOST.name, breaches[FILES_LOST.name], now_ms)
@@ -202,9 +202,13 @@ class FileAlertsLoop(Loop):
                 break
             after = (page[-1].name, page[-1].version)
         self.short = len(found)
-        keys = [(one.version.name, one.version.version) for one in found]
+        keys = [(version.version.name, version.version.version) for version in found]
         self._short_since = {key: self._short_since.get(key, first) for key in keys}
-        return [one for one, key in zip(found, keys, strict=True) if now - self._short_since[key] >= PATIENCE_SECONDS]
+        return [
+            version
+            for version, key in zip(found, keys, strict=True)
+            if now - self._short_since[key] >= PATIENCE_SECONDS
+        ]
 
     async def _versions(self, after: tuple[str, int]) -> list[NameVersion]:
         return await self._dispatcher.ask(lambda reader: reader.files.all_versions(after, PAGE))
@@ -238,17 +242,17 @@ class FileAlertsLoop(Loop):
 
 
 def _in_words(names: list[Short], others: list[Owner]) -> str:
-    lost = [one for one in names if not one.has]
+    lost = [short for short in names if not short.has]
     gone = "; those with 0 are lost unless their nodes come back" if lost else ""
-    return f"files have too few copies: {few([*lost, *(one for one in names if one.has), *others])}{gone}"
+    return f"files have too few copies: {few([*lost, *(short for short in names if short.has), *others])}{gone}"
 
 
 def _loss_in_words(lost: list[MissingFiles]) -> str:
     kinds, owners = list(REMEDIES), dict[Absence, list[Owner]]()
-    for owner, absence in sorted(lost, key=lambda one: kinds.index(one.owner.kind)):
+    for owner, absence in sorted(lost, key=lambda loss: kinds.index(loss.owner.kind)):
         owners.setdefault(absence, []).append(owner)
     losses = [f"{absence} ({few(list(dict.fromkeys(map(str, some))))})" for absence, some in owners.items()]
-    present = {one.owner.kind for one in lost}
+    present = {loss.owner.kind for loss in lost}
     remedies = dict.fromkeys(remedy for kind, remedy in REMEDIES.items() if kind in present)
     return (
         f"files are {few(losses, 3)}. p2pctl files missing lists them all. They return if such a node does; "

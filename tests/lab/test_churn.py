@@ -159,7 +159,7 @@ class TestOneClusterLosesEveryMachine:
         laptop.run("p2pctl fleet down --keep-jobs")
         last.run(f"p2p-fleet/current/bin/p2pctl recover --data-dir p2p-fleet/data/{last.name} --i-accept-data-loss")
         lab.up()
-        lost = eventually(lambda: [one for one in lab.get("/alerts")["alerts"] if one["alert"] == "files_lost"])
+        lost = eventually(lambda: [alert for alert in lab.get("/alerts")["alerts"] if alert["alert"] == "files_lost"])
         assert "lost" in lost[0]["message"] and "models/best" in laptop.attempt("p2pctl files missing").stdout
         assert [lab.job(job)[field] for field in ("state", "attempt")] == ["running", 1]
 

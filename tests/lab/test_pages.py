@@ -47,7 +47,7 @@ def test_sweep_page(lab, project):
     assert "weights.bin\n" in output and "seed 31: epoch 5 of 5\n" in output and "1.png\n2.png\n" in output
     weights = {path.name: (path / "out/weights.bin").read_bytes() for path in project.path("results").iterdir()}
     assert set(weights) == {str(n) for n in range(1, 31)}
-    assert len(set(weights.values())) == 30 and {len(one) for one in weights.values()} == {1_000}
+    assert len(set(weights.values())) == 30 and {len(variants) for variants in weights.values()} == {1_000}
 
 
 @pytest.mark.campaign("hosts")

@@ -67,7 +67,7 @@ def test_older_releases_are_upgraded_and_switched_to_tls_and_keep_their_jobs_tok
 def upgrade(laptop, hosts, wheel):
     host = hosts[-1]
     folder = Folder(laptop, host.name)
-    entries = (f"  {one.name}: {{address: {one.address}, user: {one.spec.user}}}\n" for one in hosts)
+    entries = (f"  {other.name}: {{address: {other.address}, user: {other.spec.user}}}\n" for other in hosts)
     inventory = f"hosts:\n{''.join(entries)}"
     leave = "hostname > $P2P_OUTPUT_DIR/host"
     folder.write({wheel.name: wheel.read_bytes(), "config/hosts.yaml": inventory, "work/leave.sh": leave})

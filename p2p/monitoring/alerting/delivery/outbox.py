@@ -85,16 +85,16 @@ class NoticeOutbox:
         if maybe_delivered and notice.begins:
             self._maybe_delivered.add(notice.key)
         later = self._of(notice.key, self._waiting)
-        for each in later:
-            self._waiting.remove(each)
+        for message in later:
+            self._waiting.remove(message)
         self._postponed.append(notice)
-        for each in later:
-            if each.state != "cleared" or not self._cancel_out(each):
-                self._postponed.append(each)
+        for message in later:
+            if message.state != "cleared" or not self._cancel_out(message):
+                self._postponed.append(message)
 
-    def resume(self, *, one: bool = False) -> None:
+    def resume(self, *, just_one: bool = False) -> None:
         """Makes the postponed notices the next to send; with `one`, only those of the oldest alert."""
-        called = [notice for notice in self._postponed if not one or notice.key == self._postponed[0].key]
+        called = [notice for notice in self._postponed if not just_one or notice.key == self._postponed[0].key]
         for notice in called:
             self._postponed.remove(notice)
         self._waiting.extendleft(reversed(called))
@@ -102,7 +102,7 @@ class NoticeOutbox:
     def void_cluster_alerts(self) -> None:
         """Drops the notices of active cluster alerts, which the next leader sends. Only this node has the clearings."""
         for queue in (self._waiting, self._postponed, [self.current] if self.current is not None else []):
-            for notice in [each for each in queue if each.source in SHARED and each.state != "cleared"]:
+            for notice in [message for message in queue if message.source in SHARED and message.state != "cleared"]:
                 notice.void = True
                 if notice is not self.current:
                     queue.remove(notice)

@@ -38,7 +38,7 @@ class Cluster:
         return {"ids": self.submitted[-1:]}
 
     def check(self) -> list[str]:
-        return [f"{one.level}: {one.says}" for one in gpu_jobs.check(self, lambda words: None)]
+        return [f"{finding.level}: {finding.says}" for finding in gpu_jobs.check(self, lambda words: None)]
 
 
 @pytest.fixture(autouse=True)

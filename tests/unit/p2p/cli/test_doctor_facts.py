@@ -70,7 +70,9 @@ def test_leaders_of_the_last_ten_minutes_are_counted_by_term() -> None:
         "event: LEADER_ELECTED", "data: [", ": ping",
     ]  # fmt: skip
     assert (
-        reading.elections((one.body for one in events_in(Parser().feed("\n".join([*lines, "", ""]).encode()))), 10_010)
+        reading.elections(
+            (parsed.body for parsed in events_in(Parser().feed("\n".join([*lines, "", ""]).encode()))), 10_010
+        )
         == 2
     )
 

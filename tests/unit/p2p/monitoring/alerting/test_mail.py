@@ -45,7 +45,7 @@ def tls(tmp_path_factory: pytest.TempPathFactory) -> tuple[ssl.SSLContext, Path]
 async def test_login_and_message_are_encrypted(tls: tuple[ssl.SSLContext, Path], security: str, password: str) -> None:
     with SmtpServer(tls=tls[0], implicit=security == "tls", login=("p2p", password)) as server:
         await send(server, security=security, ca_file=tls[1], username="p2p", password=password)
-    assert [(one.recipients, one.encrypted) for one in server.received] == [([ANN], True)]
+    assert [(mail.recipients, mail.encrypted) for mail in server.received] == [([ANN], True)]
 
 
 @pytest.mark.parametrize("offered", [True, False], ids=["unknown CA", "no STARTTLS"])

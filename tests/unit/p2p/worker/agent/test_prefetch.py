@@ -80,7 +80,7 @@ async def test_job_gets_the_prefetched_copy_and_unused_ones_are_deleted(node, tm
     for target in targets:
         node.store.copy_object(entry._replace(mode=0o640), target)
     assert [target.stat().st_ino in ready for target in targets] == [False, True, False]
-    assert len({(one.read_bytes(), one.stat().st_mode, one.stat().st_nlink) for one in targets}) == 1
+    assert len({(target.read_bytes(), target.stat().st_mode, target.stat().st_nlink) for target in targets}) == 1
 
     monkeypatch.setattr(prefetch, "LINGER_SECONDS", 0)
     await node.prefetcher._follow([])

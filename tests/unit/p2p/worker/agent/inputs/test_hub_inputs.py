@@ -50,7 +50,10 @@ def test_input_is_shown_beside_other_revisions_and_never_enters_the_cache(tmp_pa
     view, base = view_over(tmp_path, cached)
     top = view / REPOSITORY
     assert (top / "refs/main").read_text() == COMMIT
-    assert [(top / "snapshots" / one / "weights").read_text() for one in (COMMIT, OLDER)] == ["input", "older"]
+    assert [(top / "snapshots" / revision / "weights").read_text() for revision in (COMMIT, OLDER)] == [
+        "input",
+        "older",
+    ]
     hub_view.keep(view, base)
     assert contents(base) == cached
 

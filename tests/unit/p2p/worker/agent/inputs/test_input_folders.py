@@ -147,7 +147,7 @@ def count_copies(node: Node, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
     """The paths that are copied from the store from now on."""
     copied: list[bytes] = []
     copy = node.files.store.copy_object
-    monkeypatch.setattr(node.files.store, "copy_object", lambda one, to: (copied.append(one.path), copy(one, to)))
+    monkeypatch.setattr(node.files.store, "copy_object", lambda entry, to: (copied.append(entry.path), copy(entry, to)))
     return copied
 
 

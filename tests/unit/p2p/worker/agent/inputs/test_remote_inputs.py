@@ -110,7 +110,7 @@ async def test_a_file_is_fetched_once_and_again_when_it_has_changed(
     assert {job.doing for job in jobs} == {f"checking its input {server.url}/data.csv"}
     found = await bringing
     assert {job.doing for job in jobs} == {""}
-    assert len({one["data"]["root"] for one in found}) == 1
+    assert len({inputs["data"]["root"] for inputs in found}) == 1
     assert await bring(files, url) == {"": b"first"}, "after a restart of the node"
     assert server.answered == {200: 1}
     monkeypatch.setattr(remote_inputs, "FRESH_SECONDS", 0.0)
