@@ -37,7 +37,7 @@ class Trait(Flag):
 
 
 @dataclass(frozen=True)
-class Kind:
+class WarningKind:
     """An entry of the catalogue. Calling it makes a warning."""
 
     code: str
@@ -55,11 +55,11 @@ class Kind:
         return warning["code"] == self.code
 
 
-CATALOGUE: dict[str, Kind] = {}
+CATALOGUE: dict[str, WarningKind] = {}
 
 
-def _kind(code: str, prefix: str, meaning: str, traits: Trait = Trait.NONE) -> Kind:
-    CATALOGUE[code] = Kind(code, prefix, meaning, traits)
+def _kind(code: str, prefix: str, meaning: str, traits: Trait = Trait.NONE) -> WarningKind:
+    CATALOGUE[code] = WarningKind(code, prefix, meaning, traits)
     return CATALOGUE[code]
 
 

@@ -20,7 +20,7 @@ KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something
 
 class Repetition(NamedTuple):
     cause: str  # also the code of its rule
-    warning: job_warnings.Kind
+    warning: job_warnings.WarningKind
     description: str  # for docs/reference/retries.md
     fields: Mapping[str, bool]  # of `ClaimedSpec`, for the later attempts
     is_lasting: bool = True  # otherwise the fields apply until the next failed exit or manual retry

@@ -11,9 +11,9 @@ from coordination.causes import GPU_FAILED, MEMBER_LOST
 from coordination.leader.components.readiness import needed_is_down
 from coordination.leader.core import LeaderCore
 from coordination.leader.failure_signs import signs_of, with_summary
-from coordination.leader.retry_decision import STOPPED_WORKING, Decision, Failure, decide
+from coordination.leader.retry_decision import STOPPED_WORKING, AttemptFailure, RetryDecision, decide
 from coordination.queue import commands as c
-from coordination.reads.saved_work import SavedWork, Standing
+from coordination.reads.saved_work import JobStanding, SavedWork
 from coordination.repetitions import pause_can_cause
 from coordination.scheduling.fit import need_of
 
@@ -47,7 +47,7 @@ async def with_rulings(
 
 
 async def _needs_down(
-    leader: LeaderCore, items: Sequence[c.AttemptDone], jobs: Mapping[str, Standing]
+    leader: LeaderCore, items: Sequence[c.AttemptDone], jobs: Mapping[str, JobStanding]
 ) -> dict[str, str]:
     """For the components whose program has stopped working, the name of a needed one that was down, or ""."""
     crashed = [done for done in items if done.id in jobs and not done.ok and done.cause in STOPPED_WORKING]
@@ -55,7 +55,7 @@ async def _needs_down(
     return dict(zip(ids, await asyncio.gather(*(needed_is_down(leader, id) for id in ids)), strict=True)) if ids else {}
 
 
-def failure_of(leader: LeaderCore, done: c.AttemptDone, job: Standing) -> Failure:
+def failure_of(leader: LeaderCore, done: c.AttemptDone, job: JobStanding) -> AttemptFailure:
     if done.worker == job.worker and _has_changed(done.checkpoint, job.checkpoint):
         job = job._replace(saved=SavedWork(1))
     policy = job.policy
@@ -64,7 +64,7 @@ def failure_of(leader: LeaderCore, done: c.AttemptDone, job: Standing) -> Failur
     if leader.level() < c.RANKING:
         job = job._replace(can_fall_back=False, is_fallback=False)
     was_alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
-    return Failure(done, policy, job, leader.now_ms(), signs_of(done), was_alone)
+    return AttemptFailure(done, policy, job, leader.now_ms(), signs_of(done), was_alone)
 
 
 def rulings_of(items: Sequence[c.AttemptDone | c.Lapse], rulings: Sequence[c.Ruling]) -> tuple[c.Ruling, ...]:
@@ -73,7 +73,7 @@ def rulings_of(items: Sequence[c.AttemptDone | c.Lapse], rulings: Sequence[c.Rul
     return tuple(ruling for ruling in rulings if ruling.id in ids and ruling != c.Ruling(*ruling[:3]))
 
 
-def _journaled(failure: Failure, decision: Decision, *, has_ruling: bool) -> c.AttemptDone:
+def _journaled(failure: AttemptFailure, decision: RetryDecision, *, has_ruling: bool) -> c.AttemptDone:
     """The result, with those parts of the decision that the queue does not take from a ruling."""
     done, ruling = with_summary(failure.done)._replace(cause=decision.cause), decision.ruling
     if done.details is not None:
@@ -90,7 +90,7 @@ def _has_changed(saved: bytes | None, received: bytes | None) -> bool:
     return saved is not None and (received is None or json.loads(saved) != json.loads(received))
 
 
-async def _has_untried_node(leader: LeaderCore, failure: Failure) -> bool:
+async def _has_untried_node(leader: LeaderCore, failure: AttemptFailure) -> bool:
     """A new leader assumes that there is one until all workers have requested work."""
     workers = await leader.ask(lambda reader: reader.workers())
     asked, candidates = need_of(failure.job.requires), leader.rounds.planner.candidates
@@ -113,7 +113,7 @@ def _with_pause_of_gang(leader: LeaderCore, done: c.AttemptDone) -> c.AttemptDon
     return done
 
 
-async def _with_fault_of_gang(leader: LeaderCore, failure: Failure) -> Failure:
+async def _with_fault_of_gang(leader: LeaderCore, failure: AttemptFailure) -> AttemptFailure:
     """Gives the failure of a gang's survivor the cause `MEMBER_LOST` or `GPU_FAILED`."""
     done = failure.done
     if done.id not in leader.leases.gangs or leader.leases.of(done.worker, done.id) is None:
@@ -127,7 +127,7 @@ async def _with_fault_of_gang(leader: LeaderCore, failure: Failure) -> Failure:
     return failure._replace(done=done, lost_member=lost)
 
 
-async def _lost_member(leader: LeaderCore, done: c.AttemptDone, job: Standing, others: list[str]) -> str:
+async def _lost_member(leader: LeaderCore, done: c.AttemptDone, job: JobStanding, others: list[str]) -> str:
     """The silent member of a gang, whose loss has made this one fail, or "".
 
     A survivor may fail before that silence shows. If the count of attempts depends on it, this waits until each

@@ -18,9 +18,9 @@ from coordination.jobs.spelling import spelling_of
 from coordination.leader.attempt_ends import failure_of
 from coordination.leader.core import LeaderCore
 from coordination.leader.leases import AttemptId, HangReport, Lease
-from coordination.leader.retry_decision import Decision, decide
+from coordination.leader.retry_decision import RetryDecision, decide
 from coordination.queue import commands as c
-from coordination.reads.saved_work import Standing
+from coordination.reads.saved_work import JobStanding
 from coordination.wording import span
 
 FRESH_MS = 15_000  # a member whose report is older counts as unreachable
@@ -128,13 +128,13 @@ class Hangs:
             )
 
 
-def _point(job: Standing, reports: list[HangReport]) -> str:
+def _point(job: JobStanding, reports: list[HangReport]) -> str:
     """Identifies how far an attempt has come. One that saved new work is at a point of its own, whatever it printed."""
     position = f"attempt {job.attempt}" if job.saved else "".join(report.point for report in reports)
     return f"{zlib.crc32(position.encode()):08x}"
 
 
-def _obstacle(record: JobRecord, job: Standing, point: str, decision: Decision) -> str:
+def _obstacle(record: JobRecord, job: JobStanding, point: str, decision: RetryDecision) -> str:
     """Why a job that certainly hangs is not restarted, or ""."""
     if record["on_hang"] == "warn":
         return f"it was submitted without {spelling_of(record).option('--on-hang', 'restart')}"

@@ -27,7 +27,7 @@ from coordination.causes import (
 from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
-from coordination.reads.saved_work import OWN_CODES, Policy, Standing
+from coordination.reads.saved_work import OWN_CODES, JobRetryChoices, JobStanding
 from coordination.repetitions import HUB_CACHE, KILLED, LOG_FILES, PAUSE, Repetition, pause_can_cause
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
@@ -45,7 +45,7 @@ _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"
 _ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE)  # `HUB_CACHE` renews the attempts instead, which released programs rely on
 
 
-class Outcome(Enum):
+class RetryOutcome(Enum):
     FAILS = "The job fails."
     COUNTS = "The job is retried if an attempt is left."
     RENEWS = "The job is retried, and its attempts are renewed."
@@ -55,14 +55,14 @@ class Outcome(Enum):
 
 class Rule(NamedTuple):
     code: str
-    outcome: Outcome
+    outcome: RetryOutcome
     description: str  # for docs/reference/retries.md
-    applies: Callable[[Failure], object]
-    ending: Callable[[Failure], str] = lambda failure: ""  # why the job is not tried again, for its error
+    applies: Callable[[AttemptFailure], object]
+    ending: Callable[[AttemptFailure], str] = lambda failure: ""  # why the job is not tried again, for its error
     cause: str = ""  # replaces the attempt's cause
 
 
-class Decision(NamedTuple):
+class RetryDecision(NamedTuple):
     rule: str  # the code
     is_retried: bool
     cause: str  # for the job's history
@@ -71,112 +71,112 @@ class Decision(NamedTuple):
 
 def _rule_of(repetition: Repetition) -> Rule:
     cause = repetition.cause
-    return Rule(cause, Outcome.REPEATS, repetition.description, lambda f: f.repetition is repetition, cause=cause)
+    return Rule(cause, RetryOutcome.REPEATS, repetition.description, lambda f: f.repetition is repetition, cause=cause)
 
 
 # fmt: off
 RULES = (
-    Rule("not_started", Outcome.IS_FREE, "The machine or the GPU failed before the program started.",
+    Rule("not_started", RetryOutcome.IS_FREE, "The machine or the GPU failed before the program started.",
          lambda f: not f.has_started and (f.done.cause == GPU_FAILED or (f.is_lapse and not f.may_exceed_attempts))),
-    Rule("not_retryable", Outcome.FAILS,
+    Rule("not_retryable", RetryOutcome.FAILS,
          "A retry cannot help, as when a secret is missing. This rule does not apply to services.",
          lambda f: not (f.done.retryable or f.policy.is_service or f.done.cause in c.UNSPENT)),
-    Rule("port_taken", Outcome.RENEWS, "Another program on the node uses a port that this component needs.",
+    Rule("port_taken", RetryOutcome.RENEWS, "Another program on the node uses a port that this component needs.",
          lambda f: f.done.cause == PORT_TAKEN and f.job.attempt < MAX_RENEWED_ATTEMPTS),
-    Rule("need_down", Outcome.RENEWS,
+    Rule("need_down", RetryOutcome.RENEWS,
          "This component failed while one that it `needs` was down, or after the job's first component had exited.",
          lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
     *map(_rule_of, _ADD_ONE_ATTEMPT),
-    Rule("listed_signal", Outcome.FAILS,
+    Rule("listed_signal", RetryOutcome.FAILS,
          "A signal killed the program, and `--no-retry-on` lists it. Signal N is listed as 128 + N, "
          "and the time limit as 143.",
          lambda f: f.signal_code in f.policy.listed_signals,
          ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code)),
-    Rule("needs_indexes", Outcome.COUNTS,
+    Rule("needs_indexes", RetryOutcome.COUNTS,
          "The program cannot parse the GPU UUIDs in `CUDA_VISIBLE_DEVICES`. Later attempts get indexes instead.",
          lambda f: f.needs_indexes, cause=GPU_UUIDS),
-    Rule("hub_cache_miss", Outcome.RENEWS, HUB_CACHE.description,
+    Rule("hub_cache_miss", RetryOutcome.RENEWS, HUB_CACHE.description,
          lambda f: f.needs_own_hub_cache, cause=HUB_CACHE.cause),
-    Rule("listed_code", Outcome.FAILS, "`--no-retry-on` lists the program's exit code.",
+    Rule("listed_code", RetryOutcome.FAILS, "`--no-retry-on` lists the program's exit code.",
          lambda f: f.is_listed and not f.is_own_error, cause="exit"),  # the only cause for which the queue reads codes
-    Rule("interactive", Outcome.FAILS, "The job is an interactive session that had already started.",
+    Rule("interactive", RetryOutcome.FAILS, "The job is an interactive session that had already started.",
          lambda f: f.policy.is_interactive and f.has_started),
-    Rule("interrupted", Outcome.RENEWS,
+    Rule("interrupted", RetryOutcome.RENEWS,
          "The attempt saved new work, and then lost its machine or GPU, or was preempted.",
          lambda f: f.may_renew and f.done.cause in INTERRUPTIONS),
-    Rule("preempted", Outcome.IS_FREE, "The attempt was preempted, or its node was drained.",
+    Rule("preempted", RetryOutcome.IS_FREE, "The attempt was preempted, or its node was drained.",
          lambda f: f.done.cause in c.UNSPENT),
-    Rule("replaced", Outcome.RENEWS,
+    Rule("replaced", RetryOutcome.RENEWS,
          "A component other than the first lost its machine or GPU. The rule also covers any other failure of such a "
          "component, if it has no `ports` and had run for ten minutes.",
          lambda f: f.is_replaced),
-    Rule("memory_limit", Outcome.FAILS,
+    Rule("memory_limit", RetryOutcome.FAILS,
          "The attempt exceeded `--memory` in its first ten minutes, before it saved anything. "
          "This rule does not apply to services.",
          lambda f: f.done.cause == "memory_limit" and not (f.may_have_advanced or f.policy.is_service),
          ending=lambda f: "the same limit would apply on any node"),
-    Rule("setup_failed", Outcome.FAILS, "The job's setup has failed on two nodes.",
+    Rule("setup_failed", RetryOutcome.FAILS, "The job's setup has failed on two nodes.",
          lambda f: f.done.cause == c.SETUP_FAILED and f.missing and len(f.tried_nodes) > 1,
          ending=lambda f: f"it failed in the same way on two nodes: {first_of(f.tried_nodes)}"),
-    Rule("no_other_node", Outcome.FAILS,
+    Rule("no_other_node", RetryOutcome.FAILS,
          "The job has failed on every node that it fits, for lack of the same program, module or folder, or of memory.",
          lambda f: f.missing and not f.has_untried_node, ending=lambda f: _no_other_node(f.tried_nodes)),
-    Rule("crash_loop", Outcome.FAILS,
+    Rule("crash_loop", RetryOutcome.FAILS,
          f"A job of `run` has crashed {MAX_CRASHES} times in an hour, although it saved new work each time.",
          lambda f: f.has_crashed_after_work and f.recent_crashes + 1 >= MAX_CRASHES,
          ending=lambda f: f"it crashed {MAX_CRASHES} times within an hour, although it saved a checkpoint each time"),
-    Rule("crashed", Outcome.RENEWS, "A job of `run` saved new work, and then crashed or hung.",
+    Rule("crashed", RetryOutcome.RENEWS, "A job of `run` saved new work, and then crashed or hung.",
          lambda f: f.has_crashed_after_work),
-    Rule("disk_quota", Outcome.COUNTS, "The node's disk quota was exceeded.",
+    Rule("disk_quota", RetryOutcome.COUNTS, "The node's disk quota was exceeded.",
          lambda f: f.done.cause == DISK_QUOTA and not (f.is_own_error and f.signs.bug)),
-    Rule("not_resumed", Outcome.COUNTS, "A job of `run` seems to have started over, and then saved and crashed.",
+    Rule("not_resumed", RetryOutcome.COUNTS, "A job of `run` seems to have started over, and then saved and crashed.",
          lambda f: f.is_own_error and f.job.started_over and f.job.saved and f.has_attempt_left and not f.would_recur,
          cause=NOT_RESUMED),
-    Rule("fallback", Outcome.COUNTS,
+    Rule("fallback", RetryOutcome.COUNTS,
          "A restored attempt failed within ten minutes, before it saved anything. "
          "The next attempt tries the job's other snapshot, once.",
          lambda f: f.falls_back and f.has_attempt_left),
-    Rule("own_error", Outcome.FAILS, "The program of a job of `run` on one node exited with an error.",
+    Rule("own_error", RetryOutcome.FAILS, "The program of a job of `run` on one node exited with an error.",
          lambda f: f.is_own_error, ending=lambda f: f.would_recur or _why_not_renewed(f)),
-    Rule("other", Outcome.COUNTS, "The attempt failed in any other way. A service always has an attempt left.",
+    Rule("other", RetryOutcome.COUNTS, "The attempt failed in any other way. A service always has an attempt left.",
          lambda f: True),
 )
 # fmt: on
 
 
-def decide(failure: Failure) -> Decision:
+def decide(failure: AttemptFailure) -> RetryDecision:
     rule = _first_rule(failure)
-    if rule.outcome is Outcome.REPEATS:
+    if rule.outcome is RetryOutcome.REPEATS:
         return _repeat(failure, rule)
-    counts = rule.outcome is Outcome.COUNTS
+    counts = rule.outcome is RetryOutcome.COUNTS
     # The queue checks for an attempt that is left, because a returning worker may lower the count in the meantime.
     ruling = _placement(failure)._replace(
-        renews=rule.outcome is Outcome.RENEWS,
-        is_unspent=rule.outcome is Outcome.IS_FREE and failure.done.cause == GPU_FAILED,
-        is_last=rule.outcome is Outcome.FAILS,
+        renews=rule.outcome is RetryOutcome.RENEWS,
+        is_unspent=rule.outcome is RetryOutcome.IS_FREE and failure.done.cause == GPU_FAILED,
+        is_last=rule.outcome is RetryOutcome.FAILS,
         ending=_why_not_renewed(failure) if counts else rule.ending(failure),
         switches_snapshot=failure.falls_back or (failure.job.is_fallback and failure.has_failed_before_saving),
     )
     is_retried = failure.has_attempt_left if counts else not ruling.is_last
-    return Decision(rule.code, is_retried, rule.cause or failure.detailed_cause, ruling)
+    return RetryDecision(rule.code, is_retried, rule.cause or failure.detailed_cause, ruling)
 
 
-def _first_rule(failure: Failure) -> Rule:
+def _first_rule(failure: AttemptFailure) -> Rule:
     return next(rule for rule in RULES if rule.applies(failure))
 
 
-def _repeat(failure: Failure, rule: Rule) -> Decision:
+def _repeat(failure: AttemptFailure, rule: Rule) -> RetryDecision:
     """The job gets one more attempt than it would have got, from the same snapshot. It does not avoid the node, which
     may have the only copy of a cache."""
     done = failure.done
     otherwise = _first_rule(failure._replace(signs=failure.signs._replace(suspected=()))).outcome
-    keeps_count = otherwise is not Outcome.RENEWS
+    keeps_count = otherwise is not RetryOutcome.RENEWS
     ruling = c.Ruling(done.id, done.attempt, done.worker, True, at_once=True, spares=True, keeps_count=keeps_count)
-    is_final = failure.repetition is PAUSE and otherwise is Outcome.FAILS
-    return Decision(rule.code, True, FINAL_AFTER_PAUSE if is_final else rule.cause, ruling)
+    is_final = failure.repetition is PAUSE and otherwise is RetryOutcome.FAILS
+    return RetryDecision(rule.code, True, FINAL_AFTER_PAUSE if is_final else rule.cause, ruling)
 
 
-def _placement(failure: Failure) -> c.Ruling:
+def _placement(failure: AttemptFailure) -> c.Ruling:
     """When and where the next attempt may start. By default, it waits for its backoff and avoids the node."""
     done, has_saved = failure.done, failure.job.saved is not None
     ruling = c.Ruling(done.id, done.attempt, done.worker)
@@ -196,12 +196,12 @@ def _placement(failure: Failure) -> c.Ruling:
     )
 
 
-class Failure(NamedTuple):
+class AttemptFailure(NamedTuple):
     """The facts of a failed attempt, and the terms in which the rules are written."""
 
     done: c.AttemptDone  # its error is not read
-    policy: Policy
-    job: Standing
+    policy: JobRetryChoices
+    job: JobStanding
     now_ms: int
     signs: FailureSigns
     was_alone: bool  # no other job ran on its node
@@ -378,7 +378,7 @@ class Failure(NamedTuple):
         return self.done.cause in STOPPED_WORKING and self.done.retryable and not is_known
 
 
-def _why_not_renewed(failure: Failure) -> str:
+def _why_not_renewed(failure: AttemptFailure) -> str:
     """Only a job whose attempts were renewed before needs an explanation."""
     if all(key_of(retry.cause) in REPEATED for retry in failure.job.uncounted):
         return ""

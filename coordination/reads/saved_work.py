@@ -36,7 +36,7 @@ def _codes(spans: str) -> frozenset[int]:
 OWN_CODES = _codes(OWN_EXIT_CODES)
 
 
-class Policy(NamedTuple):
+class JobRetryChoices(NamedTuple):
     """What a job's author, its kind or ``p2pctl run`` has chosen about retries."""
 
     max_attempts: int
@@ -72,10 +72,10 @@ class RetriedAttempt(NamedTuple):
     cause: str
 
 
-class Standing(NamedTuple):
+class JobStanding(NamedTuple):
     """A job during an attempt."""
 
-    policy: Policy
+    policy: JobRetryChoices
     attempt: int
     is_running: bool
     failures: int
@@ -96,12 +96,12 @@ class Standing(NamedTuple):
         return None if self.started_over else self.saved
 
 
-def standings(run: RunStatement, ids: Iterable[str]) -> dict[str, Standing]:
+def standings(run: RunStatement, ids: Iterable[str]) -> dict[str, JobStanding]:
     """Deleted jobs are left out."""
     return {id: job for id in ids if (job := _standing(run, id)) is not None}
 
 
-def _standing(run: RunStatement, id: str) -> Standing | None:
+def _standing(run: RunStatement, id: str) -> JobStanding | None:
     if (row := run(_JOB, (id,)).fetchone()) is None:
         return None
     seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, raw_spec, requires = row
@@ -111,7 +111,7 @@ def _standing(run: RunStatement, id: str) -> Standing | None:
     ranking = [snapshot.ranked for snapshot in kept]
     own_snapshots = [snapshot for snapshot in kept if snapshot.attempt == attempt and not snapshot.ranked.set_aside]
     retries, uncounted = _retries(run, seq, spec.get("uncounted", [])) if attempt > 1 else ((), ())
-    return Standing(
+    return JobStanding(
         _policy(spec, max_attempts, no_retry, requires),
         attempt,
         state == "running",
@@ -147,7 +147,7 @@ def _has_used_fallback(run: RunStatement, seq: int, spec: StoredSpec, first: sna
     return saved_by <= note["attempt"] + 1 and not run(_RETRIED_SINCE, (seq, note["attempt"], BY_HAND)).fetchall()
 
 
-def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -> Policy:
+def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -> JobRetryChoices:
     """Decodes the stored fields. ``p2pctl run`` of every release states its policy as `restart_crashes` together with
     the range of a program's own exit codes. Only ranges that start above 128 match signals, so ``1-255`` does not."""
     given = spec.get("given", RETRY_FIELDS)  # an earlier release did not record which were defaults
@@ -158,7 +158,7 @@ def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -
     is_batch = "slurm" in json.loads(requires).get("features", ())
     is_wrapped = is_batch or spec.get("command", [])[:1] == ["p2p-call"]
     part = spec.get("component")
-    return Policy(
+    return JobRetryChoices(
         max_attempts,
         is_service=traits.is_service(max_attempts),
         is_interactive=traits.is_interactive(requires),
@@ -192,7 +192,7 @@ def _saved(own_snapshots: list[snapshots.Recorded], attempt: int, spec: StoredSp
 def _retries(
     run: RunStatement, seq: int, renewing: list[int]
 ) -> tuple[tuple[RetriedAttempt, ...], tuple[RetriedAttempt, ...]]:
-    """Returns `Standing.retries` and `Standing.uncounted`."""
+    """Returns `JobStanding.retries` and `JobStanding.uncounted`."""
     retries, uncounted = [], list[RetriedAttempt]()
     for attempt, at_ms, worker, reason in run(_HISTORY, (seq,)).fetchall():
         if reason == BY_HAND:

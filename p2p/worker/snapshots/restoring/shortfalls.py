@@ -6,7 +6,14 @@ import os
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from coordination.job_warnings import FILES_INEXACT, FILES_LEFT_OUT, SNAPSHOT_RESTORED, JobWarning, Kind, first_of
+from coordination.job_warnings import (
+    FILES_INEXACT,
+    FILES_LEFT_OUT,
+    SNAPSHOT_RESTORED,
+    JobWarning,
+    WarningKind,
+    first_of,
+)
 from p2p.worker.snapshots import omitted
 from p2p.worker.snapshots.places import Places, plain_path, user_path
 from p2p.worker.snapshots.restore import Contents
@@ -26,7 +33,7 @@ def warnings_about(places: Places, contents: Contents, tied: int) -> list[JobWar
 
 
 def _about_files(places: Places, contents: Contents) -> Iterator[JobWarning]:
-    def warning(kind: Kind, text: str, paths: Sequence[bytes]) -> JobWarning:
+    def warning(kind: WarningKind, text: str, paths: Sequence[bytes]) -> JobWarning:
         return kind(text, paths=list(map(plain_path, paths)), attempt=places.job.attempt)
 
     by_outcome = defaultdict[str, list[bytes]](list)

@@ -11,7 +11,7 @@ import pytest
 from config.settings import ROOT
 from coordination.causes import RELEASED, RETRY, key_of
 from coordination.leader import attempt_ends
-from coordination.leader.retry_decision import RULES, Decision, Failure, Outcome, decide
+from coordination.leader.retry_decision import RULES, AttemptFailure, RetryDecision, RetryOutcome, decide
 from coordination.queue import commands as c
 from tests.unit.coordination.leader.generated_failures import play
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -37,9 +37,9 @@ def test_documented_rules_match_the_code() -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("level", [c.LEVEL, c.RULINGS - 1], ids=["current voters", "voters without rulings"])
 async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int) -> None:
-    decided: list[tuple[Failure, Decision]] = []
+    decided: list[tuple[AttemptFailure, RetryDecision]] = []
 
-    def recording(failure: Failure) -> Decision:
+    def recording(failure: AttemptFailure) -> RetryDecision:
         decided.append((failure, decide(failure)))
         assert decide(failure._replace(done=failure.done._replace(error=None))) == decided[-1][1]
         return decided[-1][1]
@@ -60,7 +60,7 @@ async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pyt
                     continue  # only a ruling can release such an attempt
                 context = f"seed {seed}: {ending}, {decision}"
                 assert (after["state"] != "failed") == decision.is_retried, context
-                if OUTCOMES[decision.rule] is Outcome.REPEATS:
+                if OUTCOMES[decision.rule] is RetryOutcome.REPEATS:
                     check_repetition(failure, decision, context)
                 if not failure.policy.is_service:  # its count and backoff depend on how long it ran
                     check_count(decision, before, after, context)
@@ -70,7 +70,7 @@ async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pyt
         assert {decision.rule for _, decision in decided} == OUTCOMES.keys()
 
 
-def check_repetition(failure: Failure, decision: Decision, context: str) -> None:
+def check_repetition(failure: AttemptFailure, decision: RetryDecision, context: str) -> None:
     assert failure.policy.max_attempts != 1 and not decision.ruling.switches_snapshot, context
     assert not failure.is_listed or failure.is_own_error or failure.policy.is_batch, context
     earlier = [key_of(retry.cause) for retry in failure.job.retries]
@@ -79,17 +79,17 @@ def check_repetition(failure: Failure, decision: Decision, context: str) -> None
     assert decision.ruling.keeps_count != ordinary.ruling.renews, context
 
 
-def check_count(decision: Decision, before: Any, after: Any, context: str) -> None:
+def check_count(decision: RetryDecision, before: Any, after: Any, context: str) -> None:
     failures = before["failed_attempts"]
-    expected = {Outcome.RENEWS: 0, Outcome.IS_FREE: failures}.get(OUTCOMES[decision.rule], failures + 1)
-    if OUTCOMES[decision.rule] is Outcome.REPEATS:
+    expected = {RetryOutcome.RENEWS: 0, RetryOutcome.IS_FREE: failures}.get(OUTCOMES[decision.rule], failures + 1)
+    if OUTCOMES[decision.rule] is RetryOutcome.REPEATS:
         expected = failures if decision.ruling.keeps_count else 0
     assert after["failed_attempts"] == expected, context
 
 
-def check_next_attempt(decision: Decision, before: Any, after: Any, context: str) -> None:
+def check_next_attempt(decision: RetryDecision, before: Any, after: Any, context: str) -> None:
     ruling = decision.ruling
-    if OUTCOMES[decision.rule] is Outcome.IS_FREE or decision.cause in c.UNSPENT:
+    if OUTCOMES[decision.rule] is RetryOutcome.IS_FREE or decision.cause in c.UNSPENT:
         assert after["reason"].startswith(RELEASED) and after["state"] == "pending", context
         assert after["placement_hints"] == before["placement_hints"], context
         return

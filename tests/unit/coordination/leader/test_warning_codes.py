@@ -12,7 +12,7 @@ import apsw
 import pytest
 
 from coordination import job_warnings
-from coordination.job_warnings import CATALOGUE, JobWarning, Kind, Trait
+from coordination.job_warnings import CATALOGUE, JobWarning, Trait, WarningKind
 from coordination.jobs import error_text, outcome
 from coordination.leader.failure_signs import details_of
 from coordination.queue import commands as c
@@ -75,14 +75,14 @@ async def decisions(leader: LeaderWithWorkers, name: str, warning: JobWarning) -
 
 
 @pytest.mark.parametrize("kind", CATALOGUE.values(), ids=CATALOGUE)
-async def test_rewording_a_message_changes_no_decision(leader: LeaderWithWorkers, kind: Kind) -> None:
+async def test_rewording_a_message_changes_no_decision(leader: LeaderWithWorkers, kind: WarningKind) -> None:
     warning = kind("some text", node_lacks_indexes=False)
     reworded = warning | {"message": "ganz andere Worte"}
     assert await decisions(leader, "a", warning) == await decisions(leader, "b", reworded)
 
 
 async def test_codes_have_their_effects_without_their_prefixes(leader: LeaderWithWorkers) -> None:
-    async def effects(kind: Kind) -> list[Any]:
+    async def effects(kind: WarningKind) -> list[Any]:
         return await decisions(leader, kind.code, kind("") | {"message": "ganz andere Worte"})
 
     publishes, _, cancelled, gang = await effects(job_warnings.OUTPUT_ABSENT)

@@ -239,7 +239,7 @@ def test_earlier_build_applies_the_same_entries_identically(name: str, tmp_path:
             assert their_answer in (answer, released, shortened) or not build.answers
 
 
-def warned_journal(seed: int, level: int, kinds: list[job_warnings.Kind]) -> list[tuple[int, int, bytes]]:
+def warned_journal(seed: int, level: int, kinds: list[job_warnings.WarningKind]) -> list[tuple[int, int, bytes]]:
     """Results with these kinds of warnings, as a leader writes them for voters of this level. The jobs publish, run as
     gangs, are cancelled or preempted, and print lines that look like warnings."""
     dice, queue = Random(seed), Queue()
