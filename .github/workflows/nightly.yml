@@ -14,6 +14,8 @@ jobs:
       fail-fast: false
       matrix:
         part: # the parts of tests/tiers.py
+          - variants
+          - runbooks
           - simulation
           - year
           - properties

@@ -64,9 +64,8 @@ def settled(page: Page) -> None:
     expect(page.locator("main")).not_to_contain_text("Loading")
 
 
-@pytest.mark.parametrize(
-    "look", ["light", *(pytest.param(look, marks=pytest.mark.campaign("interfaces")) for look in ("dark", "narrow"))]
-)
+@pytest.mark.campaign("interfaces")
+@pytest.mark.parametrize("look", ["light", "dark", "narrow"])
 def test_axe_finds_nothing_serious_on_any_page(
     look: str, watch: Callable[..., Watched], node: NodeProcess, pages: dict[str, str]
 ) -> None:
@@ -81,6 +80,7 @@ def test_axe_finds_nothing_serious_on_any_page(
     assert {name: what for name, what in found.items() if what} == {}
 
 
+@pytest.mark.campaign("variants")
 def test_a_narrow_page_does_not_scroll_sideways(tab: Watched, pages: dict[str, str]) -> None:
     for name, where in pages.items():
         page = tab.go(where)

@@ -13,6 +13,8 @@ from tests.browser.conftest import Watched, serious, turn_to
 from tests.browser.test_dashboard_actions import answer
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
+pytestmark = pytest.mark.campaign("variants")
+
 Watch = Callable[..., Watched]
 AGED = re.compile(r"The data is [\d.]+ (s|min.*) old")
 

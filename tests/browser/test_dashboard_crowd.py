@@ -16,6 +16,8 @@ from bench.crowd import capabilities
 from tests.browser.conftest import REFUSED, SIZE, Watched, serious
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 
+pytestmark = pytest.mark.campaign("variants")
+
 MEMBERS = 120
 
 

@@ -219,6 +219,7 @@ def test_results_of_a_grid_are_sorted_by_any_column_and_label_the_curves(tab: Wa
     expect(curves.locator("figure", has_text="losses").locator("path.line")).to_have_count(3)
 
 
+@pytest.mark.campaign("variants")
 def test_results_of_a_large_array_are_paged(tab: Watched, node: NodeProcess) -> None:
     grid = node.submit(command=["echo", "{n}"], grid={"n": list(range(250))}, requires={"gpus": 64}, at_once=1)
     try:
@@ -416,6 +417,7 @@ def test_events_come_live_and_are_filtered_by_type(tab: Watched, node: NodeProce
     expect(rows).to_have_count(1)
 
 
+@pytest.mark.campaign("variants")
 def test_hidden_page_sends_no_requests_and_misses_no_event(
     tab: Watched, node: NodeProcess, ids: dict[str, str]
 ) -> None:

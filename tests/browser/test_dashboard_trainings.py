@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
+import pytest
 from playwright.sync_api import Route, expect
 
 from tests.browser.conftest import Watched, later, quiet, turn_to
@@ -46,6 +47,7 @@ def test_first_page_shows_running_waiting_and_finished_jobs(tab: Watched, node: 
             node.request("POST", f"/jobs/{job}/cancel")
 
 
+@pytest.mark.campaign("variants")
 def test_first_page_of_a_thousand_running_jobs_makes_few_requests(tab: Watched, node: NodeProcess) -> None:
     """The responses are stubbed."""
     done = node.wait_for(node.submit(command=["true"], name="the last one"), "completed")
@@ -154,6 +156,7 @@ def test_first_screen_of_a_job_has_what_it_wrote_and_tabs_have_the_rest(
     page.wait_for_function("log => log.scrollHeight - log.scrollTop - log.clientHeight < 2", arg=log.element_handle())
 
 
+@pytest.mark.campaign("variants")
 def test_page_of_a_job_with_a_final_exit_code_names_it_once(tab: Watched, node: NodeProcess) -> None:
     job = node.submit(command=["sh", "-c", "exit 7"], no_retry_exit_codes=[7])
     node.wait_for(job, "failed")
@@ -171,6 +174,7 @@ def test_page_of_a_failed_job_leads_with_the_cause(tab: Watched, node: NodeProce
     expect(error.get_by_text("Traceback")).to_be_visible()
 
 
+@pytest.mark.campaign("variants")
 def test_recovered_job_shows_its_log_and_no_error_even_after_it_is_cancelled(
     tab: Watched, node: NodeProcess, tmp_path: Path
 ) -> None:
@@ -192,6 +196,7 @@ def test_recovered_job_shows_its_log_and_no_error_even_after_it_is_cancelled(
     expect(tab.go("#/jobs?q=recovers").locator("td.what")).to_have_text("cancelled by a user")
 
 
+@pytest.mark.campaign("variants")
 def test_every_page_leads_with_the_validation_loss(tab: Watched, node: NodeProcess) -> None:
     report = '{"step": %s, "entropy": %s, "loss": %s, "eval_loss": %s}\\n'
     script = f"printf '{report}' 1 9 8 7 2 6 5 4 > $P2P_JOB_DIR/reports.jsonl"

@@ -108,6 +108,7 @@ def test_copy_of_unknown_age_is_marked_stale(tab: Watched) -> None:
     expect(tab.go("#/cluster").locator("#facts")).to_contain_text("stale, of unknown age")
 
 
+@pytest.mark.campaign("variants")
 def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
     watch: Callable[..., Watched], node: NodeProcess
 ) -> None:

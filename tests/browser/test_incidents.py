@@ -13,6 +13,8 @@ from bench.incident_scenes import SCENES
 from tests.support import forked_shell
 from tests.support.nodes import NEVER
 
+pytestmark = pytest.mark.campaign("variants")
+
 ONE_NODE = ("no-such-memory", "silent-job", "forgotten-job")
 # Each has its own cluster, and waits for timeouts.
 THREE_NODES = ("full-disk", "two-of-three-dead", "wrong-clock", "frozen-leader")

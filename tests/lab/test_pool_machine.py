@@ -61,6 +61,7 @@ def remove_pool(lab, project) -> None:
     eventually(lambda: not lab.get("/pools")["pools"])
 
 
+@pytest.mark.campaign("hosts")
 def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, project):
     owner = lab.json("users add renter --role member")["token"]
     script = 'until [ -e go ]; do sleep 0.1; done; echo "$(whoami) $(cat data) ${#KEY}" > result'

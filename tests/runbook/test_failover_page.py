@@ -13,6 +13,7 @@ __all__ = ["shared_fleet"]
 PAGE = pages.Page(ROOT / "docs/runbooks/P2P_LEADER_FAILOVER.md")
 
 
+@pytest.mark.campaign("runbooks")
 @pytest.mark.parametrize("section", PAGE.sections)
 def test_section_works_as_documented(section: str, shared_fleet: Fleet) -> None:
     PAGE.play(section, scenes_failover.SCENES[section], shared_fleet.heal())

@@ -16,6 +16,7 @@ from tests.support.nodes import ROOT
 PAGE = pages.Page(ROOT / "docs/runbooks/CLUSTER_GPU_STUCK.md")
 
 
+@pytest.mark.campaign("runbooks")
 @pytest.mark.parametrize("section", PAGE.sections)
 def test_section_works_as_documented(section: str, tmp_path: Path) -> None:
     deployment = Deployment(tmp_path / "home", **SETTINGS)

@@ -13,12 +13,14 @@ __all__ = ["shared_fleet"]
 ORDER = [name for name in SCENES if name in PAGE.sections | OTHERS.sections]
 
 
+@pytest.mark.campaign("runbooks")
 @pytest.mark.parametrize("section", ORDER)
 def test_section_works_as_documented(section: str, shared_fleet: Fleet) -> None:
     page = PAGE if section in PAGE.sections else OTHERS
     page.play(section, SCENES[section], shared_fleet if section in UNHEALED else shared_fleet.heal())
 
 
+@pytest.mark.campaign("runbooks")
 def test_changing_the_token_keeps_jobs_running(shared_fleet: Fleet) -> None:
     change_the_token(shared_fleet.heal())
 

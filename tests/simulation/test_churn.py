@@ -8,7 +8,7 @@ from tests.simulation.churn import Churn
 
 LONG = pytest.mark.campaign("simulation")
 SEEDS = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=LONG) for seed in range(1, 6))])
-NETWORKS = pytest.mark.parametrize("wan", [False, pytest.param(True, marks=pytest.mark.system)], ids=["lan", "wan"])
+NETWORKS = pytest.mark.parametrize("wan", [False, pytest.param(True, marks=LONG)], ids=["lan", "wan"])
 LONGEST_PAUSE = {False: 5.0, True: 10.0}  # the simulated client asks a random node, and waits for a dead one
 
 

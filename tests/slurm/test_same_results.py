@@ -21,14 +21,9 @@ from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 # A script takes about a second of CPU time. These cover each topic, and the campaign runs the other variants.
 DEFAULT = {
-    "array_variables", "bad_exit_kills_other_tasks", "exit_code_is_highest", "exit_code_of_killed_task",
-    "gpus_ntasks_per_gpu", "gpus_per_task", "output_file_patterns", "output_file_per_task", "output_keeps_order",
-    "output_with_labels", "script_exit_code", "script_runs_once", "signal_from_scancel_to_tasks",
-    "stdin_goes_to_all_tasks", "step_without_node_id", "steps_in_sequence", "steps_one_gpu_each", "steps_overlap",
-    "steps_queue_for_gpus", "tasks_cyclic", "variables_of_identity", "variables_of_tasks", "variables_with_gres",
-    "variables_without_options",
-    "dependencies", "requeue", "sacct_states", "scancel_array_member", "scontrol_hostnames", "scontrol_show_job",
-    "sinfo_formats", "squeue_formats", "submit_arguments_and_stdin", "submit_export", "submit_rejected",
+    "array_variables", "exit_code_is_highest", "gpus_per_task", "output_file_patterns", "signal_from_scancel_to_tasks",
+    "stdin_goes_to_all_tasks", "steps_queue_for_gpus", "tasks_cyclic", "variables_of_tasks",
+    "dependencies", "requeue", "sacct_states", "scontrol_show_job", "sinfo_formats", "squeue_formats", "submit_export",
 }  # fmt: skip
 
 

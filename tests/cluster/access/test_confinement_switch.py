@@ -59,6 +59,7 @@ def test_founder_that_died_before_its_first_term_turns_it_on_even_without_a_toke
         assert not (node.data / "founding").exists()
 
 
+@pytest.mark.campaign("variants")
 def test_empty_cluster_of_a_release_stays_off_after_an_upgrade_and_a_restore(cluster, release, tmp_path):
     node = cluster.make("n1", "--no-worker", prefix=release)
     node.start()

@@ -107,6 +107,7 @@ def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitt
     team["n3"].wait_ready()
 
 
+@pytest.mark.campaign("variants")
 def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(team: Team) -> None:
     team.restore()
     old, running = team.token, [team["n1"], team["n3"], team["n4"]]
@@ -146,6 +147,7 @@ def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(t
     assert [secret["readable"] for secret in team["n2"]._led("GET", "/secrets", headers=ann)[1]["secrets"]] == [True]
 
 
+@pytest.mark.campaign("variants")
 def test_rotation_survives_a_change_of_leader_and_a_restart_with_the_first_token(team: Team) -> None:
     body = {"token": "0123456789abcdef" * 4}
     assert team["n1"]._led("POST", "/admin/token/prepare", body)[0] == 200

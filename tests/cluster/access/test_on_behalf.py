@@ -180,6 +180,7 @@ if [ -e out/state ]; then echo resumed >> "$(cat out/state)/out/log"; else pwd -
 """
 
 
+@pytest.mark.campaign("variants")
 def test_members_job_resumes_with_its_inputs_in_an_environment_that_is_built_once_for_each_user(site: Site) -> None:
     root = send(site.node, site.folder / "project", {"requirements.txt": "tiny-data\n"})
     fields = {"working_dir": root, "environment": "requirements.txt", "inputs": {"data": "file://<shared>/data"}} | OUT
@@ -197,6 +198,7 @@ def test_members_job_resumes_with_its_inputs_in_an_environment_that_is_built_onc
     assert builds_for("bob") == (True, 2), "neither the environment nor the cache of packages is shared"
 
 
+@pytest.mark.campaign("variants")
 def test_members_job_resumes_in_its_copy_of_an_images_directory(site: Site) -> None:
     script = "cat marker; mkdir -p /out/run; [ -e /out/run/state ] || { echo saved > /out/run/state; exit 1; }"
     fields = {"image_mode": "docker", "cwd": "/app", "outputs": ["/out/run"], "retry_backoff_seconds": 0}

@@ -1,8 +1,8 @@
 """Schemathesis checks a running node against its OpenAPI document.
 
 ``schemathesis.toml`` and `schemathesis_hooks` explain what is excluded. A node with a token gets one example per
-operation, and the campaign adds more examples, boundary values and sequences of requests. ``P2P_CAMPAIGN=N`` runs N
-longer rounds, each with a different seed, which is printed on failure.
+operation, and a node without one gets more examples, boundary values and sequences of requests.
+``P2P_CAMPAIGN=N`` runs N longer rounds, each with a different seed, which is printed on failure.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ TOKEN = "a-token-of-the-tests-only"
 TROUBLE = ("Traceback", "unexpected error")
 
 
-@pytest.fixture(params=["token", pytest.param("open", marks=pytest.mark.campaign("interfaces"))])
+@pytest.fixture(params=["token", "open"])
 def described(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:
     """A node that runs no jobs, so that submitted jobs stay available for queries."""
     node = NodeProcess(tmp_path / "n1", ["--no-populate", "--no-worker"])
@@ -64,6 +64,7 @@ def schemathesis(node: NodeProcess, folder: Path, seed: int) -> subprocess.Compl
     )
 
 
+@pytest.mark.campaign("interfaces")
 def test_schemathesis_finds_nothing_on_a_running_node(described: NodeProcess, tmp_path: Path) -> None:
     for seed in range(SEED, SEED + (ROUNDS or 1)):
         ended = schemathesis(described, tmp_path / f"seed{seed}", seed)

@@ -173,6 +173,7 @@ def test_start_says_that_the_populator_adds_jobs(inside: NodeProcess, capsys, mo
     assert "it keeps the queue filled with games jobs" in capsys.readouterr().out
 
 
+@pytest.mark.campaign("variants")
 def test_start_of_the_last_node_returns_once_all_three_vote(
     inside: NodeProcess, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -267,6 +267,7 @@ def test_the_token_comes_from_a_file_or_the_environment(tmp_path: Path) -> None:
 # -- permanent loss of the majority ------------------------------------------------------------------------------------
 
 
+@pytest.mark.campaign("variants")
 def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) -> None:
     """If every copy is started with --adopt, none of them is a voter."""
     with ClusterProcesses(tmp_path, 3) as cluster:
@@ -300,6 +301,7 @@ def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) ->
         assert {node.status()["cluster_id"] for node in cluster.all} == {recovery["cluster"]} != {old_cluster}
 
 
+@pytest.mark.campaign("variants")
 def test_recover_rejects_unsuitable_data_directories(tmp_path: Path) -> None:
     p2pctl("recover", "--data-dir", tmp_path).refused(USAGE, "there is no journal")
     with ClusterProcesses(tmp_path, 2, each={"n2": ["--no-voter"]}) as cluster:

@@ -150,6 +150,7 @@ def test_follow_drops_no_undeclared_file_and_a_misspelled_folder_is_reported(run
     assert [(project / "got" / name).read_text() for name in ("models/net", "final")] == ["1\n", "2\n"]
 
 
+@pytest.mark.campaign("variants")
 def test_run_brings_back_what_the_learner_saves_when_a_copy_has_failed_its_job(running_node, tmp_path) -> None:
     p2pctl, project = in_folder(running_node, tmp_path), tmp_path / "project"
     (project / "learn.sh").write_text(PLAY.replace("$P2P_ARRAY_INDEX", "last"))
@@ -181,6 +182,7 @@ def test_job_whose_first_component_has_copies_ends_with_them_and_has_their_files
     assert (again.code, "2 completed" in again.out) == (DONE, True), again.err
 
 
+@pytest.mark.campaign("variants")
 def test_run_brings_back_what_the_first_copies_save_when_their_server_has_failed(running_node, tmp_path) -> None:
     p2pctl = in_folder(running_node, tmp_path)
     project = tmp_path / "project"
@@ -217,6 +219,7 @@ def test_games_of_an_earlier_run_reach_no_component_unless_it_is_continued(runni
     assert "its followers get them again: games/a, games/b, games/c. " in submitted.err
 
 
+@pytest.mark.campaign("variants")
 def test_run_warns_if_the_learner_has_read_only_the_start_of_an_open_file(running_node, tmp_path) -> None:
     p2pctl, project = in_folder(running_node, tmp_path), tmp_path / "project"
     (project / "play.sh").write_text("mkdir -p games; { echo moves; sleep 600; } >> games/0.jsonl")

@@ -63,6 +63,7 @@ def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
 # -- tests with their own nodes ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.campaign("variants")
 def test_closed_advertised_port_is_reported_but_advertise_none_is_not(tmp_path: Path) -> None:
     closed = free_port()
     with ClusterProcesses(tmp_path, 0, flags=["--no-populate"]) as cluster:
@@ -305,6 +306,7 @@ def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
         cluster.restore(3)
 
 
+@pytest.mark.campaign("variants")
 def test_frozen_node_is_distinguished_from_a_dead_one(
     cluster: ClusterProcesses, monkeypatch: pytest.MonkeyPatch
 ) -> None:

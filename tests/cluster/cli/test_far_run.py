@@ -80,6 +80,7 @@ def project(tmp_path):
     return top
 
 
+@pytest.mark.campaign("variants")
 def test_run_after_an_edit_takes_at_most_twelve_round_trips(laptop, project):
     for text in ("first", "edited"):
         (project / "a").write_text(text)
@@ -88,6 +89,7 @@ def test_run_after_an_edit_takes_at_most_twelve_round_trips(laptop, project):
         assert counts.connections <= 5 and counts.round_trips <= 12, counts.trace
 
 
+@pytest.mark.campaign("variants")
 def test_round_trips_of_submit_wait_and_fetch(laptop, project):
     def check(*words, connections, round_trips):
         said, counts = laptop.p2pctl(*words, cwd=project)
@@ -107,7 +109,8 @@ def run_until_offline(laptop, project, round_trip, prefix=()):
     return OnTerminal(words, width=500, cwd=project, env=environment(PYTHONPATH=str(ROOT), **laptop.variables))
 
 
-@pytest.mark.parametrize("round_trip", [FILES, *(pytest.param(at, marks=SLOW) for at in (RECORD, OUTPUT, LISTINGS))])
+@SLOW
+@pytest.mark.parametrize("round_trip", [FILES, RECORD, OUTPUT, LISTINGS])
 def test_run_on_a_terminal_waits_while_offline_and_brings_the_files(laptop, project, round_trip):
     with run_until_offline(laptop, project, round_trip) as terminal:
         wait_until(lambda: NOTICE in terminal.raw, seconds=HUNG)

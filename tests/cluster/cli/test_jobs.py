@@ -135,6 +135,7 @@ def test_output_resumes_after_the_node_is_killed_and_restarted(
     assert process.returncode == 5, err
 
 
+@pytest.mark.campaign("variants")
 def test_restarting_node_does_not_close_the_log_of_a_running_job(start_node: Callable[..., NodeProcess]) -> None:
     """The node serves requests before it has queried its runner. A client would take a clean end of stream for the end
     of the job."""
@@ -578,6 +579,7 @@ def test_jobs_are_listed_page_by_page_and_not_truncated_in_a_pipe(
 # -- several nodes -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.campaign("variants")
 def test_remote_job_is_followed_across_a_node_restart_and_a_leader_change(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, flags=["--no-populate"]) as cluster:
         cluster.start(voters=3)

@@ -114,6 +114,7 @@ def test_files_of_an_attempt_that_is_lost_after_its_exit_are_replaced_by_those_o
     assert site.names == ["out"]
 
 
+@pytest.mark.campaign("variants")
 def test_files_of_all_members_of_a_gang_are_staged_and_a_cancelled_job_leaves_none_of_them(site):
     job = site.p2pctl("run", "-d", "--nodes", 2, "sh", "-c", TRAIN).id
     with site.attached(job) as run:
@@ -128,6 +129,7 @@ def test_files_of_all_members_of_a_gang_are_staged_and_a_cancelled_job_leaves_no
     assert site.names == []
 
 
+@pytest.mark.campaign("variants")
 def test_results_do_not_pile_up_behind_a_stalled_link(site):
     entry, command = site.entry, ["sh", "-c", f'cd "$P2P_OUTPUT_DIR"; {TRAIN}']
     jobs = [entry.submit(command=command, requires={"gpus": 1, "node": "n1"}) for _ in range(3)]

@@ -14,6 +14,8 @@ import pytest
 from tests.support.nodes import NEVER, ROOT, node_offering
 from tests.support.platforms.programs import lack
 
+pytestmark = pytest.mark.campaign("variants")
+
 SECONDS = 5 * NEVER  # for one suite, which starts dozens of workers
 INTERFACE = ("ExecutorTest", "InitializerMixin", "FailingInitializerMixin")
 # These sleep for most of their time, and start several workers for each of about 40 tests.

@@ -119,6 +119,7 @@ def test_crash_in_a_shared_job_fails_one_call_and_only_that_one_is_retried(clien
     assert (tmp_path / "calls").read_text() == "0121"
 
 
+@pytest.mark.campaign("variants")
 @pytest.mark.parametrize("warm", [True, False])
 def test_concurrent_cancellations_under_load_do_not_hang(client: Client, warm: bool) -> None:
     """Four threads cancel calls before, during and after their submission, while other calls complete."""

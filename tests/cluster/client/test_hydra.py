@@ -95,6 +95,7 @@ def test_documented_example_runs(tmp_path: Path, python: Path, node: NodeProcess
     assert "train.log" in run(commands, tmp_path, P2P_URL=node.url, PATH=f"{python.parent}:{os.environ['PATH']}")
 
 
+@pytest.mark.campaign("variants")
 def test_second_sweep_leaves_the_same_files_as_the_basic_launcher(multirun: Multirun, tmp_path: Path) -> None:
     for launcher in ("basic", "p2p"):
         multirun("x=1,2", launcher=launcher)
@@ -117,6 +118,7 @@ def test_failed_run_fails_its_job_and_reports_the_traceback(
     assert [(tmp_path / f"p2p/{number}/x.txt").read_text() for number in (0, 2)] == ["fail", "1"]
 
 
+@pytest.mark.campaign("variants")
 def test_original_directory_is_the_jobs_copy(multirun: Multirun, tmp_path: Path) -> None:
     multirun("x=paths", "hydra.job.chdir=true")
     ((path, content),) = json.loads((tmp_path / "p2p/0/paths.json").read_text()).items()
@@ -124,6 +126,7 @@ def test_original_directory_is_the_jobs_copy(multirun: Multirun, tmp_path: Path)
     assert not Path(path).is_relative_to(tmp_path)
 
 
+@pytest.mark.campaign("variants")
 def test_fields_reach_the_job_with_or_without_a_plus(multirun: Multirun, node: NodeProcess) -> None:
     fields = ("gpus=1", "no_retry_exit_codes=[1,42]", "env.THREADS=4", "memory_mb=null")
     done = multirun(*(f"hydra.launcher.fields.{field}" for field in fields), "+hydra.launcher.fields.cpus=0.5")
@@ -133,10 +136,12 @@ def test_fields_reach_the_job_with_or_without_a_plus(multirun: Multirun, node: N
     assert "gpsu" in multirun("hydra.launcher.fields.gpsu=1", code=1).stderr
 
 
+@pytest.mark.campaign("variants")
 def test_subdirectory_outside_the_sweep_directory_is_rejected(multirun: Multirun) -> None:
     assert "must be inside hydra.sweep.dir" in multirun("hydra.sweep.subdir=../elsewhere", code=1).stderr
 
 
+@pytest.mark.campaign("variants")
 def test_importing_the_launcher_registers_it_without_the_installed_plugin(multirun: Multirun, tmp_path: Path) -> None:
     (tmp_path / "hydra_plugins").mkdir()
     (tmp_path / "hydra_plugins/__init__.py").touch()  # a regular package hides the installed namespace package

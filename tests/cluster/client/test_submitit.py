@@ -85,6 +85,7 @@ def test_function_resumes_from_its_checkpoint(output_of: Callable[[str], str]) -
     assert output_of(CHECKPOINT) == "True\n"
 
 
+@pytest.mark.campaign("variants")
 def test_torch_environment_selects_the_first_gpu_of_the_job(output_of: Callable[[str], str]) -> None:
     program = """
 jobs = []
@@ -100,6 +101,7 @@ print(json.dumps([job.result() for job in jobs]))
     assert two[0].startswith(f"{two[1]},")
 
 
+@pytest.mark.campaign("variants")
 def test_torch_environment_has_the_same_master_on_all_nodes(output_of: Callable[[str], str], tmp_path: Path) -> None:
     program = """
 executor.update_parameters(nodes=2)
@@ -116,6 +118,7 @@ Client().fetch(job.job_id, "results")
         assert {name: seen["after"][name] for name in expected} == expected
 
 
+@pytest.mark.campaign("variants")
 def test_array_members_know_their_ids(output_of: Callable[[str], str]) -> None:
     program = 'print(json.dumps([(job.job_id, job.result()["ids"]) for job in executor.map_array(export, "ab")]))'
     for id, ids in json.loads(output_of(PRELUDE + program)):

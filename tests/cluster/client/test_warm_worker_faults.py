@@ -146,6 +146,7 @@ def test_seventy_workers_share_one_tunnel(cluster: ClusterProcesses, tmp_path: P
         assert {gated.finish(call) for call in calls} == {70}
 
 
+@pytest.mark.campaign("variants")
 def test_workers_run_on_an_earlier_release(tmp_path: Path) -> None:
     old = NodeProcess(tmp_path, ["--no-populate"], prefix=node_prefix(SECOND_RELEASE, tmp_path / "old"))
     with old, client_of(old).executor(1, initializer=os.putenv, initargs=("SET", "1")) as pool:
@@ -153,6 +154,7 @@ def test_workers_run_on_an_earlier_release(tmp_path: Path) -> None:
         assert len({pool.submit(os.getpid).result(NEVER) for _ in range(3)}) == 1
 
 
+@pytest.mark.campaign("variants")
 def test_calls_run_as_jobs_if_workers_cannot_be_reached(
     cluster: ClusterProcesses, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -92,6 +92,7 @@ def test_examples_in_the_fleet_guide_work(fleet: FleetOfHosts, said: str, tmp_pa
     assert len(printed) == 2 and '"ok"' in run("\n".join(printed), reader)
 
 
+@pytest.mark.campaign("variants")
 def test_the_runbooks_work_on_a_fleet_host(fleet: FleetOfHosts) -> None:
     """Runs the preamble and the blocks that depend on the kind of host."""
     folder, before = fleet.servers["h1"].folder, fleet.pids()

@@ -158,6 +158,7 @@ def test_conflicting_package_is_installed_before_ours(running: tuple[Environment
     assert "Usage: p2pctl" in said and "tournament" in said
 
 
+@pytest.mark.campaign("variants")
 def test_installed_package_ships_itself(place: Environment, ours: Path, tmp_path: Path) -> None:
     """The rebuilt wheel is the same release as the original, and a host can install it."""
     program = "from p2p.deploy.package import find; import shutil; p = find(None); shutil.copy(p.wheel(), '.')"
@@ -194,6 +195,7 @@ def test_jobs_cannot_install_into_the_environment_of_their_node(
     assert place.files() == before | modules
 
 
+@pytest.mark.campaign("variants")
 def test_wheel_of_the_running_code_has_the_files_of_the_built_wheel_and_rebuilds_itself_when_installed(ours, tmp_path):
     def contents(wheel):
         with zipfile.ZipFile(wheel) as archive:

@@ -26,6 +26,8 @@ from tests.support.platforms.programs import needs
 from tests.support.ports import free_port
 from tests.support.servers.sshd import FleetOfHosts, keygen
 
+pytestmark = pytest.mark.campaign("variants")
+
 NO_NODE = {"node_pid": None, "ready": None}
 INTERACTIVE = (
     "RequestTTY force",

@@ -119,6 +119,7 @@ def test_best_run_is_fetched_by_the_values_in_its_reports_file(node: NodeProcess
     assert (tmp_path / "best/model").read_text() == "0.9\n"
 
 
+@pytest.mark.campaign("variants")
 def test_batch_inference_has_each_item_once_and_repeats_only_a_missing_part(node: NodeProcess, tmp_path: Path) -> None:
     with Page("docs/guides/batch-inference.md") as page:
         run("\n".join(page.take("bash")), tmp_path, P2P_URL=node.url, PATH=forked_shell.search_path())
@@ -153,6 +154,7 @@ raise SystemExit(0 if options.resume else 1)
 """
 
 
+@pytest.mark.campaign("variants")
 def test_command_for_timm_resumes_and_reads_only_whole_validations(node: NodeProcess, tmp_path: Path) -> None:
     (command,) = (block for block in Page("docs/guides/trainers.md").take("bash") if "last.pth.tar" in block)
     (tmp_path / "train.py").write_text(LIKE_TIMM)
@@ -274,6 +276,7 @@ def _ends_something(command: str) -> int:
     return 2 * ("/admin/shutdown" in command) + ("-X DELETE" in command)
 
 
+@pytest.mark.campaign("variants")
 def test_example_of_the_testing_guide_passes(node: NodeProcess) -> None:
     with Page("docs/testing.md") as page:
         (example,) = page.take("python")

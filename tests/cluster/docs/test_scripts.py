@@ -12,6 +12,8 @@ from tests.support import forked_shell
 from tests.support.nodes import NodeProcess, node_offering
 from tests.support.sources.documents import run
 
+pytestmark = pytest.mark.campaign("variants")
+
 PRINTED = {
     "jobs.sh": (
         "3squaredis9",

@@ -384,6 +384,7 @@ def test_guide_runs_as_written(site: Site, registries: Registries, tmp_path: Pat
     assert (tmp_path / "fetched/results/words").read_text() == "some words"
 
 
+@pytest.mark.campaign("variants")
 def test_node_stops_while_its_engine_hangs(tmp_path: Path) -> None:
     (engine := tmp_path / "podman").write_text(f"#!/bin/sh\necho $$ > {tmp_path}/pid\nexec sleep 1000\n")
     engine.chmod(0o755)

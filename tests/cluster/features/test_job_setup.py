@@ -145,6 +145,7 @@ def test_setup_process_dies_with_its_node(node: NodeProcess, project: Path) -> N
     wait_until(lambda: not process.exists())
 
 
+@pytest.mark.campaign("variants")
 def test_command_that_enters_a_job_has_its_environment_after_a_restart(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "requirements.txt").write_text("tiny-model\n")
     job = node.submit(working_dir=send(node, tmp_path), environment="requirements.txt", command=["sleep", "1000"])

@@ -196,6 +196,7 @@ def test_shell_for_a_failed_uv_job_is_in_its_environment(node, project):
     assert p2pctl("shell", "--from", f"{first}:.", "--", "cat", "notes", via=node).out.strip() == "mine"
 
 
+@pytest.mark.campaign("variants")
 def test_srun_pty_on_two_nodes_frees_both_when_the_shell_exits(tmp_path):
     with ClusterProcesses(tmp_path, 0, flags=["--no-populate"]) as cluster:
         (first := cluster.make("n1")).start()

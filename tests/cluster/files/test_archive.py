@@ -127,6 +127,7 @@ def test_backup_never_prunes_the_archive_beside_the_leader(node: NodeProcess, tm
     p2pctl("backup", archive_of(node), "--verify", "--keep", 1, via=node).refused(USAGE, "archive.keep_hours")
 
 
+@pytest.mark.campaign("variants")
 def test_follower_reports_a_leader_that_does_not_write_its_archive(node: NodeProcess, tmp_path: Path) -> None:
     flags = ["--no-populate", "--no-worker", "--no-voter", "--peers", node.address]
     with NodeProcess(tmp_path / "n2", flags, {"archive": {"url": str(tmp_path / "other")}}, node_id="n2") as follower:

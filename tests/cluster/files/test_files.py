@@ -155,6 +155,7 @@ def test_each_member_of_a_gang_has_a_folder(cluster: ClusterProcesses, tmp_path:
     assert (tmp_path / "out/rank").samefile(tmp_path / "out/rank-0/rank")
 
 
+@pytest.mark.campaign("variants")
 def test_an_array_is_followed_through_ctrl_c_and_a_restart_of_the_node(
     cluster: ClusterProcesses, tmp_path: Path
 ) -> None:
@@ -180,6 +181,7 @@ def test_an_array_is_followed_through_ctrl_c_and_a_restart_of_the_node(
     cluster.wait_voters(3)
 
 
+@pytest.mark.campaign("variants")
 def test_a_watch_continues_through_another_node_when_its_own_dies(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked, gate, out = cluster["n2"], tmp_path / "gate", tmp_path / "out"
     script = f'[ $0 = 1 ] || while [ ! -e {gate} ]; do sleep 0.1; done; echo $0 > "$P2P_OUTPUT_DIR/seed"'

@@ -6,10 +6,14 @@ import os
 import warnings
 from pathlib import Path
 
+import pytest
+
 from p2p import Client
 from tests.support.cli import begin
 from tests.support.inside import p2pctl
 from tests.support.nodes import HUNG, QUICK, ClusterProcesses
+
+pytestmark = pytest.mark.campaign("variants")
 
 
 def test_readers_continue_with_the_next_attempt_and_report_the_loss(tmp_path: Path) -> None:

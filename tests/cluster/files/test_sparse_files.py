@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from p2p.transfer.content import CHUNK_BYTES
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses
@@ -28,6 +30,7 @@ def test_terabyte_map_is_uploaded_copied_given_to_a_job_and_fetched(tmp_path: Pa
     assert contents(tmp_path / "back") == contents(source) and disk_bytes(tmp_path / "back") < LITTLE_BYTES
 
 
+@pytest.mark.campaign("variants")
 def test_sparse_files_pass_to_and_from_an_older_release(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 2) as cluster:
         cluster["n1"].prefix = node_prefix(LATEST_RELEASE, tmp_path / "old")

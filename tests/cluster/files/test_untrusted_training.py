@@ -100,6 +100,7 @@ def test_training_survives_a_power_cut_and_resumes_on_another_untrusted_node(sit
     assert own.status()["loops"]["FileCopiesLoop"]["stats"]["copies_refused"] == 0
 
 
+@pytest.mark.campaign("variants")
 def test_run_resumes_from_a_checkpoint_above_its_start_and_its_deletions_come_back(
     site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -121,6 +122,7 @@ def test_run_resumes_from_a_checkpoint_above_its_start_and_its_deletions_come_ba
     assert (top / "last.ckpt").stat().st_mtime_ns == written_ns
 
 
+@pytest.mark.campaign("variants")
 def test_gang_runs_on_untrusted_nodes_and_its_results_outlast_the_leaders_restart(site: Site, tmp_path: Path) -> None:
     site.rent(2)
     own, go = site.own, tmp_path / "go"
@@ -138,12 +140,14 @@ def test_gang_runs_on_untrusted_nodes_and_its_results_outlast_the_leaders_restar
     assert {file.read_text() for file in (tmp_path / "home").rglob("rank?")} == {"0\n", "1\n"}
 
 
+@pytest.mark.campaign("variants")
 def test_untrusted_node_fetches_a_window(site: Site, tmp_path: Path) -> None:
     access = {"P2P_TLS_CA": site.own.settings["tls_ca"], "P2P_TOKEN": site.own.token}
     node = site.rent(1)[0].node_id
     check_two_starts(lambda *words: p2pctl(*words, via=site.own, **access), tmp_path, "--node", node)
 
 
+@pytest.mark.campaign("variants")
 def test_times_of_many_files_go_from_one_untrusted_node_to_another(site: Site) -> None:
     first, second = (node.node_id for node in site.rent(2)[:2])
     script = 'cd "$P2P_OUTPUT_DIR"; for n in $(seq 400); do touch -d @${n}0 $n; done'
@@ -152,6 +156,7 @@ def test_times_of_many_files_go_from_one_untrusted_node_to_another(site: Site) -
     assert site.p2pctl(*reading, "--", "stat", "-c", "%Y", "in/1", "in/400").split() == ["10", "4000"]
 
 
+@pytest.mark.campaign("variants")
 def test_files_come_from_a_hidden_trusted_node_and_results_get_two_trusted_copies(site: Site, tmp_path: Path) -> None:
     own, flags = site.own, ["--no-populate", "--no-worker", "--advertise", "none", "--peers", site.own.address]
     site.rent(1)

@@ -37,6 +37,7 @@ def test_second_job_takes_over_the_unchanged_versions(cluster: ClusterProcesses,
     check_two_starts(lambda *words: p2pctl(*words, via=cluster["n1"]), tmp_path, "--node", "n3")
 
 
+@pytest.mark.campaign("variants")
 def test_every_member_of_a_gang_gets_the_same_window(cluster: ClusterProcesses, tmp_path: Path) -> None:
     for text in ("old", "small ", "large".ljust(SMALL_BYTES + 1)):
         (tmp_path / "file").write_text(text)
@@ -51,6 +52,7 @@ def test_every_member_of_a_gang_gets_the_same_window(cluster: ClusterProcesses, 
     assert seen == 3 * ["data/00000002/rows data/00000003/rows best/* small large\n"]
 
 
+@pytest.mark.campaign("variants")
 def test_running_job_with_a_window_is_adopted_after_a_restart(cluster: ClusterProcesses, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("kept")
     run(cluster, "files", "put", tmp_path / "file", "adopted")

@@ -2,8 +2,12 @@
 
 import time
 
+import pytest
+
 from bench.job_work.counts import PREFIX, by_kind, work_of_lone_jobs
 from tests.support.nodes import ClusterProcesses, overdue
+
+pytestmark = pytest.mark.campaign("variants")
 
 # Lower these when you remove work. Jobs that finish together share most of it, which unit tests cover.
 MOST = {"requests": 6, "thread hops": 13, "new threads": 0, "new connections": 0, "fsyncs": 16, "journal entries": 4}

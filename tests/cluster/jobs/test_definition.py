@@ -128,6 +128,7 @@ def test_command_names_the_line_of_its_file(worker, project, line):
     assert said.code == USAGE and "config/mine.yaml:9: kinds.play." in said.err
 
 
+@pytest.mark.campaign("variants")
 def test_definition_and_its_code_survive_a_backup_and_the_replacement_of_every_machine(project):
     """No job has used the folder, so only the history keeps it. Release 0.5.0 has applied the first version."""
     old = node_prefix(SIXTH_RELEASE, project / "old")

@@ -119,6 +119,7 @@ def test_garbage_that_a_running_job_saves_before_the_next_reading_is_in_no_snaps
         check_resumed(node, job, gpu)
 
 
+@pytest.mark.campaign("variants")
 def test_job_that_fails_early_after_a_driver_upgrade_is_not_blamed(slow):
     node, driver = slow
     own_fault = submit(node, "false", max_attempts=1)

@@ -124,6 +124,7 @@ def test_no_job_of_a_healthy_fleet_has_a_warning(node, apply):
     assert "warning_codes" not in node.request("GET", f"/results?jobs={lost}")[1]["runs"][0]
 
 
+@pytest.mark.campaign("variants")
 def test_losses_are_shown_with_advice_that_jobs_yaml_accepts(node, apply):
     apply(LOSSES)
     assert codes(first(node, "misspelled")) == ["output_absent"]
@@ -136,6 +137,7 @@ def test_losses_are_shown_with_advice_that_jobs_yaml_accepts(node, apply):
     wait_until(lambda: node.request("GET", "/files/loops/forgets")[0] == 200)
 
 
+@pytest.mark.campaign("variants")
 def test_preempted_player_has_no_warning(node, apply):
     apply(PREEMPTED)
     player = first(node, "player", "running")["id"]

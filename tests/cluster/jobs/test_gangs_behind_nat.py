@@ -48,6 +48,7 @@ def test_every_gang_starts_within_a_site_at_its_first_attempt(hub, count):
         assert (record["state"], record["attempt"], record["error"]) == ("completed", 1, None)
 
 
+@pytest.mark.campaign("variants")
 def test_gang_that_is_larger_than_a_site_waits_and_names_a_missing_route(hub):
     job = hub.submit(command=["true"], nodes=3, requires={"routes": "require"})
     why = wait_until(lambda: "there are none" in (text := hub.job(job)["why_pending"]) and text)

@@ -18,6 +18,8 @@ from coordination.queue.commands import LEVEL
 from tests.support.cli import SECONDS, environment
 from tests.support.nodes import PROGRAM, ROOT, NodeProcess
 
+pytestmark = pytest.mark.campaign("variants")
+
 NAME = "example_threads"  # replaces the name in the docs, in case that becomes a real field
 EDITS = [  # the file, and the start of the line before which the snippet is inserted
     ("coordination/jobs/job_fields.py", "    folder: bool = job_field("),

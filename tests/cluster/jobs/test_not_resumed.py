@@ -57,6 +57,7 @@ def test_short_attempt_has_the_warning_with_its_result(
     assert caplog.text.count(WARNING) == 1
 
 
+@pytest.mark.campaign("variants")
 def test_timeline_counts_the_work_before_a_checkpoint_only_if_that_was_read(running_node: NodeProcess) -> None:
     first = "mkdir -p out; [ -e out/last.txt ] || { sleep 0.5; echo 7 > out/last.txt; exit 1; }; "
     job = {"outputs": ["out"], "retry_backoff_seconds": 0, "requires": {"cpus": 0.1}}
@@ -96,6 +97,7 @@ def test_new_job_resumes_with_the_suggested_option(running_node: NodeProcess, tm
     assert "resumed from 2" in second.out and not warnings, second.err
 
 
+@pytest.mark.campaign("variants")
 @each_place
 def test_replaced_best_model_is_fetched_as_suggested(running_node: NodeProcess, tmp_path: Path, top: str) -> None:
     said = run(running_node, tmp_path / "project", top, "--", "sh", "-c", FORGETFUL.replace("$TOP", top))

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from examples.learner.network import Network
 from examples.online.folders import NETWORK
 from tests.support.cli import DONE, p2pctl
 from tests.support.nodes import ROOT, node_offering
+
+pytestmark = pytest.mark.campaign("variants")
 
 
 def test_learner_trains_on_its_players_games_and_the_network_comes_home(tmp_path: Path) -> None:

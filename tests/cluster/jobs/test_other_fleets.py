@@ -66,6 +66,7 @@ def versions(cluster, name):
     return cluster["n1"].request("GET", f"/files/{name}")[1].get("versions", [])
 
 
+@pytest.mark.campaign("variants")
 def test_nightly_training_replaces_the_model_only_if_it_is_better(cluster, run, apply, jobs, tmp_path):
     def sell(amount):
         (tmp_path / "today").write_text(str(amount))

@@ -158,6 +158,7 @@ def test_low_priority_job_is_preempted_and_resumes_from_its_checkpoint(node: Nod
     assert (done["attempt"], done["result"]["step"] >= second) == (2, True)
 
 
+@pytest.mark.campaign("variants")
 def test_node_with_drain_on_sigterm_releases_its_jobs_and_stops(
     cluster: ClusterProcesses, node: NodeProcess, tmp_path: Path
 ) -> None:

@@ -146,6 +146,7 @@ def node_of_many_kinds(folder: Path, kinds: int) -> Iterator[NodeProcess]:
         yield node
 
 
+@pytest.mark.campaign("variants")
 def test_two_hundred_kinds_are_capped_at_65_labels_that_add_up(tmp_path: Path) -> None:
     with node_of_many_kinds(tmp_path, 200) as node:
         jobs = [{"kind": f"kind-{n % 200:03}", "requires": {"cpus": 1}} for n in range(1_000)]

@@ -237,6 +237,7 @@ def test_the_voters_agree_about_the_queue(cluster: Watched) -> None:
 # -- leader failures ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.campaign("variants")
 def test_monitoring_continues_when_leaders_die(cluster: Watched, tmp_path: Path) -> None:
     """An alert is raised once and cleared once, a job has one trace, events have no gaps or duplicates, and counters
     never decrease. The last remaining voter raises `no_leader`."""

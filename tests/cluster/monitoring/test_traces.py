@@ -164,6 +164,7 @@ def test_hanging_or_failing_collector_blocks_no_job(node: NodeProcess, collector
     assert f'p2p_traces_total{{outcome="failed"}} {told["failed"]}.0' in page.splitlines()
 
 
+@pytest.mark.campaign("variants")
 def test_new_leader_exports_traces_that_the_old_one_may_have_missed(node: NodeProcess, collector: Collector) -> None:
     """Runs the tracer in this process, with records from a real node."""
     job = node.submit(command=["true"])

@@ -110,6 +110,7 @@ def test_stopping_leader_transfers_the_leadership_first(cluster: ClusterProcesse
     check(clients, cluster)
 
 
+@pytest.mark.campaign("variants")
 def test_node_name_is_resolved_for_a_node_that_never_claimed(
     cluster: ClusterProcesses,
 ) -> None:
@@ -118,6 +119,7 @@ def test_node_name_is_resolved_for_a_node_that_never_claimed(
     assert leader.job(job)["requires"]["node"] == "n2"
 
 
+@pytest.mark.campaign("variants")
 def test_nodes_that_share_a_log_directory_write_each_event_once(cluster: ClusterProcesses) -> None:
     """This includes events that the killed leader had not written yet."""
     cluster.wait_equal()  # otherwise a lagging node writes events of earlier jobs

@@ -2,9 +2,13 @@
 
 import time
 
+import pytest
+
 from p2p.api.server.relay import TUNNEL_SECONDS
 from tests.support.nodes import ClusterProcesses
 from tests.support.patience import HUNG
+
+pytestmark = pytest.mark.campaign("variants")
 
 
 def test_request_for_the_log_of_its_first_job_waits_for_the_tunnel(tmp_path):

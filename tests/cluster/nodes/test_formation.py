@@ -99,6 +99,7 @@ def test_two_clusters_never_merge_and_a_second_node_joins_as_a_learner(tmp_path:
         assert one.status()["voters"] == ["n1"]
 
 
+@pytest.mark.campaign("variants")
 def test_idle_wan_nodes_started_together_vote_without_a_stabilization_wait(tmp_path: Path) -> None:
     settings = {"cluster": {"profile": "wan", "young_steady_seconds": 3600}}
     with ClusterProcesses(tmp_path, 3, settings=settings) as nodes:
@@ -146,6 +147,7 @@ def test_skewed_clock_is_rejected_with_a_hint(extra_node: Callable[..., NodeProc
     wait_until(lambda: "s off from this node's: set both by NTP" in reason(late))
 
 
+@pytest.mark.campaign("variants")
 def test_node_with_a_duplicate_id_exits_with_an_error(
     cluster: ClusterProcesses, extra_node: Callable[..., NodeProcess]
 ) -> None:

@@ -14,6 +14,7 @@ from tests.support.platforms.mounts import mounted
 from tests.support.platforms.small_disks import small_disk
 
 
+@pytest.mark.campaign("variants")
 def test_a_job_does_not_wait_for_space_that_its_node_can_free(tmp_path: Path) -> None:
     (data := tmp_path / "n2" / "data").mkdir(parents=True)
     settings = {**QUICK, "queue": {**QUICK.get("queue", {}), "min_free_disk_mb": 8}}

@@ -6,6 +6,8 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 from tests.support.servers.package_index import make_wheel
@@ -56,6 +58,7 @@ def test_spot_workers_that_leave_one_after_the_other_lose_nothing(tmp_path: Path
         assert [output_of(home, job, tmp_path) for job in jobs.values()] == list(jobs)
 
 
+@pytest.mark.campaign("variants")
 def test_environment_that_only_a_leaving_node_has_is_not_built_again(tmp_path: Path) -> None:
     settings = {**QUICK, "work": {"drain_on_sigterm": True, "notice_seconds": 600}}
     project, wheels = tmp_path / "project", tmp_path / "wheels"
@@ -104,6 +107,7 @@ def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
     assert node.request("POST", "/nodes/n1/cordon", {"remove": True})[0] == 422
 
 
+@pytest.mark.campaign("variants")
 def test_drain_for_removal_gives_up_if_no_other_node_may_vote(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=QUICK, each={"n2": ["--no-voter"]}) as cluster:
         blocked = p2pctl("drain", "n1", "--remove", "--within", "25s", via=cluster.start().all[0])
@@ -111,6 +115,7 @@ def test_drain_for_removal_gives_up_if_no_other_node_may_vote(tmp_path: Path) ->
         assert "n1 is not safe to stop: it votes" in blocked.out and "--no-voter" in blocked.out
 
 
+@pytest.mark.campaign("variants")
 def test_drain_for_removal_declares_a_dead_node_gone(tmp_path: Path) -> None:
     settings = {**QUICK, "files": {"copies": 1}}
     node_flags = {"n2": ["--no-voter"], "n3": ["--no-voter"]}

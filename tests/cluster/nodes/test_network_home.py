@@ -51,6 +51,7 @@ def test_environments_are_built_on_nfs(tmp_path, nfs):
                 assert (done.code, done.out) == (0, "ok\n"), done.err
 
 
+@pytest.mark.campaign("variants")
 @pytest.mark.parametrize("has_locks", [True, False], ids=["nfs", "no-locks"])
 def test_idle_package_caches_are_deleted_or_the_log_says_why_not(tmp_path, nfs, has_locks):
     for name in ("uv/.lock", "uv/wheels/one", "builds.lock", "builds/uv/one"):

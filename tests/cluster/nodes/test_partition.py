@@ -78,6 +78,7 @@ def test_leader_with_one_way_connectivity_is_replaced(
     check(clients, cluster)
 
 
+@pytest.mark.campaign("variants")
 def test_packet_loss_and_reordering_lose_no_writes(cluster: ClusterProcesses, net: netns.Net) -> None:
     with Clients(cluster.all, seed=6) as clients:
         net.shape(delay=0.005, jitter=0.03, loss=0.02, reorder=True)

@@ -73,6 +73,7 @@ def in_a_login_session(node, metadata, processes):
     before_the_poll(node, metadata, processes, (signal.SIGTERM, signal.SIGHUP))
 
 
+@pytest.mark.campaign("variants")
 @pytest.mark.parametrize(
     ("shut_down", "save"), [(after_the_notice, "last"), (before_the_poll, "last"), (in_a_login_session, "first")]
 )

@@ -70,6 +70,7 @@ def test_node_beside_the_data_of_another_host_name_stops_instead_of_founding(tmp
     assert "--node-id old-name" in done.stderr.partition("cannot start: ")[2]
 
 
+@pytest.mark.campaign("variants")
 def test_invalid_file_stops_a_start_only_without_an_applied_definition(tmp_path):
     (file := tmp_path / "jobs.yaml").write_text("kinds: {}")
     (applied := tmp_path / "applied.yaml").write_text("kinds: {play: {command: ['true']}}")

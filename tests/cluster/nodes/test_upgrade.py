@@ -23,6 +23,8 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, node_prefix
 
+pytestmark = pytest.mark.campaign("variants")
+
 SMALL = {"cpus": 0.1}
 WRITES_OUTPUT = ["sh", "-c", 'echo "$P2P_NODE_ID" > "${P2P_OUTPUT_DIR:?}/node"']
 ORDERS = [[("release", 200)], [("cancel", 200), ("cancel", 409), ("retry", 200)], [("cancel", 200)]]  # by attempt

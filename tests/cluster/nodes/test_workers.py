@@ -204,6 +204,7 @@ def test_exec_reaches_a_job_through_every_voter(cluster: ClusterProcesses, at: s
     assert cluster["n3"].request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 
+@pytest.mark.campaign("variants")
 def test_log_resumes_when_its_node_restarts(cluster: ClusterProcesses, tmp_path: Path) -> None:
     """While the node is down the job keeps writing, and readers get a 503 with Retry-After and the node's name.
     Afterwards nothing is missing or repeated. The node's anchors may still consider its previous process alive."""

@@ -127,7 +127,7 @@ WEEKS = {
         ],
     ),
 }
-IN_CI = ("make", "hydra")
+IN_CI = ("make",)
 
 
 class Evening(NamedTuple):

@@ -49,6 +49,7 @@ def turn(run: Run, tmp_path: Path, number: int, *last: str) -> dict[str, Any]:
     return run(given, tmp_path / f"improved-{number}", "improve", *last)
 
 
+@pytest.mark.campaign("variants")
 def test_network_improves_over_iterations(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(iteration, "SIMULATIONS", 4)
     monkeypatch.setattr(iteration, "GAMES_A_STEP", 3)

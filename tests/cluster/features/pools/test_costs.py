@@ -56,6 +56,7 @@ def test_costs_of_jobs_and_idle_time_add_up_to_what_the_pool_has_spent(node: Nod
     assert "lack 1 attempt" in after["warnings"][0]
 
 
+@pytest.mark.campaign("variants")
 def test_commands_of_the_recipes_add_pools_that_list_their_machines(tmp_path: Path) -> None:
     needs("jq")
     programs = {"skypilot": None, "vast": None, "runpod": needs("curl")}

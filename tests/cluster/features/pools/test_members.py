@@ -82,6 +82,7 @@ def test_reclaimed_pool_node_uses_no_attempt_and_leaves_its_files_on_an_own_node
     assert list(home.voters()) == ["n1"]
 
 
+@pytest.mark.campaign("variants")
 def test_node_takes_no_job_beyond_its_wall_time_and_leaves_before_the_end(cluster, tmp_path):
     home = cluster["n1"]
     ends_at = time.time() + HUNG + 3600
@@ -100,6 +101,7 @@ def test_node_takes_no_job_beyond_its_wall_time_and_leaves_before_the_end(cluste
     assert home.job(too_long)["attempt"] == 0
 
 
+@pytest.mark.campaign("variants")
 def test_node_that_has_lost_its_cluster_stops_its_jobs_and_exits(cluster, tmp_path):
     node = rent(cluster, "a1")
     _, pid = start_long_job(cluster["n1"], tmp_path / "pid")
@@ -112,6 +114,7 @@ def test_node_that_has_lost_its_cluster_stops_its_jobs_and_exits(cluster, tmp_pa
     assert not psutil.pid_exists(pid)
 
 
+@pytest.mark.campaign("variants")
 def test_node_that_never_finds_its_cluster_exits(tmp_path):
     settings = {"pool": "rented", "advertise": "none", "cluster": {"lost_seconds": 1}}
     with ClusterProcesses(tmp_path, 1) as cluster:

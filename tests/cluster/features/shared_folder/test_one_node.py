@@ -130,6 +130,7 @@ def test_players_start_with_the_model_that_was_saved_before_the_port_opened(runn
     assert (said.code, said.out.split()) == (DONE, ["weights", "weights"]), said.err
 
 
+@pytest.mark.campaign("variants")
 def test_continued_run_has_each_earlier_game_once_and_receives_the_new_ones(running_node, tmp_path):
     """One player has exited when the learner finishes, and the other still has its files open."""
     write_project(tmp_path, learner=(LISTS_GAMES, {"follow": {"games": "players"}}), players=(ADDS_GAMES, {"count": 2}))
@@ -151,6 +152,7 @@ def test_continued_run_has_each_earlier_game_once_and_receives_the_new_ones(runn
     assert list(tmp_path.rglob("*.copy*")) == []
 
 
+@pytest.mark.campaign("variants")
 def test_continued_copies_have_their_own_files_and_the_users_changes(running_node, tmp_path):
     learner = {"follow": {"games": "players"}}
     write_project(tmp_path, learner=(CONSUMES_GAMES, learner), players=(COUNTS_GAMES, {"count": 2}))
