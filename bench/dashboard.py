@@ -142,7 +142,7 @@ def load(browser: Browser, url: str, where: str, what: str) -> dict[str, Any]:
         page.goto(f"{url}/dashboard{where}")
         _wait(page, what)
         paints = page.evaluate(
-            "Object.fromEntries(performance.getEntriesByType('paint').map((one) => [one.name, one.startTime]))"
+            "Object.fromEntries(performance.getEntriesByType('paint').map((paint) => [paint.name, paint.startTime]))"
         )
         seen = page.evaluate("seen")
         return {

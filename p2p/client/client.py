@@ -501,7 +501,7 @@ class Client:
             return response.read()
 
     def showing(self, waited: Sequence[futures.Future[Any]], yielded: Iterable[Any] | None = None) -> Iterator[Any]:
-        """Yields `each`, or else the futures, with a progress bar if that is enabled."""
+        """Yields the items of `yielded`, or else the futures, with a progress bar if that is enabled."""
         return with_progress(waited if yielded is None else yielded, waited, self._progress)
 
 

@@ -268,7 +268,7 @@ def _outcomes(record: AnyRecord, client: JobClient, count: int | None = None) ->
 
 
 def with_progress(results: Iterable[Any], waited: Sequence[Future[Any]], wanted: bool | None) -> Iterator[Any]:
-    """Yields `each` and shows how many of `waited` are done. If `wanted` is None, only notebooks show the bar."""
+    """Yields `results` and shows how many of `waited` are done. If `wanted` is None, only notebooks show the bar."""
     if len(waited) < FEWEST_FOR_PROGRESS or not (_in_notebook() if wanted is None else wanted):
         yield from results
         return

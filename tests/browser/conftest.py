@@ -108,7 +108,7 @@ class Watched:
         hide(self.page, False)
         self.page.evaluate(
             """() => {
-              for (const one of document.querySelectorAll("dialog")) one.dispatchEvent(new Event("cancel"));
+              for (const dialog of document.querySelectorAll("dialog")) dialog.dispatchEvent(new Event("cancel"));
               document.getElementById("toasts").replaceChildren();
               window.violations.length = window.ran.length = 0;
             }"""

@@ -78,7 +78,7 @@ def test_many_nodes_are_compact_tiles_with_full_details_and_one_tab_stop(tab: Wa
     assert page.locator("a.tile[tabindex='0']").count() == 1
     page.get_by_label("Filter the nodes").focus()
     page.keyboard.press("Tab")
-    links = page.locator("a.tile").evaluate_all("tiles => tiles.map((one) => one.getAttribute('href'))")
+    links = page.locator("a.tile").evaluate_all("tiles => tiles.map((tile) => tile.getAttribute('href'))")
     assert focused(page) == links[0]
     page.keyboard.press("ArrowRight")
     assert focused(page) == links[1]

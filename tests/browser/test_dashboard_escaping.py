@@ -57,8 +57,8 @@ def jobs(node: NodeProcess) -> Iterator[dict[str, str]]:
 def only_ours(page: Page) -> None:
     """Asserts that no script, image or event handler was created from data."""
     assert page.evaluate(
-        """[...document.scripts].every((one) => one.src.startsWith(location.origin + '/dashboard/'))
-          && [...document.images].every((one) => one.closest('.brand'))
+        """[...document.scripts].every((script) => script.src.startsWith(location.origin + '/dashboard/'))
+          && [...document.images].every((image) => image.closest('.brand'))
           && [...document.querySelectorAll('*')].every((e) => ![...e.attributes].some((a) => /^on/.test(a.name)))
           && ran.length === 0"""
     )

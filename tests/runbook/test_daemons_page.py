@@ -17,7 +17,7 @@ PAGE = pages.Page(ROOT / "docs/runbooks/DAEMON_FAILURE_RECOVERY.md")
 
 
 @pytest.fixture(scope="module")
-def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
+def shared_box(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
     """A host whose node is shared by the whole page."""
     deployment = Deployment(tmp_path_factory.mktemp("daemons") / "home")
     try:
@@ -28,14 +28,14 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
 
 
 @pytest.fixture
-def box(deployment: Deployment) -> Deployment:
+def box(shared_box: Deployment) -> Deployment:
     """The shared host, with every daemon running and an empty queue."""
-    deployment.order("/work_queue/clear", include_running=True)
-    for name, told in deployment.ask("/daemons").items():
+    shared_box.order("/work_queue/clear", include_running=True)
+    for name, told in shared_box.ask("/daemons").items():
         if told["state"] != "running":
-            deployment.order(f"/daemons/{name}/start")
-    wait_until(lambda: {told["state"] for told in deployment.ask("/daemons").values()} == {"running"})
-    return deployment
+            shared_box.order(f"/daemons/{name}/start")
+    wait_until(lambda: {told["state"] for told in shared_box.ask("/daemons").values()} == {"running"})
+    return shared_box
 
 
 def test_the_commands_of_the_index_work(box: Deployment) -> None:

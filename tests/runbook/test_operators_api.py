@@ -59,17 +59,17 @@ def box(start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.fixture(scope="module")
-def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     with NodeProcess(tmp_path_factory.mktemp("api"), ["--no-populate"], QUICK) as node:
         yield node
 
 
 @pytest.fixture
-def used(process: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> NodeProcess:
+def used(shared_node: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> NodeProcess:
     """A shared node, for tests that tolerate state left by earlier ones."""
-    monkeypatch.setenv("P2P_URL", process.url)
+    monkeypatch.setenv("P2P_URL", shared_node.url)
     get_work_queue().clear_all(include_running=True)
-    return process
+    return shared_node
 
 
 @pytest.mark.parametrize(("historical", "canonical"), IMPORTS, ids=[real for _, real in IMPORTS])

@@ -107,8 +107,8 @@ class StartGate(AttemptHook):
         current = {user: answer for answer in answers if not (user := self._attempts[answer[:2]]).job.ended}
         for attempt, answer in current.items():
             attempt.needed = {(attempt.component["job"], port.port): port for port in answer.ports}
-        wanted = {key: target for port_user in current for key, target in port_user.ports.items()}
-        wanted |= {key: None for port_user in current for key, target in port_user.ports.items() if target is None}
+        wanted = {key: target for user in current for key, target in user.ports.items()}
+        wanted |= {key: None for user in current for key, target in user.ports.items() if target is None}
         taken = [key for key, target in wanted.items() if not await self._provide(key, target)]
         self._taken_at = {key: self._taken_at.get(key, time.monotonic()) for key in taken}
         for attempt, answer in current.items():
@@ -118,7 +118,7 @@ class StartGate(AttemptHook):
                 if not attempt.job.doing:
                     attempt.may_start.set()
         for key in (key for key in taken if time.monotonic() - self._taken_at[key] >= TAKEN_SECONDS):
-            await self._fail([port_user for port_user in current if key in port_user.ports], key[1])
+            await self._fail([user for user in current if key in user.ports], key[1])
             del self._taken_at[key]
 
     async def _report(self, attempt: _Attempt) -> ComponentReport:

@@ -48,18 +48,18 @@ def top() -> Iterator[Top]:
 
 
 @pytest.fixture(scope="module")
-def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     """A node with two GPUs."""
     with node_offering(tmp_path_factory.mktemp("top"), {"cpus": 8, "memory_mb": 8_000, "gpus": GPUS}) as node:
         yield node
 
 
 @pytest.fixture
-def node(process: NodeProcess) -> NodeProcess:
+def node(shared_node: NodeProcess) -> NodeProcess:
     """The same node, with an empty queue."""
-    assert process.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
-    wait_until(lambda: process.status()["peers"]["n1"]["running_jobs"] == 0)
-    return process
+    assert shared_node.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
+    wait_until(lambda: shared_node.status()["peers"]["n1"]["running_jobs"] == 0)
+    return shared_node
 
 
 def running(node: NodeProcess, name: str) -> str:

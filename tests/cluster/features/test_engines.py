@@ -53,7 +53,7 @@ hosts = set()
 for process in psutil.process_iter():
     with contextlib.suppress(psutil.Error, OSError):
         if os.getsid(process.pid) == os.getsid(0):
-            hosts |= {one.laddr.ip for one in process.net_connections("tcp") if one.status == "LISTEN"}
+            hosts |= {tcp.laddr.ip for tcp in process.net_connections("tcp") if tcp.status == "LISTEN"}
 assert {host.removeprefix("::ffff:") for host in hosts} == {"127.0.0.1"}, hosts
 """
 SLOW_AGENTS = """

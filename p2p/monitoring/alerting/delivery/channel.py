@@ -100,7 +100,7 @@ class AlertChannel:
         pause = max(self._pause_seconds, self._requested_seconds) if self.outbox.postponed else None
         if not await wait_for_event(self._wake, pause):
             self._pause_seconds = min(2 * self._pause_seconds, self._postponed_pauses[1])
-            self.outbox.resume(one=True)
+            self.outbox.resume(just_one=True)
 
     async def _deliver(self, notice: AlertNotice) -> NoticeOutcome | None:
         """Returns None if the notice was postponed."""

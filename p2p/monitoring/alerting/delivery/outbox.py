@@ -93,7 +93,7 @@ class NoticeOutbox:
                 self._postponed.append(message)
 
     def resume(self, *, just_one: bool = False) -> None:
-        """Makes the postponed notices the next to send; with `one`, only those of the oldest alert."""
+        """Makes the postponed notices the next to send; with `just_one`, only those of the oldest alert."""
         called = [notice for notice in self._postponed if not just_one or notice.key == self._postponed[0].key]
         for notice in called:
             self._postponed.remove(notice)

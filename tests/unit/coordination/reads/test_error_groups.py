@@ -55,7 +55,7 @@ def test_key_of_a_long_error_ignores_its_numbers() -> None:
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "same"),
+    ("first", "other", "same"),
     [
         ("exit code 1: tried to allocate 2.00 GiB", "exit code 1: tried to allocate 19.3 GiB", True),
         ("exit code 1: bad pointer 0x7f3a", "exit code 1: bad pointer 0x11", True),

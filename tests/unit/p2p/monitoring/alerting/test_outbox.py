@@ -179,7 +179,7 @@ def test_postponed_notices_wait_for_resume_and_keep_their_order() -> None:
     outbox = filled(("raised", "a"), ("raised", "b"))
     postpone_all(outbox)
     assert (drain(outbox), len(outbox), outbox.postponed, outbox.settled) == ([], 2, 2, [])
-    outbox.resume(one=True)
+    outbox.resume(just_one=True)
     assert drain(outbox) == [("raised", "a")]
     outbox.put(notice("raised", "c"))
     outbox.resume()
@@ -258,7 +258,7 @@ def test_receiver_eventually_has_the_true_state(steps: list[str]) -> None:
             stands[step] = not stands[step]
             outbox.put(notice("raised" if stands[step] else "cleared", step))
         elif step.startswith("recall"):
-            outbox.resume(one=step != "recall")
+            outbox.resume(just_one=step != "recall")
         elif (current := outbox.begin()) is not None:
             if step != "lost":
                 believed[current.alert] = current.state == "raised"

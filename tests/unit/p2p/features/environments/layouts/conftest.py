@@ -19,9 +19,9 @@ def build_wheel(folder, config_settings=None, metadata_directory=None, editable=
         project = tomllib.load(file)["project"]
     stem = project["name"].replace("-", "_") + "-" + project["version"]
     lines = ["Metadata-Version: 2.1", "Name: " + project["name"], "Version: " + project["version"]]
-    lines += ["Requires-Dist: " + one for one in project.get("dependencies", ())]
+    lines += ["Requires-Dist: " + dependency for dependency in project.get("dependencies", ())]
     for extra, needs in project.get("optional-dependencies", {}).items():
-        lines += ["Provides-Extra: " + extra, *(f"Requires-Dist: {one}; extra == '{extra}'" for one in needs)]
+        lines += ["Provides-Extra: " + extra, *(f"Requires-Dist: {need}; extra == '{extra}'" for need in needs)]
     with zipfile.ZipFile(f"{folder}/{stem}-py3-none-any.whl", "w") as wheel:
         if editable:
             wheel.writestr(stem + ".pth", os.path.abspath("src"))
