@@ -1,7 +1,7 @@
 """Fixed bugs that can be injected again, to check that the test suite still detects them.
 
 The list has only faults that break a promise: no work is lost or duplicated, results are right, stored data is durable,
-consensus is safe, access is controlled, earlier releases keep working, and a fleet goes on without an operator. Every
+consensus is safe, access is controlled, earlier releases keep working, and a fleet continues without an operator. Every
 entry must be repaired when its source text changes, so a fault of wording, display, convenience or speed gets a test
 but no entry.
 
