@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from coordination.findings.diagnosis import Diagnosis
 from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
@@ -118,6 +119,7 @@ class PendingReason(TypedDict):
     """One reason why jobs are pending."""
 
     why: Annotated[str, says("the reason, as in a job's `why_pending`")]
+    diagnosis: NotRequired[Diagnosis]
     jobs: Annotated[int, says("number of jobs")]
     next: Annotated[str, says("id of the first of these jobs in the queue")]
     since: Annotated[At, says("submission time of the job in `next`")]

@@ -5,6 +5,10 @@ Each operation takes plain values, returns a JSON object and raises the errors o
 
 from __future__ import annotations
 
+from coordination.findings import pending
+from coordination.findings.diagnosis import diagnosis_of
+from coordination.findings.checks import PendingJobs
+from coordination.findings.finding import Finding
 import asyncio
 import json
 import re
@@ -69,7 +73,6 @@ from coordination.reads.job_names import NameSearch
 from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
 from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader, WorkerCounts
-from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.unified_queue_populator import Populator
 
 DEFAULT_STUCK_SECONDS = 3600.0
@@ -295,23 +298,21 @@ class Operations:
         return {
             "failed": [_shown_error_group(group) for group in groups[:MOST_REASONS]],
             "failures_looked_at": len(failed),
-            "pending": await self.pending_reasons(),
+            "pending": [_shown_pending(group) for group in await self.pending_jobs()],
         }
 
-    async def pending_reasons(self) -> list[results.PendingReason]:
-        """The distinct reasons why jobs are pending, with job counts, most common first. Empty on a follower."""
+    async def pending_jobs(self) -> list[PendingJobs]:
+        """The pending jobs grouped by their reason, the largest group first. Empty on a follower."""
         next_jobs = await self._dispatcher.ask(lambda reader: reader.next_in_line(SHAPES_LOOKED_AT))
-        waiting: dict[str, results.PendingReason] = {}
+        groups: dict[str, PendingJobs] = {}
         for jobs, record in next_jobs if self._dispatcher.leads else ():
-            why = self._dispatcher.waiting.why_pending(record)
-            reason = waiting.setdefault(
-                why, {"why": why, "jobs": 0, "next": record["id"], "since": record["created_at"]}
-            )
-            reason["jobs"] += jobs
-            if record["created_at"] < reason["since"]:
-                reason["next"], reason["since"] = record["id"], record["created_at"]
+            reason = self._dispatcher.waiting.diagnose(record)
+            group = groups.get(reason.says) or PendingJobs(record["id"], 0, reason, record["created_at"])
+            if record["created_at"] < group.since:
+                group = group._replace(first=record["id"], since=record["created_at"])
+            groups[reason.says] = group._replace(jobs=group.jobs + jobs)
             await asyncio.sleep(0)  # checking a thousand nodes takes a while, and other requests wait
-        return sorted(waiting.values(), key=lambda reason: -reason["jobs"])
+        return sorted(groups.values(), key=lambda group: -group.jobs)
 
     async def job(self, id: str) -> Found:
         """The whole record of a job, with its history and, while it is pending, `why_pending`. Raises Refused (404)."""
@@ -371,9 +372,9 @@ class Operations:
         always = has_pools or ("counts" in record and record["component"])
         if "counts" in record and record["counts"]["pending"] and (always or self._dispatcher.rounds.planner.quotas):
             member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
-            why = "" if member is None else self._dispatcher.waiting.why_pending(member)
-            if why.startswith(OVER_QUOTA) or (why and always):
-                record["why_pending"] = why
+            reason = None if member is None else self._dispatcher.waiting.diagnose(member)
+            if reason is not None and (always or reason.code == pending.OVER_QUOTA):
+                record["why_pending"], record["diagnosis"] = reason.says, diagnosis_of(reason)
         return masked(record)
 
     async def ids(self, prefix: str, limit: int, user: str | None = None) -> Ids:
@@ -475,6 +476,8 @@ class Operations:
             await self._add_components(row)
             if row["id"] in heads:
                 row["why_pending"] = heads[row["id"]]["why_pending"]
+                if diagnosis := heads[row["id"]].get("diagnosis"):
+                    row["diagnosis"] = diagnosis
         return {"jobs": found, "cursor": str(next_) if next_ else None}
 
     def _estimate_from_runs(self, arrays: list[ArrayRow]) -> None:
@@ -513,7 +516,8 @@ class Operations:
                 step["says"] = f"{step['says']}{not_counted(record, step['attempt'])}"
         state = record["state"]
         if state == "pending":
-            record["why_pending"] = self._dispatcher.waiting.why_pending(record, ahead, known_reasons)
+            reason = self._dispatcher.waiting.diagnose(record, ahead, known_reasons)
+            record["why_pending"], record["diagnosis"] = reason.says, diagnosis_of(reason)
         elif state == "waiting":
             record["why_pending"] = _why_waiting(record, self._dispatcher.now_ms())
         elif state in ("cancelled", "failed") and (nodes := self._dispatcher.rounds.endings.workers(record["number"])):
@@ -859,6 +863,11 @@ def _stuck_row(verdict: Verdict, now_ms: int, name: str | None) -> results.Stuck
         "cause": verdict.cause,
         "reason": verdict.reason,
     }
+
+
+def _shown_pending(group: PendingJobs) -> results.PendingReason:
+    first, jobs, reason, since = group
+    return {"why": reason.says, "diagnosis": diagnosis_of(reason), "jobs": jobs, "next": first, "since": since}
 
 
 def _why_waiting(record: JobRecord, now_ms: int) -> str:

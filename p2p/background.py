@@ -7,6 +7,7 @@ few seconds for the voters and warns if the cluster cannot survive a failure. A 
 
 from __future__ import annotations
 
+from coordination.findings import readiness
 import json
 import os
 import shutil
@@ -32,8 +33,7 @@ VOTERS_SECONDS = 15.0  # the longest wait for nodes that are about to become vot
 LOOK_SECONDS = 0.1
 LAST_LINES = 5
 FULL_BYTES = 1 << 20
-# Transient reasons for not being ready: the node is still discovering its peers, its leader or the journal.
-PASSING_REASONS = ("querying its peers", "no leader", "found the cluster", "catching up")
+
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -152,7 +152,7 @@ def _wait_until_ready(node: subprocess.Popen[bytes], settings: Settings) -> tupl
     deadline = time.monotonic() + READY_SECONDS
     ready = _ask(settings, "/ready")
     while (ready is None or ready[0] == 503) and time.monotonic() < deadline and node.poll() is None:
-        if ready and settings.peers and not any(words in str(ready[1].get("reason")) for words in PASSING_REASONS):
+        if ready and settings.peers and ready[1].get("code") not in readiness.PASSING:
             break  # it is waiting for other nodes, which may take long
         time.sleep(LOOK_SECONDS)
         ready = _ask(settings, "/ready")
@@ -176,7 +176,7 @@ def _print_state(settings: Settings, host: str, log: Path, pid: int, ready: tupl
     with suppress(SettingsError):
         if context := contexts.current_name():
             print(f"  p2pctl uses the context {context!r}; for this node, run: p2pctl cluster context use --none")  # noqa: T201
-    if ready and str(ready[1].get("reason")).startswith("waiting"):
+    if ready and ready[1].get("code") in readiness.OUTSIDE_CLUSTER:
         print("  the cluster cannot survive a failure until three nodes vote: see p2pctl status")  # noqa: T201
     elif ready and ready[0] == 200 and (warning := _wait_for_voters(settings)):
         print(f"  {warning}")  # noqa: T201

@@ -9,7 +9,7 @@ doctor`` all decide by its code. Programs never search a message, so a message c
 - `pending` has the codes for a job that has not started, and `readiness` those for a node that accepts no work.
 - `checks` has the checks that both a node's alerts and the doctor run. Each of the two collects its own facts, because
   the doctor must also work when the cluster has no leader.
-- `received` reads a finding from a node's response, in which the code is an optional field beside the message.
+- `diagnosis` puts a code into a response, as an optional field beside the message, and `received` reads it in a client.
 - `older_nodes` guesses the code from the message if a node is too old to send one. No other module may do that.
 
 The code of an alert is its name (`coordination.alert_catalogue`). The breaches in ``health`` are those same alerts

@@ -14,9 +14,10 @@ from coordination.findings.finding import Finding, Level
 class PendingJobs(NamedTuple):
     """Jobs that are pending for the same reason."""
 
-    first: str  # the id of one of them
+    first: str  # the id of the oldest
     jobs: int
     reason: Finding
+    since: float = 0.0  # when `first` was submitted, in unix seconds
 
 
 def fits_nowhere(groups: Sequence[PendingJobs], *, most_details: int | None = None) -> Finding | None:

@@ -1,14 +1,9 @@
-"""The result of a check, and the part of it that the API sends beside its message."""
+"""The result of a check."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Annotated
-
-from typing_extensions import TypedDict
-
-from coordination.responses import says
 
 
 class Level(StrEnum):
@@ -17,14 +12,6 @@ class Level(StrEnum):
     OK = "ok"
     WARNING = "warning"
     PROBLEM = "problem"
-
-
-class Diagnosis(TypedDict):
-    """The reason why a job is pending, for programs. Earlier releases omit it, and later ones may add codes."""
-
-    code: Annotated[str, says("the kind of reason, such as `fits_nowhere`, `busy` or `over_quota`")]
-    lacks: Annotated[list[str], says("what nodes lack for it: `cpus`, `memory`, `disk`, `gpus`, `upgrade` and others")]
-    details: Annotated[list[str], says("the parts of the message that describe one unmet requirement each")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,9 +29,6 @@ class Finding:
     def with_details(self, *more: str) -> Finding:
         """The same finding, with further clauses at the end of its message."""
         return replace(self, says="; ".join([self.says, *more]), details=(*self.details, *more))
-
-    def as_diagnosis(self) -> Diagnosis:
-        return {"code": self.code, "lacks": sorted(self.lacks), "details": list(self.details)}
 
     def as_alert(self) -> str:
         """The message of an alert. Its first sentence is the problem, and the rest is the fix."""

@@ -35,6 +35,7 @@ _NOT_READY = {
     r"^waiting:.*(querying its peers|found the cluster)": readiness.JOINING,
     r"^waiting:.*token": readiness.WRONG_TOKEN,
     r"^waiting:.*clock": readiness.WRONG_CLOCK,
+    r"^waiting:.*never merge": readiness.WRONG_CLUSTER,
     r"^waiting:": readiness.NO_CLUSTER,
     r"^no leader$": readiness.NO_LEADER,
     r"^draining$": readiness.DRAINING,

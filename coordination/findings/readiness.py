@@ -8,8 +8,9 @@ from coordination.findings.finding import Finding, Level
 JOINING = "joining"  # it is querying its peers, or one of them is about to found the cluster
 WRONG_TOKEN = "wrong_token"
 WRONG_CLOCK = "wrong_clock"
+WRONG_CLUSTER = "wrong_cluster"  # its peers belong to several clusters
 NO_CLUSTER = "no_cluster"  # for any other reason, such as a peer that does not run
-OUTSIDE_CLUSTER = frozenset({JOINING, WRONG_TOKEN, WRONG_CLOCK, NO_CLUSTER})
+OUTSIDE_CLUSTER = frozenset({JOINING, WRONG_TOKEN, WRONG_CLOCK, WRONG_CLUSTER, NO_CLUSTER})
 
 STOPPING = "stopping"
 REJECTED = "rejected"  # its peers no longer accept its credentials

@@ -6,6 +6,7 @@ uses the looser type of `received`.
 
 from __future__ import annotations
 
+from coordination.findings.diagnosis import Diagnosis
 from collections.abc import Iterable
 from typing import Annotated, Any, Literal, NotRequired, final
 
@@ -396,6 +397,7 @@ class _QueuedJob(TypedDict):
     result: Annotated[Any, says("content of the job's result.json")]
     checkpoint: Annotated[Any, says("content of the job's checkpoint.json, which the next attempt receives")]
     why_pending: NotRequired[Annotated[str, says("why a waiting or pending job has not started")]]
+    diagnosis: NotRequired[Annotated[Diagnosis, says("the code for `why_pending`, while the job is pending")]]
     progress: NotRequired[Annotated[Any, says("content of progress.json, while the job is in progress")]]
     how_far: NotRequired[Annotated[HowFar | None, says("estimate while the job is in progress; null if there is none")]]
     last_sign_of_life_seconds: NotRequired[Annotated[float, says("time since the last activity of a job in progress")]]
@@ -482,6 +484,7 @@ class _QueuedArray(TypedDict):
     why_pending: NotRequired[
         Annotated[str, says("why the next run waits: in lists if none runs, else for a quota, pool or component")]
     ]
+    diagnosis: NotRequired[Annotated[Diagnosis, says("the code for `why_pending`, while that run is pending")]]
     components: NotRequired[Annotated[list[ComponentRow], says("for a first component, all")]]
     as_of: NotRequired[AsOf]
 

@@ -5,6 +5,7 @@ Used only on the event loop's thread. On a follower, every call that would propo
 
 from __future__ import annotations
 
+from coordination.findings.finding import Finding
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
@@ -46,7 +47,7 @@ class NodeSupply(Protocol):
     @property
     def may_add_nodes(self) -> bool: ...
 
-    def explain(self, reason: str, record: JobRecord) -> str:
+    def explain(self, reason: Finding, record: JobRecord) -> Finding:
         """Extends the `reason` why a job is pending, which considers only the present nodes."""
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
@@ -52,24 +54,28 @@ class WaitingJobs:
         n: int = await leader.propose(c.Wake(self._clock.now_ms(), limit))
         return n
 
-    def why_pending(
+    def diagnose(
         self, record: JobRecord, ahead: int | None = None, cache: dict[str, list[Any]] | None = None
-    ) -> str:
+    ) -> Finding:
         """Explains why a pending job has not been placed. `ahead` is the number of pending jobs before it. `cache`
-        shares the results of node scans between the jobs of a page."""
+        shares the results of node scans between the jobs of a page. Only reads call this, never a placement round."""
         if not self._leader.leads:
-            return "no leader is known, and only the leader places jobs"
+            return pending.reason(pending.WAITS, "no leader is known, and only the leader places jobs")
         if ending := self._leader.rounds.endings.workers(record["number"]):
-            return f"its last attempt is still ending on {', '.join(ending)}"
-        before, placed, reason = self.components.explain(record) if record.get("component") else ("", record, "")
+            return pending.reason(pending.WAITS, f"its last attempt is still ending on {', '.join(ending)}")
+        before, placed, reason = self.components.explain(record) if record.get("component") else ("", record, None)
         if placed is None:
-            return before + reason
-        reason = reason or self._why_not_placed(placed, ahead, {} if cache is None else cache)
-        for supply in self._leader.hooks.node_supplies:
-            reason = supply.explain(reason, placed)
-        return before + reason
+            reason = reason or pending.reason(pending.WAITS, "")
+        else:
+            reason = reason or self._why_not_placed(placed, ahead, {} if cache is None else cache)
+            for supply in self._leader.hooks.node_supplies:
+                reason = supply.explain(reason, placed)
+        if not before:
+            return reason
+        code = pending.COMPONENTS_DO_NOT_FIT if reason.code in pending.NEVER_STARTS else reason.code
+        return replace(reason, code=code, says=before + reason.says)
 
-    def _why_not_placed(self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]]) -> str:
+    def _why_not_placed(self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]]) -> Finding:
         leader = self._leader
         planner = leader.rounds.planner
         present = [node for name, node in planner.candidates.nodes.items() if leader.is_present(name)]

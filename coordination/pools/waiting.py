@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 from collections.abc import Sequence, Set
 from typing import NamedTuple
 
@@ -12,8 +14,7 @@ from coordination.pools.facts import Room, Waiting
 from coordination.pools.limits import Headroom
 from coordination.pools.records import Machine, Pool
 from coordination.scheduling.fit import need_of, without_hints
-from coordination.scheduling.pending_reasons import NEVER_FITS, NO_ROUTE, NO_WORKER, shape_of
-from coordination.scheduling.quotas import OVER_QUOTA
+from coordination.scheduling.pending_reasons import shape_of
 from coordination.scheduling.reasons import tally
 from coordination.scheduling.trust import GRANTED
 from coordination.scheduling.wall_time import bound_ms_of
@@ -31,25 +32,25 @@ class Outlook(NamedTuple):
     coming: Sequence[tuple[Machine, str]]
 
 
-def explain(reason: str, record: JobRecord, outlooks: Sequence[Outlook], more_features: Set[str] = frozenset()) -> str:
+def explain(reason: Finding, record: JobRecord, outlooks: Sequence[Outlook], more_features: Set[str] = frozenset()) -> Finding:
     """`reason` considers only the present nodes. `more_features` are as for `shape_of`."""
-    if not outlooks or reason.startswith(OVER_QUOTA) or record.get("user") == POPULATOR:
+    if not outlooks or reason.code == pending.OVER_QUOTA or record.get("user") == POPULATOR:
         return reason
     bound_ms = bound_ms_of(record.get("timeout_seconds"), record.get("grace_seconds") or 0)
     job = Waiting(without_hints(need_of(shape_of(record, more_features)))[-1], 1, bound_ms)
     fitting = [outlook for outlook in outlooks if outlook.template.accepts(job)]
-    if NO_ROUTE in reason:  # a pool that can help has requested machines
-        return "; ".join([reason, *(_note(job, outlook) for outlook in fitting[:MOST_POOLS] if outlook.coming)])
+    never_starts = reason.code in pending.NEVER_STARTS
+    if reason.code == pending.NO_ROUTE:  # a pool that can help has requested machines
+        return reason.with_details(*(_note(job, outlook) for outlook in fitting[:MOST_POOLS] if outlook.coming))
     if not fitting:
-        has_no_worker = reason.startswith(NO_WORKER) and not job.need.features.isdisjoint(GRANTED)
-        shown = outlooks[:MOST_POOLS] if NEVER_FITS in reason or has_no_worker else []
-        misfits = [_misfit(job, outlook) for outlook in shown]
-        return "; ".join([reason, *misfits])
+        has_no_worker = reason.code == pending.NO_WORKER and not job.need.features.isdisjoint(GRANTED)
+        shown = outlooks[:MOST_POOLS] if never_starts or has_no_worker else []
+        return reason.with_details(*(_misfit(job, outlook) for outlook in shown))
     fitting.sort(key=lambda outlook: (not outlook.coming, outlook.pool.price_per_hour))
     notes = "; ".join(_note(job, outlook) for outlook in fitting[:MOST_POOLS])
-    if NEVER_FITS in reason and any(_can_serve(job, outlook) for outlook in fitting):
-        return f"waits for a node of a pool: {notes}"
-    return f"{reason}; {notes}"
+    if never_starts and any(_can_serve(job, outlook) for outlook in fitting):
+        return pending.reason(pending.WAITS, f"waits for a node of a pool: {notes}")
+    return reason.with_details(notes)
 
 
 def _can_serve(job: Waiting, outlook: Outlook) -> bool:

@@ -7,6 +7,8 @@ any job. docs/internals/components.md explains why that cannot deadlock.
 
 from __future__ import annotations
 
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -15,12 +17,18 @@ from typing import NamedTuple
 
 from coordination.scheduling.fit import Need, without_hints
 from coordination.scheduling.packing import Room, Spot
-from coordination.scheduling.pending_reasons import NEVER_FITS
 from coordination.scheduling.planner import Planner
-from coordination.scheduling.quotas import OVER_QUOTA, Amounts
+from coordination.scheduling.quotas import Amounts
 from coordination.scheduling.running_usage import Running
 
-NOT_TOGETHER = f"each fits alone, but they do not fit together, {NEVER_FITS}"
+NOT_TOGETHER = pending.reason(
+    pending.COMPONENTS_DO_NOT_FIT, "each fits alone, but they do not fit together, even when idle"
+)
+_OTHERS_FIRST = pending.reason(pending.WAITS, "the nodes that it needs go to other jobs with components first")
+_QUOTA_TOO_SMALL = pending.reason(
+    pending.OVER_QUOTA, "waits for quota, which an admin must raise: it does not allow them together"
+)
+_QUOTA_IN_USE = pending.reason(pending.OVER_QUOTA, "waits for quota: what is left of it does not allow them together")
 
 
 class Missing(NamedTuple):
@@ -61,7 +69,7 @@ class Permit(NamedTuple):
 @dataclass
 class Verdict:
     permits: dict[int, Permit] = field(default_factory=dict)  # by the number of a copy
-    waits: dict[str, Missing | str] = field(default_factory=dict)  # by job: the copy that comes next, or why none does
+    waits: dict[str, Missing | Finding] = field(default_factory=dict)  # by job: its next copy, or why none comes
     releases: dict[str, list[str]] = field(default_factory=dict)  # the copies to release, by the job that waits
     unplaceable: list[Incomplete] = field(default_factory=list)  # they need further nodes
     is_starting: bool = False  # some job fits now
@@ -105,16 +113,16 @@ class _Decision:
         # What a job holds that cannot be completed on these nodes counts like any running job.
         possible = [job for job in map(self._with_usable_hints, jobs) if self._is_possible(job)]
         self._later = self._without(possible)
-        refused: dict[str, str] = {}  # a sweep queues many equal jobs, and each search may look at all nodes
+        refused: dict[str, Finding] = {}  # a sweep queues many equal jobs, and each search may look at all nodes
         stuck = []
         for job in (job for job in possible if job.missing):
             if not job.held and (kind := _kind(job)) in refused:
                 self.verdict.waits[job.id] = refused[kind]
             elif not self._admit(job, possible):
-                self.verdict.waits[job.id] = "the nodes that it needs go to other jobs with components first"
+                self.verdict.waits[job.id] = _OTHERS_FIRST
                 self._release_unstarted(job)
                 stuck.append(job)
-            if not job.held and isinstance(reason := self.verdict.waits[job.id], str):
+            if not job.held and isinstance(reason := self.verdict.waits[job.id], Finding):
                 refused[kind] = reason
         self._break_deadlock([job for job in stuck if job.has_started])
 
@@ -140,7 +148,7 @@ class _Decision:
             return True
         verdict = self.verdict
         if not _is_within(self._planner.quotas.limits(job.user), _all_needs(job)):
-            verdict.waits[job.id] = f"{OVER_QUOTA}, which an admin must raise: it does not allow them together"
+            verdict.waits[job.id] = _QUOTA_TOO_SMALL
         elif not self._fits_when_idle(job):
             verdict.unplaceable.append(job)
             verdict.waits[job.id] = next(
@@ -172,7 +180,7 @@ class _Decision:
         together = [*self._promised[job.user], *needs]
         has_quota, first = _is_within(planner.quotas.left(job.user), together), self._hardest(job, self._free)
         if not (has_quota or job.held):
-            verdict.waits[job.id] = f"{OVER_QUOTA}: what is left of it does not allow them together"
+            verdict.waits[job.id] = _QUOTA_IN_USE
             return True
         reserved = {
             name
@@ -197,7 +205,8 @@ class _Decision:
         wanted = self._later.fitting(first.need, len(self._later.nodes))
         if len(set(wanted) - self._contested.keys()) < first.need.nodes and not job.held:
             earlier = next(self._contested[name] for name in wanted if name in self._contested)
-            verdict.waits[job.id] = f"job {earlier} gets the nodes that {first.name} needs first"
+            says = f"job {earlier} gets the nodes that {first.name} needs first"
+            verdict.waits[job.id] = pending.reason(pending.WAITS, says)
             return True
         self._permit(job, first, self._later, spots, () if job.held else self._contested)
         self._contested = dict.fromkeys(wanted, job.number) | self._contested

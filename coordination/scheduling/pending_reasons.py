@@ -3,6 +3,9 @@ and its reservation. Only reads the leader's planner. `reasons` explains why a n
 
 from __future__ import annotations
 
+from dataclasses import replace
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from typing import Any, NamedTuple
@@ -15,26 +18,24 @@ from coordination.scheduling.architectures import MIX_AFTER_MS, Architectures
 from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
 from coordination.scheduling.gangs import Wait
 from coordination.scheduling.planner import SPARED_AFTER, Planner
-from coordination.scheduling.reasons import Miss, tally
+from coordination.scheduling.reasons import Miss, Unmet, unmet
 from coordination.scheduling.running_usage import NEVER
 from coordination.scheduling.wall_time import bound_ms_of, may_run
 from coordination.wording import count, span
 
-NEVER_FITS = "even when idle"  # marks the reason of a job that no current node can ever run
-NO_ROUTE = "that can connect to each other"  # marks the reason of a gang that waits for a route
-NO_WORKER = "no worker has asked for work yet"
-ALL_MARKED = "every node that asks for work is cordoned or draining"
 ABSENT_MS = 3_600_000  # a node that has not responded for longer is not expected back
 MOST_NAMED = 3
 
 
-def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
+def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> Finding:
     """The reason when no node accepts any job, because the workers are `marked` or unresponsive."""
     if marked:
-        return f"{ALL_MARKED}: {', '.join(m.node for m in marked[:5])}"
+        says = f"every node that asks for work is cordoned or draining: {', '.join(m.node for m in marked[:5])}"
+        return pending.reason(pending.WORKERS_MARKED, says)
     if known and not any_there:
-        return f"all {known} known workers have been silent for longer than a lease: restart them"
-    return NO_WORKER
+        says = f"all {known} known workers have been silent for longer than a lease: restart them"
+        return pending.reason(pending.WORKERS_SILENT, says)
+    return pending.reason(pending.NO_WORKER, "no worker has asked for work yet")
 
 
 def shape_of(record: JobRecord, more_features: Set[str] = frozenset()) -> str:
@@ -56,8 +57,8 @@ class PendingReasons(NamedTuple):
     absent: Callable[[], Iterable[AbsentNode]]
     closed: Callable[[str], Miss | None] = lambda name: None  # why a node takes no job at all
 
-    def why(self, record: JobRecord, ahead: int | None, cache: dict[str, Any], no_room: Mapping[str, Miss] = {}) -> str:
-        """The reason for one job; see `WaitingJobs.why_pending`. The nodes in `no_room` cannot restore its snapshot."""
+    def why(self, record: JobRecord, ahead: int | None, cache: dict[str, Any], no_room: Mapping[str, Miss] = {}) -> Finding:
+        """The reason for one job; see `WaitingJobs.diagnose`. The nodes in `no_room` cannot restore its snapshot."""
         text = shape_of(record, self.more_features(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
         candidates, bound_ms, now = self.planner.candidates, 0, self.now_ms
@@ -73,43 +74,57 @@ class PendingReasons(NamedTuple):
         need = could or without_hints(need)[-1]
         if text not in cache:
             more = {**no_room, **{node.name: miss for node in self.nodes if (miss := self.closed(node.name))}}
-            cache[text] = [tally(need, self.nodes, more, idle=i, bound_ms=bound_ms, now_ms=now) for i in (True, False)]
-        excluded = f"; {count(self.excluded, 'node')} {'is' if self.excluded == 1 else 'are'} cordoned or draining"
-        excluded = excluded if self.excluded else ""
-        words, failed, total = cache[text][0]
-        if total - failed < need.nodes:
+            cache[text] = [unmet(need, self.nodes, more, idle=i, bound_ms=bound_ms, now_ms=now) for i in (True, False)]
+        when_idle, at_present = cache[text][:2]
+        if (missing := need.nodes - (when_idle.total - when_idle.failed)) > 0:
             if len(cache[text]) == 2:
-                cache[text].append(waits_for(need, need.nodes - (total - failed), self.absent()))
+                cache[text].append(waits_for(need, missing, self.absent()))
             if awaited := cache[text][2]:
-                return str(awaited)
+                return pending.reason(pending.WAITS, awaited)
         if wait.missing and not wait.is_waived:
-            return self._no_route(need, wait, excluded)
-        if total - failed < need.nodes:
-            many = f"needs {need.nodes} nodes simultaneously; " if need.nodes > 1 else ""
-            fits = "none" if failed == total else f"{total - failed}"
-            where = "no node" if failed == total == 1 else f"{fits} of {count(total, 'node')}"
-            return f"{many}fits on {where}, {NEVER_FITS}: {words}{excluded}"
+            return self._no_route(need, wait)
+        if missing > 0:
+            return self._never_fits(need, when_idle)
         if over_quota := self.planner.quotas.why(record.get("user") or "", need):
-            return over_quota
-        words, failed, total = cache[text][1]
-        room = "fits now" if ahead == 0 else "fits now; jobs ahead of it are placed first"
-        if total - failed < need.nodes:
-            many = f"needs {need.nodes} nodes simultaneously, {total - failed} fit now; " if need.nodes > 1 else ""
-            room = f"waits for resources: {many}{words}{excluded}{self._what_stays(record)}"
-        elif need.nodes > 1 and (mixed := self._mixed_now(need, wait, bound_ms)):
-            room = mixed
-        elif need.nodes > 1 and need.routes != "ignore" and not wait.is_waived:
-            room = self._routes_now(need, wait) or room
-        elif need.nodes == 1:
-            room = self._held_back(record, need, total - failed, cache) or room
-        return "; ".join(filter(None, [room, self._whose_turn(record, ahead), self._what_is_kept(record)]))
+            return pending.reason(pending.OVER_QUOTA, over_quota)
+        found, fitting = None, at_present.total - at_present.failed
+        if fitting < need.nodes:
+            found = self._busy(record, need, at_present)
+        elif need.nodes > 1:
+            found = self._mixed_now(need, wait, bound_ms) or self._routes_now(need, wait)
+        else:
+            found = self._held_back(record, need, fitting, cache)
+        if found is None:
+            says = "fits now" if ahead == 0 else "fits now; jobs ahead of it are placed first"
+            found = pending.reason(pending.FITS_NOW, says)
+        says = "; ".join(filter(None, [found.says, self._whose_turn(record, ahead), self._what_is_kept(record)]))
+        return replace(found, says=says)
 
-    def _no_route(self, need: Need, wait: Wait, excluded: str) -> str:
-        text = (
-            f"needs {need.nodes} nodes {NO_ROUTE}, and there are none, {NEVER_FITS}: {wait.missing}{excluded}; put "
-            "the nodes on one network or VPN and allow TCP between them on all ports, or request fewer nodes"
-        )
-        return self._with_start(text, wait)
+    def _with_excluded(self, sentences: Sequence[str]) -> list[str]:
+        excluded = f"{count(self.excluded, 'node')} {'is' if self.excluded == 1 else 'are'} cordoned or draining"
+        return [*sentences, excluded] if self.excluded else [*sentences]
+
+    def _never_fits(self, need: Need, when_idle: Unmet) -> Finding:
+        sentences, lacks, failed, total = when_idle
+        code = pending.TOO_FEW_NODES if need.nodes > 1 else pending.FITS_NOWHERE
+        many = f"needs {need.nodes} nodes simultaneously; " if need.nodes > 1 else ""
+        fits = "none" if failed == total else f"{total - failed}"
+        where = "no node" if failed == total == 1 else f"{fits} of {count(total, 'node')}"
+        details = self._with_excluded(sentences)
+        return pending.reason(code, f"{many}fits on {where}, even when idle: {'; '.join(details)}", lacks, details)
+
+    def _busy(self, record: JobRecord, need: Need, at_present: Unmet) -> Finding:
+        sentences, lacks, failed, total = at_present
+        many = f"needs {need.nodes} nodes simultaneously, {total - failed} fit now; " if need.nodes > 1 else ""
+        details = self._with_excluded(sentences)
+        says = f"waits for resources: {many}{'; '.join(details)}{self._what_stays(record)}"
+        return pending.reason(pending.BUSY, says, lacks, details)
+
+    def _no_route(self, need: Need, wait: Wait) -> Finding:
+        advice = "put the nodes on one network or VPN and allow TCP between them on all ports, or request fewer nodes"
+        detail = self._with_start("; ".join([*self._with_excluded([wait.missing]), advice]), wait)
+        says = f"needs {need.nodes} nodes that can connect to each other, and there are none, even when idle: {detail}"
+        return pending.reason(pending.NO_ROUTE, says, details=[detail])
 
     def _with_start(self, text: str, wait: Wait) -> str:
         if wait.starts_ms is None:
@@ -117,34 +132,38 @@ class PendingReasons(NamedTuple):
         left = span(max(wait.starts_ms - self.now_ms, 0) / 1000)
         return f"{text}; it starts in {left} in case it needs no such route (--routes require or ignore)"
 
-    def _mixed_now(self, need: Need, wait: Wait, bound_ms: int) -> str:
+    def _mixed_now(self, need: Need, wait: Wait, bound_ms: int) -> Finding | None:
         """The reason of a gang for which enough nodes are free, but not of one architecture."""
         connected = need.routes != "ignore" and not wait.is_waived
         architectures = Architectures(self.planner.candidates, need, bound_ms, self.now_ms, connected=connected)
         free = [node for node in self.nodes if node.fitting(need) is not None]
         if not architectures.must_agree or architectures.narrow([node.name for node in free]):
-            return ""
+            return None
         described = shortened_list(f"{node.name} ({node.arch or 'unknown'})" for node in free)
-        return (
+        return pending.reason(
+            pending.BUSY,
             f"waits for resources: needs {need.nodes} nodes of one architecture, and only {described} fit now; "
             f"it accepts a mix after waiting for {span(MIX_AFTER_MS / 1000)}"
         )
 
-    def _routes_now(self, need: Need, wait: Wait) -> str:
+    def _routes_now(self, need: Need, wait: Wait) -> Finding | None:
         """What holds back a gang for which enough nodes are free."""
+        if need.routes == "ignore" or wait.is_waived:
+            return None
         routes, names = self.planner.gangs.routes, [node.name for node in self.nodes if node.fitting(need) is not None]
         if routes.has_gaps and routes.group(names, need.nodes) is None:
             text = f"waits for resources: {len(names)} nodes fit now, but {routes.missing(names)}"
-            return self._with_start(text, wait)
+            return pending.reason(pending.BUSY, self._with_start(text, wait))
         if routes.is_measuring(wait.proposed):
-            return f"waits for a test of the routes between {shortened_list(wait.proposed)}"
-        return ""
+            text = f"waits for a test of the routes between {shortened_list(wait.proposed)}"
+            return pending.reason(pending.WAITS, text)
+        return None
 
-    def _held_back(self, record: JobRecord, need: Need, fitting: int, cache: dict[str, Any]) -> str:
+    def _held_back(self, record: JobRecord, need: Need, fitting: int, cache: dict[str, Any]) -> Finding | None:
         """Names the reservation of another job, if it would be delayed on each of the `fitting` nodes."""
         reserved, now = self.planner.reserved, self.now_ms
         if len(reserved.by_node) < fitting:
-            return ""
+            return None
         bound_ms = bound_ms_of(record.get("timeout_seconds"), record.get("grace_seconds") or 0)
         if (key := f"held {id(need)} {bound_ms}") not in cache:
             _, found = self.planner.candidates.scan(need, reserved.by_node)
@@ -152,11 +171,11 @@ class PendingReasons(NamedTuple):
                 node.name for node in found if not reserved.usable(node, need, -1, now, bound_ms, lambda _: False)
             ]
         if len(held := cache[key]) < fitting or (first := reserved.by_node[held[0]][0]).seq == record.get("number"):
-            return ""
+            return None
         text = f"the free capacity on {held[0]} is reserved for job {first.seq}"
         if now < first.until_ms < NEVER:
             text += f", but a job with a --time-limit well below {span((first.until_ms - now) / 1000)} may use it"
-        return text
+        return pending.reason(pending.WAITS, text)
 
     def _what_stays(self, record: JobRecord) -> str:
         """Names the lower-priority work that cannot be preempted: gangs, because stopping one member stops all, and

@@ -18,7 +18,7 @@ from coordination.scheduling.shelves import ALL, Ask
 KIND = "quota"
 DEFAULT = "*"  # the name of the record that supplies the limits which a user's own record does not set
 UNLIMITED = "unlimited"  # as a limit: the default does not apply
-OVER_QUOTA = "waits for quota"  # begins the reason of a job that its quota holds back
+
 _UNITS = {"gpus": "GPU", "cpus": "CPU", "jobs": "running job"}
 
 Records = Mapping[str, Mapping[str, Any]]
@@ -122,13 +122,13 @@ class Quotas:
     def why(self, user: str, need: Need) -> str | None:
         """Why the quota holds back a job now, or None if it does not."""
         if never := self.never_allows(user, need):
-            return f"{OVER_QUOTA}, which an admin must raise: {never[1]}"
+            return f"waits for quota, which an admin must raise: {never[1]}"
         columns = (Amounts._fields, Amounts.of(need), self.left(user), self._used(user), self.limits(user))
         for resource, asked, left, used, most in zip(*columns, strict=True):
             if asked > left:
                 needs = "" if resource == "jobs" else f", and the job needs {_number(asked)}{_in_all(need)}"
                 quota = f"{self._named(user, resource)} is {_shown(most, resource)}"
-                return f"{OVER_QUOTA}: {quota}, with {_number(used)} in use{needs}"
+                return f"waits for quota: {quota}, with {_number(used)} in use{needs}"
         return None
 
     def _named(self, user: str, resource: str) -> str:

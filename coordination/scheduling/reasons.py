@@ -5,6 +5,7 @@ The requirements are those of `Node.admits` and `Node.fitting`, in the same orde
 
 from __future__ import annotations
 
+from coordination.findings import pending
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -24,7 +25,6 @@ from coordination.scheduling.trust import ALLOW
 from coordination.scheduling.wall_time import may_run
 from coordination.wording import size, span
 
-UPGRADE = "waits for an upgrade of"  # marks the reason of a job that needs a feature which some nodes lack
 _OLD_RUNNER = (
     "waits for the old runner on {} to be replaced: an upgraded node does that as soon as it runs no job "
     "(p2pctl nodes cordon keeps new jobs off a busy node)"
@@ -38,6 +38,16 @@ class Miss(NamedTuple):
     near: float
     has: str  # what the node has instead; "" if the requirement has no amounts
     lacking: str = ""  # the name of the node, if it lacks a feature; `has` then has {} for all such nodes
+    code: str = ""  # for `Finding.lacks`, if the requirement has one
+
+
+class Unmet(NamedTuple):
+    """The requirements of a need that some of the examined nodes do not meet."""
+
+    sentences: list[str]  # one for each requirement
+    codes: frozenset[str]
+    failed: int  # the number of nodes that miss any of them
+    total: int
 
 
 _OF_TRUST = {
@@ -45,6 +55,7 @@ _OF_TRUST = {
         "needs a node that can confine a member's job",
         0,
         f"{{}} cannot, and an admin can let a node or pool run it unconfined with `{ALLOW} NAME`",
+        code=pending.CONFINEMENT,
     ),
     NO_WAY_OUT: Miss(
         "needs a host on which it cannot leave its confinement, because the cluster keeps members' jobs and untrusted "
@@ -63,9 +74,9 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     """The requirements that this node does not meet now, or with `idle` would not meet even if it were idle."""
     found: dict[str, Miss] = {}
     amounts = (
-        ("cpus", need.cpu_milli, node.cpu_milli, node.total_cpu_milli, _cores),
-        ("memory", need.memory_mb, node.memory_mb, node.total_memory_mb, lambda mb: (size(mb), "of memory")),
-        ("disk", need.disk_mb, node.disk_mb, node.total_disk_mb, lambda mb: (size(mb), "of disk")),
+        (pending.CPUS, need.cpu_milli, node.cpu_milli, node.total_cpu_milli, _cores),
+        (pending.MEMORY, need.memory_mb, node.memory_mb, node.total_memory_mb, lambda mb: (size(mb), "of memory")),
+        (pending.DISK, need.disk_mb, node.disk_mb, node.total_disk_mb, lambda mb: (size(mb), "of disk")),
     )
     most = "largest node has" if idle else "most free is"
     for name, wanted, free, total, words in amounts:
@@ -73,7 +84,7 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         if wanted > there:
             amount, of = words(wanted)
             has = f"the {most} {words(max(there, 0))[0]} on {node.name}"
-            found[name] = Miss(f"needs {amount} {of}", there, has)
+            found[name] = Miss(f"needs {amount} {of}", there, has, code=name)
     if need.node is not None and need.node != node.name:
         found["node"] = Miss(f"asks for node {need.node}", 0, "")
     else:
@@ -97,14 +108,14 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     if not idle and node.lacks_unified_memory(need):
         wants = f"needs {size(need.all_memory_mb)} of RAM and GPU memory together"
         has = f"{node.name} has one memory for both, of which {size(node.unified_free_mb)} is free"
-        found["unified memory"] = Miss(wants, node.unified_free_mb, has)
+        found["unified memory"] = Miss(wants, node.unified_free_mb, has, code=pending.GPUS)
     if need.gpus:
-        found |= _gpu_misses(need, node, idle=idle)
+        found |= {name: miss._replace(code=pending.GPUS) for name, miss in _gpu_misses(need, node, idle=idle).items()}
     if "gpu share" in found and (unhealthy := [gpu.why for gpu in node.gpus if gpu.why]):
         if (healthy := len(node.gpus) - len(unhealthy)) < need.gpus:
             del found["gpu share"]
         has = f"{node.name} does not offer {len(unhealthy)} of its GPUs: {first_of(list(dict.fromkeys(unhealthy)))}"
-        found["gpu health"] = Miss("needs healthy GPUs", healthy, has)
+        found["gpu health"] = Miss("needs healthy GPUs", healthy, has, code=pending.GPUS)
     return found
 
 
@@ -120,7 +131,7 @@ def _feature_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         elif EXTERNAL in node.features:
             found[f"external {feature}"] = Miss(wants, 0, "not offered by the external worker {}", node.name)
         elif not lacks_only_runner(feature, node.features):
-            found[f"feature {feature}"] = Miss(wants, 0, f"{UPGRADE} {{}}", node.name)
+            found[f"feature {feature}"] = Miss(wants, 0, "waits for an upgrade of {}", node.name, pending.UPGRADE)
         elif not idle:
             found[f"runner {feature}"] = Miss(wants, 0, _OLD_RUNNER, node.name)
     return found
@@ -202,11 +213,16 @@ def _time_miss(bound_ms: int, node: Node, now_ms: int) -> Miss:
     return Miss(wants, left_ms, f"{node.name} leaves in {span(left_ms / 1000)}, before its wall time ends")
 
 
-def tally(
+def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, int]:
+    """Returns (the reasons as one message, the number of nodes that fail, the number of all nodes)."""
+    found = unmet(need, nodes, idle=idle)
+    return "; ".join(found.sentences), found.failed, found.total
+
+
+def unmet(
     need: Need, nodes: Iterable[Node], more: Mapping[str, Miss] = {}, *, idle: bool, bound_ms: int = 0, now_ms: int = 0
-) -> tuple[str, int, int]:
-    """Returns (the reasons as one message, the number of nodes that fail, the number of all nodes). For `bound_ms` and
-    `now_ms`, see `wall_time`. `more` has what else keeps the job off a node that fits now."""
+) -> Unmet:
+    """For `bound_ms` and `now_ms`, see `wall_time`. `more` has what else keeps the job off a node that fits now."""
     failing: dict[str, list[Miss]] = {}
     failed = total = 0
     models: set[str] = set()
@@ -239,4 +255,5 @@ def tally(
         sentences.append(f"the available values of {ARCH_LABEL} are {shortened_list(architectures)}")
     if models and model is not None and not any(map(model.search, models)):
         sentences.append(f"the available models are {shortened_list(models)}")
-    return "; ".join(sentences), failed, total
+    codes = frozenset(missed[0].code for missed in failing.values() if missed[0].code)
+    return Unmet(sentences, codes, failed, total)

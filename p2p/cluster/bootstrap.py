@@ -7,6 +7,7 @@ nodes. Otherwise the node waits, because founding while a peer is unreachable co
 
 from __future__ import annotations
 
+from coordination.findings import readiness
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple
@@ -52,6 +53,7 @@ class Hello:
 
 class Wait(NamedTuple):
     why: str
+    code: str = readiness.NO_CLUSTER
 
 
 class Join(NamedTuple):
@@ -72,6 +74,7 @@ class Refuse(NamedTuple):
     """The peers cannot form one cluster until an operator intervenes."""
 
     why: str
+    code: str = readiness.NO_CLUSTER
 
 
 Decision = Wait | Join | Found | Refuse
@@ -111,7 +114,8 @@ def decide(me: Hello, replies: Mapping[str, Hello | str]) -> Decision:
     if len(clusters) > 1:
         return Refuse(
             f"the peers belong to {len(clusters)} clusters ({', '.join(clusters)}), which never merge: "
-            "name the nodes of one in --peers"
+            "name the nodes of one in --peers",
+            readiness.WRONG_CLUSTER,
         )
     if clusters:
         return Join(clusters[0], tuple(sorted(a for a, hello in others.items() if hello.cluster)))
@@ -133,7 +137,7 @@ def decide(me: Hello, replies: Mapping[str, Hello | str]) -> Decision:
         return Wait("no running node can both vote and be dialled: start one without --no-voter")
     founder = max(candidates, key=lambda hello: order(hello.priority, voter_id(hello.node, hello.disk)))
     if founder.disk != me.disk:
-        return Wait(f"{founder.node} will found the cluster")
+        return Wait(f"{founder.node} will found the cluster", readiness.JOINING)
     return Found(members_seen(me, replies), tuple(sorted(others)))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from coordination.findings import readiness
 import asyncio
 import logging
 import time
@@ -55,9 +56,11 @@ class Bootstrapper:
         self._objection = objection
         self._objects_until: float | None = None  # monotonic; set once all peers have turned out to be blank
         self.waiting_for: str | None = None if hello().cluster else "querying its peers"  # why it is in no cluster yet
+        self.waiting_code = readiness.JOINING  # the code of that reason
         self._agreed_at = float("-inf")  # monotonic
         self._founding = False
         self._rejection = ""  # why a peer rejected this node's credentials in the current attempt
+        self._mismatch = ""  # the code of a wrong token or clock that the current attempt has found
         self.founders: tuple[NodeId, ...] = ()  # if this process founded the cluster: this node and those that agreed
 
     async def run(self) -> None:
@@ -69,7 +72,7 @@ class Bootstrapper:
                     raise WouldFound(self._objection)
                 await self._found([self._hello().node])
                 break
-            why = await self.attempt()
+            why, self.waiting_code = await self.attempt()
             self.waiting_for = why
             if why and (why != logged or time.monotonic() - logged_at > LOG_EVERY_SECONDS):
                 logged, logged_at = why, time.monotonic()
@@ -78,9 +81,9 @@ class Bootstrapper:
                 await asyncio.sleep(ATTEMPT_SECONDS)
         self.waiting_for = None
 
-    async def attempt(self) -> str:
-        """Tries once to found or join a cluster. Returns the reason for a failure, or "". Raises WouldFound."""
-        self._rejection = ""
+    async def attempt(self) -> bootstrap.Wait:
+        """Tries once to found or join a cluster. The reason is empty if that succeeded. Raises WouldFound."""
+        self._rejection = self._mismatch = ""
         replies = await self._ask_everybody()
         decision = bootstrap.decide(self._hello(), replies)
         if self._objection and not isinstance(decision, bootstrap.Join):
@@ -89,16 +92,16 @@ class Bootstrapper:
             if self._objects_until is not None:
                 if time.monotonic() >= self._objects_until:
                     raise WouldFound(self._objection)
-                return OBJECTS
+                return bootstrap.Wait(OBJECTS, readiness.JOINING)
         match decision:
-            case bootstrap.Wait(why) | bootstrap.Refuse(why):
-                return self._rejection or why
+            case bootstrap.Wait(why, code) | bootstrap.Refuse(why, code):
+                return bootstrap.Wait(self._rejection or why, self._mismatch or code)
             case bootstrap.Join(cluster, through):
-                return await self._join(cluster, through)
+                return bootstrap.Wait(await self._join(cluster, through), readiness.JOINING)
             case bootstrap.Found(members, others):
                 self._founding = True
                 try:
-                    return await self._found_with(members, others)
+                    return bootstrap.Wait(await self._found_with(members, others), readiness.JOINING)
                 finally:
                     self._founding = False
 
@@ -176,6 +179,8 @@ class Bootstrapper:
             answer = await self._peers.call("GET", address, "/peer/hello", seconds=REQUEST_SECONDS, headers=about)
             hello = Hello.from_wire(answer)
         except PeerRefused as error:
+            if error.status == 401 and error.field != REMOVED:
+                self._mismatch = readiness.WRONG_TOKEN
             if error.field in (REMOVED, ROTATED, UNTRUSTED):
                 self._rejection = error.detail
                 return error.detail
@@ -190,5 +195,6 @@ class Bootstrapper:
             return f"it speaks protocol {hello.protocol}, this node {me.protocol}: run the same version on both"
         skew = abs(hello.time_ms - self._hello().time_ms) / 1000
         if skew > self._max_clock_skew_seconds:
+            self._mismatch = readiness.WRONG_CLOCK
             return f"its clock is {skew:.0f} s off from this node's: set both by NTP"
         return hello

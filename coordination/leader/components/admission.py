@@ -5,6 +5,7 @@ It keeps nothing that a new leader cannot read from the queue. Until the first r
 
 from __future__ import annotations
 
+from coordination.findings.finding import Finding
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
@@ -35,7 +36,7 @@ class Explanation(NamedTuple):
 
     before: str
     placed: JobRecord | None = None
-    reason: str = ""
+    reason: Finding | None = None
 
 
 class Admission:
@@ -195,7 +196,7 @@ class Admission:
         if (job := self._jobs.get(id)) is None:
             return Explanation(f"{TOGETHER}, and it waits for its turn")
         waits = self._verdict.waits.get(id)
-        if isinstance(waits, str):
+        if isinstance(waits, Finding):
             return Explanation(f"{TOGETHER}; ", record if waits == NOT_TOGETHER else None, waits)
         if waits is None and not job.is_placed:
             late = (

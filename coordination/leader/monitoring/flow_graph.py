@@ -87,7 +87,8 @@ async def gather(dispatcher: Dispatcher, populator: PopulatorView) -> Flows:
     scans: dict[str, list[Any]] = {}
     for variant, record in zip(queued, records, strict=True):
         if record is not None and record["state"] == "pending":
-            variant["why"] = masked_texts(dispatcher.waiting.why_pending(record, cache=scans))
+            reason = dispatcher.waiting.diagnose(record, cache=scans)
+            variant["why"], variant["why_code"] = masked_texts(reason.says), reason.code
     return flows
 
 

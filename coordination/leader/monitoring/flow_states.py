@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Annotated, Literal, NamedTuple
+from typing import NotRequired, Annotated, Literal, NamedTuple
 
 from typing_extensions import TypedDict
 
@@ -34,6 +34,7 @@ class Activity(TypedDict):
         ),
     ]
     why: Annotated[str, says("the cause of a stop, or what it waits for; may be empty")]
+    why_code: NotRequired[Annotated[str, says("the `diagnosis.code` of `job`, if `why` says why that job is pending")]]
     job: Annotated[str | None, says("the job that `why` is about")]
     running: Annotated[int, says("number of its jobs that are claimed or running")]
     queued: Annotated[int, says("number of its other unfinished jobs")]

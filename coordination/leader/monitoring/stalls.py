@@ -12,8 +12,6 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import AttemptId, Verdict
 from coordination.wording import span
 
-GPUS_IDLE = "its GPUs idle below 5 %"
-
 
 class Stalls:
     """Finds stalled attempts, and caches which of the inactive ones have GPUs."""
@@ -47,4 +45,5 @@ class Stalls:
 
 def _in_words(verdict: Verdict) -> Verdict:
     quiet = (verdict.lease.renewed_at - verdict.lease.alive_at) / 1000
-    return verdict._replace(reason=f"{GPUS_IDLE}, and no output, progress or work, for {span(quiet)}")
+    reason = f"its GPUs idle below 5 %, and no output, progress or work, for {span(quiet)}"
+    return verdict._replace(reason=reason, has_idle_gpus=True)

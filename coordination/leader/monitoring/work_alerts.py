@@ -5,13 +5,12 @@
 
 from __future__ import annotations
 
-import re
+from coordination.findings import checks, pending
+from coordination.findings.checks import PendingJobs
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
-from typing import Any
 
 from coordination.alert_catalogue import (
-    FITS_NOWHERE,
     HUNG_JOBS,
     NO_WORKER,
     NODE_LACKS,
@@ -20,19 +19,15 @@ from coordination.alert_catalogue import (
     AlertName,
 )
 from coordination.leader.leases import Lease, Verdict
-from coordination.leader.monitoring.stalls import GPUS_IDLE
-from coordination.scheduling.pending_reasons import ALL_MARKED, NEVER_FITS
-from coordination.scheduling.quotas import OVER_QUOTA
-from coordination.scheduling.reasons import UPGRADE
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
 
 MOST_NAME = 60
-_MORE_REASONS = re.compile(r" \(fails on |; (?:needs|asks|must|avoids) |; \d+ nodes? (?:is|are) cordoned")
+_HELD_BACK = {*pending.NEVER_STARTS, pending.OVER_QUOTA}  # free GPUs would not start such a job
 
 
 def work_alerts(
-    pending: Sequence[Mapping[str, Any]],
+    waiting: Sequence[PendingJobs],
     stalled: Sequence[Verdict],
     *,
     workers: int,
@@ -41,21 +36,15 @@ def work_alerts(
     slow: SlowPlacements | None = None,
     hung: Sequence[Lease] = (),
 ) -> dict[AlertName, str]:
-    """Returns alert name -> message. `pending` comes from `Operations.pending_reasons`. `stalled` starts with the
+    """Returns alert name -> message. `waiting` comes from `Operations.pending_jobs`. `stalled` starts with the
     longest stalled job, whose name is `name`. `workers` counts the nodes that request work. `lacking` maps nodes to
     what jobs miss there, and `slow` has the recent placements of the slow path."""
     found = {}
-    never = [row for row in pending if NEVER_FITS in row["why"]]
-    if pending and (not workers or ALL_MARKED in pending[0]["why"]):
-        jobs = _jobs_wait(sum(row["jobs"] for row in pending))
-        found[NO_WORKER.name] = f"{jobs} and no node accepts work: {pending[0]['why']}. List the nodes: p2pctl nodes"
-    elif never:
-        job, many = never[0]["next"], sum(row["jobs"] for row in never)
-        reason = _nearest(never[0]["why"])
-        fix = f"Add a suitable node, or cancel it and request less: p2pctl cancel {job}"
-        if UPGRADE in reason:
-            fix = "Finish the upgrade: p2pctl fleet upgrade"
-        found[FITS_NOWHERE.name] = f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {reason}. {fix}"
+    if waiting and (not workers or waiting[0].reason.code == pending.WORKERS_MARKED):
+        jobs, why = _jobs_wait(sum(group.jobs for group in waiting)), waiting[0].reason.says
+        found[NO_WORKER.name] = f"{jobs} and no node accepts work: {why}. List the nodes: p2pctl nodes"
+    elif never := checks.fits_nowhere(waiting, most_details=1):
+        found[AlertName(never.code)] = never.as_alert()
     if slow is not None:
         found[SLOW_PLACEMENT.name] = (
             f"the scheduler overlooked {count(slow.jobs, 'job')} for {OVERDUE_MS // 1000} s although a node had the "
@@ -66,9 +55,9 @@ def work_alerts(
         lease, reason = stalled[0].lease, stalled[0].reason
         more = f", and {len(stalled) - 1} more (p2pctl jobs stuck)" if len(stalled) > 1 else ""
         named = f"job {lease.job}{f' ({name[:MOST_NAME]})' if name else ''} on {lease.worker}"
-        could_start = [row for row in pending if NEVER_FITS not in row["why"] and not row["why"].startswith(OVER_QUOTA)]
-        wait = sum(row["jobs"] for row in could_start if "GPU" in row["why"])
-        others = f", while {_jobs_wait(wait)} for GPUs" if wait and reason.startswith(GPUS_IDLE) else ""
+        could_start = [group for group in waiting if group.reason.code not in _HELD_BACK]
+        wait = sum(group.jobs for group in could_start if pending.GPUS in group.reason.lacks)
+        others = f", while {_jobs_wait(wait)} for GPUs" if wait and stalled[0].has_idle_gpus else ""
         found[SILENT_JOBS.name] = (
             f"{named} is inactive: {reason}{others}{more}. Look with p2pctl why {lease.job}; "
             f"to stop it: p2pctl cancel {lease.job}"
@@ -82,11 +71,6 @@ def work_alerts(
             f"p2pctl nodes cordon {node}"
         )
     return found
-
-
-def _nearest(why: str) -> str:
-    """The first reason why a job fits on no node: ``needs 8 GPUs; the most on one node is 4``."""
-    return _MORE_REASONS.split(why.partition(f"{NEVER_FITS}: ")[2], maxsplit=1)[0]
 
 
 def _jobs_wait(n: int) -> str:

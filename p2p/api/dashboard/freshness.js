@@ -67,7 +67,7 @@ export function due() {
     found.push({ id: "changed", kind: "info", text: `${to} is now the leader, in term ${count(peer.term)}, replacing ${from}. All acknowledged writes are kept.` });
   }
   if (!lost && peer && found.length === 0) found.push(...oldParts());
-  if (!lost && peer?.not_ready && peer.leader_id && peer.not_ready !== "no leader") {
+  if (!lost && peer?.not_ready && peer.leader_id && peer.not_ready_code !== "no_leader") {
     found.push({ id: "unready", kind: "warn", text: `${peer.node_id} is not ready: ${peer.not_ready}.` });
   }
   return found;

@@ -148,11 +148,11 @@ async def ready(request: web.Request) -> Json[Ready]:
     """Responds with 200 if this node can accept work, or else with 503 and the reason.
 
     The `reason` is `waiting: …` (not in a cluster yet), `no leader`, `catching up`, `its disk is full`, `draining` or
-    `stopping`.
+    `stopping`. The `code` is the `not_ready_code` of `GET /status`.
     """
     status = context(request).node_status()
-    if status["not_ready"] is not None:
-        raise Problem(503, status["not_ready"], ready=False, reason=status["not_ready"])
+    if (reason := status["not_ready"]) is not None:
+        raise Problem(503, reason, ready=False, reason=reason, code=status["not_ready_code"])
     return answer(request, {"ready": True})
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from coordination.findings import pending, received
 import json
 import re
 import shlex
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from coordination.jobs.records import Input, JobNotification, LeftFiles, ReceivedSource, Rung
 _HEAD = ("ID", "STATE", "KIND", "NODE", "USER", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")
 SILENT_SECONDS = 60.0  # shorter pauses are usual
-_NOWHERE = re.compile(r"^fits on (?:no node|none of \d+ nodes?), even when idle: ")
+
 _DELIVERY = {"sent": "sent", "pending": "not delivered yet", "failed": "not delivered"}
 _DEFAULTS = (("kind", "command"), ("group", "default"), ("priority", 50))
 _SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE", "USER")
@@ -195,7 +196,7 @@ def far(record: AnyRecord) -> str:
 
 
 def fits_nowhere(record: AnyRecord) -> bool:
-    return bool(_NOWHERE.match(record.get("why_pending") or ""))
+    return received.why_pending(record).code == pending.FITS_NOWHERE
 
 
 def short_why(record: AnyRecord) -> str:
@@ -210,8 +211,9 @@ def short_why(record: AnyRecord) -> str:
     text = str(next(filter(None, texts), ""))
     if record.get("service") and text == outcome.cause(record):
         return plain(text.partition("\n")[0])  # how it ended; a server's last line is usually about a request
-    line = outcome.cause_line(record) if text == outcome.cause(record) else last_line(text)
-    return _NOWHERE.sub("fits nowhere: ", line)
+    if text == record.get("why_pending") and fits_nowhere(record):
+        return last_line(f"fits nowhere: {'; '.join(received.why_pending(record).details)}")
+    return outcome.cause_line(record) if text == outcome.cause(record) else last_line(text)
 
 
 def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[str], str] = str) -> list[str | Table]:

@@ -3,6 +3,7 @@ hour of history."""
 
 from __future__ import annotations
 
+from coordination.findings import readiness, received
 import json
 import shlex
 from collections.abc import Sequence, Set
@@ -134,12 +135,12 @@ def of_status(status: JsonObject, made: float, marks: JsonObject, samples: dict[
     known = table(status.get("peers"))
     nodes += tuple(NodeRow(node=voter, state=UNHEARD, role="voter") for voter in voters if voter not in known)
     here = {row.node for row in nodes if row.state in ("alive", "suspect")} - {*names(status.get("unreached_voters"))}
-    leader = name(status.get("leader_id"))
+    not_ready = received.not_ready(status.get("not_ready"), status.get("not_ready_code"))
     return Picture(
         made=made,
         asked=plain(status.get("node_id"), 63),
         cluster=plain(status.get("cluster_id"), 16),
-        leader=leader if status.get("not_ready") != "no leader" else None,
+        leader=None if not_ready and not_ready.code == readiness.NO_LEADER else name(status.get("leader_id")),
         term=whole(status.get("term")),
         voters=voters,
         voters_here=sum(voter in here for voter in voters),
@@ -250,7 +251,7 @@ def _job(row: AnyRecord, now: float, gone: Set[str], silent: Set[str]) -> JobRow
 
 def _array_why(row: AnyRecord) -> str:
     """Why no member of an array is running."""
-    return plain(short_why({"state": "pending", "why_pending": row.get("why_pending", "")}))
+    return plain(short_why({**row, "state": "pending"})) if row.get("why_pending") else ""
 
 
 def progress(row: AnyRecord, *, is_silent: bool = False) -> tuple[float | None, str]:

@@ -7,6 +7,7 @@ it passes the waiting calls on as durable jobs, and tells the busy workers to fi
 
 from __future__ import annotations
 
+from coordination.findings import pending, received
 import logging
 import re
 import threading
@@ -39,9 +40,7 @@ CONTENTION_SECONDS = 2.0
 PAUSE_SECONDS = 10.0  # after a worker has failed to start
 JOIN_SECONDS = 30.0
 MOST_REASONS = 5  # that `is_contended` examines
-# See `coordination.scheduling.pending_reasons`. A job that fits on no node, or is over its quota, has another reason.
-_WAITS = "waits for resources"
-_NOT_ONLY_GPUS = re.compile(r"needs [^;]*(cores?|of memory|of disk)\b")
+_NOT_GPUS = frozenset({pending.CPUS, pending.MEMORY, pending.DISK})
 
 
 class Pool(Backlog):

@@ -5,6 +5,7 @@ An iteration gathers facts, lets `coordination.pools.decision` decide, commits t
 
 from __future__ import annotations
 
+from coordination.findings.finding import Finding
 import logging
 
 from coordination.alert_catalogue import POOL_FAILING
@@ -62,7 +63,7 @@ class PoolsLoop(Loop):
     def may_add_nodes(self) -> bool:
         return bool(self._outlooks)
 
-    def explain(self, reason: str, record: JobRecord) -> str:
+    def explain(self, reason: Finding, record: JobRecord) -> Finding:
         return explain(reason, record, self._outlooks, self._dispatcher.rounds.trust.of_job(record))
 
     def describe(self, stored: Stored) -> report.PoolList:

@@ -81,7 +81,7 @@ class HealthMonitorLoop(Loop):
     async def _look_at_jobs(self, status: QueueFigures, now_ms: int) -> None:
         """Raises the alerts about individual jobs and recurring work, and reports stalled jobs."""
         stalled = await self._operations.stalls.now(int(self._stuck_seconds * 1000))
-        waiting = await self._operations.pending_reasons() if status["pending"] else []
+        waiting = await self._operations.pending_jobs() if status["pending"] else []
         populator = await self._operations.populator(with_targets=False)
         recurring = recurring_work.check(await recurring_facts.gather(self._dispatcher, populator, self._node))
         name = await self._name_of(stalled[0].lease.job) if stalled else ""

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from coordination.findings import readiness
+from coordination.findings.finding import Finding
 import asyncio
 import os
 import platform
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import Annotated, Any, Literal, cast, get_args
+from typing import NotRequired, Annotated, Any, Literal, cast, get_args
 
 import psutil
 from typing_extensions import TypedDict
@@ -32,7 +34,6 @@ from p2p.worker.machine.usage_history import UsageHistory
 
 STALE_SECONDS = 3.0  # a follower that has not heard from its leader for this long counts as leaderless
 QUEUE_PART_SECONDS = 0.7
-NO_LEADER = "no leader"
 StateName = Literal["alive", "suspect", "dead", "left"]
 _STATE_NAMES: tuple[StateName, ...] = get_args(StateName)  # in the order of `State`
 
@@ -111,6 +112,7 @@ class NodeSummary(TypedDict):
     host: Host
     journal: Journal
     not_ready: Annotated[str | None, says("why GET /ready returns 503; null if the node is ready")]
+    not_ready_code: NotRequired[Annotated[str | None, says("its code, such as `no_leader`, `disk` or `draining`")]]
     unreached_voters: Annotated[
         Sequence[str] | None,
         says("voters that this voter cannot reach; null if there is a leader or this node is not a voter"),
@@ -258,26 +260,29 @@ class NodeStatus:
                 "lag": view.commit_index - view.applied_index,
                 "snapshot_index": view.snapshot_index,
             },
-            "not_ready": self.not_ready(),
+            "not_ready": (not_ready := self.not_ready()) and not_ready.says,
+            "not_ready_code": not_ready and not_ready.code,
             "unreached_voters": self.cluster.unreached_voters(),
         }
 
-    def not_ready(self) -> str | None:
+    def not_ready(self) -> Finding | None:
         """Why ``/ready`` fails; None if the node is ready."""
         if self.stopping():
-            return "stopping"
+            return readiness.reason(readiness.STOPPING, "stopping")
         if self.cluster.gossip.rejection:
-            return self.cluster.gossip.rejection
+            return readiness.reason(readiness.REJECTED, self.cluster.gossip.rejection)
         if self.cluster.waiting_for is not None:
-            return f"waiting: {self.cluster.waiting_for}"
+            return readiness.reason(self.cluster.waiting_code, readiness.WAITING + self.cluster.waiting_for)
         unfit, leader = self.driver.view.unfit, self.leadership.leader.node
-        if leader is None and unfit:
-            return unfit  # why there is no leader, such as the full disk of a single node
+        if leader is None and unfit:  # why there is no leader, such as the full disk of a single node
+            return readiness.reason(readiness.DISK, unfit)
         if self.leaderless():
-            return NO_LEADER
+            return readiness.reason(readiness.NO_LEADER, "no leader")
         if leader == self.settings.node_id and not self.dispatcher.leads:
-            return "catching up"
-        return unfit or self.node_info.takes_no_jobs or ("draining" if self.node_info.draining else None)
+            return readiness.reason(readiness.CATCHING_UP, "catching up")
+        if full := unfit or self.node_info.takes_no_jobs:
+            return readiness.reason(readiness.DISK, full)
+        return readiness.reason(readiness.DRAINING, "draining") if self.node_info.draining else None
 
     def leaderless(self) -> bool:
         """Whether this node is in a cluster and knows no current leader."""
