@@ -16,6 +16,7 @@ Each package imports only from those below it, and its ``__init__`` says where t
 - `reads` has the read-only queries of the queue.
 - `queue` is the replicated state machine: its commands and its tables.
 - `jobs` is the job model: fields, kinds and schedules.
+- `findings` has the type and the codes with which checks report a problem.
 
 Above them, `operations` implements every operator request once, for both HTTP and Python. The operators' Python API is
 `work_queue`, `unified_queue_populator`, `daemon_manager` and `alerts`, and `live` decides which node it calls.

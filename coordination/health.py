@@ -17,6 +17,7 @@ from typing_extensions import TypedDict
 
 from config.settings import HealthSettings
 from coordination import alert_catalogue as alerts
+from coordination.findings.finding import Finding
 from coordination.responses import says
 from coordination.wording import count, span
 
@@ -92,13 +93,12 @@ def with_dead_nodes(health: QueueHealth, active: Iterable[Mapping[str, Any]], no
     dead = [row for row in active if str(row["alert"]).startswith(alerts.NODE_DEAD.name) and not row.get("over")]
     if not dead:
         return health
-    messages = {alert["alert"]: str(alert["message"]).partition(". ")[0] for alert in dead}
+    messages = {alert["alert"]: Finding.of_alert(alert["alert"], str(alert["message"])).says for alert in dead}
     recent = {alert["alert"] for alert in dead if now - alert["since"] < NEWS_SECONDS}
     more = [f"{len(messages) - MAX_DEAD_NAMED} more nodes are dead"] if len(messages) > MAX_DEAD_NAMED else []
-    message = "; ".join([health["message"], *list(messages.values())[:MAX_DEAD_NAMED], *more])
+    of_queue = [] if recent and health["is_healthy"] else [health["message"]]
+    message = "; ".join([*of_queue, *list(messages.values())[:MAX_DEAD_NAMED], *more])
     breaches = {**health["details"]["breaches"], **{name: messages[name] for name in messages if name in recent}}
-    if recent and health["is_healthy"]:
-        message = message.partition("; ")[2]
     return {
         "is_healthy": health["is_healthy"] and not recent,
         "message": message,

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from coordination.findings.diagnosis import Diagnosis
 from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
 from coordination.alerts import StandingAlert
 from coordination.daemon_manager import DaemonRecord
+from coordination.findings.diagnosis import Diagnosis
 from coordination.health import QueueHealth
 from coordination.jobs.records import StateCounts
 from coordination.jobs.schedules import ScheduleRecord

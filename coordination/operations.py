@@ -5,10 +5,6 @@ Each operation takes plain values, returns a JSON object and raises the errors o
 
 from __future__ import annotations
 
-from coordination.findings import pending
-from coordination.findings.diagnosis import diagnosis_of
-from coordination.findings.checks import PendingJobs
-from coordination.findings.finding import Finding
 import asyncio
 import json
 import re
@@ -26,6 +22,9 @@ from coordination.causes import RETRY, in_words, not_counted
 from coordination.daemon_manager import Daemon, DaemonRecord, Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
+from coordination.findings import pending
+from coordination.findings.checks import PendingJobs
+from coordination.findings.diagnosis import diagnosis_of
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.job_warnings import FILES_MISSING
 from coordination.jobs.field_types import WORD

@@ -7,7 +7,6 @@ few seconds for the voters and warns if the cluster cannot survive a failure. A 
 
 from __future__ import annotations
 
-from coordination.findings import readiness
 import json
 import os
 import shutil
@@ -22,6 +21,7 @@ from typing import Any
 from config import contexts
 from config.access import SettingsError
 from config.settings import ROOT, Settings, load, log_file
+from coordination.findings import readiness
 from coordination.http.endpoint import Endpoint, tls_context
 from p2p.startup import start_folder
 from p2p.startup.import_path import isolated_command
@@ -33,7 +33,6 @@ VOTERS_SECONDS = 15.0  # the longest wait for nodes that are about to become vot
 LOOK_SECONDS = 0.1
 LAST_LINES = 5
 FULL_BYTES = 1 << 20
-
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

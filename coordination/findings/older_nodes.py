@@ -56,5 +56,30 @@ def not_ready(says: str) -> str:
     return next(iter(_matches(_NOT_READY, says)), readiness.REJECTED)
 
 
+def low_disk(alert: str) -> str:
+    """The message of the alert ``disk_low``, which once gave only the amounts."""
+    return alert if "nearly" in alert else f"its disk is nearly full: {alert}"
+
+
+def speaks_tls(detail: str) -> bool:
+    """Whether a node has rejected a plain HTTP request, because its port uses TLS."""
+    return "speaks TLS" in detail
+
+
+def snapshots_fail(error: str) -> bool:
+    """Whether a worker's message says that a snapshot cannot be stored, or gets no second copy."""
+    return "no snapshot can be taken: " in error or "the newest snapshot is not kept: " in error
+
+
+def is_unknown_field(error: str) -> bool:
+    """Whether a leader has rejected a job because it is too old to know one of its fields."""
+    return "unknown key" in error or "no such field" in error
+
+
+def lacks_notifications(error: str) -> bool:
+    """Whether a leader has rejected a job because some voter is too old for notifications."""
+    return "no support for notifications" in error
+
+
 def _matches(codes: dict[str, str], says: str) -> list[str]:
     return [code for pattern, code in codes.items() if re.search(pattern, says)]

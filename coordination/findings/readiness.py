@@ -6,7 +6,7 @@ from coordination.findings.finding import Finding, Level
 
 # The node belongs to no cluster yet.
 JOINING = "joining"  # it is querying its peers, or one of them is about to found the cluster
-WRONG_TOKEN = "wrong_token"
+WRONG_TOKEN = "wrong_token"  # noqa: S105 - not a secret
 WRONG_CLOCK = "wrong_clock"
 WRONG_CLUSTER = "wrong_cluster"  # its peers belong to several clusters
 NO_CLUSTER = "no_cluster"  # for any other reason, such as a peer that does not run

@@ -6,13 +6,13 @@ uses the looser type of `received`.
 
 from __future__ import annotations
 
-from coordination.findings.diagnosis import Diagnosis
 from collections.abc import Iterable
 from typing import Annotated, Any, Literal, NotRequired, final
 
 from pydantic import GetPydanticSchema
 from typing_extensions import TypedDict
 
+from coordination.findings.diagnosis import Diagnosis
 from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments.timeline import Timeline
 from coordination.jobs.states import JobState

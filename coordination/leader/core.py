@@ -5,7 +5,6 @@ Used only on the event loop's thread. On a follower, every call that would propo
 
 from __future__ import annotations
 
-from coordination.findings.finding import Finding
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
@@ -14,6 +13,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 from coordination.clock import Clock
 from coordination.errors import Refused
+from coordination.findings.finding import Finding
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values.images import TagQuery, TagStatus

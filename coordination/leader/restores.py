@@ -3,12 +3,12 @@ Such a job gets its own lane without those nodes. It then delays no other job, a
 
 from __future__ import annotations
 
-from coordination.findings import pending
 import json
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import NamedTuple
 
+from coordination.findings import pending
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
 from coordination.leader.next_hosts import LARGE_BYTES
@@ -62,7 +62,9 @@ class Restores:
         wants = f"needs {size_of(job.total(map(self._space, job.trees)))} of disk to restore its snapshot"
         rooms = {name: self._rooms[name] for name in sorted(self._short_of(job, self._by_room()))}
         has = "{} has room for {} (see p2pctl files usage)"
-        return {name: Miss(wants, room, has.format(name, size_of(room)), code=pending.DISK) for name, room in rooms.items()}
+        return {
+            name: Miss(wants, room, has.format(name, size_of(room)), code=pending.DISK) for name, room in rooms.items()
+        }
 
     def _space(self, tree: Outputs) -> int:
         return self._leader.files.data_bytes(tree.root, tree.size)

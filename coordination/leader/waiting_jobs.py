@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from coordination.findings import pending
-from coordination.findings.finding import Finding
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 from coordination.jobs.records import JobRecord
 from coordination.leader import awaited_files
 from coordination.leader.components.admission import Admission

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from coordination.findings import pending
-from coordination.findings.finding import Finding
 from collections.abc import Sequence, Set
 from typing import NamedTuple
 
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.pools.backlog import POPULATOR
@@ -32,7 +32,9 @@ class Outlook(NamedTuple):
     coming: Sequence[tuple[Machine, str]]
 
 
-def explain(reason: Finding, record: JobRecord, outlooks: Sequence[Outlook], more_features: Set[str] = frozenset()) -> Finding:
+def explain(
+    reason: Finding, record: JobRecord, outlooks: Sequence[Outlook], more_features: Set[str] = frozenset()
+) -> Finding:
     """`reason` considers only the present nodes. `more_features` are as for `shape_of`."""
     if not outlooks or reason.code == pending.OVER_QUOTA or record.get("user") == POPULATOR:
         return reason

@@ -7,14 +7,14 @@ any job. docs/internals/components.md explains why that cannot deadlock.
 
 from __future__ import annotations
 
-from coordination.findings import pending
-from coordination.findings.finding import Finding
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 from coordination.scheduling.fit import Need, without_hints
 from coordination.scheduling.packing import Room, Spot
 from coordination.scheduling.planner import Planner

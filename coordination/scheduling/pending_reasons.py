@@ -3,13 +3,13 @@ and its reservation. Only reads the leader's planner. `reasons` explains why a n
 
 from __future__ import annotations
 
-from dataclasses import replace
-from coordination.findings import pending
-from coordination.findings.finding import Finding
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from dataclasses import replace
 from typing import Any, NamedTuple
 
+from coordination.findings import pending
+from coordination.findings.finding import Finding
 from coordination.jobs.features import needed_by
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
@@ -57,7 +57,9 @@ class PendingReasons(NamedTuple):
     absent: Callable[[], Iterable[AbsentNode]]
     closed: Callable[[str], Miss | None] = lambda name: None  # why a node takes no job at all
 
-    def why(self, record: JobRecord, ahead: int | None, cache: dict[str, Any], no_room: Mapping[str, Miss] = {}) -> Finding:
+    def why(
+        self, record: JobRecord, ahead: int | None, cache: dict[str, Any], no_room: Mapping[str, Miss] = {}
+    ) -> Finding:
         """The reason for one job; see `WaitingJobs.diagnose`. The nodes in `no_room` cannot restore its snapshot."""
         text = shape_of(record, self.more_features(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
@@ -143,7 +145,7 @@ class PendingReasons(NamedTuple):
         return pending.reason(
             pending.BUSY,
             f"waits for resources: needs {need.nodes} nodes of one architecture, and only {described} fit now; "
-            f"it accepts a mix after waiting for {span(MIX_AFTER_MS / 1000)}"
+            f"it accepts a mix after waiting for {span(MIX_AFTER_MS / 1000)}",
         )
 
     def _routes_now(self, need: Need, wait: Wait) -> Finding | None:

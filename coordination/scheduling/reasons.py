@@ -5,10 +5,10 @@ The requirements are those of `Node.admits` and `Node.fitting`, in the same orde
 
 from __future__ import annotations
 
-from coordination.findings import pending
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from coordination.findings import pending
 from coordination.job_warnings import first_of
 from coordination.jobs.features import (
     EXTERNAL,

@@ -7,11 +7,11 @@ nodes. Otherwise the node waits, because founding while a peer is unreachable co
 
 from __future__ import annotations
 
-from coordination.findings import readiness
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple
 
+from coordination.findings import readiness
 from p2p.raft.election.rank import order
 from p2p.system.ids import ClusterId, DiskId, NodeId, voter_id
 

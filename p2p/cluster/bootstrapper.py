@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from coordination.findings import readiness
 import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
 
+from coordination.findings import readiness
 from p2p.cluster import bootstrap
 from p2p.cluster.bootstrap import Hello
 from p2p.cluster.lock_out import REMOVED

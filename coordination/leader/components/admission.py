@@ -5,13 +5,13 @@ It keeps nothing that a new leader cannot read from the queue. Until the first r
 
 from __future__ import annotations
 
-from coordination.findings.finding import Finding
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple, cast
 
 from coordination.errors import Refused
+from coordination.findings.finding import Finding
 from coordination.jobs.lane import lane_key, shown_hints, shown_requires
 from coordination.jobs.records import JobRecord
 from coordination.jobs.states import IN_PROGRESS

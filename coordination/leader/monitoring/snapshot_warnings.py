@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 
+from coordination.findings import older_nodes
 from coordination.job_warnings import (
     MAY_HANG,
     MORE_MEMBERS,
@@ -22,7 +23,6 @@ from coordination.leader.monitoring import work_at_risk
 
 FAILING = "snapshots_failing"  # a flag beside the error: a snapshot cannot be stored, or gets no second copy
 OUTSIDE = "writes_outside"  # likewise: the job writes files outside its project, which will not come back
-_FAILING_BEFORE = ("no snapshot can be taken: ", "the newest snapshot is not kept: ")  # older workers set no flag
 
 
 def of_job(leases: LeaseTable, job: str) -> list[JobWarning]:
@@ -58,7 +58,7 @@ def unprotected(leases: LeaseTable) -> dict[str, str]:
         for job in leases.by_job
         for lease in leases.members(job)
         if (error := _checkpoint_error(lease))
-        if json.loads(lease.progress or "").get(FAILING) or any(words in error for words in _FAILING_BEFORE)
+        if json.loads(lease.progress or "").get(FAILING) or older_nodes.snapshots_fail(error)
     }
 
 

@@ -5,8 +5,6 @@
 
 from __future__ import annotations
 
-from coordination.findings import checks, pending
-from coordination.findings.checks import PendingJobs
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
@@ -18,6 +16,8 @@ from coordination.alert_catalogue import (
     SLOW_PLACEMENT,
     AlertName,
 )
+from coordination.findings import checks, pending
+from coordination.findings.checks import PendingJobs
 from coordination.leader.leases import Lease, Verdict
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count

@@ -2,8 +2,8 @@
 machine.
 
 `asking` and `machine` collect `facts` over the network and locally, and `reading` parses the responses. The pure
-`judge_*` modules turn facts into `findings`, which `show` prints. Nothing is changed, and a run takes about five
-seconds at most, however many nodes are dead, or twenty if some are far.
+`judge_*` modules turn facts into findings (`coordination.findings`), which `show` prints. Nothing is changed, and a run
+takes about five seconds at most, however many nodes are dead, or twenty if some are far.
 The check of ``--gpus`` is separate, and submits jobs (`gpu_jobs`).
 """
 
@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from config.access import SettingsError, read_token
+from coordination.findings.finding import Finding, Level
 from coordination.http.endpoint import Endpoint
 from coordination.http.target import Target
 from coordination.troubles import place
@@ -26,7 +27,7 @@ from p2p.cli.client import Client
 from p2p.cli.doctor import asking, gpu_jobs, judge_cluster, judge_machine, judge_work
 from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Visit
-from p2p.cli.doctor.findings import Finding, Level, warning
+from p2p.cli.doctor.findings import as_json, warning
 from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
 from p2p.cli.parallel import at_once
 from p2p.system.background import Background
@@ -75,7 +76,7 @@ def _result(address: str, findings: Sequence[Finding], begun: float) -> JsonObje
         "asked": address,
         "well": not any(finding.level is Level.PROBLEM for finding in findings),
         "seconds": round(time.monotonic() - begun, 2),
-        "findings": [finding.as_json() for finding in findings],
+        "findings": [as_json(finding) for finding in findings],
     }
 
 
@@ -96,7 +97,7 @@ def judged(machine: MachineFacts | None, cluster: ClusterFacts | Visit | None) -
     if machine is None or cluster is None:
         findings.append(_timed_out("this machine" if machine is None else "the cluster"))
     order = (Level.PROBLEM, Level.WARNING, Level.OK)
-    return sorted(findings, key=lambda finding: (order.index(finding.level), place(finding.check)))
+    return sorted(findings, key=lambda finding: (order.index(finding.level), place(finding.code)))
 
 
 def skipped_checks(machine: MachineFacts | None, cluster: ClusterFacts | Visit | None) -> dict[str, str]:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from coordination.findings.finding import Finding
 from p2p.cli.output.status_rows import AlertRow, GpuRow
 
 
@@ -56,7 +57,7 @@ class SelfReport:
     voters: tuple[str, ...] = ()
     version: str | None = None
     uptime: float = 0.0
-    not_ready: str | None = None
+    not_ready: Finding | None = None
     clock: Clock | None = None
     disk_free_mb: int | None = None
     loops: dict[str, LoopFacts] = field(default_factory=dict)
@@ -138,7 +139,7 @@ class QueueFacts:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingJob:
     id: str
-    why: str
+    why: Finding
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

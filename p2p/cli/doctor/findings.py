@@ -1,35 +1,19 @@
-"""The results of the checks. `see` refers to a runbook section, and a test verifies that each section exists."""
+"""Builds the doctor's findings, whose code is the name of their check. `see` refers to a runbook section, and a test
+verifies that each section exists."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from enum import StrEnum
 from typing import Any
+
+from coordination.findings.finding import Finding, Level
 
 OPERATIONS, FAILOVER = "P2P_ORCHESTRATOR_OPERATIONS.md", "P2P_LEADER_FAILOVER.md"
 STALLS, GPUS, DAEMONS = "WORK_QUEUE_STALLS.md", "CLUSTER_GPU_STUCK.md", "DAEMON_FAILURE_RECOVERY.md"
 
 
-class Level(StrEnum):
-    """Severity. A warning marks a risk or a deliberate state, and does not affect the exit code."""
-
-    OK = "ok"
-    WARNING = "warning"
-    PROBLEM = "problem"
-
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """One result. `node` is None if it concerns the cluster, or this machine."""
-
-    check: str
-    level: Level
-    says: str
-    fix: str = ""
-    node: str | None = None
-
-    def as_json(self) -> dict[str, Any]:
-        return {"check": self.check, "level": str(self.level), "node": self.node, "says": self.says, "fix": self.fix}
+def as_json(finding: Finding) -> dict[str, Any]:
+    level = str(finding.level)
+    return {"check": finding.code, "level": level, "node": finding.node, "says": finding.says, "fix": finding.fix}
 
 
 def problem(check: str, says: str, fix: str, node: str | None = None) -> Finding:

@@ -18,6 +18,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import cast
 
+from coordination.findings.finding import Finding
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
@@ -25,7 +26,6 @@ from p2p.cli.call import JsonObject
 from p2p.cli.client import Client, ignoring
 from p2p.cli.doctor import cuda_probe, judge_gpus
 from p2p.cli.doctor.asking import Progress
-from p2p.cli.doctor.findings import Finding
 from p2p.cli.doctor.judge_gpus import Probe
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, Failed, Unknown

@@ -6,22 +6,14 @@ A check returns findings only for problems. `CHECKS` has the message for a check
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Callable, Mapping
 
 from coordination.alert_catalogue import NODE_REFUSED
+from coordination.findings import checks, readiness
+from coordination.findings.finding import Finding, Level
 from coordination.wording import few, span
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, SelfReport
-from p2p.cli.doctor.findings import (
-    DAEMONS,
-    FAILOVER,
-    OPERATIONS,
-    Finding,
-    Level,
-    problem,
-    see,
-    warning,
-)
+from p2p.cli.doctor.findings import DAEMONS, FAILOVER, OPERATIONS, problem, see, warning
 from p2p.cli.output.links import link_notes
 
 SKEW_REFUSED_SECONDS, SKEW_WARNING_SECONDS = 30.0, 2.0
@@ -34,7 +26,11 @@ _LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|\[::1\]")
 _BACK_TO_WORK = "p2pctl nodes undrain NODE or p2pctl nodes uncordon NODE lets it accept jobs again"
 _PORTS = see(OPERATIONS, "Ports")
 _BEHIND_NAT = see(OPERATIONS, "Nodes behind NAT")
-_WAITS_FOR = {"token": "The token", "clock": "Clocks", "cluster": "A node in the wrong cluster"}
+_CANNOT_JOIN = {
+    readiness.WRONG_TOKEN: "The token",
+    readiness.WRONG_CLOCK: "Clocks",
+    readiness.WRONG_CLUSTER: "A node in the wrong cluster",
+}
 
 
 def reports_by_member(c: ClusterFacts) -> list[tuple[Member, SelfReport]]:
@@ -43,33 +39,30 @@ def reports_by_member(c: ClusterFacts) -> list[tuple[Member, SelfReport]]:
 
 def ready(c: ClusterFacts) -> list[Finding] | None:
     """Whether the queried node accepts requests, and if not, why."""
-    why = c.asked.not_ready
+    why, node = c.asked.not_ready, c.asked.node
     if why is None:
         return []
-    node = c.asked.node
-    if why.startswith("waiting:"):
-        return [_waiting(why.removeprefix("waiting:").strip(), node)]
-    if why == "no leader":
+    if why.code == readiness.NO_LEADER:
         return None  # the check `leader` reports it
-    if why == "draining":
-        return [warning("ready", "it is draining: no new jobs start there", _BACK_TO_WORK, node)]
-    if "disk" in why:
-        return [problem("ready", f"it is not ready: {why}", see(OPERATIONS, "A full disk"), node)]
-    return [warning("ready", f"it is not ready: {why}", see(FAILOVER, "No leader"), node)]
-
-
-def _waiting(why: str, node: str) -> Finding:
-    section = next((section for word, section in _WAITS_FOR.items() if word in why), "Start a cluster")
-    return problem("ready", f"it is waiting to join a cluster: {why}", see(OPERATIONS, section), node)
+    says, fix = f"it is not ready: {why.says}", see(FAILOVER, "No leader")
+    if why.code in readiness.OUTSIDE_CLUSTER:
+        says = f"it is waiting to join a cluster: {why.says.removeprefix(readiness.WAITING)}"
+        fix = see(OPERATIONS, _CANNOT_JOIN.get(why.code, "Start a cluster"))
+    elif why.code == readiness.DRAINING:
+        says, fix = "it is draining: no new jobs start there", _BACK_TO_WORK
+    elif why.code == readiness.DISK:
+        fix = see(OPERATIONS, "A full disk")
+    return [Finding("ready", why.level, says, fix, node)]
 
 
 def alive(c: ClusterFacts) -> list[Finding]:
     found = []
-    refused = {a.name.partition(":")[2]: a.message for a in c.alerts if a.name.startswith(NODE_REFUSED.name)}
+    alerts = {alert.name: alert.message for alert in c.alerts}
     for m in c.members:
-        if m.state in ("dead", "left") and m.node in refused:
-            says, _, fix = refused[m.node].partition(". ")
-            found.append(problem("alive", f"it is running, but the cluster rejects it: {says}", fix, m.node))
+        if m.state in ("dead", "left") and (name := NODE_REFUSED.about(m.node)) in alerts:
+            refusal = Finding.of_alert(name, alerts[name])
+            says = f"it is running, but the cluster rejects it: {refusal.says}"
+            found.append(problem("alive", says, refusal.fix, m.node))
         elif m.state == "dead" and not _expected_to_vanish(m):
             since = f" for {span(m.last_seen_age)}" if m.last_seen_age is not None else ""
             says = f"the node is down: no other node has heard from it{since}"
@@ -192,11 +185,10 @@ def version(c: ClusterFacts) -> list[Finding]:
 
 def _odd_ones(installed: Mapping[str, str]) -> str:
     """Describe the most common value and the nodes that differ. Empty if all are equal."""
-    counts = Counter(installed.values())
-    if len(counts) < 2:
+    if not (odd := checks.odd_ones(installed)):
         return ""
-    usual, _ = max(counts.items(), key=lambda pair: (pair[1], pair[0]))
-    return f"most have {usual}, {few([f'{node} has {its}' for node, its in sorted(installed.items()) if its != usual])}"
+    usual = next(its for node, its in installed.items() if node not in odd)
+    return f"most have {usual}, {few([f'{node} has {its}' for node, its in odd.items()])}"
 
 
 def token(c: ClusterFacts) -> list[Finding] | None:
@@ -355,11 +347,11 @@ def _behind(node: str, kind: str, lag: int | None, silence: float | None, ready:
 
 def has_leader(c: ClusterFacts) -> bool:
     """Whether there is a leader, according to the queried node."""
-    return c.asked.leader is not None and c.asked.not_ready != "no leader"
+    return c.asked.leader is not None and not (c.asked.not_ready and c.asked.not_ready.code == readiness.NO_LEADER)
 
 
 def leader(c: ClusterFacts) -> list[Finding] | None:
-    if c.asked.not_ready is not None and c.asked.not_ready.startswith("waiting:"):
+    if c.asked.not_ready is not None and c.asked.not_ready.code in readiness.OUTSIDE_CLUSTER:
         return None  # it is in no cluster: the check `ready` reports it
     if not has_leader(c):
         says = "no leader is known: nothing can be submitted, but running jobs continue"

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from coordination.findings.finding import Finding, Level
 from coordination.wording import few
 from p2p.cli.doctor.facts import ClusterFacts
-from p2p.cli.doctor.findings import Finding, Level, warning
+from p2p.cli.doctor.findings import warning
 
 CHECK = "configuration"
 

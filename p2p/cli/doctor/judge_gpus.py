@@ -7,10 +7,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from coordination.findings.finding import Finding, Level
 from coordination.http.endpoint import JsonObject
 from coordination.wording import plain
 from p2p.cli.doctor.cuda_probe import LIBRARY, PROBE_SECONDS, Report
-from p2p.cli.doctor.findings import GPUS, Finding, Level, problem, see, warning
+from p2p.cli.doctor.findings import GPUS, problem, see, warning
 
 CHECK = "cuda"
 SIGALRM = 14  # on the node

@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from coordination.findings.finding import Finding
 from p2p.cli.doctor.facts import Outcome, Visit
-from p2p.cli.doctor.findings import DAEMONS, GPUS, OPERATIONS, Finding, problem, see, warning
+from p2p.cli.doctor.findings import DAEMONS, GPUS, OPERATIONS, problem, see, warning
 from p2p.cli.doctor.machine import DataDir, MachineFacts
 
 START = "nohup python scripts/p2p_orchestrator.py >> logs/p2p.log 2>&1 &"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from coordination.findings.finding import Finding, Level
 from p2p.cli.doctor.facts import ClusterFacts
-from p2p.cli.doctor.findings import Finding, Level, warning
+from p2p.cli.doctor.findings import warning
 
 CHECK = "populator"
 FIX = "p2pctl jobs populator shows every kind and loop; see docs/runbooks/WORK_QUEUE_STALLS.md"

@@ -4,7 +4,6 @@ conventions."""
 from __future__ import annotations
 
 import re
-from collections import Counter
 
 from coordination.alert_catalogue import (
     CONFINEMENT_OPEN,
@@ -14,21 +13,12 @@ from coordination.alert_catalogue import (
     NODE_DEAD,
     POPULATOR_STALLED,
 )
+from coordination.findings import checks, older_nodes
+from coordination.findings.finding import Finding, Level
 from coordination.wording import few, span
 from p2p.cli.doctor import judge_drift
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
-from p2p.cli.doctor.findings import (
-    DAEMONS,
-    FAILOVER,
-    GPUS,
-    OPERATIONS,
-    STALLS,
-    Finding,
-    Level,
-    problem,
-    see,
-    warning,
-)
+from p2p.cli.doctor.findings import DAEMONS, FAILOVER, GPUS, OPERATIONS, STALLS, problem, see, warning
 from p2p.cli.doctor.judge_cluster import Judge, has_leader, reports_by_member
 from p2p.cli.doctor.judge_populator import populator
 
@@ -104,8 +94,7 @@ def disk(c: ClusterFacts) -> list[Finding]:
     for alert in c.alerts:
         if alert.name == DISK_LOW.name:
             reported.add(alert.node)
-            says = alert.message if "nearly full" in alert.message else f"its disk is nearly full: {alert.message}"
-            found.append(problem("disk", says, fix, alert.node))
+            found.append(problem("disk", older_nodes.low_disk(alert.message), fix, alert.node))
     for report in _reports(c):
         free = report.disk_free_mb
         if free is not None and free >= DISK_IMPLAUSIBLE_MB:
@@ -177,19 +166,12 @@ def pending(c: ClusterFacts) -> list[Finding] | None:
     """Jobs that would not fit even if every node were idle, and so never start."""
     if c.pending is None:
         return None
-    never = [job for job in c.pending if "even when idle" in job.why]
-    found = []
-    for why, count in Counter(job.why for job in never).most_common(MAX_LISTED):
-        example = next(job.id for job in never if job.why == why)
-        jobs = f"job {example} fits" if count == 1 else f"{count} jobs (such as {example}) fit"
-        says = f"{jobs} on no node: {why.rpartition('even when idle: ')[2]}"
-        fix = f"add such a node, or cancel it and ask for less: p2pctl cancel {example}; docs/concepts/scheduling.md"
-        if "waits for an upgrade of" in why:
-            fix = "finish the upgrade: p2pctl fleet upgrade; docs/operating/upgrade.md"
-        elif "can confine" in why:
-            fix = "see which nodes can confine: p2pctl cluster confinement"
-        found.append(problem("pending", says, fix))
-    return found
+    groups: dict[str, checks.PendingJobs] = {}
+    for job in c.pending:
+        group = groups.get(job.why.says) or checks.PendingJobs(job.id, 0, job.why)
+        groups[job.why.says] = group._replace(jobs=group.jobs + 1)
+    found = (checks.fits_nowhere([group]) for group in sorted(groups.values(), key=lambda group: -group.jobs))
+    return [problem("pending", finding.says, finding.fix) for finding in found if finding][:MAX_LISTED]
 
 
 def queue(c: ClusterFacts) -> list[Finding]:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
+from coordination.findings import received
+from coordination.findings.finding import Finding
 from p2p.cli.doctor.facts import (
     ArchiveFacts,
     ClusterFacts,
@@ -41,7 +44,7 @@ def self_report(status: dict[str, Any], daemons: dict[str, Any]) -> SelfReport:
         voters=names(status.get("voters")),
         version=name(status.get("version")),
         uptime=number(status.get("uptime_seconds")) or 0.0,
-        not_ready=plain(status.get("not_ready"), 300) or None,
+        not_ready=received.not_ready(plain(status.get("not_ready"), 300), status.get("not_ready_code")),
         disk_free_mb=whole_or_none(status.get("disk_free_mb")),
         loops={plain(key, 60): _loop(table(row), now) for key, row in list(table(status.get("loops")).items())[:50]},
         daemons={plain(key, 60): _daemon(table(row)) for key, row in list(daemons.items())[:50]},
@@ -130,10 +133,12 @@ def _confinement(page: dict[str, Any]) -> ConfinementFacts:
 
 
 def _pending(page: dict[str, Any]) -> tuple[PendingJob, ...]:
-    return tuple(
-        PendingJob(id=plain(row.get("id"), 80), why=plain(row.get("why_pending"), 400))
-        for row in rows(page.get("jobs"))
-    )
+    return tuple(PendingJob(id=plain(row.get("id"), 80), why=_why_pending(row)) for row in rows(page.get("jobs")))
+
+
+def _why_pending(row: dict[str, Any]) -> Finding:
+    found = received.why_pending({**row, "why_pending": plain(row.get("why_pending"), 400)})
+    return replace(found, details=_sentences(list(found.details)))
 
 
 def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> Member:

@@ -6,8 +6,8 @@ import contextlib
 import sys
 from collections.abc import Callable, Iterator
 
+from coordination.findings.finding import Level
 from coordination.http.endpoint import JsonObject
-from p2p.cli.doctor.findings import Level
 from p2p.cli.output import terminal
 
 WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from coordination.findings import pending, received
 import json
-import re
 import shlex
 import sys
 import time
@@ -14,6 +12,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from coordination.causes import RETRY, broken_dependency_in, not_counted
+from coordination.findings import pending, received
 from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list

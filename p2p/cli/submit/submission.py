@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 from config import secret_names
 from config.documents import Unreadable, decode
+from coordination.findings import older_nodes
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record, job_path
 from coordination.jobs.values import sources
@@ -53,7 +54,7 @@ def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str,
         return client.post_once("/jobs", body, **options)
     except Failed as error:
         field, jobs = re.sub(r"^jobs\[\d+\]\.", "", error.field), body.get("jobs", [body])
-        if field == "component" and re.search("unknown key|no such field", error.sentence):
+        if field == "component" and older_nodes.is_unknown_field(error.sentence):
             raise Failed("the cluster runs an older release, which has no components", "upgrade it") from None
         if field not in _OPTIONAL or not any(field in job for job in jobs):
             raise

@@ -3,13 +3,13 @@ hour of history."""
 
 from __future__ import annotations
 
-from coordination.findings import readiness, received
 import json
 import shlex
 from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination.findings import readiness, received
 from coordination.http.endpoint import JsonObject
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record

@@ -7,15 +7,14 @@ it passes the waiting calls on as durable jobs, and tells the busy workers to fi
 
 from __future__ import annotations
 
-from coordination.findings import pending, received
 import logging
-import re
 import threading
 import time
 from collections.abc import Collection
 from typing import Any
 
 from coordination.errors import CoordinationError
+from coordination.findings import pending, received
 from coordination.http.connection import Connection, is_transient
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.client.call_jobs import CallJobs
@@ -259,13 +258,14 @@ def is_contended(
     """Whether a job of at least the priority of `worker`, which is a job record, could use what the workers on `nodes`
     hold. `queued` are the pool's own pending jobs."""
     try:
-        reasons = connection.get("/work_queue/reasons?minutes=1")["pending"]
-        for reason in [one for one in reasons if one["why"].startswith(_WAITS)][:MOST_REASONS]:
-            if reason["next"] in queued:
-                if reason["jobs"] > len(queued):  # other jobs have the same requirements
+        rows = connection.get("/work_queue/reasons?minutes=1")["pending"]
+        reasons = [(row, received.why_pending(row, "why")) for row in rows]
+        for row, reason in [(row, reason) for row, reason in reasons if reason.code == pending.BUSY][:MOST_REASONS]:
+            if row["next"] in queued:
+                if row["jobs"] > len(queued):  # other jobs have the same requirements
                     return True
-            elif worker["requires"].get("gpus") or _NOT_ONLY_GPUS.search(reason["why"]):
-                job = get_record(connection.get, reason["next"])
+            elif worker["requires"].get("gpus") or reason.lacks & _NOT_GPUS:
+                job = get_record(connection.get, row["next"])
                 if job["priority"] >= worker["priority"] and job["requires"].get("node") in (None, *nodes):
                     return True
     except CoordinationError:

@@ -5,12 +5,12 @@ An iteration gathers facts, lets `coordination.pools.decision` decide, commits t
 
 from __future__ import annotations
 
-from coordination.findings.finding import Finding
 import logging
 
 from coordination.alert_catalogue import POOL_FAILING
 from coordination.alerts import AlertBook
 from coordination.errors import Refused
+from coordination.findings.finding import Finding
 from coordination.jobs.records import JobRecord
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.departures import FOR_REMOVAL

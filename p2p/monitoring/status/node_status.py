@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-from coordination.findings import readiness
-from coordination.findings.finding import Finding
 import asyncio
 import os
 import platform
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import NotRequired, Annotated, Any, Literal, cast, get_args
+from typing import Annotated, Any, Literal, NotRequired, cast, get_args
 
 import psutil
 from typing_extensions import TypedDict
 
 from config.settings import Settings
 from coordination.alerts import AlertBook
+from coordination.findings import readiness
+from coordination.findings.finding import Finding
 from coordination.leader.dispatcher import Dispatcher
 from coordination.links import megabits
 from coordination.operation_results import QueueFigures, QueueStatus

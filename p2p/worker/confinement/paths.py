@@ -63,7 +63,10 @@ def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
         code = _real([sys.prefix, sys.base_prefix, ROOT]) if is_writable else []
         opened = [] if _is_within(path, [*sealed, *code]) else list(_without(path, [*private, *code]))
         (write if is_writable else read).extend(opened)
-        if opened != [path] and os.path.exists(path):  # noqa: PTH110 - Path raises EACCES
+        if _is_within(path, map(Path, KERNEL)):
+            why = "nothing below /proc, /sys or /dev can be shared"
+            problems.append(f"work.shared_paths has {path}, which is ignored, because {why}")
+        elif opened != [path] and os.path.exists(path):  # noqa: PTH110 - Path raises EACCES
             how = "open only in part, and takes no new entries" if opened else "not open"
             problems.append(f"work.shared_paths has {path}, which is {how}, because it overlaps the node's own files")
     named = [*SYSTEM, *_of_resolver(), *(one for one in _software() if not layout.passes_through(one, write))]

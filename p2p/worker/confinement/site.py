@@ -93,7 +93,7 @@ class ConfinementSite:
             programs = ", ".join(self.ways_out)
             found.insert(0, f"leave its confinement through {programs}, and read the node's credentials")
         if self.host.has_mounts and SHARED_MEMORY not in self._private:
-            found.append(f"use the {SHARED_MEMORY} files of other jobs, because the node or work.shared_paths uses it")
+            found.append(f"use the {SHARED_MEMORY} files of other jobs, because the node uses it")
         if self._with_sockets and self.host.abi >= landlock.SOCKET_PATHS:
             found.append("connect to Unix sockets in the shared folders that are marked :rw")
         if self._of_mounts.get("shows_later_mounts"):

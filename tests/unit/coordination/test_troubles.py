@@ -6,6 +6,8 @@ from typing import Any
 
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
+from coordination.findings import pending
+from coordination.findings.checks import PendingJobs
 from coordination.leader.leases import Lease, Verdict
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.troubles import lasting, worst_first
@@ -52,17 +54,15 @@ def test_lasting_alert_escalates() -> None:
 
 
 def test_job_alerts_include_the_command_to_run() -> None:
-    why = (
-        "fits on none of 3 nodes, even when idle: needs 2 TB of memory; the largest node has 16000 MB on n1 (fails on "
-        "3 of 3 nodes); needs 8 GPUs; the most on one node is 4"
-    )
-    waits = {"why": why, "jobs": 2, "next": "j1"}
-    assert work_alerts([waits], [], workers=3) == {
-        "fits_nowhere": "2 jobs fit on no node: j1 needs 2 TB of memory; the largest node has 16000 MB on n1. Add a "
-        "suitable node, or cancel it and request less: p2pctl cancel j1"
+    details = ["needs 2 TB of memory; the largest node has 16000 MB on n1", "needs 8 GPUs; the most on one node is 4"]
+    never = PendingJobs("j1", 2, pending.reason(pending.FITS_NOWHERE, "any words", details=details))
+    assert work_alerts([never], [], workers=3) == {
+        "fits_nowhere": "2 jobs (such as j1) fit on no node: needs 2 TB of memory; the largest node has 16000 MB on "
+        "n1. Add a suitable node, or cancel it and request less: p2pctl cancel j1"
     }
-    assert set(work_alerts([{**waits, "why": "no worker has asked for work yet"}], [], workers=0)) == {"no_worker"}
-    assert work_alerts([{**waits, "why": "waits for room"}], [], workers=3) == {}
+    no_worker, busy = (PendingJobs("j1", 2, pending.reason(code, "")) for code in (pending.NO_WORKER, pending.BUSY))
+    assert set(work_alerts([no_worker], [], workers=0)) == {"no_worker"}
+    assert work_alerts([busy], [], workers=3) == {}
     lease = Lease(
         job="j2", attempt=1, worker="n1", kind="k", timeout_ms=0, claimed_ms=0, started_ms=0, renewed_at=0, alive_at=0
     )

@@ -6,12 +6,12 @@ alert starts as `info` and escalates if it lasts.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from coordination.alert_catalogue import CLOCK_OFF, CONFINEMENT_OPEN, NODE_REFUSED, OTHER_CODE, AlertName
 from coordination.alerts import AlertBook
+from coordination.findings import checks
 from coordination.jobs.features import CLOSED_HOST
 from coordination.leader.dispatcher import Dispatcher
 from coordination.scheduling.trust import ALLOW
@@ -110,11 +110,9 @@ def other_code(members: Iterable[Member], restart: Callable[[str], str] = lambda
         for m in members
         if m.state is State.ALIVE and "code" in m.meta
     }
-    odd = []
+    odd: list[str] = []
     for version in {version for version, _ in codes.values()}:
-        counts = Counter(code for its, code in codes.values() if its == version)
-        usual = max(counts, key=lambda code: (counts[code], str(code)))
-        odd += [node for node, (its, code) in codes.items() if its == version and code != usual]
+        odd += checks.odd_ones({node: str(code) for node, (its, code) in codes.items() if its == version})
     if not odd:
         return ""
     named = few(sorted(odd))

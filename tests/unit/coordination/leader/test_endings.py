@@ -62,7 +62,7 @@ class Leader(Workers):
         assert record is not None
         assert record["state"] == "pending"
         assert not any(claim.done() for claim in claims.values())
-        assert "still ending on" in self.dispatcher.waiting.why_pending(record)
+        assert "still ending on" in self.dispatcher.waiting.diagnose(record).says
         return claims
 
 

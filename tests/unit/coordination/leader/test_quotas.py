@@ -65,7 +65,7 @@ async def test_quota_holds_for_an_immediate_claim_and_under_the_next_leader(team
     claim = team.claim(box("b", gpus=4))
     await team.parked(1)
     why = "waits for quota: the quota of ann is 1 GPU, with 1 in use, and the job needs 1"
-    assert team.dispatcher.waiting.why_pending(team.record(second)) == why
+    assert team.dispatcher.waiting.diagnose(team.record(second)).says == why
     assert team.dispatcher.rounds.planner.jobs_over_quota() == 1
     team.set_quota("ann", gpus=2)
     assert await team.given(claim) == [second]

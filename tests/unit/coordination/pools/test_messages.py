@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from coordination.findings import pending
 from coordination.pools import limits
 from coordination.pools.records import Machine, State
 from coordination.pools.template import template
@@ -17,7 +18,8 @@ FAILED = Machine(name="a-1", pool="a", requested_ms=0, state=State.RELEASING)
 
 def why(reason, of_pool, *, machines=(), coming=(), list_error="", **record):
     outlook = Outlook(of_pool, template(of_pool), limits.headroom(of_pool, machines, 0, list_error), coming)
-    return explain(reason, {"requires": {"cpus": 2}, "command": ["true"], **record}, [outlook])
+    found = pending.reason({BUSY: pending.BUSY, NEVER: pending.FITS_NOWHERE}[reason], reason)
+    return explain(found, {"requires": {"cpus": 2}, "command": ["true"], **record}, [outlook]).says
 
 
 def test_a_node_is_on_its_way():

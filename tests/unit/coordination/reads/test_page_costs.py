@@ -62,13 +62,13 @@ async def test_page_of_equal_jobs_checks_the_nodes_once(
     leader.dispatcher.placement.update_capacity(WorkerCapacity(small, small, 1))
     await leader.dispatcher.placement.claim("w", wait_seconds=0)
     looks = []
-    tally = pending_reasons.tally
+    unmet = pending_reasons.unmet
 
     def count(*args: Any, **more: Any) -> Any:
         looks.append(args)
-        return tally(*args, **more)
+        return unmet(*args, **more)
 
-    monkeypatch.setattr(pending_reasons, "tally", count)
+    monkeypatch.setattr(pending_reasons, "unmet", count)
     page = await operations.jobs(filters={}, limit=100, before=None)
     assert len(page["jobs"]) == 51
     assert all("even when idle" in job["why_pending"] for job in page["jobs"])

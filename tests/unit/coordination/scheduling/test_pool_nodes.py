@@ -142,8 +142,8 @@ def test_reason_names_the_wall_time() -> None:
     reasons = PendingReasons(planner, list(planner.candidates.nodes.values()), 0, 0, lambda job: set(), list)
     job = {"requires": {}, "group": "default", "kind": "command", "priority": 50, "grace_seconds": 30}
     cache: dict[str, list[Any]] = {}
-    assert reasons.why({**job, "timeout_seconds": 60}, 0, cache).startswith("fits now")
-    why = reasons.why({**job, "timeout_seconds": 3600}, 0, cache)
+    assert reasons.why({**job, "timeout_seconds": 60}, 0, cache).says.startswith("fits now")
+    why = reasons.why({**job, "timeout_seconds": 3600}, 0, cache).says
     assert "for its time limit and grace period; a1 leaves in 10 min, before its wall time ends" in why
 
 

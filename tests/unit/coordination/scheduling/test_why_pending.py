@@ -36,7 +36,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
 def why(leader: LeaderWithWorkers, job: str = "a") -> str:
     record = leader.reader.job(job, history=False)
     assert record is not None
-    return leader.dispatcher.waiting.why_pending(record, ahead=0)
+    return leader.dispatcher.waiting.diagnose(record, ahead=0).says
 
 
 async def wait_for_planner(leader: LeaderWithWorkers) -> None:
@@ -162,7 +162,7 @@ async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
 
 async def alerts(leader: LeaderWithWorkers) -> set[str]:
     operations = leader.operations()
-    return set(work_alerts(await operations.pending_reasons(), [], workers=1))
+    return set(work_alerts(await operations.pending_jobs(), [], workers=1))
 
 
 @pytest.mark.parametrize("requires", ['{"node":"frozen"}', '{"cpus":8.0}', '{"nodes":2}'])

@@ -11,6 +11,8 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
+from coordination.findings import older_nodes, received
+from coordination.findings.finding import Finding, Level
 from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged, reading, show, skipped_checks
 from p2p.cli.doctor.facts import (
     Clock,
@@ -29,13 +31,13 @@ from p2p.cli.doctor.facts import (
     VoterFacts,
     VotersFacts,
 )
-from p2p.cli.doctor.findings import Finding, Level
 from p2p.cli.doctor.machine import DataDir, Driver, Listener, MachineFacts, NodeProcess, TokenFile, Volume
 from p2p.cli.output.status_rows import AlertRow, GpuRow
 
 OK, WARNING, PROBLEM = Level.OK, Level.WARNING, Level.PROBLEM
 NODES = ("n1", "n2", "n3")
 LOOP = LoopFacts(running=True, since_turn=1.0, interval=10.0)
+NO_LEADER = received.not_ready("no leader", "no_leader")
 
 
 def report(node: str = "n1", **more: Any) -> SelfReport:
@@ -112,7 +114,7 @@ def machine(**more: Any) -> MachineFacts:
 def only(findings: list[Finding], *checks: str) -> list[Finding]:
     """Return the findings that are not OK, and assert that they all come from `checks`."""
     wrong = [finding for finding in findings if finding.level is not OK]
-    assert {finding.check for finding in wrong} <= set(checks), wrong
+    assert {finding.code for finding in wrong} <= set(checks), wrong
     return wrong
 
 
@@ -123,7 +125,7 @@ def gone(outcome: Outcome, why: str = "why") -> Visit:
 def test_healthy_cluster_gets_an_ok_finding_for_every_check() -> None:
     findings = judged(machine(), cluster())
     assert only(findings) == []
-    told = {finding.check for finding in findings}
+    told = {finding.code for finding in findings}
     assert told == {
         *judge_cluster.CHECKS,
         *judge_work.CHECKS,
@@ -142,7 +144,7 @@ def test_difference_in_configuration_is_one_warning_and_a_stale_file_is_informat
     drift = reading._drift({"differences": differences, "not_compared": ["n4"]})
     findings = judged(machine(), cluster(drift=drift, alerts=(alert,)))
     assert [finding.says for finding in only(findings, "configuration")] == [alert.message]
-    assert [finding.level for finding in findings if finding.check == "configuration"] == [WARNING, OK, OK]
+    assert [finding.level for finding in findings if finding.code == "configuration"] == [WARNING, OK, OK]
 
 
 SICK = (GpuRow(uuid="GPU-9", model="H100", healthy=False, why="Xid 79: it has fallen off the bus"),)
@@ -339,7 +341,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "could not lead now",
     ),
     "no leader": (
-        cluster(asked=report("n1", leader=None, not_ready="no leader")),
+        cluster(asked=report("n1", leader=None, not_ready=NO_LEADER)),
         "leader",
         PROBLEM,
         None,
@@ -358,7 +360,12 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     "elections": (cluster(elections=9), "leader_changes", WARNING, None, "9 leaders were elected within ten minutes"),
     "waiting": (
         cluster(
-            asked=report("n1", cluster=None, leader=None, not_ready="waiting: box-2: it refuses this node's token")
+            asked=report(
+                "n1",
+                cluster=None,
+                leader=None,
+                not_ready=received.not_ready("waiting: box-2: it refuses this node's token", None),
+            )
         ),
         "ready",
         PROBLEM,
@@ -366,7 +373,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "it is waiting to join a cluster: box-2",
     ),
     "its disk is full": (
-        cluster(asked=report("n1", not_ready="its disk is full")),
+        cluster(asked=report("n1", not_ready=received.not_ready("its disk is full", None))),
         "ready",
         PROBLEM,
         "n1",
@@ -472,9 +479,13 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     "a job that fits nowhere": (
         cluster(
             pending=(
-                PendingJob(id="j1", why="fits on none of 3 nodes, even when idle: needs 64 GPUs"),
-                PendingJob(id="j2", why="fits on none of 3 nodes, even when idle: needs 64 GPUs"),
-                PendingJob(id="j3", why="waits for resources: needs 1 GPU, whole"),
+                PendingJob(
+                    id="j1", why=older_nodes.why_pending("fits on none of 3 nodes, even when idle: needs 64 GPUs")
+                ),
+                PendingJob(
+                    id="j2", why=older_nodes.why_pending("fits on none of 3 nodes, even when idle: needs 64 GPUs")
+                ),
+                PendingJob(id="j3", why=older_nodes.why_pending("waits for resources: needs 1 GPU, whole")),
             )
         ),
         "pending",
@@ -531,7 +542,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
 def test_single_cluster_fault_gives_exactly_one_finding(case: str) -> None:
     facts, check, level, node, words = CLUSTERS[case]
     (finding,) = only(judged(machine(), facts), check)
-    assert (finding.check, finding.level, finding.node) == (check, level, node)
+    assert (finding.code, finding.level, finding.node) == (check, level, node)
     assert words in finding.says
     assert finding.fix
     assert "\n" not in finding.says + finding.fix
@@ -540,10 +551,10 @@ def test_single_cluster_fault_gives_exactly_one_finding(case: str) -> None:
 def test_without_a_majority_the_voters_that_are_missing_are_named() -> None:
     lost = [member(n, state="dead", visit=gone(Outcome.REFUSED)) for n in ("n2", "n3")]
     findings = only(
-        judged(machine(), cluster(*lost, asked=report("n1", leader=None, not_ready="no leader"), pending=None)),
+        judged(machine(), cluster(*lost, asked=report("n1", leader=None, not_ready=NO_LEADER), pending=None)),
         "alive", "quorum", "leader",
     )  # fmt: skip
-    quorum = next(finding for finding in findings if finding.check == "quorum")
+    quorum = next(finding for finding in findings if finding.code == "quorum")
     assert quorum.level is PROBLEM
     assert quorum.says == "no quorum: 1 of 3 voters are up, and 2 are needed; down: n2 (dead), n3 (dead)"
 
@@ -551,7 +562,7 @@ def test_without_a_majority_the_voters_that_are_missing_are_named() -> None:
 def test_dead_node_is_not_reported_again_as_a_problem_of_the_queue() -> None:
     sick = QueueFacts(active_workers=2, healthy=False, message="node n2 is dead", breaches=("node_dead:n2",))
     findings = judged(machine(), cluster(member("n2", state="dead"), queue=sick))
-    assert [finding.check for finding in findings if finding.level is PROBLEM] == ["alive"]
+    assert [finding.code for finding in findings if finding.level is PROBLEM] == ["alive"]
 
 
 def test_unreachable_voter_does_not_count_even_if_gossip_lists_it_alive() -> None:
@@ -613,17 +624,17 @@ def test_fix_for_an_address_depends_on_the_connection_outcome(state: str, outcom
 )
 def test_cluster_of_several_machines_is_told_to_enable_tls(addresses, tls, levels) -> None:
     facts = cluster(*(member(node, address=at) for node, at in zip(NODES, addresses, strict=True)), tls=tls)
-    assert [finding.level for finding in judged(machine(), facts) if finding.check == "tls"] == levels
+    assert [finding.level for finding in judged(machine(), facts) if finding.code == "tls"] == levels
 
 
 def test_cluster_of_one_machine_is_told_to_enable_tls_if_the_client_is_on_another() -> None:
     facts = cluster(*(member(node, address="a:1") for node in NODES), tls=False, on_member=False)
-    assert [finding.level for finding in judged(machine(), facts) if finding.check == "tls"] == [WARNING]
+    assert [finding.level for finding in judged(machine(), facts) if finding.code == "tls"] == [WARNING]
 
 
 def test_check_without_data_is_not_reported_as_ok() -> None:
     facts = cluster(voters=None, pending=None, elections=None, term_later=None, token=None)
-    told = {finding.check for finding in judged(machine(), facts)}
+    told = {finding.code for finding in judged(machine(), facts)}
     assert not told & {"voters", "pending", "leader_changes", "token"}
 
 
@@ -807,7 +818,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
 def test_single_machine_fault_gives_exactly_one_finding(case: str) -> None:
     facts, asked, check, level, words, fix = MACHINES[case]
     (finding,) = only(judged(facts, asked if asked is not None else cluster()), check)
-    assert (finding.check, finding.level) == (check, level)
+    assert (finding.code, finding.level) == (check, level)
     assert words in finding.says
     assert fix in finding.fix
 
@@ -828,7 +839,7 @@ def test_stopped_node_is_reported_with_the_end_of_its_log() -> None:
         ),
     )
     findings = only(judged(facts, gone(Outcome.REFUSED)), "port", "process", "log")
-    said_of = {(finding.check, finding.node): finding for finding in findings}
+    said_of = {(finding.code, finding.node): finding for finding in findings}
     assert said_of["log", None].says == "logs/p2p.log ends with: OSError: disk on fire"
     assert said_of["process", "n1"].level is PROBLEM
     assert said_of["process", "n2"].level is WARNING
@@ -843,7 +854,7 @@ def test_unhealthy_gpu_is_not_expected_to_become_free() -> None:
 
 def test_client_machine_skips_the_checks_for_node_hosts() -> None:
     findings = judged(machine(local=False), cluster(on_member=False))
-    assert not {finding.check for finding in findings} & judge_machine.LOCAL_ONLY
+    assert not {finding.code for finding in findings} & judge_machine.LOCAL_ONLY
 
 
 def test_findings_are_sorted_by_severity() -> None:
@@ -910,6 +921,6 @@ def test_paths_of_the_project_that_fixes_name_exist() -> None:
 def test_every_check_has_a_finding_or_is_named_as_skipped(local, facts) -> None:
     checks = {*judge_cluster.CHECKS, *judge_work.CHECKS, *judge_machine.CHECKS, *judge_machine.UNREACHABLE_CHECKS}
     skipped = skipped_checks(local, facts)
-    assert skipped.keys() == checks - {finding.check for finding in judged(local, facts)}
+    assert skipped.keys() == checks - {finding.code for finding in judged(local, facts)}
     first = show.lines({"findings": [], "skipped": skipped, "asked": "n1", "seconds": 1})[0]
     assert first.startswith("skipped") and "voters" in first

@@ -200,7 +200,7 @@ class Node:
 
     async def live(self) -> None:
         while not self.cluster:
-            self.bootstrapper.waiting_for = await self.bootstrapper.attempt()
+            self.bootstrapper.waiting_for = (await self.bootstrapper.attempt()).why
             await asyncio.sleep(0)
         self.bootstrapper.waiting_for = None
 
@@ -421,7 +421,7 @@ async def test_node_does_not_found_while_its_agreement_is_valid(monkeypatch: pyt
     net.up["a"] = Node(net, "a", ["a", "b"], net.disks["a"])
     assert await net.up["a"].bootstrapper.confirms([("a", "a"), ("b", "b")]) == ""
     net.up["a"].addresses = ["a"]  # with no other peer listed, it could now found alone
-    assert "another node is about to found" in await net.up["a"].bootstrapper.attempt()
+    assert "another node is about to found" in (await net.up["a"].bootstrapper.attempt()).why
     assert net.founders == set()
 
 
@@ -470,7 +470,7 @@ async def test_invalid_hello_is_reported_with_a_clear_message(told: dict[str, An
     wrong = told if told is None or told == {"node": "b"} else right | told
     net.up["b"].hello = lambda: wrong  # type: ignore[method-assign, assignment, return-value]
     assert words in str(await net.up["a"].bootstrapper.ask("b:1"))
-    assert words in await net.up["a"].bootstrapper.attempt()
+    assert words in (await net.up["a"].bootstrapper.attempt()).why
 
 
 @pytest.mark.parametrize("objectors", ["a", "c", "abc"])

@@ -52,7 +52,7 @@ async def measure(leader, workers, addresses):
 
 
 def why(leader):
-    return leader.dispatcher.waiting.why_pending(leader.reader.job("g", history=False), ahead=0)
+    return leader.dispatcher.waiting.diagnose(leader.reader.job("g", history=False), ahead=0).says
 
 
 async def test_gang_gets_the_addresses_that_worked_and_the_listeners_close_later(leader):

@@ -59,7 +59,7 @@ class Team(Leader):
         return self.response["ids"][0]
 
     def why(self, id):
-        return self.dispatcher.waiting.why_pending(self.reader.job(id))
+        return self.dispatcher.waiting.diagnose(self.reader.job(id)).says
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coordination.daemon_types import DaemonState
+from coordination.findings.checks import PendingJobs
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.reads.reader import NodeMark
 from coordination.scheduling.pending_reasons import nobody_asks
@@ -22,4 +23,4 @@ def test_stopped_daemon_is_reported_unless_it_may_be_restarting() -> None:
 
 def test_fleet_whose_nodes_are_all_cordoned_has_no_worker() -> None:
     why = nobody_asks([NodeMark("n1", True, False, 0, 0, "")], 1, True)
-    assert list(work_alerts([{"why": why, "jobs": 2, "next": "j1"}], [], workers=1)) == ["no_worker"]
+    assert list(work_alerts([PendingJobs("j1", 2, why)], [], workers=1)) == ["no_worker"]

@@ -39,6 +39,14 @@ def test_shared_path_never_opens_the_nodes_data_home_or_code(new_worker, monkeyp
     assert ["only in part" in one for one in worker.site.paths.problems] == [True, False]
 
 
+@pytest.mark.parametrize("path", ["/dev/shm", "/dev/null", "/proc/sys"])
+def test_shared_path_of_the_kernel_is_ignored_without_blaming_the_nodes_files(new_worker, path):
+    found = new_worker(shared_paths=[f"{path}:rw"]).site.paths
+    assert path not in (*found.read, *found.write)
+    (problem,) = found.problems
+    assert f"{path}, which is ignored, because nothing below /proc, /sys or /dev can be shared" in problem
+
+
 def test_confined_job_inherits_settings_of_software_but_no_credential(new_worker, monkeypatch):
     kept = {"NCCL_DEBUG": "WARN", "https_proxy": "http://proxy.example:3128"}
     withheld = dict.fromkeys(("AWS_ACCESS_KEY_ID", "DATABASE_URL", "SSH_AUTH_SOCK", "UV_PUBLISH_TOKEN"), "made-up")
