@@ -30,6 +30,10 @@ class SettingsError(Exception):
         self.where = where
 
 
+class ReadableByOthers(SettingsError):
+    """A file with a secret is not private."""
+
+
 def read_token(env: Mapping[str, str], path: Path | str | None) -> str | None:
     """Returns the cluster token from the first source that is set: `path`, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE or
     RINGRIFT_CLUSTER_AUTH_TOKEN."""
@@ -57,7 +61,7 @@ def read_secrets(what: str, file: Path) -> dict[int, str]:
     except ValueError as error:
         raise SettingsError(f"{what} {file} {error}") from None
     if mode & 0o077 and sys.platform != "win32":  # Windows has access lists, which the mode does not show
-        raise SettingsError(f"{what} {file} can be read by others; run: chmod 600 {file}")
+        raise ReadableByOthers(f"{what} {file} can be read by others; run: chmod 600 {file}")
     written = {n: line.strip() for n, line in enumerate(text.splitlines(), 1) if line.strip()}
     lines = {n: line for n, line in written.items() if not line.startswith("#")}
     if not lines and len(written) == 1 and len(next(iter(written.values())).split()) == 1:

@@ -30,6 +30,8 @@ class Refused(CoordinationError):
 class NodeUnreachable(CoordinationError, ConnectionError):
     """No node responded. If the request was a write, it was not sent."""
 
+    tls_faults: frozenset[str] = frozenset()  # the codes from `coordination.http.endpoint`, for any node that had one
+
 
 class OutcomeUnknown(CoordinationError):
     """The command may or may not have been committed. If `idempotency_key` is set, sending the same command with that

@@ -10,8 +10,8 @@ import ssl
 from contextlib import closing, suppress
 from dataclasses import replace
 
-from coordination.errors import InvalidInput, NodeUnreachable, Refused
-from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, json_body, reason, time_limit
+from coordination.errors import InvalidInput, Refused
+from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, json_body, time_limit, unreachable
 
 PATH = "/ca.pem"
 MAX_BYTES = 1 << 20
@@ -54,5 +54,5 @@ def download(node: Endpoint, seconds: float) -> dict[str, str]:
                     return certificates(response.read(MAX_BYTES))
                 detail = (json_body(response) or {}).get("detail") or f"HTTP {response.status}"
     except NETWORK_ERRORS as error:
-        raise NodeUnreachable(f"no node responds at {node.url}: {reason(error)}") from None
+        raise unreachable(f"no node responds at {node.url}", error) from None
     raise Refused(response.status, f"the server at {node.url} does not provide its CA: {detail}")

@@ -40,6 +40,7 @@ from coordination.http.endpoint import (
     outlast_outages,
     reason,
     time_limit,
+    unreachable,
 )
 from coordination.http.link import Address, Login
 from coordination.http.observations import SILENT_SECONDS, stored_for
@@ -390,9 +391,13 @@ class Connection:
     def _unreachable(self, errors: Sequence[CoordinationError], note: str = "") -> NodeUnreachable:
         reasons = _summary(errors) + note
         if self.target.context is None:
-            return NodeUnreachable(reasons + self.policy.advice)
-        advice = CONTEXT_ADVICE if self.policy.advice else ""
-        return ContextUnreachable(f"cannot reach the cluster of the context {self.target.context!r}: {reasons}{advice}")
+            failure = NodeUnreachable(reasons + self.policy.advice)
+        else:
+            reasons += CONTEXT_ADVICE if self.policy.advice else ""
+            failure = ContextUnreachable(f"cannot reach the cluster of the context {self.target.context!r}: {reasons}")
+        failures = [error for error in errors if isinstance(error, NodeUnreachable)]
+        failure.tls_faults = frozenset(fault for error in failures for fault in error.tls_faults)
+        return failure
 
     def _use(self, node: Endpoint) -> None:
         previous, self._current, self._preferred = self._current, node, node
@@ -512,7 +517,7 @@ def _is_verdict(error: CoordinationError) -> bool:
 
 
 def _no_connection(node: Endpoint, error: Exception) -> NodeUnreachable:
-    return NodeUnreachable(f"{_NO_CONNECTION}{node.url}: {reason(error)}")
+    return unreachable(f"{_NO_CONNECTION}{node.url}", error)
 
 
 def _summary(errors: Sequence[CoordinationError]) -> str:
@@ -536,7 +541,7 @@ def _lost_write(node: Endpoint, error: Exception) -> OutcomeUnknown:
 
 
 def _no_response(node: Endpoint, error: Exception) -> NodeUnreachable:
-    return NodeUnreachable(f"the node at {node.url} does not respond: {reason(error)}")
+    return unreachable(f"the node at {node.url} does not respond", error)
 
 
 def _checked(node: Endpoint, status: int, body: JsonObject | None, *, write: bool) -> JsonObject:

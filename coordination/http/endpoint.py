@@ -16,11 +16,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from config.access import DEFAULT_PORT
-from coordination.errors import InvalidInput
+from coordination.errors import InvalidInput, NodeUnreachable
 
 MAX_RESPONSE_BYTES = 256 << 20
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
-UNTRUSTED, NOT_TLS = "certificate verify failed", "it does not speak TLS"  # two results of `reason`
+UNTRUSTED, NOT_TLS = "untrusted", "not_tls"  # the codes in `NodeUnreachable.tls_faults`
 # Each system has some of these. The last is in milliseconds, and also limits how long sent data stays unacknowledged.
 _KEEPALIVE_OPTIONS = ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_USER_TIMEOUT")
 _QUICK_KEEPALIVE = (10, 10, 2, 5, 20_000)
@@ -201,12 +201,26 @@ def time_limit(sock: socket.socket, seconds: float) -> Iterator[None]:
         raise TimeoutError
 
 
+def unreachable(what: str, error: Exception) -> NodeUnreachable:
+    """The exception for a network error. `what` is the beginning of its message."""
+    failure = NodeUnreachable(f"{what}: {reason(error)}")
+    if isinstance(error, ssl.SSLCertVerificationError):
+        failure.tls_faults = frozenset({UNTRUSTED})
+    elif _is_not_tls(error):
+        failure.tls_faults = frozenset({NOT_TLS})
+    return failure
+
+
+def _is_not_tls(error: Exception) -> bool:
+    return isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+
+
 def reason(error: Exception) -> str:
     """Describe a network error."""
     if isinstance(error, TimeoutError):
         return "no response in time"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"{UNTRUSTED} ({error.verify_message})"
-    if isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
-        return NOT_TLS
+        return f"certificate verify failed ({error.verify_message})"
+    if _is_not_tls(error):
+        return "it does not speak TLS"
     return getattr(error, "strerror", None) or str(error) or type(error).__name__

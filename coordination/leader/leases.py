@@ -200,6 +200,7 @@ class Verdict(NamedTuple):
     lease: Lease
     cause: str  # lease_lapsed | timeout | never_started | no_sign_of_life
     reason: str
+    has_idle_gpus: bool = False  # only `monitoring.stalls` finds that
 
 
 MOST_FIRST_BYTES = 4_096  # maximum size of `Lease.first_progress`

@@ -256,13 +256,19 @@ def cli_errors(path: str = "") -> Iterator[None]:
         raise cli_error(error, path) from None
 
 
+def _unreachable_hint(error: NodeUnreachable) -> str:
+    if isinstance(error, ContextUnreachable):
+        return _OTHER_CA if UNTRUSTED in error.tls_faults else OTHER_CONTEXT
+    return FLEET_HINT if is_fleet_node() else _NO_NODE
+
+
 def cli_error(error: CoordinationError, path: str = "") -> CliError:
     """Add an exit code and a hint to the error of a request for `path`."""
     match error:
-        case ContextUnreachable():
-            return TargetUnreachable(str(error), _OTHER_CA if UNTRUSTED in str(error) else OTHER_CONTEXT)
         case NodeUnreachable():
-            return TargetUnreachable(str(error), FLEET_HINT if is_fleet_node() else _NO_NODE)
+            failure = TargetUnreachable(str(error), _unreachable_hint(error))
+            failure.tls_faults = error.tls_faults
+            return failure
         case OutcomeUnknown():
             return Unknown(str(error), f"check before you repeat it: {_where_to_look(path)}")
         case NotANode():

@@ -134,7 +134,7 @@ class WaitNotice:
 
 def _why_now(record: AnyRecord) -> str:
     """Without the error of the previous attempt, which has a line of its own."""
-    return show_jobs.why(record, time.time()).partition("; before: ")[0]
+    return show_jobs.why_now(record, time.time())
 
 
 def preparing_member(ask: Callable[[str], JsonObject], array: AnyRecord) -> AnyRecord | None:

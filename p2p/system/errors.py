@@ -34,6 +34,7 @@ class TargetUnreachable(CliError):
     """No node responded, and no write was sent."""
 
     code = 3
+    tls_faults: frozenset[str] = frozenset()  # those of the `NodeUnreachable` that caused it
 
 
 class Unknown(CliError):

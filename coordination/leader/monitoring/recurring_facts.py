@@ -104,4 +104,4 @@ def _obstacles(health: PopulatorHealth, *, is_applied: bool) -> list[str]:
 async def _why_pending(dispatcher: Dispatcher, jobs: Sequence[str]) -> dict[str, str]:
     records = await dispatcher.ask(lambda reader: [reader.job(job, history=False) for job in jobs[:MOST_EXPLAINED]])
     pending = (record for record in records if record is not None and record["state"] == "pending")
-    return {record["id"]: dispatcher.waiting.why_pending(record) for record in pending}
+    return {record["id"]: dispatcher.waiting.diagnose(record).says for record in pending}

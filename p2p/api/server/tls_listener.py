@@ -25,7 +25,10 @@ FIRST_BYTE_SECONDS = 10.0  # shorter than aiohttp's idle timeout, which applies 
 HANDSHAKE_SECONDS = 20.0  # longer than a node waits for one (`p2p.cluster.slow_peers`)
 MAX_HANDSHAKES = 512  # limit on concurrent handshakes; beyond it the oldest is closed
 PLAIN_BYTES = 16 << 10
-PLAIN = b'{"type":"about:blank","title":"Bad Request","status":400,"detail":"this port speaks TLS: ask for https://"}\n'
+PLAIN = (
+    b'{"type":"about:blank","title":"Bad Request","status":400,"detail":"this port speaks TLS: ask for https://",'
+    b'"code":"speaks_tls"}\n'
+)
 ANSWER = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\nConnection: close\r\n"
     b"Content-Length: %d\r\n\r\n%b" % (len(PLAIN), PLAIN)

@@ -27,7 +27,7 @@ def fetch_ca(call: Call, urls: Sequence[str], pins: Sequence[str]) -> str:
                 offered = authority.download(node, call.timeout or CONNECT_SECONDS)
         except NodeUnreachable as error:
             plain = "the node does not use TLS, so the token was not sent; " + _NEW_LINE
-            failures.append(TargetUnreachable(str(error), plain if NOT_TLS in str(error) else _NETWORK))
+            failures.append(TargetUnreachable(str(error), plain if NOT_TLS in error.tls_faults else _NETWORK))
             continue
         except Refused as error:
             hint = "the node may run an earlier release; get ca.pem from an admin, and pass it with --ca FILE"
@@ -67,7 +67,7 @@ def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None)
         found = whoami(call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)))
     except TargetUnreachable as error:
         hint = _NETWORK
-        if UNTRUSTED in error.sentence:
+        if UNTRUSTED in error.tls_faults:
             hint = f"the token was not sent; {_NEW_LINE}" if ca else "add the cluster's --ca-fingerprint, or --ca FILE"
         raise TargetUnreachable(error.sentence, hint) from None
     except Failed as error:

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from coordination.errors import CoordinationError, InvalidInput
+from coordination.findings import older_nodes
 from coordination.http.connection import Connection, Policy
 from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange, reason
 from coordination.http.events import Event, EventStream
@@ -100,7 +101,7 @@ class Asker:
             connection.close()
         if body is None:
             return Reply(Outcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
-        if status == 400 and "speaks TLS" in str(body.get("detail")):
+        if status == 400 and (body.get("code") == "speaks_tls" or older_nodes.speaks_tls(str(body.get("detail")))):
             return Reply(Outcome.TLS, SPEAKS_TLS)
         return Reply(Outcome.ANSWERED, "", status, body, began, time.time())
 

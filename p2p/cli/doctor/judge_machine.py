@@ -41,7 +41,7 @@ def settings(m: MachineFacts) -> list[Finding]:
 def token_file(m: MachineFacts) -> list[Finding]:
     if m.token is None or m.token.trouble is None:
         return []
-    if "can be read by others" in m.token.trouble:
+    if m.token.is_readable_by_others:
         says = f"the token file {m.token.path} can be read by others, so nodes and clients reject it"
         return [problem("token_file", says, f"chmod 600 {m.token.path}")]
     says = f"{m.token.trouble} (named by {m.token.from_})"

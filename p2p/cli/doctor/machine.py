@@ -17,7 +17,7 @@ from pathlib import Path
 
 import psutil
 
-from config.access import SettingsError, read_token
+from config.access import ReadableByOthers, SettingsError, read_token
 from config.settings import Settings, load
 from p2p.cli.output.shapes import plain, plain_lines
 from p2p.system import disk_space, portable
@@ -71,6 +71,7 @@ class TokenFile:
     path: str
     from_: str  # --token-file, the variable, or the settings file
     trouble: str | None
+    is_readable_by_others: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,7 +120,7 @@ def inspect_machine(
     """Collect the facts within a few seconds. `folder` is where nodes are started, usually the working directory."""
     settings, trouble = _settings(folder, env)
     token = token_source(token_file, env, folder)
-    if trouble is not None and "auth token file" in trouble:
+    if token is not None and trouble == token.trouble:
         trouble = None  # reported with the token
     anywhere = MachineFacts(
         local=False,
@@ -158,7 +159,7 @@ def _settings(folder: Path, env: Mapping[str, str]) -> tuple[Settings | None, st
         with contextlib.chdir(folder):
             return load([], env), None
     except SettingsError as error:
-        return None, plain(error, 300)
+        return None, None if error.where == ("auth_token_file",) else plain(error, 300)  # see `token_source`
 
 
 def token_source(token_file: Path | None, env: Mapping[str, str], folder: Path) -> TokenFile | None:
@@ -173,7 +174,8 @@ def token_source(token_file: Path | None, env: Mapping[str, str], folder: Path) 
     try:
         read_token({}, named)
     except SettingsError as error:
-        return TokenFile(path=named, from_=from_, trouble=plain(error, 300))
+        is_readable = isinstance(error, ReadableByOthers)
+        return TokenFile(path=named, from_=from_, trouble=plain(error, 300), is_readable_by_others=is_readable)
     return TokenFile(path=named, from_=from_, trouble=None)
 
 

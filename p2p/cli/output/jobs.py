@@ -459,7 +459,7 @@ def why(record: AnyRecord, now: float, trouble: str = "") -> str:
     """Why the job is in its state; for one that is tried again, also the previous error."""
     if trouble:
         return f"{why(without_time_left(record), now)}; but {trouble}"
-    reason = _why(record, now)
+    reason = why_now(record, now)
     if outcome.is_over(record) or not outcome.cause(record):
         return reason
     if record["state"] in ("claimed", "running"):
@@ -484,7 +484,8 @@ def stderr_hint(record: AnyRecord) -> str:
     return f"p2pctl logs {shown_id(record)}{stream}" if shortened else ""
 
 
-def _why(record: AnyRecord, now: float) -> str:
+def why_now(record: AnyRecord, now: float) -> str:
+    """The reason for a job's state, without the error of its previous attempt."""
     match record["state"]:
         case "completed" if record.get("stopped_early"):
             return f"it was {record['reason']}"

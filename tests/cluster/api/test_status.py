@@ -42,6 +42,7 @@ def test_draining_node_is_healthy_but_not_ready(running_node: NodeProcess) -> No
     assert running_node.request("POST", "/nodes/n1/drain", {})[0] == 200
     status, headers, told = running_node.exchange("GET", "/ready")
     assert (status, told["ready"], told["reason"]) == (503, False, "draining")
+    assert told["code"] == running_node.status()["not_ready_code"] == "draining"
     assert "retry-after" in headers
     assert running_node.request("GET", "/health") == (200, {"status": "ok"})
     assert running_node.request("POST", "/nodes/n1/undrain", {})[0] == 200

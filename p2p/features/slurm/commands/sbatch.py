@@ -14,6 +14,7 @@ import typer
 
 from config import documents
 from config.documents import Unreadable
+from coordination.findings import older_nodes
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
@@ -161,7 +162,7 @@ def _submit_with_mail(client: Client, body: dict[str, Any]) -> Submitted:
     try:
         response = submit(client, body)
     except Failed as error:
-        if error.field != "notify" and "no support for notifications" not in error.sentence:
+        if error.field != "notify" and not older_nodes.lacks_notifications(error.sentence):
             raise
         say("--mail-type is ignored until the cluster is upgraded")
         return submit(client, {name: value for name, value in body.items() if name != "notify"})

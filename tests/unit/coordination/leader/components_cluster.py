@@ -75,7 +75,7 @@ class Cluster(LeaderWithWorkers):
         return [self.record(id)["state"] for id in ids]
 
     def why(self, id: str) -> str:
-        return self.dispatcher.waiting.why_pending(self.record(id))
+        return self.dispatcher.waiting.diagnose(self.record(id)).says
 
     async def needed_is_down(self, leader: Any, id: str) -> str:
         """Replaces the real function, which waits in real time for reports of the nodes."""

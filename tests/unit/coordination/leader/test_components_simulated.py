@@ -18,7 +18,6 @@ from coordination.errors import Refused
 from coordination.jobs.states import FINISHED
 from coordination.leader import attempt_ends
 from coordination.queue import commands as c
-from coordination.scheduling.pending_reasons import NEVER_FITS
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
@@ -88,7 +87,7 @@ def why_pending(cluster: Cluster, id: str) -> str:
 def is_settled(cluster: Cluster, id: str) -> bool:
     """Whether a job has finished, or is said never to fit."""
     why = why_pending(cluster, id)
-    return cluster.record(id)["state"] in FINISHED or NEVER_FITS in why or "which an admin must raise" in why
+    return cluster.record(id)["state"] in FINISHED or "even when idle" in why or "which an admin must raise" in why
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -181,6 +181,16 @@ async def test_job_that_would_not_fit_the_absent_node_either_fits_nowhere(leader
     assert await alerts(leader) == {"fits_nowhere"}
 
 
+async def test_responses_have_the_code_beside_the_reason(leader: LeaderWithWorkers) -> None:
+    await frozen_beside_a_small_node(leader)
+    leader.submit("job", requires='{"cpus":32.0,"gpus":1}')
+    record = await leader.operations().job("job")
+    code, lacks, details = record["diagnosis"].values()
+    assert (code, lacks) == ("fits_nowhere", ["cpus", "gpus"]) and record["why_pending"].endswith("; ".join(details))
+    groups = (await leader.operations().reasons())["pending"]
+    assert [group["diagnosis"] for group in groups if group["next"] == "job"] == [record["diagnosis"]]
+
+
 async def test_node_that_is_absent_for_an_hour_counts_as_gone(leader: LeaderWithWorkers) -> None:
     await frozen_beside_a_small_node(leader)
     leader.submit("job", requires='{"node":"frozen"}')

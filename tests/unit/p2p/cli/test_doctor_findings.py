@@ -645,7 +645,10 @@ def test_clock_skew_is_reported_only_beyond_the_measurement_error() -> None:
 
 
 TOKEN = TokenFile(
-    path="config/token", from_="--token-file", trouble="auth token file config/token can be read by others"
+    path="config/token",
+    from_="--token-file",
+    trouble="auth token file config/token can be read by others",
+    is_readable_by_others=True,
 )
 MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
     "nothing runs": (

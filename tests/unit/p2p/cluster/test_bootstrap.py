@@ -470,7 +470,8 @@ async def test_invalid_hello_is_reported_with_a_clear_message(told: dict[str, An
     wrong = told if told is None or told == {"node": "b"} else right | told
     net.up["b"].hello = lambda: wrong  # type: ignore[method-assign, assignment, return-value]
     assert words in str(await net.up["a"].bootstrapper.ask("b:1"))
-    assert words in (await net.up["a"].bootstrapper.attempt()).why
+    why, code = await net.up["a"].bootstrapper.attempt()
+    assert words in why and code == ("wrong_clock" if "s off" in words else "no_cluster")
 
 
 @pytest.mark.parametrize("objectors", ["a", "c", "abc"])
