@@ -1,5 +1,6 @@
 # Generated from `JobSpec` by `python -m p2p.reference`. Do not edit.
 # ruff: noqa: I001
+from coordination.findings.diagnosis import Diagnosis
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.compound_fields import GitState
 from coordination.jobs.experiments.timeline import Timeline
@@ -78,6 +79,7 @@ class AnyRecord(_Sources, total=False):
     result: Any
     checkpoint: Any
     why_pending: str
+    diagnosis: Diagnosis
     progress: Any
     how_far: HowFar | None
     last_sign_of_life_seconds: float
