@@ -68,7 +68,7 @@ def _checked(attempt: int, sent: Facts) -> Facts:
 def of_verdicts(leader: LeaderCore, verdicts: Sequence[Verdict]) -> list[c.AttemptNote]:
     """Call this while the attempts still have their leases."""
     to_unix, notes = leader.now_ms() - leader.mono_ms(), []
-    for lease, cause, _ in verdicts:
+    for lease, cause, *_ in verdicts:
         facts = Facts()
         if cause == "lease_lapsed":
             facts["silent"] = to_unix + min(lease.renewed_at, leader.last_heard_at(lease.worker))

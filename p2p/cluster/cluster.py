@@ -575,6 +575,11 @@ class Cluster:
         """Why this node is in no cluster yet; None once it is in one."""
         return self._bootstrapper.waiting_for
 
+    @property
+    def waiting_code(self) -> str:
+        """The code of `waiting_for`, from `coordination.findings.readiness`."""
+        return self._bootstrapper.waiting_code
+
     async def confirms(self, members: list[tuple[str, str]]) -> str:
         return await self._bootstrapper.confirms(members)
 

@@ -198,7 +198,9 @@ async def test_a_gang_waits_until_enough_workers_have_its_feature(leader: Leader
     assert await asyncio.gather(leader.claim("old", FIRST_RELEASE), leader.claim("new", SECOND_RELEASE)) == [[], []]
     assert "waits for an upgrade of old" in leader.why(gang)
     (alert,) = work_alerts([leader.waiting(gang)], [], workers=2).values()
-    assert alert.endswith("waits for an upgrade of old. Finish the upgrade: p2pctl fleet upgrade")
+    assert alert.endswith(
+        "waits for an upgrade of old (fails on 1 of 2 nodes). Finish the upgrade: p2pctl fleet upgrade"
+    )
 
 
 async def test_a_job_from_an_older_leader_is_not_sent_to_a_worker_that_lacks_its_feature(leader: Leader) -> None:

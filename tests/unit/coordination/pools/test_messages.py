@@ -18,7 +18,7 @@ FAILED = Machine(name="a-1", pool="a", requested_ms=0, state=State.RELEASING)
 
 def why(reason, of_pool, *, machines=(), coming=(), list_error="", **record):
     outlook = Outlook(of_pool, template(of_pool), limits.headroom(of_pool, machines, 0, list_error), coming)
-    found = pending.reason({BUSY: pending.BUSY, NEVER: pending.FITS_NOWHERE}[reason], reason)
+    found = pending.reason({BUSY: pending.BUSY, NEVER: pending.FITS_NOWHERE}.get(reason, pending.NO_WORKER), reason)
     return explain(found, {"requires": {"cpus": 2}, "command": ["true"], **record}, [outlook]).says
 
 

@@ -61,8 +61,9 @@ async def test_jobs_with_the_same_reason_are_grouped_under_the_oldest(leader: Le
     later = tuple(new_job(job, requires='{"cpus":2.0}') for job in ("b", "c"))
     leader.apply(c.Submit(T0 + 5_000, later, "", ""))
     asked = leader.operations()
+    diagnosis = {"code": "no_worker", "lacks": [], "details": []}
     assert (await asked.reasons())["pending"] == [
-        {"why": "no worker has asked for work yet", "jobs": 3, "next": "a", "since": T0 / 1000}
+        {"why": "no worker has asked for work yet", "diagnosis": diagnosis, "jobs": 3, "next": "a", "since": T0 / 1000}
     ]
 
 

@@ -884,7 +884,7 @@ def test_every_section_that_a_fix_names_exists() -> None:
             for pair in re.findall(r'DAEMONS, "([^"]+)" if .* else "([^"]+)"', text)
             for section in pair
         }
-    named |= {("OPERATIONS", section) for section in judge_cluster._WAITS_FOR.values()}
+    named |= {("OPERATIONS", section) for section in judge_cluster._CANNOT_JOIN.values()}
     assert len(named) > 15
     for page, section in named:
         assert re.search(rf"^#+ {re.escape(section)}$", pages[page], re.MULTILINE), (page, section)
