@@ -260,8 +260,8 @@ class NodeStatus:
                 "lag": view.commit_index - view.applied_index,
                 "snapshot_index": view.snapshot_index,
             },
-            "not_ready": (not_ready := self.not_ready()) and not_ready.says,
-            "not_ready_code": not_ready and not_ready.code,
+            "not_ready": not_ready.says if (not_ready := self.not_ready()) else None,
+            "not_ready_code": not_ready.code if not_ready else None,
             "unreached_voters": self.cluster.unreached_voters(),
         }
 
