@@ -8,6 +8,7 @@ from typing_extensions import TypedDict
 
 from coordination.alerts import StandingAlert
 from coordination.daemon_manager import DaemonRecord
+from coordination.findings.diagnosis import Diagnosis
 from coordination.health import QueueHealth
 from coordination.jobs.records import StateCounts
 from coordination.jobs.schedules import ScheduleRecord
@@ -118,6 +119,7 @@ class PendingReason(TypedDict):
     """One reason why jobs are pending."""
 
     why: Annotated[str, says("the reason, as in a job's `why_pending`")]
+    diagnosis: NotRequired[Diagnosis]
     jobs: Annotated[int, says("number of jobs")]
     next: Annotated[str, says("id of the first of these jobs in the queue")]
     since: Annotated[At, says("submission time of the job in `next`")]

@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 from coordination.clock import Clock
 from coordination.errors import Refused
+from coordination.findings.finding import Finding
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values.images import TagQuery, TagStatus
@@ -46,7 +47,7 @@ class NodeSupply(Protocol):
     @property
     def may_add_nodes(self) -> bool: ...
 
-    def explain(self, reason: str, record: JobRecord) -> str:
+    def explain(self, reason: Finding, record: JobRecord) -> Finding:
         """Extends the `reason` why a job is pending, which considers only the present nodes."""
 
 
