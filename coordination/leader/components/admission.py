@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple, cast
 
 from coordination.errors import Refused
+from coordination.findings.finding import Finding
 from coordination.jobs.lane import lane_key, shown_hints, shown_requires
 from coordination.jobs.records import JobRecord
 from coordination.jobs.states import IN_PROGRESS
@@ -35,7 +36,7 @@ class Explanation(NamedTuple):
 
     before: str
     placed: JobRecord | None = None
-    reason: str = ""
+    reason: Finding | None = None
 
 
 class Admission:
@@ -195,7 +196,7 @@ class Admission:
         if (job := self._jobs.get(id)) is None:
             return Explanation(f"{TOGETHER}, and it waits for its turn")
         waits = self._verdict.waits.get(id)
-        if isinstance(waits, str):
+        if isinstance(waits, Finding):
             return Explanation(f"{TOGETHER}; ", record if waits == NOT_TOGETHER else None, waits)
         if waits is None and not job.is_placed:
             late = (
