@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import shlex
 import sys
 import time
@@ -13,6 +12,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from coordination.causes import RETRY, broken_dependency_in, not_counted
+from coordination.findings import pending, received
 from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from coordination.jobs.records import Input, JobNotification, LeftFiles, ReceivedSource, Rung
 _HEAD = ("ID", "STATE", "KIND", "NODE", "USER", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")
 SILENT_SECONDS = 60.0  # shorter pauses are usual
-_NOWHERE = re.compile(r"^fits on (?:no node|none of \d+ nodes?), even when idle: ")
+
 _DELIVERY = {"sent": "sent", "pending": "not delivered yet", "failed": "not delivered"}
 _DEFAULTS = (("kind", "command"), ("group", "default"), ("priority", 50))
 _SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE", "USER")
@@ -195,7 +195,7 @@ def far(record: AnyRecord) -> str:
 
 
 def fits_nowhere(record: AnyRecord) -> bool:
-    return bool(_NOWHERE.match(record.get("why_pending") or ""))
+    return received.why_pending(record).code == pending.FITS_NOWHERE
 
 
 def short_why(record: AnyRecord) -> str:
@@ -210,8 +210,9 @@ def short_why(record: AnyRecord) -> str:
     text = str(next(filter(None, texts), ""))
     if record.get("service") and text == outcome.cause(record):
         return plain(text.partition("\n")[0])  # how it ended; a server's last line is usually about a request
-    line = outcome.cause_line(record) if text == outcome.cause(record) else last_line(text)
-    return _NOWHERE.sub("fits nowhere: ", line)
+    if text == record.get("why_pending") and fits_nowhere(record):
+        return last_line(f"fits nowhere: {'; '.join(received.why_pending(record).details)}")
+    return outcome.cause_line(record) if text == outcome.cause(record) else last_line(text)
 
 
 def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[str], str] = str) -> list[str | Table]:
@@ -458,7 +459,7 @@ def why(record: AnyRecord, now: float, trouble: str = "") -> str:
     """Why the job is in its state; for one that is tried again, also the previous error."""
     if trouble:
         return f"{why(without_time_left(record), now)}; but {trouble}"
-    reason = _why(record, now)
+    reason = why_now(record, now)
     if outcome.is_over(record) or not outcome.cause(record):
         return reason
     if record["state"] in ("claimed", "running"):
@@ -483,7 +484,8 @@ def stderr_hint(record: AnyRecord) -> str:
     return f"p2pctl logs {shown_id(record)}{stream}" if shortened else ""
 
 
-def _why(record: AnyRecord, now: float) -> str:
+def why_now(record: AnyRecord, now: float) -> str:
+    """The reason for a job's state, without the error of its previous attempt."""
     match record["state"]:
         case "completed" if record.get("stopped_early"):
             return f"it was {record['reason']}"

@@ -36,7 +36,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
 def why(leader: LeaderWithWorkers, job: str = "a") -> str:
     record = leader.reader.job(job, history=False)
     assert record is not None
-    return leader.dispatcher.waiting.why_pending(record, ahead=0)
+    return leader.dispatcher.waiting.diagnose(record, ahead=0).says
 
 
 async def wait_for_planner(leader: LeaderWithWorkers) -> None:
@@ -61,8 +61,9 @@ async def test_jobs_with_the_same_reason_are_grouped_under_the_oldest(leader: Le
     later = tuple(new_job(job, requires='{"cpus":2.0}') for job in ("b", "c"))
     leader.apply(c.Submit(T0 + 5_000, later, "", ""))
     asked = leader.operations()
+    diagnosis = {"code": "no_worker", "lacks": [], "details": []}
     assert (await asked.reasons())["pending"] == [
-        {"why": "no worker has asked for work yet", "jobs": 3, "next": "a", "since": T0 / 1000}
+        {"why": "no worker has asked for work yet", "diagnosis": diagnosis, "jobs": 3, "next": "a", "since": T0 / 1000}
     ]
 
 
@@ -162,7 +163,7 @@ async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
 
 async def alerts(leader: LeaderWithWorkers) -> set[str]:
     operations = leader.operations()
-    return set(work_alerts(await operations.pending_reasons(), [], workers=1))
+    return set(work_alerts(await operations.pending_jobs(), [], workers=1))
 
 
 @pytest.mark.parametrize("requires", ['{"node":"frozen"}', '{"cpus":8.0}', '{"nodes":2}'])
@@ -179,6 +180,16 @@ async def test_job_that_would_not_fit_the_absent_node_either_fits_nowhere(leader
     leader.submit("job", requires='{"cpus":32.0,"node":"frozen"}')
     assert "even when idle: needs 32 cores" in why(leader, "job")
     assert await alerts(leader) == {"fits_nowhere"}
+
+
+async def test_responses_have_the_code_beside_the_reason(leader: LeaderWithWorkers) -> None:
+    await frozen_beside_a_small_node(leader)
+    leader.submit("job", requires='{"cpus":32.0,"gpus":1}')
+    record = await leader.operations().job("job")
+    code, lacks, details = record["diagnosis"].values()
+    assert (code, lacks) == ("fits_nowhere", ["cpus", "gpus"]) and record["why_pending"].endswith("; ".join(details))
+    groups = (await leader.operations().reasons())["pending"]
+    assert [group["diagnosis"] for group in groups if group["next"] == "job"] == [record["diagnosis"]]
 
 
 async def test_node_that_is_absent_for_an_hour_counts_as_gone(leader: LeaderWithWorkers) -> None:
