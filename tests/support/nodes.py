@@ -34,7 +34,7 @@ NEVER = 2 * HUNG  # timeout for cluster events: nodes wait for one another, and 
 UNKNOWN = (ConnectionError, http.client.HTTPException, TimeoutError, OSError)
 QUICK = {"cluster": {"young_steady_seconds": 0.3}}  # promote a member to voter as soon as it joins
 # Record fields that do not come from the journal, so nodes need not agree on them.
-SOFT = frozenset({"as_of", "why_pending", "progress", "how_far", "last_sign_of_life_seconds", "at_risk"})
+SOFT = frozenset({"as_of", "why_pending", "diagnosis", "progress", "how_far", "last_sign_of_life_seconds", "at_risk"})
 
 
 def overdue(began: float, seconds: float = NEVER) -> bool:
