@@ -1,14 +1,8 @@
 """How features take part in an attempt. Each adds itself to `WorkerPullLoop.hooks`, in its ``node.py``.
 
-An attempt goes through these steps, in this order:
-
-1. Its secrets are fetched, and then `AttemptHook.prepare` is called.
-2. Its working directory is unpacked, `Setup.install` is called, its inputs are placed, and
-   `AttemptHook.add_files` is called.
-3. Its snapshot is restored, and `MetricReader.record_start` is called. A component then waits in
-   `AttemptHook.before_start`.
-4. Its process starts with the `AttemptHook.variables`, and `AttemptHook.watch` is called.
-5. After the exit, `MetricReader.collect` is called. Only then are its logs stored and its result reported.
+`p2p.worker.lifecycle.preparing` and `p2p.worker.lifecycle.finishing` list an attempt's steps, and show where each hook
+is called among the built-in ones. Between the two lists, the process starts with the `AttemptHook.variables`, and
+`AttemptHook.watch` is called. A hook that prepares a job returns its warnings in a `Preparation`.
 
 Before all that, the `prefetch` methods may be called for a job that is likely to move to this node. Such a job has no
 secrets and no folder, and may never come.
@@ -31,6 +25,7 @@ from coordination.queue.commands import SETUP_FAILED
 from coordination.reads.experiments.metrics import result_numbers
 from p2p.transfer.tree import Tree
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.attempt.records import Preparation
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.received import Received
 
@@ -75,13 +70,13 @@ class AttemptHook:
     async def prefetch(self, job: LocalJob) -> None:
         """Downloads what `prepare` will need. Raises CannotStart."""
 
-    async def prepare(self, job: LocalJob) -> None:
+    async def prepare(self, job: LocalJob) -> Preparation | None:
         """Called only for a job that `needs_preparation`. Raises CannotStart."""
 
-    async def add_files(self, job: LocalJob) -> None:
+    async def add_files(self, job: LocalJob) -> Preparation | None:
         """Called only for a job that has files or may be restored. Raises CannotStart and OSError."""
 
-    async def before_start(self, job: LocalJob) -> None:
+    async def before_start(self, job: LocalJob) -> Preparation | None:
         """Called only for a component, as the last step of its preparation. May wait for hours. Raises CannotStart."""
 
     def variables(self, job: LocalJob) -> dict[str, str]:

@@ -1,6 +1,6 @@
-"""The parts of `p2p.loops.worker_pull`, which is the place to start reading.
+"""The parts that do the work for the steps in `p2p.worker.lifecycle`, which is the place to start reading.
 
-`job_files` prepares and stores an attempt's files, `heartbeats` renews its lease, and `attempt_results` delivers its
-result. They reach the leader through `dispatcher_client`. `prefetch` and `next_versions` download files early.
-`cohorts` keeps very short attempts together.
+`job_files` builds an attempt's folder and stores its files, with the help of `inputs` and `outputs`. `logs` stores its
+logs. `heartbeats` renews its lease, and `capacity` reports the free resources. They reach the leader through
+`dispatcher_client`. `prefetch` and `next_versions` download files early. `cohorts` keeps very short attempts together.
 """

@@ -1,7 +1,7 @@
 """Sends the ``checkpoint.json`` of running jobs to the journal, so that it survives the loss of their machine.
 
 A new and complete checkpoint is sent at most about once a minute, and for a gang only that of rank 0. The final
-checkpoint is sent with the result (`attempt_results`).
+checkpoint is sent with the result (`p2p.worker.lifecycle.results`).
 """
 
 from __future__ import annotations

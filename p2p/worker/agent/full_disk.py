@@ -66,9 +66,9 @@ class FullDisk:
         alive = {job.key for job in jobs if job.pid and not job.ended and read_stat(job.pid) is not None}
         for job in jobs:
             if self.awaits_room:
-                job.outcome.met_full_disk = True
+                job.met_full_disk = True
             elif job.key in alive or (job.pid is None and not job.ended):
-                job.outcome.met_full_disk = False  # a later failure has another cause
+                job.met_full_disk = False  # a later failure has another cause
         if not self.awaits_room:
             self._alive_at_release = set()
         elif is_full and jobs:

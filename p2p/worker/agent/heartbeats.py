@@ -218,18 +218,22 @@ class Heartbeats:
         return [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
 
 
+def forget_start(job: LocalJob) -> None:
+    """Has the attempt's start reported again, after a reconnect to the runner."""
+    job.heartbeat.start_reported = False
+
+
 def _warning_of(job: LocalJob) -> JobWarning | None:
     """The most important warning. Only an interactive job outlives the fault of its GPU."""
-    outcome = job.outcome
-    found = [*job.gpu_use.warnings, *job.gang_warnings, *filter(job_warnings.GPU_NAMES.matches, outcome.warnings)]
+    found = [*job.gpu_use.warnings, *job.gang_warnings, *filter(job_warnings.GPU_NAMES.matches, job.preparation.warnings)]
     if job.spec.interactive and (fault := job.gpu_use.fault) is not None:
         advice = "Save your work, and start a new job to get another GPU"
         found.insert(0, job_warnings.GPU_FAILED(f"{fault.message}. {advice}"))
-    found += chain(*outcome.follow_warnings.values())
-    if text := error_text.joined(job_warnings.messages(outcome.environment_warnings)):
-        found.append(outcome.environment_warnings[0] | {"message": text})
-    if outcome.image_note:
-        found.append(job_warnings.IMAGE(outcome.image_note))
+    found += chain(*job.following.warnings.values())
+    if text := error_text.joined(job_warnings.messages(job.environment.warnings)):
+        found.append(job.environment.warnings[0] | {"message": text})
+    if job.image_remarks.note:
+        found.append(job_warnings.IMAGE(job.image_remarks.note))
     return job.masked(found)[0] if found else None
 
 

@@ -1,4 +1,4 @@
-"""Prepares an attempt's files before it starts, and stores them after it finishes.
+"""The steps that build an attempt's folder and store its files. `p2p.worker.lifecycle` lists and runs them.
 
 `work_folder` builds the working directory, and `JobSnapshots` restores and protects what the job writes. Its outputs
 (`job_outputs`) are published with its result once they are replicated. If other nodes reject their copies or stay
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -32,20 +32,19 @@ from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
-from p2p.worker.agent.outputs.job_outputs import outputs_of
+from p2p.worker.agent.outputs.job_outputs import StoredFiles, outputs_of
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, declare_outputs, rest_is_scratch
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.attempt.phases import Phase
+from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import job_folders
-from p2p.worker.hooks import CannotStart, Hooks
+from p2p.worker.hooks import Denied, Hooks
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.snapshots.storing.files import Changed
 from p2p.worker.snapshots.taken import Final, summary
 
 log = logging.getLogger(__name__)
 
-FILES_MISSING = "files_missing"  # the cause of a failed attempt
 AGAIN_SECONDS = 5.0  # between retries to store outputs on a full disk
 TRIES_WITHOUT_ROOM = 7
 UPGRADE_CHECK_SECONDS = 0.5
@@ -60,7 +59,7 @@ class _AtQuota(NamedTuple):
 
 
 class JobFiles:
-    """Not thread-safe. A short job can exit while its preparation still waits for the runner's response."""
+    """Not thread-safe."""
 
     def __init__(
         self,
@@ -71,78 +70,33 @@ class JobFiles:
         *,
         undeclared: UndeclaredFiles,
         outside: OutsideFiles,
-        fetch_secrets: Callable[[LocalJob], Awaitable[None]],
-        record_resume: Callable[[LocalJob], Awaitable[None]],
     ) -> None:
-        """For the last two, see `JobSecrets.fetch` and `record_restore`."""
         self.undeclared = undeclared
         self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self.outside = outside
-        self._preparing: dict[Key, asyncio.Task[None]] = {}
-        self._saving: dict[Key, asyncio.Task[None]] = {}
         self._failed_at_quota: dict[str, _AtQuota] = {}  # by job, until its next attempt here
         self.expected: dict[Key, bytes] = {}  # packed outputs, which clients may download while they are copied
         self._unreported: dict[Key, list[str]] = {}  # the roots of results that the leader does not know yet
-        self._fetch_secrets = fetch_secrets
-        self._record_resume = record_resume
 
     # -- before a job starts -----------------------------------------------------------------------------------------
 
-    def prepare(self, job: LocalJob, ready: Callable[[LocalJob, CannotStart | None], Awaitable[None]]) -> None:
-        """Gets the job's secrets and builds its folder in the background, then calls `ready` with any error."""
-        if job.phase is Phase.CLAIMED:
-            job.enter(Phase.PREPARING)
-            self._begin(self._preparing, job, self._prepare(job, ready))
+    async def free_quota(self, job: LocalJob) -> Preparation | None:
+        """Deletes the files of the job's previous attempt, if it failed at this node's disk quota."""
+        if (earlier := self._failed_at_quota.pop(job.id, None)) is None:
+            return None
+        await self._files.run(partial(job_folders.release, with_only_copy=earlier.is_unstored), earlier.folder)
+        await self._files.run(self._files.room.make, 0, ())
+        return Preparation(follows_quota_fault=True)
 
-    def _begin(self, tasks: dict[Key, asyncio.Task[None]], job: LocalJob, work: Coroutine[None, None, None]) -> None:
-        task = tasks[job.key] = asyncio.create_task(work, name=f"files-of-{job.id}")
+    async def create_links(self, job: LocalJob) -> None:
+        await self._files.run(_create_links, job)
 
-        def ended(task: asyncio.Task[None]) -> None:
-            if tasks.get(job.key) is task:
-                del tasks[job.key]
-            if not task.cancelled() and (error := task.exception()) is not None:
-                log.error("the files of job %s: %r", job.id, error, exc_info=error)
+    async def check_confined_outputs(self, job: LocalJob) -> None:
+        await self._files.run(reach_checks.check_outputs, job)
 
-        task.add_done_callback(ended)
-
-    async def _prepare(self, job: LocalJob, ready: Callable[[LocalJob, CannotStart | None], Awaitable[None]]) -> None:
-        problem = None
-        try:
-            if job.spec.secrets:  # first, because the job's image and setup need them
-                await self._fetch_secrets(job)
-            for hook in self._hooks.attempts:
-                await hook.prepare(job)
-            if job.spec.has_work_folder or job.spec.may_be_restored:
-                await self._make_folder(job)
-            for hook in self._hooks.attempts if job.spec.component else ():
-                await hook.before_start(job)
-        except CannotStart as error:
-            problem = error
-        except (NotPrepared, Unavailable, Missing, OSError) as error:
-            denied = await self._files.run(reach_checks.cause_of, job, error) if job.reach is not None else None
-            problem = denied or CannotStart(f"its files could not be prepared on the node: {error}", FILES_MISSING)
-        except Exception as error:
-            log.exception("the files of job %s", job.id)
-            why = f"because of an internal error: {type(error).__name__}: {error}"
-            problem = CannotStart(f"its files could not be prepared on the node, {why}", FILES_MISSING)
-        await ready(job, problem)
-
-    async def _make_folder(self, job: LocalJob) -> None:
-        earlier = self._failed_at_quota.pop(job.id, None)
-        if earlier is not None:
-            job.protection.follows_quota_fault = True
-            await self._files.run(partial(job_folders.release, with_only_copy=earlier.is_unstored), earlier.folder)
-            await self._files.run(self._files.room.make, 0, ())
-        await self.work.make(job)
-        if job.spec.links:  # after the inputs, so that none is written through a link
-            await self._files.run(_create_links, job)
-        for hook in self._hooks.attempts:
-            await hook.add_files(job)
-        if job.reach is not None:
-            await self._files.run(reach_checks.check_outputs, job)
-        await self.snapshots.restore(job, then=self._complete_folder)
-        if job.spec.resume_with or job.outcome.restore_warnings:
-            await self._record_resume(job)
+    async def restore(self, job: LocalJob) -> Preparation | None:
+        """Restores the job's snapshot, and notes the state of the complete folder."""
+        return await self.snapshots.restore(job, then=self._complete_folder)
 
     def _complete_folder(self, job: LocalJob) -> None:
         """Blocks."""
@@ -150,10 +104,9 @@ class JobFiles:
             reach_checks.check_mounts(job)
         self.undeclared.mark_start(job)
 
-    def cancel(self, key: Key) -> None:
-        """Cancels the preparation of a job, if it is in progress."""
-        if (task := self._preparing.get(key)) is not None:
-            task.cancel()
+    async def denial_of(self, job: LocalJob, error: Exception) -> Denied | None:
+        """Explains an error of a confined job's preparation, if the kernel has refused a path."""
+        return await self._files.run(reach_checks.cause_of, job, error) if job.reach is not None else None
 
     # -- after it has finished -----------------------------------------------------------------------------------------
 
@@ -163,35 +116,29 @@ class JobFiles:
             return False
         return self.snapshots.has_files(job) or (_publishes(job, report, None) and self.undeclared.has_any(job))
 
-    def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
-        """Stores the job's files in the background, then sets `job.outcome.outputs` and calls `saved`."""
-        task = self._saving.get(job.key)
-        if task is None or task.done():  # a finished task is forgotten a moment later, and will not call `saved` again
-            self._begin(self._saving, job, self._save(job, report, saved))
-
-    async def _save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
-        await self._await_upgrade(job)
-        if job.spec.component and ran_to_end(report):
-            for hook in self._hooks.attempts:
-                await hook.after_completion(job)
+    async def store_outputs(self, job: LocalJob, report: AttemptReport) -> StoredFiles:
+        """Records the last snapshot, and adds the outputs to this node's store."""
         try:
-            outputs, warnings = await self._take_patiently(job, report)
+            return await self._take_patiently(job, report)
         except Exception as error:  # the job must not stay running
             log.exception("the outputs of job %s", job.id)
-            outputs, warnings = None, self._give_up(job, report, f"{type(error).__name__}: {error}")
-        self._expect(job, report, outputs, job.outcome.project)
+            return self._give_up(job, report, f"{type(error).__name__}: {error}")
+
+    async def copy_outputs(self, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> StoredFiles:
+        """Lets clients download the outputs from now on, and waits until other nodes have them."""
+        self._expect(job, report, stored.outputs, stored.project)
         if job.spec.is_like_shell:
-            searching = self.outside.warnings(job, report.ended_ms)
-            copied, outside = await asyncio.gather(self._replicate(job, report, outputs), searching)
+            searching = self.outside.warnings(job, report.ended_ms, owes_outputs=stored.owes_outputs)
+            copied, outside = await asyncio.gather(self._replicate(job, report, stored), searching)
         else:
-            copied, outside = await self._replicate(job, report, outputs), []
-        few_copies = [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
+            copied, outside = await self._replicate(job, report, stored), []
         if not all(copies.nodes for copies in copied):  # they were lent, and the node gave them up
-            outputs, few_copies = None, self._give_up(job, report, "they were given up before another node had them")
+            lost = self._give_up(job, report, "they were given up before another node had them")
             self.expected.pop(job.key, None)
-        job.outcome.warn(*warnings, *few_copies, *outside)
-        job.outcome.outputs = outputs.packed(job.outcome.project, job.outcome.times) if outputs is not None else b""
-        saved()
+            warnings = [*stored.warnings, *lost.warnings, *outside]
+            return stored._replace(outputs=None, warnings=warnings, failure=lost.failure)
+        few_copies = [_too_few_copies(copies) for copies in copied if copies.refusals][:1]
+        return stored._replace(warnings=[*stored.warnings, *few_copies, *outside])
 
     def _expect(self, job: LocalJob, report: AttemptReport, outputs: Outputs | None, project: Outputs | None) -> None:
         """The files of an attempt that was stopped or lost are seldom the job's result."""
@@ -209,8 +156,8 @@ class JobFiles:
         self._unreported.pop(job.key, None)
         self.snapshots.reported(job)
 
-    async def _replicate(self, job: LocalJob, report: AttemptReport, outputs: Outputs | None) -> list[Copies]:
-        if outputs is None:
+    async def _replicate(self, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> list[Copies]:
+        if stored.outputs is None:
             return []
         self._files.on_change()
         if self.snapshots.is_futile(job):
@@ -222,11 +169,11 @@ class JobFiles:
             replicate = partial(self._files.replicate, root, near=near, of=[job.key])
             return self._files.completions.copy(root, replicate) if completed(report) else replicate()
 
-        copying = [copy(root) for root in _roots_of(job, outputs)]
+        copying = [copy(root) for root in stored.roots]
         # A task would start later than the copies of other jobs and of logs, and so not share their request.
         return [await copying[0]] if len(copying) == 1 else await asyncio.gather(*copying)
 
-    async def _await_upgrade(self, job: LocalJob) -> None:
+    async def await_upgrade(self, job: LocalJob) -> None:
         """Waits until every voter can record files. Until then a leader would store the result without them. The files
         stay in the attempt's folder, and the runner keeps the result."""
         while voters := self._files.peers.voters_without_files():
@@ -237,7 +184,7 @@ class JobFiles:
         if job.heartbeat.held_progress is not None:
             job.heartbeat.held_progress = b"null"
 
-    async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[JobWarning]]:
+    async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> StoredFiles:
         """Retries for a while if the disk is full, unless the job continues elsewhere."""
         tries, waits = TRIES_WHILE_CHANGING, TRIES_WITHOUT_ROOM
         while True:
@@ -246,40 +193,38 @@ class JobFiles:
             except (BadTree, BadPart, Changed) as error:
                 tries -= 1
                 if isinstance(error, BadTree) or not tries:
-                    return None, [job_warnings.OUTPUTS_DROPPED(str(error))]
+                    return StoredFiles(warnings=[job_warnings.OUTPUTS_DROPPED(str(error))])
             except OSError as error:
                 if report.reason in STOPPED_FOR:
                     log.warning("the last files of job %s stay in %s: %s", job.id, job.folder, error)
-                    return None, [job_warnings.CHECKPOINT_DROPPED(str(error))]
+                    return StoredFiles(warnings=[job_warnings.CHECKPOINT_DROPPED(str(error))])
                 waits -= 1
                 if not waits:
-                    return None, self._give_up(job, report, error.strerror or str(error))
+                    return self._give_up(job, report, error.strerror or str(error))
                 log.warning("the outputs of job %s will be retried: %s", job.id, error.strerror)
                 await asyncio.sleep(AGAIN_SECONDS)
 
-    def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> list[JobWarning]:
+    def _give_up(self, job: LocalJob, report: AttemptReport, cause: str) -> StoredFiles:
         """Fails an attempt that would have completed, so that no dependent job starts without its outputs. Any other
-        attempt gets the returned warning."""
+        attempt gets a warning."""
         problem = f"{cause}; its files are in {job.folder} on node {self._files.node}"
         log.warning("the outputs of job %s cannot be stored: %s", job.id, problem)
         if not completed(report):
-            return [job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)]
-        job.outcome.storage_failure = f"its process succeeded, but its outputs could not be stored: {problem}"
-        return []
+            warning = job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)
+            return StoredFiles(warnings=[warning])
+        return StoredFiles(failure=f"its process succeeded, but its outputs could not be stored: {problem}")
 
-    async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[JobWarning]]:
-        """Records the last snapshot, and returns the outputs and the warnings."""
-
+    async def _take(self, job: LocalJob, report: AttemptReport) -> StoredFiles:
         def expect(final: Final) -> None:
             if not final.interruption:
                 self._expect(job, report, summary(final.outputs), summary(final.project) if final.project else None)
 
-        if job.outcome.exceeded_quota:
+        if job.quota.is_exceeded:
             is_alone = not self.snapshots.other_nodes()
-            is_unstored = job.outcome.met_unknown_quota and is_alone and self.snapshots.has_recorded(job)
+            is_unstored = job.quota.was_unknown and is_alone and self.snapshots.has_recorded(job)
             self._failed_at_quota[job.id] = _AtQuota(job.folder, is_unstored)
             if is_unstored:
-                return None, [self._leave_at_quota(job)]
+                return StoredFiles(warnings=[self._leave_at_quota(job)])
         choose = partial(self._choose_outputs, job, report)
         if self.snapshots.expects_files(job) or await self._files.run(self.snapshots.has_files, job):
             return await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect, then=choose)
@@ -287,7 +232,7 @@ class JobFiles:
 
     def _choose_outputs(
         self, job: LocalJob, report: AttemptReport, final: Final | None
-    ) -> tuple[Outputs | None, list[JobWarning]]:
+    ) -> StoredFiles:
         """Blocks."""
         warnings = []
         if final is not None:
@@ -296,18 +241,18 @@ class JobFiles:
             elif final.is_passed_over and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
                 warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
-        if report.reason in UNSPENT:
-            job.outcome.owes_outputs = False
+        owes_outputs = report.reason not in UNSPENT
         if not _publishes(job, report, final):
-            return None, warnings
-        outputs, more = outputs_of(job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
-        self._unreported[job.key] = _roots_of(job, outputs)
-        is_left_out = outputs is not None and report.reason in UNSPENT and not job.is_session
-        if is_left_out and (warnings or not rest_is_scratch(job)):
+            return StoredFiles(owes_outputs=owes_outputs, warnings=warnings)
+        store, is_completed = self._files.store, ran_to_end(report)
+        stored = outputs_of(job, final, self.undeclared, store, completed=is_completed, owes_outputs=owes_outputs)
+        self._unreported[job.key] = stored.roots
+        is_left_out = stored.outputs is not None and report.reason in UNSPENT and not job.is_session
+        if is_left_out and (warnings or not rest_is_scratch(job, owes_outputs=stored.owes_outputs)):
             advice = "" if warnings else f"; to continue from them next time, {declare_outputs(job, 'submit with')}"
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
             warnings.append(job_warnings.NOT_RESTORED(f"{fetch} downloads them{advice}", attempt=job.attempt))
-        return outputs, [*more, *warnings]
+        return stored._replace(warnings=[*stored.warnings, *warnings])
 
     def _leave_at_quota(self, job: LocalJob) -> JobWarning:
         """Stored outputs would take the room that the retry needs, and no other node can hold them."""
@@ -315,8 +260,7 @@ class JobFiles:
         return job_warnings.OUTPUTS_DROPPED(problem, node=self._files.node, folder=job.directory)
 
     async def stop(self) -> None:
-        """Interrupted work is started again when the worker returns."""
-        await cancel_all([*self._preparing.values(), *self._saving.values()])
+        """Cancels the work that continues between an attempt's steps."""
         await self._hooks.setup.stop()
         await self.snapshots.stop()
 
@@ -324,12 +268,6 @@ class JobFiles:
 def _create_links(job: LocalJob) -> None:
     may_exist = bool(job.spec.setup)  # which may have put something else in a link's place
     job.act(partial(outside_links.create, may_exist=may_exist), job.work, job.spec.links)
-
-
-def _roots_of(job: LocalJob, outputs: Outputs | None) -> list[str]:
-    """The trees of a job's result."""
-    roots = [tree.root for tree in (outputs, job.outcome.project) if tree is not None]
-    return [*roots, *filter(None, [file_times.root_of(job.outcome.times)])]
 
 
 def _too_few_copies(copies: Copies) -> JobWarning:

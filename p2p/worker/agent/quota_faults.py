@@ -59,7 +59,7 @@ class QuotaFaults:
 
     def holds(self, job: LocalJob, report: AttemptReport) -> bool:
         """Whether an exit must wait until `run` has tested the volume."""
-        if job.ended or job.outcome.exceeded_quota is not None or (report.reason == "exit" and report.exit_code == 0):
+        if job.ended or job.quota.is_exceeded is not None or (report.reason == "exit" and report.exit_code == 0):
             return False
         is_hinted = _mentions_failed_write(report)
         if report.reason != "exit" or report.signal in (SIGHUP, SIGKILL, SIGTERM):
@@ -80,9 +80,9 @@ class QuotaFaults:
                 held = list(self._held.values())
                 await asyncio.to_thread(self._examine, held)
                 for job, report in held:
-                    job.outcome.exceeded_quota = self._was_refused(report) and self._may_blame()
+                    job.quota.is_exceeded = self._was_refused(report) and self._may_blame()
                     is_new = _unix_ms(self._quota.learned_at) >= (report.started_ms or 0)
-                    job.outcome.met_unknown_quota = job.outcome.exceeded_quota and is_new
+                    job.quota.was_unknown = job.quota.is_exceeded and is_new
                     del self._held[job.key]
                 release([report for _, report in held])
             self._added.clear()

@@ -109,10 +109,10 @@ def _with_warning(item: AttemptDone, check: ResumeCheck | None) -> AttemptDone:
 
 async def record_restore(dispatcher: DispatcherClient, job: LocalJob) -> None:
     """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
-    if job.rank or not (job.launch.resume_arguments or job.outcome.restore_warnings):
+    if job.rank or not (job.preparation.resume_arguments or job.preparation.restore_warnings):
         return
-    arguments = [job.mask.text(_printable(word)) for word in job.launch.resume_arguments]
-    warnings = job.masked(job.outcome.restore_warnings)
+    arguments = [job.mask.text(_printable(word)) for word in job.preparation.resume_arguments]
+    warnings = job.masked(job.preparation.restore_warnings)
     text = error_text.joined(job_warnings.messages(warnings)) or ""
     try:
         await dispatcher.note_resume(*job.key, arguments, text, warnings)

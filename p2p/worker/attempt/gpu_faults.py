@@ -82,6 +82,20 @@ class GpuFaults:
             await self._added.wait()
 
 
+def note_fault(job: LocalJob, fault: Fault) -> None:
+    """Records a fault that a periodic reading has shown, unless the attempt has one already."""
+    job.gpu_use.fault = job.gpu_use.fault or fault
+
+
+def skip_examination(job: LocalJob) -> None:
+    """Lets an attempt that has never used its GPUs end now, and not after they have been read."""
+    job.gpu_use.is_examined = True
+
+
+def note_exit(job: LocalJob, report: AttemptReport) -> None:
+    job.gpu_use.ended_ms = report.ended_ms or time.time_ns() // 1_000_000
+
+
 def with_cause(job: LocalJob, report: AttemptReport) -> AttemptReport:
     """The report of an attempt, with the fault of its GPU as the reason if that explains it."""
     fault = job.gpu_use.fault

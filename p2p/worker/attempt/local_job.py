@@ -1,4 +1,4 @@
-"""One attempt on this node, and the state that each part of the worker keeps for it."""
+"""One attempt on this node: its identity, its phase, its folders, and the `records` that the worker keeps about it."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from p2p.system.reach import Reach
 from p2p.worker.attempt.job_spec import ClaimedSpec, Shape
 from p2p.worker.attempt.phases import EDGES, ENDING, FINISHED, STARTED, Phase
 from p2p.worker.attempt.protection import Protection
+from p2p.worker.attempt.records import (EnvironmentNotes, FollowingNotes, GpuUse, Heartbeat, ImageRemarks, Outcome, Outside, Preparation, Progress, QuotaVerdict, Resumption)
 from p2p.worker.confinement.site import Confinement
 from p2p.worker.folders import folder_paths, overlays
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, WORK
@@ -34,6 +35,7 @@ from p2p.worker.reports.pace import Pace
 T = TypeVar("T")
 Key = tuple[str, int]
 NO_MASK = Mask()
+NOTHING_PREPARED = Preparation()
 
 
 class Container(Protocol):
@@ -61,119 +63,18 @@ class Container(Protocol):
 
 @dataclass(slots=True)
 class Launch:
-    """What the preparation has decided about the job's process. `start_specs` applies it."""
+    """How the job's process sees its files. `start_specs` applies it.
+
+    Several preparing steps build on each other's entries here: the working directory, the environment, the image and
+    the restored snapshot. They run one at a time, and all of them have finished before `start_specs` reads it.
+    """
 
     mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs and its environment
     view: folder_paths.View | None = None  # the earlier paths of its folder, if its restored files name any
     variables: dict[str, str] = field(default_factory=dict)  # that activate its prepared environment
     command: list[str] | None = None  # replaces its own, if its prepared environment needs other options
-    resume_arguments: Sequence[str] = ()  # chosen from `resume_with`, and appended to its command
-    gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.launch.gang_interface`
     container: Container | None = None
     image_files: Mapping[bytes, tuple[int, int]] | None = None  # see `image_layout.image_files`
-
-
-@dataclass(slots=True)
-class GpuUse:
-    given_ms: int | None = None  # None if the attempt was adopted after a restart
-    ended_ms: int | None = None
-    unattributed_mb: dict[str, int] = field(default_factory=dict)  # see `devices.unattributed_mb`; at the claim
-    fault: Fault | None = None  # of one of its GPUs; see `gpu_faults`
-    is_examined: bool = False  # its GPUs have been read since it exited
-    conflicts: dict[tuple[str, str], str] = field(default_factory=dict)  # by GPU and intruding job; see `occupancy`
-    advice: str = ""  # if it has used a GPU that it was not given
-
-    @property
-    def warnings(self) -> list[JobWarning]:
-        if not self.conflicts:
-            return []
-        conflicts = job_warnings.first_of(list(self.conflicts.values()))
-        return [job_warnings.GPU_CONFLICT(". ".join(filter(None, [conflicts, self.advice])))]
-
-
-@dataclass(slots=True)
-class Heartbeat:
-    """What heartbeats report of the attempt besides its own progress, and what they have reported (`activity`)."""
-
-    checkpoint_problem: str = ""  # why the current file is rejected
-    snapshot_problem: str = ""  # why its newest files are in no snapshot
-    snapshots_fail: bool = False  # the problem is an error, and not a long save
-    unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
-    outside_warning: str = ""  # likewise, outside its project
-    held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
-    has_warned: bool = False  # the leader may have a warning, which it keeps until it gets an empty one
-    start_reported: bool = False
-    shows_preparation: bool = False  # a step of its preparation was reported as its progress
-    reported_warning: str = ""  # the problems that the leader knows
-    progress_mtime_ms: int = 0
-    progress_bad_mtime_ms: int = 0  # of a file that could not be read
-    cpu_work: CpuWork | None = None  # of a job with GPUs
-    memory_excess_logged: bool = False
-
-
-@dataclass(slots=True)
-class Progress:
-    """The signs of progress that other parts of the worker have seen (`p2p.loops.hang_watch`). Times are monotonic."""
-
-    saved_at: float = -math.inf
-    measured_at: float = -math.inf  # when it last reported a metric
-    last_at: float = -math.inf  # of any sign, also of another member of its gang
-    hang: str = ""  # the evidence, while it is suspected to hang
-
-
-@dataclass(slots=True)
-class Resumption:
-    """Whether the attempt continues from its restored files (`resume_check`)."""
-
-    has_read_restored: bool | None = None  # None if no checkpoint was restored, or reads cannot be seen
-    read_checkpoint_at: float = 0.0  # when the checkpoint that it has read was saved, if that is known
-    newest_checkpoint_at: float = 0.0  # likewise, of the newest one that was restored
-    has_own_checkpoint: bool = False  # a restored file that was not uploaded is declared or named as a checkpoint
-    continues_from: float = 0.0  # when the restored work was saved to which it has added (`new_work`)
-    replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
-    steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
-
-
-@dataclass(slots=True)
-class Outside:
-    """What the node has seen of the attempt's writes outside its project (`outside_files`)."""
-
-    opened: dict[str, None] = field(default_factory=dict)  # paths that it had open for writing, the newest last
-    stored_paths: Sequence[str] = ()  # earlier runs' folders that its files name, and that do not lead to its own
-    is_alone: bool = True  # no other confined job of its user was seen on this node
-    search_at_age: float = 0.0  # seconds
-    has_hung: bool = False  # a search did not finish
-
-
-@dataclass(slots=True)
-class Outcome:
-    """What the node adds to the attempt's result (`attempt_results`)."""
-
-    stop_reason: str | None = None  # a message, if this node stops the attempt itself
-    has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
-    outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
-    owes_outputs: bool = True  # False if it has written some, or was stopped to run again; see `rest_is_scratch`
-    project: Outputs | None = None  # the tree that is published beside them (docs/internals/files.md)
-    times: str = ""  # of the outputs' files; see `coordination.jobs.values.file_times`
-    saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
-    yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `Exits`
-    storage_failure: str = ""  # why it fails although its process succeeded
-    exceeded_quota: bool | None = None  # None unless its failure was examined; see `quota_faults`
-    met_full_disk: bool = False  # its node's disk was full when it finished; see `full_disk`
-    met_unknown_quota: bool = False  # it failed at a quota for which its snapshots had left no room
-    known_failure: tuple[str, str] | None = None  # a last line of stderr, and the cause to report in place of it
-    restore_warnings: list[JobWarning] = field(default_factory=list)  # recorded before its process starts
-    environment_warnings: list[JobWarning] = field(default_factory=list)  # shown while it runs
-    follow_warnings: dict[str, list[JobWarning]] = field(default_factory=dict)  # likewise, by followed folder
-    last_checks: list[Callable[[], list[JobWarning]]] = field(default_factory=list)  # called after its exit; they block
-    warnings: list[JobWarning] = field(default_factory=list)  # all others; see `warn`
-    image_note: str = ""  # this and the next are for `image_notes`
-    image_hint: str = ""  # what may explain a failure
-
-    def warn(self, *warnings: JobWarning) -> None:
-        """Adds warnings. They replace those with the same codes, because a step may be repeated."""
-        codes = {warning["code"] for warning in warnings}
-        self.warnings = [*(earlier for earlier in self.warnings if earlier["code"] not in codes), *warnings]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -191,8 +92,15 @@ class LocalJob:
     doing: str = ""  # the step of its preparation, such as "running its setup"
     started_ms: int | None = None  # of its main process
     pid: int | None = None
+    stop_reason: str | None = None  # a message, if this node stops the attempt itself; only `stopping` sets it
+    met_full_disk: bool = False  # its node's disk was full when it finished; only `full_disk` sets it
+    log_warnings: Sequence[JobWarning] = ()  # if its logs could not be stored in time; only `job_logs` sets it
 
+    preparation: Preparation = NOTHING_PREPARED
     launch: Launch = field(default_factory=Launch)
+    environment: EnvironmentNotes = field(default_factory=EnvironmentNotes)
+    image_remarks: ImageRemarks = field(default_factory=ImageRemarks)
+    following: FollowingNotes = field(default_factory=FollowingNotes)
     gpu_use: GpuUse = field(default_factory=GpuUse)
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
     progress: Progress = field(default_factory=Progress)
@@ -200,6 +108,7 @@ class LocalJob:
     resumption: Resumption = field(default_factory=Resumption)
     outside: Outside = field(default_factory=Outside)
     pace: Pace | None = None  # once its metrics have been read
+    quota: QuotaVerdict = field(default_factory=QuotaVerdict)
     outcome: Outcome = field(default_factory=Outcome)
     paused_at: float = -math.inf  # monotonic; when the last pause of any of its processes ended
     pausing: threading.Lock = field(default_factory=threading.Lock, compare=False)  # see `Pauser`

@@ -58,19 +58,18 @@ class HubCaches(AttemptHook):
             folder.parent.chmod(0o711)
             job.user.make_folder(folder)
 
-    def show(self, job: LocalJob, inputs: list[hub_view.Placed]) -> None:
-        """Adds inputs to the job's cache. Raises OSError."""
+    def show(self, job: LocalJob, inputs: list[hub_view.Placed]) -> list[JobWarning]:
+        """Adds inputs to the job's cache, or returns a warning that says why not. Raises OSError."""
         if own := sorted(job.spec.env.keys() & {*hub_home.CHOOSING, "HOME"}):
-            job.outcome.warn(job_warnings.INPUTS(f"hf:// inputs are not in its cache, because the job sets {own[0]}"))
-            return
+            return [job_warnings.INPUTS(f"hf:// inputs are not in its cache, because the job sets {own[0]}")]
         if job.spec.own_hub_cache:
             text = "it was run again without their HF_HUB_CACHE, because it did not find a file there"
-            job.outcome.warn(job_warnings.INPUTS(f"{text} ({_advice(job)})"))
-            return
+            return [job_warnings.INPUTS(f"{text} ({_advice(job)})")]
         view = self._on_view(job, hub_view.build, inputs)
         # With shared blobs, the library would link one repository to a folder that only this view has.
         job.launch.variables |= {hub_home.VARIABLE: str(view), "HF_HUB_DISABLE_SHARED_BLOBS": "1"}
         job.launch.variables |= {} if job.spec.image else hub_home.variables(view, _inherited(job))
+        return []
 
     def _on_view(self, job: LocalJob, work: Callable[..., None], *more: object) -> Path:
         """Calls `work` with the job's view, which it returns, and with the cache that the job would use without one."""

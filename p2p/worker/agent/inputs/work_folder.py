@@ -44,6 +44,8 @@ from p2p.worker.agent.inputs.window_copies import Window, WindowCopies
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import Input
+from coordination.job_warnings import JobWarning
+from p2p.worker.attempt.records import Preparation
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import overlays
 from p2p.worker.hooks import Hooks
@@ -113,13 +115,14 @@ class WorkFolders:
             return await source_trees.root_of(self._files, given)
         return given.get("root") or await self._files.run(windows.empty_root, self._files.store)
 
-    async def make(self, job: LocalJob) -> None:
+    async def make(self, job: LocalJob) -> Preparation | None:
         """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
         its_windows = windows.of(job)
         root, inputs = job.spec.working_dir, await self.input_roots(job)
         in_place = {_giver(one): await source_trees.root_of(self._files, one) for one in job.spec.in_place_sources}
         if root is None and not inputs and not in_place and not its_windows:
-            return
+            return None
+        warnings: list[JobWarning] = []
         for more_tries in (True, True, False):
             for needed in filter(None, [root, job.spec.project, *inputs.values(), *in_place.values()]):
                 await self._files.ensure(needed)
@@ -137,22 +140,25 @@ class WorkFolders:
                 if inputs or its_windows:
                     async with self._large if its_windows or self._has_large(inputs) else nullcontext():
                         await self._files.run(self.place_inputs, job, {**inputs, **its_windows}, stop)
-                    await self._show_in_hub_cache(job, inputs)
+                    warnings = await self._show_in_hub_cache(job, inputs)
                 if ignored_files.VARIABLE in job.spec.env and not job.spec.image:
                     async with self._large:
                         await self._files.run(self._add_ignored_files, job, stop)
-                return
+                break
             except Missing:  # some of it was corrupt on this disk, and only that is fetched again
                 if not more_tries:
                     raise
             finally:
                 stop.set()  # cancelling this task does not stop its thread
                 self._hooks.setup.release(job)
+        return Preparation(warnings) if warnings else None
 
-    async def _show_in_hub_cache(self, job: LocalJob, roots: Mapping[str, str]) -> None:
+    async def _show_in_hub_cache(self, job: LocalJob, roots: Mapping[str, str]) -> list[JobWarning]:
         if revisions := self._remote.revisions(job):
             trees = {path: await self._files.run(self._files.listed, roots[path]) for path in revisions}
-            await self._files.run(self.hub.show, job, [(revisions[at], trees[at], job.work / at) for at in trees])
+            placed = [(revisions[at], trees[at], job.work / at) for at in trees]
+            return await self._files.run(self.hub.show, job, placed)
+        return []
 
     def _has_large(self, inputs: Mapping[str, str]) -> bool:
         found = filter(None, map(self._files.store.find, inputs.values()))

@@ -294,7 +294,7 @@ class JobLogs:
         for one in batch:
             job = self._allocations.jobs.get(one.task.source.key)
             if job is not None and one.files and one.task.waiters:
-                job.outcome.warn(job_warnings.FEW_LOG_COPIES(f"{problem}. To free space, see p2pctl files usage"))
+                job.log_warnings = [job_warnings.FEW_LOG_COPIES(f"{problem}. To free space, see p2pctl files usage")]
 
     def _postpone(self, batch: list[_Found]) -> list[_Found]:
         """Schedules a retry and releases the waiting results. Returns the attempts that are given up."""

@@ -25,10 +25,11 @@ MOST_BYTES = 1 << 20
 
 def warnings(job: LocalJob, *, has_failed: bool) -> list[JobWarning]:
     """`has_failed`: the program or its setup has failed, and not its node."""
-    notes = [job.outcome.image_note, job.outcome.image_hint if has_failed else ""]
+    notes = [job.image_remarks.note, job.image_remarks.hint if has_failed else ""]
     with suppress(ValueError, TypeError, KeyError, AttributeError):  # the job can write anything there
         found = json.loads(read_end(job.folder / unkept.FILE, MOST_BYTES))
-        notes += [_lost(job, found["lost"]), _rescued(job, found["rescued"])] if not rest_is_scratch(job) else []
+        if not rest_is_scratch(job, owes_outputs=job.outcome.owes_outputs):
+            notes += [_lost(job, found["lost"]), _rescued(job, found["rescued"])]
     text = ". ".join(filter(None, notes))
     return [job_warnings.IMAGE(text)] if text else []
 

@@ -7,9 +7,12 @@ working directory, together with those in $P2P_CHECKPOINT_DIR. An interactive jo
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
+from coordination.jobs.values import file_times
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.storing.drafts import Content
 from p2p.filestore.storing.store import Store
@@ -25,23 +28,44 @@ from p2p.worker.snapshots.taken import Final, summary
 CHECKPOINT_DIR = b"P2P_CHECKPOINT_DIR"  # the folder for the files of that directory, if one of their paths is taken
 
 
+class StoredFiles(NamedTuple):
+    """What storing an attempt's files has produced so far."""
+
+    outputs: Outputs | None = None
+    project: Outputs | None = None  # the tree that is published beside them (docs/internals/files.md)
+    times: str = ""  # of the outputs' files; see `coordination.jobs.values.file_times`
+    owes_outputs: bool = True  # False if it has written some, or was stopped to run again; see `rest_is_scratch`
+    warnings: Sequence[JobWarning] = ()
+    failure: str = ""  # why the attempt fails although its process succeeded
+
+    def packed(self) -> bytes:
+        """The value of `AttemptDone.outputs`, or empty."""
+        return self.outputs.packed(self.project, self.times) if self.outputs is not None else b""
+
+    @property
+    def roots(self) -> list[str]:
+        """The trees of the job's result."""
+        roots = [tree.root for tree in (self.outputs, self.project) if tree is not None]
+        return [*roots, *filter(None, [file_times.root_of(self.times)])]
+
+
 def outputs_of(
-    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool
-) -> tuple[Outputs | None, list[JobWarning]]:
-    """Stores the outputs, and returns them with the warnings. `final` is None if the job has no snapshot files. Raises
-    BadTree, BadPart if a file changes meanwhile, and OSError if the disk is full."""
-    outputs, warnings = _outputs_of(job, final, undeclared, store, completed=completed)
-    if final is not None and final.project is not None:
-        job.outcome.project = summary(final.project)
-        if outputs is None:  # the project tree is published as a part of the outputs
-            store.add(empty := tree_of(()), {}, link=False)
-            outputs = Outputs(empty.root, 0, 0)
-    return outputs, warnings
+    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool, owes_outputs: bool = True
+) -> StoredFiles:
+    """Stores the outputs. `final` is None if the job has no snapshot files. Raises BadTree, BadPart if a file changes
+    meanwhile, and OSError if the disk is full."""
+    stored = _outputs_of(job, final, undeclared, store, completed=completed, owes_outputs=owes_outputs)
+    if final is None or final.project is None:
+        return stored
+    if stored.outputs is None:  # the project tree is published as a part of the outputs
+        store.add(empty := tree_of(()), {}, link=False)
+        stored = stored._replace(outputs=Outputs(empty.root, 0, 0))
+    return stored._replace(project=summary(final.project))
 
 
 def _outputs_of(
-    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool
-) -> tuple[Outputs | None, list[JobWarning]]:
+    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool, owes_outputs: bool
+) -> StoredFiles:
     warnings = _unwritten(job, final) if completed and not job.is_session else []
     if job.reach is not None and (denials := list(Places(job).denials())):
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(denials)))
@@ -56,10 +80,10 @@ def _outputs_of(
         warnings.append(job_warnings.FILES_NOT_KEPT(job_warnings.first_of(final.outside_links)))
     chosen = (OUTPUTS, DECLARED) if set(job.spec.output_paths) - set(job.spec.followed) else OUTPUTS
     if final is not None and not job.is_session and any(path.startswith(chosen) for path in final.written):
-        job.outcome.times = output_times.text_of(final.outputs, final.output_times, store)
-        job.outcome.owes_outputs = False
-        return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
-    scanned, more = undeclared.collect(job)
+        text = output_times.text_of(final.outputs, final.output_times, store)
+        warnings += undeclared.left_behind(job, owes_outputs=False)
+        return StoredFiles(summary(final.outputs), times=text, owes_outputs=False, warnings=warnings)
+    scanned, more = undeclared.collect(job, owes_outputs=owes_outputs)
     # The outputs may have placeholders, such as out/.gitkeep.
     tree, times = (final.outputs, final.output_times) if final is not None else (tree_of(()), NO_TIMES)
     if job.is_session:  # its snapshot has some of the files that were collected
@@ -77,8 +101,8 @@ def _outputs_of(
         if final is not None and final.deferred is not None:
             contents.update(final.deferred.contents)
         store.add(tree, contents, link=False)
-    job.outcome.times = output_times.text_of(tree, times, store)
-    return summary(tree), [*warnings, *more]
+    text = output_times.text_of(tree, times, store)
+    return StoredFiles(summary(tree), times=text, owes_outputs=owes_outputs, warnings=[*warnings, *more])
 
 
 def _of_entries(tree: Tree, times: Times) -> Times:

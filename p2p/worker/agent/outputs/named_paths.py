@@ -51,7 +51,7 @@ class Named(NamedTuple):
 
 def find(job: LocalJob, home: str, temporary: str, effort: int) -> Named:
     """Call it on the job's behalf."""
-    arguments = [*job.spec.command, *job.launch.resume_arguments]
+    arguments = [*job.spec.command, *job.preparation.resume_arguments]
     settings = [" ".join(arguments), *map("=".join, job.spec.env.items())]
     texts = [*_output(job, OUTPUT_BYTES * effort), *_project_texts(job, effort)]
 

@@ -105,8 +105,8 @@ class OutsideFiles:
         places = _summary(_by_place(job, found))
         return job.reportable(f"files outside the project are in no snapshot, and will not come back: {places}")
 
-    def _at_end(self, job: LocalJob, ended_ms: int) -> list[JobWarning]:
-        if rest_is_scratch(job) or not (found := self._search(job, ended_ms)):
+    def _at_end(self, job: LocalJob, ended_ms: int, owes_outputs: bool) -> list[JobWarning]:
+        if rest_is_scratch(job, owes_outputs=owes_outputs) or not (found := self._search(job, ended_ms)):
             return []
         node, places, work = self._node, _by_place(job, found), os.path.realpath(job.work)
         is_inside = any(is_within(file.path, [work]) for file in found)

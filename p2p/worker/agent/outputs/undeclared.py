@@ -69,10 +69,14 @@ class UndeclaredFiles:
             return False
         if not may_fall_back(job):
             return job.spec.recurring and job.act(self._has_lost_files, job)
-        return job.act(lambda: any(not one.is_link for one in changes(job)) or bool(self._strays(job)))
+        return job.act(
+            lambda: any(not change.is_link for change in changes(job)) or bool(self._strays(job, owes_outputs=True))
+        )
 
     def _has_lost_files(self, job: LocalJob) -> bool:
-        return not rest_is_scratch(job) and (_matters(list(changes(job))) or bool(self._strays(job)))
+        if rest_is_scratch(job, owes_outputs=True):
+            return False
+        return _matters(list(changes(job))) or bool(self._strays(job, owes_outputs=True))
 
     def below_start(self, job: LocalJob) -> list[bytes]:
         """The files that `collect` would keep now, if they are in the directory where the job started. The paths are
@@ -81,42 +85,43 @@ class UndeclaredFiles:
         kept, _ = _within(job.act(list, changes(job)), self.limit_bytes)
         return [change.path[len(start) :] for change in kept if change.path.startswith(start)]
 
-    def collect(self, job: LocalJob) -> Collected:
+    def collect(self, job: LocalJob, *, owes_outputs: bool = True) -> Collected:
         """The outputs of a finished attempt that has no others. Raises BadTree."""
-        return job.act(self._collect, job)
+        return job.act(self._collect, job, owes_outputs)
 
-    def _collect(self, job: LocalJob) -> Collected:
+    def _collect(self, job: LocalJob, owes_outputs: bool) -> Collected:
         if job.spec.recurring and not may_fall_back(job):
-            return Collected(None, self._left_behind(job))
+            return Collected(None, self._left_behind(job, owes_outputs))
         found = list(changes(job)) if may_fall_back(job) else []
         if all(change.is_link for change in found):
-            return Collected(None, self._strays(job))
+            return Collected(None, self._strays(job, owes_outputs))
         base, found = _relative(job, found)
         kept, left = _within(found, self.limit_bytes)
         scanned = scan(base, [change.path for change in kept], lenient=True)
         warnings = _skipped_warnings(scanned, kept)
-        if rest_is_scratch(job):
+        if rest_is_scratch(job, owes_outputs=owes_outputs):
             warnings = list(filter(SOME_OUTPUTS_DROPPED.matches, warnings))
         if left:
             protect(job.folder)
             limit = f"{self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files"
             reason = f"exceeded the limit for undeclared files ({limit})"
             warnings.insert(0, SOME_OUTPUTS_DROPPED(f"{_summary(left)} {reason}. {self._advice(job, base, left)}"))
-        return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job)])
+        return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job, owes_outputs)])
 
-    def left_behind(self, job: LocalJob) -> list[JobWarning]:
+    def left_behind(self, job: LocalJob, *, owes_outputs: bool = True) -> list[JobWarning]:
         """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
-        return job.act(self._left_behind, job)
+        return job.act(self._left_behind, job, owes_outputs)
 
-    def _left_behind(self, job: LocalJob) -> list[JobWarning]:
-        base, found = _relative(job, [] if rest_is_scratch(job) else list(changes(job)))
+    def _left_behind(self, job: LocalJob, owes_outputs: bool) -> list[JobWarning]:
+        base, found = _relative(job, [] if rest_is_scratch(job, owes_outputs=owes_outputs) else list(changes(job)))
         if not _matters(found):
-            return self._strays(job)
+            return self._strays(job, owes_outputs)
         text = f"{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
-        return [FILES_NOT_KEPT(text, node=self.node, folder=job.directory), *self._strays(job)]
+        return [FILES_NOT_KEPT(text, node=self.node, folder=job.directory), *self._strays(job, owes_outputs)]
 
-    def _strays(self, job: LocalJob) -> list[JobWarning]:
-        found = [] if job.spec.is_like_shell or rest_is_scratch(job) else list(strays(job))  # see `outside_files`
+    def _strays(self, job: LocalJob, owes_outputs: bool) -> list[JobWarning]:
+        is_covered = job.spec.is_like_shell  # by `outside_files`
+        found = [] if is_covered or rest_is_scratch(job, owes_outputs=owes_outputs) else list(strays(job))
         if not _matters(found):
             return []
         text = (
@@ -163,16 +168,16 @@ def may_fall_back(job: LocalJob) -> bool:
     return not (group.startswith("loops/") and user.startswith("loop ")) and job.spec.publish_if != HAS_OUTPUTS
 
 
-def rest_is_scratch(job: LocalJob) -> bool:
+def rest_is_scratch(job: LocalJob, *, owes_outputs: bool) -> bool:
     """Whether the files outside a finished attempt's outputs need no warning. This decides nothing about the outputs.
 
     The author of jobs.yaml has declared what thousands of jobs should bring back. Their other files are a loss only if
     a job has not brought that back: its outputs, or its result if it declares none. `has_outputs` allows it to be
-    nothing.
+    nothing. `owes_outputs` is False if the attempt has written outputs, or was stopped in order to run again.
     """
     if not job.spec.recurring:
         return False
-    if not job.outcome.owes_outputs or job.spec.publish_if == HAS_OUTPUTS:
+    if not owes_outputs or job.spec.publish_if == HAS_OUTPUTS:
         return True
     return not job.spec.output_paths and os.path.lexists(job.folder / "result.json")
 

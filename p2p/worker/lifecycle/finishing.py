@@ -1,0 +1,134 @@
+"""The steps that finish an attempt, in order, from its exit to its result (docs/internals/attempts.md).
+
+The list at the top of this module has five stages, because steps differ in where they run and in what they can hold up.
+Most new steps belong in `CHECKS`. A step returns what it has found, and `Finisher` records that in `LocalJob.outcome`,
+which no other module writes. `outbox` decides when an attempt enters each stage.
+
+A step must be safe to repeat. The runner reports an exit again after a reconnect or a restart of the node, and a result
+is built again if no leader has accepted it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+
+from coordination.job_warnings import JobWarning
+from coordination.queue.commands import UNSPENT, AttemptDone
+from p2p.runner.client import AttemptReport
+from p2p.worker.agent.job_files import completed
+from p2p.worker.agent.outputs.job_outputs import StoredFiles
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.lifecycle import checks
+from p2p.worker.lifecycle import finishing_steps as steps
+from p2p.worker.lifecycle.attempt_tasks import AttemptTasks
+from p2p.worker.lifecycle.checks import FinishedAttempt
+from p2p.worker.lifecycle.finishing_steps import ExitBatch, FinishingParts
+
+Results = tuple[AttemptDone, ...]
+
+# 1. On the event loop, when the runner reports the exit. A step returns True to hold the exit back, and later passes it
+# to `WorkerPullLoop.on_report` again. The attempt keeps its resources meanwhile.
+EXAMINE: Sequence[Callable[[FinishingParts, LocalJob, AttemptReport], bool]] = (
+    steps.wait_for_quota_test,
+    steps.wait_for_gpu_reading,
+)
+
+# 2. On a thread, for a batch of attempts. A step returns the batch with what it has found. An attempt that has files or
+# logs to store waits for them, and then passes through this stage again.
+READ: Sequence[Callable[[FinishingParts, ExitBatch], ExitBatch]] = (
+    steps.update_resume_checks,
+    steps.find_folders,
+    steps.mask_secrets,  # before anything reads or stores the files in which the job reports
+    steps.find_unstored_files,
+    steps.collect_metrics,  # before the logs, which include the curves
+    steps.find_unstored_logs,
+)
+
+# 3. In a task of its own, for an attempt that has files to store. A step may wait for as long as it needs to. It gets
+# what the earlier steps have stored, and returns that with its own additions.
+STORE: Sequence[Callable[[FinishingParts, LocalJob, AttemptReport, StoredFiles], Awaitable[StoredFiles]]] = (
+    steps.wait_for_upgraded_voters,
+    steps.call_completion_hooks,
+    steps.store_outputs,
+    steps.copy_outputs,
+)
+
+# 4. On a thread, for every attempt, while its result is built. A step returns warnings, which the user sees in this
+# order. It must not raise, and must return quickly for a job to which it does not apply.
+CHECKS: Sequence[Callable[[FinishedAttempt], Iterable[JobWarning]]] = (
+    checks.wrong_start,
+    checks.failure_after_pause,
+    checks.unreadable_reports,
+    checks.gpu_conflicts,
+    checks.memory_over_limit,
+    checks.missing_paths,
+    checks.input_problems,
+    checks.image_problems,
+    checks.earlier_warnings,
+    checks.followed_folders,
+    checks.gang_and_rerun_differences,
+)
+
+# 5. On the event loop, just before a batch of results is sent. A step sends the leader what it must have first, and
+# returns the results. If it raises, the batch stays in the outbox.
+ANNOUNCE: Sequence[Callable[[FinishingParts, Results, Mapping[Key, AttemptReport]], Awaitable[Results]]] = (
+    steps.report_resumption,
+    steps.send_timeline_notes,
+)
+
+
+class Finisher:
+    """Runs the stages, and records what their steps return."""
+
+    def __init__(self, parts: FinishingParts) -> None:
+        self.parts = parts
+        self.tasks = AttemptTasks()
+
+    def holds(self, job: LocalJob, report: AttemptReport) -> bool:
+        """Runs `EXAMINE`, and returns whether a step holds the exit back."""
+        return any(step(self.parts, job, report) for step in EXAMINE)
+
+    def note_exit(self, job: LocalJob, report: AttemptReport) -> None:
+        job.outcome.yields_place = completed(report) or report.reason in (*UNSPENT, "cancelled")
+
+    def read(self, batch: ExitBatch) -> ExitBatch:
+        """Runs `READ`. Blocks."""
+        for step in READ:
+            batch = step(self.parts, batch)
+        with_folder = {job.key for job, _ in batch.with_folder}
+        for job, _ in batch.ended:
+            job.outcome.has_folder = job.key in with_folder
+        return batch
+
+    def store(self, job: LocalJob, report: AttemptReport, then: Callable[[], None]) -> None:
+        """Runs `STORE` in the background, unless it is running already, and then calls `then`."""
+        task = self.tasks.get(job.key)
+        if task is None or task.done():  # a finished task is forgotten a moment later, and will not call `then` again
+            self.tasks.begin(job, self._store(job, report, then))
+
+    async def _store(self, job: LocalJob, report: AttemptReport, then: Callable[[], None]) -> None:
+        stored = StoredFiles()
+        for step in STORE:
+            stored = await step(self.parts, job, report, stored)
+        outcome = job.outcome
+        outcome.warnings, outcome.storage_failure = list(stored.warnings), stored.failure
+        outcome.owes_outputs = stored.owes_outputs
+        outcome.outputs = stored.packed()  # last, because another thread may take it to mean that all is recorded
+        then()
+
+    async def announce(self, results: Results, reports: Mapping[Key, AttemptReport]) -> Results:
+        """Runs `ANNOUNCE`. Raises what the dispatcher raises."""
+        for step in ANNOUNCE:
+            results = await step(self.parts, results, reports)
+        return results
+
+    def forget(self, job: LocalJob) -> None:
+        """The leader has accepted the attempt's result."""
+        if self.parts.files is not None:
+            self.parts.files.reported(job)
+        self.parts.hooks.metrics.forget(job.key)
+
+
+def run_checks(attempt: FinishedAttempt) -> list[JobWarning]:
+    """Runs `CHECKS`. Blocks."""
+    return [warning for check in CHECKS for warning in check(attempt)]

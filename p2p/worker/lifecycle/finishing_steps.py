@@ -1,0 +1,155 @@
+"""The built-in steps that `finishing` lists, apart from its `checks`. Most of them call one part of the worker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Container, Mapping, Sequence
+from typing import NamedTuple
+
+from coordination.queue.commands import AttemptDone
+from p2p.runner.client import AttemptReport
+from p2p.worker.agent.attempt_notes import AttemptNotes
+from p2p.worker.agent.job_files import JobFiles, ran_to_end
+from p2p.worker.agent.outputs.job_outputs import StoredFiles
+from p2p.worker.agent.job_secrets import mask_report_files
+from p2p.worker.agent.logs.job_logs import Finished, JobLogs, Noted, is_long
+from p2p.worker.agent.quota_faults import QuotaFaults
+from p2p.worker.agent.resume_reports import ResumeReports
+from p2p.worker.attempt.gpu_faults import GpuFaults
+from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.hooks import Collected, Hooks
+
+
+class FinishingParts(NamedTuple):
+    """The parts of the worker that the steps use. A step does nothing if its part is None."""
+
+    hooks: Hooks
+    files: JobFiles | None = None
+    logs: JobLogs | None = None
+    quota_faults: QuotaFaults | None = None
+    gpu_faults: GpuFaults | None = None
+    resumes: ResumeReports | None = None
+    notes: AttemptNotes | None = None
+
+
+class ExitBatch(NamedTuple):
+    """Attempts that have exited. The steps of `READ` fill in the fields that have defaults."""
+
+    ended: Sequence[tuple[LocalJob, AttemptReport]]
+    can_store_logs: bool  # False while some voter runs a release that stores none
+    logs_seen: Container[Key]  # the attempts whose logs an earlier batch has found
+    with_folder: Sequence[tuple[LocalJob, AttemptReport]] = ()
+    unstored: Mapping[Key, AttemptReport] = {}  # the attempts that must wait for `STORE`
+    metrics: Mapping[Key, Collected] = {}
+    unread: Sequence[Key] = ()  # the attempts that must wait for a later batch to read the rest of their metrics
+    logs: Noted = Noted({}, [], [])  # the attempts in `logs.awaited` must wait until their logs are stored
+
+
+# -- EXAMINE -----------------------------------------------------------------------------------------------------------
+
+
+def wait_for_quota_test(parts: FinishingParts, job: LocalJob, report: AttemptReport) -> bool:
+    return parts.quota_faults is not None and parts.quota_faults.holds(job, report)
+
+
+def wait_for_gpu_reading(parts: FinishingParts, job: LocalJob, report: AttemptReport) -> bool:
+    return bool(job.gpus) and not job.ended and parts.gpu_faults is not None and parts.gpu_faults.holds(job, report)
+
+
+# -- READ --------------------------------------------------------------------------------------------------------------
+
+
+def update_resume_checks(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
+    if parts.resumes is not None:
+        parts.resumes.update(job for job, _ in batch.ended)
+    return batch
+
+
+def find_folders(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
+    """A job that was given no folder may have created it."""
+    found = [(job, report) for job, report in batch.ended if job.spec.folder or os.access(job.directory, os.F_OK)]
+    return batch._replace(with_folder=found)
+
+
+def mask_secrets(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
+    for job, _ in batch.with_folder:
+        if job.mask:
+            mask_report_files(job)
+    return batch
+
+
+def find_unstored_files(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
+    if (files := parts.files) is None:
+        return batch
+    unstored = {job.key: report for job, report in batch.with_folder if files.has_left(job, report)}
+    return batch._replace(unstored=unstored)
+
+
+def collect_metrics(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
+    ended = [(job, ran_to_end(report)) for job, report in batch.with_folder]
+    metrics, unread = parts.hooks.metrics.collect(ended, batch.unstored)
+    return batch._replace(metrics=metrics, unread=unread)
+
+
+def find_unstored_logs(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
+    """The result of a short attempt without files does not wait for its logs."""
+    if parts.logs is None or not batch.can_store_logs:
+        return batch
+    unseen = []
+    for job, report in batch.with_folder:
+        if job.key in batch.metrics and job.key not in batch.logs_seen:
+            is_awaited = job.key in batch.unstored or job.outcome.outputs is not None or is_long(report)
+            unseen.append(Finished(job, report, is_awaited, batch.metrics[job.key].names))
+    return batch._replace(logs=parts.logs.note(unseen))
+
+
+# -- STORE -------------------------------------------------------------------------------------------------------------
+
+
+async def wait_for_upgraded_voters(
+    parts: FinishingParts, job: LocalJob, report: AttemptReport, stored: StoredFiles
+) -> StoredFiles:
+    if parts.files is not None:
+        await parts.files.await_upgrade(job)
+    return stored
+
+
+async def call_completion_hooks(
+    parts: FinishingParts, job: LocalJob, report: AttemptReport, stored: StoredFiles
+) -> StoredFiles:
+    if job.spec.component and ran_to_end(report):
+        for hook in parts.hooks.attempts:
+            await hook.after_completion(job)
+    return stored
+
+
+async def store_outputs(
+    parts: FinishingParts, job: LocalJob, report: AttemptReport, stored: StoredFiles
+) -> StoredFiles:
+    """Takes the last snapshot, and adds the outputs to this node's store."""
+    if parts.files is None:
+        return stored
+    found = await parts.files.store_outputs(job, report)
+    return found._replace(warnings=[*stored.warnings, *found.warnings], failure=stored.failure or found.failure)
+
+
+async def copy_outputs(parts: FinishingParts, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> StoredFiles:
+    """Copies the outputs to other nodes, and meanwhile searches for files that the job wrote outside its project."""
+    return stored if parts.files is None else await parts.files.copy_outputs(job, report, stored)
+
+
+# -- ANNOUNCE ----------------------------------------------------------------------------------------------------------
+
+
+async def report_resumption(
+    parts: FinishingParts, results: tuple[AttemptDone, ...], reports: Mapping[Key, AttemptReport]
+) -> tuple[AttemptDone, ...]:
+    return results if parts.resumes is None else await parts.resumes.before_results(results)
+
+
+async def send_timeline_notes(
+    parts: FinishingParts, results: tuple[AttemptDone, ...], reports: Mapping[Key, AttemptReport]
+) -> tuple[AttemptDone, ...]:
+    if parts.notes is not None:
+        await parts.notes.before_results((reports[result.id, result.attempt], result.ok) for result in results)
+    return results
