@@ -64,14 +64,14 @@ def trend(values: Sequence[float]) -> float:
     return sum(signs) / len(signs) * min(len(finite) / RELIABLE_REPORTS, 1.0)
 
 
-class Vote(NamedTuple):
+class TrendVote(NamedTuple):
     """The `trend` of the first `reports` values of one run."""
 
     trend: float
     reports: int
 
 
-def votes_for_rising(votes: Sequence[Vote]) -> bool:
+def votes_for_rising(votes: Sequence[TrendVote]) -> bool:
     """Whether the curves of an array rise on the whole. One curve alone may have diverged. A tie counts as rising while
     all curves are too short to be reliable. Voters apply this rule to journal entries, so it must not change."""
     total = math.fsum(vote.trend for vote in votes)
@@ -82,8 +82,8 @@ def votes_for_rising(votes: Sequence[Vote]) -> bool:
 def ends_high(summaries: Iterable[Mapping[str, Any]]) -> bool:
     """Whether most runs whose values changed are near their highest value. For when only summaries are at hand."""
     are_high = [
-        one["last"] - one["min"] >= NEAR_HIGHEST * (one["max"] - one["min"])
-        for one in summaries
-        if one["last"] is not None and one["min"] != one["max"]
+        summary["last"] - summary["min"] >= NEAR_HIGHEST * (summary["max"] - summary["min"])
+        for summary in summaries
+        if summary["last"] is not None and summary["min"] != summary["max"]
     ]
     return 2 * sum(are_high) > len(are_high)

@@ -61,7 +61,7 @@ def quantile(counts: Sequence[int], q: float) -> float | None:
     return round(middle_of(bisect_left(upto, rank)) / 1000, 3)
 
 
-class Histogram(NamedTuple):
+class DurationCounts(NamedTuple):
     """Durations since this process started. `counts` has one non-cumulative count for each of `BOUNDS_SECONDS`, and a
     last one for longer durations."""
 
@@ -118,8 +118,8 @@ class _Series:
             kind = OTHER
         return self.by_kind.setdefault(kind, [0] * (len(_BOUNDS_MS) + 2))
 
-    def histograms(self) -> dict[str, Histogram]:
-        return {kind: Histogram(tuple(sums[:-1]), sums[-1] / 1000) for kind, sums in self.by_kind.items()}
+    def histograms(self) -> dict[str, DurationCounts]:
+        return {kind: DurationCounts(tuple(sums[:-1]), sums[-1] / 1000) for kind, sums in self.by_kind.items()}
 
 
 class QueueStats:
@@ -151,12 +151,12 @@ class QueueStats:
                 del self._depths[old]
         self._depths[minute] = self._pending_now()
 
-    def waits(self) -> dict[str, Histogram]:
+    def waits(self) -> dict[str, DurationCounts]:
         """Per kind, the time from becoming pending to being claimed."""
         with self._lock:
             return self._waits.histograms()
 
-    def runs(self) -> dict[str, Histogram]:
+    def runs(self) -> dict[str, DurationCounts]:
         """Per kind, the run time of attempts, regardless of their result."""
         with self._lock:
             return self._runs.histograms()
@@ -219,7 +219,7 @@ def history(ends: Iterable[tuple[int, str, str, int]], observed: QueueStats, las
     total = {what: [0] * count for what in WHATS}
     for minute, kind, what, n in ends:
         if first <= minute <= last and what in total:
-            of_kind = kinds.get(kind) or kinds.setdefault(kind, {each: [0] * count for each in WHATS})
+            of_kind = kinds.get(kind) or kinds.setdefault(kind, {known: [0] * count for known in WHATS})
             of_kind[what][minute - first] += n
             total[what][minute - first] += n
     seen = observed.minutes(first, count)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from aiohttp import web
 
 from p2p.api.server.errors import Problem
-from p2p.filestore.backup.archive import Archive, BadObject, in_parallel
+from p2p.filestore.backup.archive import BackupArchive, BadObject, in_parallel
 from p2p.filestore.backup.bucket import BucketError
 from p2p.system.tasks import in_thread
 from p2p.transfer.content import CHUNK_BYTES, digests_of
@@ -45,12 +45,12 @@ def slices_of(entry: Entry, begin: int, end: int) -> list[Slice]:
 
 
 async def stream(
-    request: web.Request, archive: Archive, slices: Sequence[Slice], headers: Mapping[str, str], status: int = 200
+    request: web.Request, archive: BackupArchive, slices: Sequence[Slice], headers: Mapping[str, str], status: int = 200
 ) -> web.StreamResponse:
     """Respond with these slices. A failure after the first one closes the connection. The client then resumes at that
     slice and gets the error."""
     wanted = () if request.method == "HEAD" else slices
-    pieces = in_parallel(lambda one: archive.chunk(one.digest)[one.begin : one.end], wanted)
+    pieces = in_parallel(lambda piece: archive.chunk(piece.digest)[piece.begin : piece.end], wanted)
     with errors():
         piece = await in_thread(next, pieces, None)
     response = web.StreamResponse(status=status, headers=headers)

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from p2p.features.environments.requirements.plan import CannotInstall, Plan, local_path
+from p2p.features.environments.requirements.plan import CannotInstall, RequirementsPlan, local_path
 from p2p.system.packages.pip_config import is_on, shown
 
 CONNECT_SECONDS = 10.0
@@ -19,7 +19,7 @@ ATTEMPTS = 2
 _LOGIN = re.compile(r"(?<=://)[^/]*@")
 
 
-def leave_out(plan: Plan, env: Mapping[str, str]) -> Iterator[str]:
+def leave_out(plan: RequirementsPlan, env: Mapping[str, str]) -> Iterator[str]:
     """Changes `plan`, and yields warnings. Raises CannotInstall for an index that is evidently private."""
     for option in ("find-links",) if is_on(plan.settings.get("no-index")) else ("extra-index-url", "find-links"):
         kept = []
@@ -52,7 +52,11 @@ def _problem(url: str, proxy: str | None, env: Mapping[str, str]) -> str | None:
     import urllib.request
 
     proxies = {"http": proxy, "https": proxy} if proxy else urllib.request.getproxies()
-    if env.get("UV_OFFLINE") or "all" in proxies or any(one.startswith("socks") for one in proxies.values()):
+    if (
+        env.get("UV_OFFLINE")
+        or "all" in proxies
+        or any(proxy_url.startswith("socks") for proxy_url in proxies.values())
+    ):
         return None  # urllib would not take the installer's route
     opener = urllib.request.build_opener(urllib.request.ProxyHandler(proxies))
     for _ in range(ATTEMPTS):
