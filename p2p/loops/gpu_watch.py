@@ -19,6 +19,7 @@ from coordination.causes import GPU_FAILED
 from coordination.wording import few
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.worker.attempt.gpu_faults import note_fault
 from p2p.runner.linux import processes
 from p2p.worker.gpu.accounting import Excess, Leftover, excesses, leftovers
 from p2p.worker.gpu.devices import Reading
@@ -75,7 +76,7 @@ class GpuWatchLoop(Loop):
                 continue
             if job.gpu_use.fault is None:
                 log.warning("job %s, attempt %d: %s", *job.key, fault.message)
-                job.gpu_use.fault = fault
+                note_fault(job, fault)
             if not (job.spec.interactive and job.is_running):
                 await self._worker.kill_attempt(job, GPU_FAILED, fault.message)
 

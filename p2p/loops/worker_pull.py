@@ -16,6 +16,7 @@ from contextlib import closing, suppress
 from config.settings import WorkerSettings
 from coordination.errors import Refused
 from coordination.jobs.features import ROUTE_CHECKS, STOP_SIGNALS
+from coordination.retries import STEADY
 from p2p.loops.base import ErrorCount, Loop
 from p2p.runner.client import AttemptReport, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
@@ -50,7 +51,6 @@ from p2p.worker.lifecycle.starting import AttemptStarter
 from p2p.worker.lifecycle.stopping import AttemptStopper
 from p2p.worker.lifecycle.watchers import NamedWork, Watchers
 
-RETRY_SECONDS = 0.5
 
 
 class WorkerPullLoop(Loop):
@@ -81,7 +81,7 @@ class WorkerPullLoop(Loop):
         is_far: Callable[[], bool] = lambda: False,
     ) -> None:
         """`runner` must call `on_report` and `on_lost`. `poll_provider` checks for a spot notice."""
-        super().__init__(RETRY_SECONDS, errors=errors)
+        super().__init__(STEADY.pause_seconds(), errors=errors)
         self.stats.update(attempts_started=0, jobs_pulled=0, pull_failures=0, jobs_reported=0, reports_refused=0)
         self.dispatcher, self.allocations, self.runner, self.retries = dispatcher, allocations, runner, retries
         self.start_specs, self.hooks, self.files = start_specs, start_specs.hooks, files
@@ -248,7 +248,7 @@ class WorkerPullLoop(Loop):
         except NO_ANSWER as error:
             self.stats["pull_failures"] += 1
             self._failed(error)
-            await self.retries.pause(RETRY_SECONDS)
+            await self.retries.pause(STEADY.pause_seconds())
             return
         claimed = [self.allocations.add(job) for job in jobs]  # from now on the heartbeats list them
         self._outbox.cohorts.add(claimed, time.monotonic())
@@ -284,7 +284,7 @@ class WorkerPullLoop(Loop):
                     await self._outbox.deliver(self.runner)
                 except NO_ANSWER as error:
                     self._failed(error)
-                    await self.retries.pause(RETRY_SECONDS)
+                    await self.retries.pause(STEADY.pause_seconds())
             await self._outbox.added.wait()
 
     # -- for the rest of the node ------------------------------------------------------------------------------

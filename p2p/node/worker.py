@@ -118,15 +118,7 @@ def build(node: NodeParts, hardware: Hardware, site: Site) -> WorkerPullLoop:
         on_lost=lambda: worker.on_lost(),  # noqa: PLW0108
     )
     secrets = JobSecrets(settings.node_id, leader, runner, retries.until_answered)
-    files = _make_job_files(
-        node,
-        allocations,
-        hooks,
-        gpus=hardware.gpus,
-        runner=runner,
-        secrets=secrets,
-        record_resume=lambda job: retries.until_answered(lambda: record_restore(leader, job)),
-    )
+    files = _make_job_files(node, allocations, hooks, gpus=hardware.gpus, runner=runner)
     recent = log_limits.recent_bytes(settings.work.log_cap_mb)
     logs = JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING), recent)
     worker: WorkerPullLoop = WorkerPullLoop(
@@ -154,6 +146,7 @@ def build(node: NodeParts, hardware: Hardware, site: Site) -> WorkerPullLoop:
         poll_provider=node.poll_provider,
         is_far=partial(_is_far, node),
     )
+    node.on_stop.append(worker.cancel_steps)
     hooks.attempts += _core_hooks(node, worker, logs)
     _add_loops(node, worker)
     return worker
@@ -217,9 +210,7 @@ def _make_job_files(
     hooks: Hooks,
     *,
     gpus: GpuSampler,
-    runner: RunnerClient,
-    secrets: JobSecrets,
-    record_resume: Callable[[LocalJob], Awaitable[None]],
+    runner: RunnerClient
 ) -> JobFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
     storage = (node.job_site.commands or allocations.folder).parent
@@ -244,18 +235,8 @@ def _make_job_files(
         pauser=partial(Pauser, runner=runner),
         gpus=gpus,
     )
-    job_files = JobFiles(
-        files,
-        folders,
-        snapshots,
-        hooks,
-        undeclared=undeclared,
-        outside=OutsideFiles(undeclared, runner_pid, allocations.jobs),
-        fetch_secrets=secrets.fetch,
-        record_resume=record_resume,
-    )
-    node.on_stop.append(job_files.stop)
-    return job_files
+    outside = OutsideFiles(undeclared, runner_pid, allocations.jobs)
+    return JobFiles(files, folders, snapshots, hooks, undeclared=undeclared, outside=outside)
 
 
 def _core_hooks(node: NodeParts, worker: WorkerPullLoop, logs: JobLogs) -> Iterator[AttemptHook]:

@@ -52,7 +52,7 @@ class ImageDirectories(AttemptHook):
                 image = image._replace(of_host=await in_thread(host_mounts.for_job, job, [*job.spec.links.values()]))
                 applied = await self._prepare_as_docker(job, image, applied)
             else:
-                job.outcome.image_hint = configs.plain_hint(
+                job.image_remarks.hint = configs.plain_hint(
                     applied.config, job.spec.cwd, self._ids[0], job.spec.spelling
                 )
                 await self._prepare_plain(job, image)
@@ -89,7 +89,7 @@ class ImageDirectories(AttemptHook):
         start = spec.image_start or (configs.normal(cwd) if cwd.startswith("/") else config.workdir)
         job_copies.settle(job, start, image.shared)
         uses_entrypoint = applied.mode == DOCKER
-        job.outcome.image_hint = configs.docker_hint(
+        job.image_remarks.hint = configs.docker_hint(
             config,
             uses_entrypoint=uses_entrypoint,
             uid=self._ids[0],
@@ -98,7 +98,7 @@ class ImageDirectories(AttemptHook):
             spelling=spec.spelling,
         )
         if uses_entrypoint and spec.command and config.ignores_arguments and not is_ours(spec.command):
-            job.outcome.image_note = configs.ignored_command(config, spec.spelling)
+            job.image_remarks.note = configs.ignored_command(config, spec.spelling)
         await in_thread(job_copies.clear, job)
         job.doing = "copying the home of its image's user"
         return await self._with_home(job, image, applied)

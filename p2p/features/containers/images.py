@@ -21,6 +21,7 @@ from p2p.runner.containers import record
 from p2p.system.job_user import JobUser
 from p2p.system.tasks import in_thread
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.records import Preparation
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.machine import job_environment
 
@@ -97,10 +98,13 @@ class Images(AttemptHook):
         client = self._client(job, job.spec.image)
         await self._give(job, await self._pinning.likely_image(job, client), client.runtime)
 
-    async def prepare(self, job: LocalJob) -> None:
-        if job.spec.image is not None:
-            client = self._client(job, job.spec.image)
-            await self._give(job, await self._pinning.image(job, client), client.runtime)
+    async def prepare(self, job: LocalJob) -> Preparation | None:
+        if job.spec.image is None:
+            return None
+        client = self._client(job, job.spec.image)
+        pulled = await self._pinning.image(job, client)
+        await self._give(job, pulled, client.runtime)
+        return Preparation(warnings_about(pulled))
 
     def _client(self, job: LocalJob, reference: str) -> ImagePuller:
         if self.runtime is None:
@@ -114,7 +118,6 @@ class Images(AttemptHook):
         outside = [path for path in paths if not Path(path).is_relative_to(job.directory)]
         of_host = await asyncio.to_thread(host_mounts.for_job, job, outside)
         job.launch.container = Image(pulled.id, pulled.source, runtime, of_host)
-        job.outcome.warn(*warnings_about(pulled))
 
 
 def warnings_about(pulled: Pulled) -> list[JobWarning]:

@@ -112,7 +112,7 @@ def _make(
     if seeder.copied_bytes >= LARGE_BYTES:
         copied = f"{size_of(seeder.copied_bytes)} were copied from {', '.join(sources)} for this job"
         note = f"{copied} (to avoid that, move large files in the image out of there)"
-        job.outcome.image_note = ". ".join(filter(None, [job.outcome.image_note, note]))
+        job.image_remarks.note = ". ".join(filter(None, [job.image_remarks.note, note]))
     return [ContainerMount(source, target) for target, source in mounts.items()]
 
 

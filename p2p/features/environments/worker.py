@@ -89,7 +89,7 @@ class JobSetup(Setup):
         """After SetupFailed, the output is in the job's stderr."""
         if not recipes.may_have_one(job.spec):
             return
-        job.outcome.environment_warnings = []
+        job.environment.warnings = []
         try:
             order = await self._files.run(self._order_environment, job)
             found = await self._environment(order) if order is not None else None
@@ -128,7 +128,7 @@ class JobSetup(Setup):
             # uv reports the problem itself, with its usual exit code. The job's error has only the end of that report.
             output = error.output
             if output is not None and output.cause and not _EXCEPTION.match(end := last_line(output.tail)):
-                order.job.outcome.known_failure = end, output.cause
+                order.job.environment.known_failure = end, output.cause
             return None
         if found.unstored is not None:
             await self._offer_with_locks(order, found.unstored)
@@ -300,4 +300,4 @@ class JobSetup(Setup):
 
 
 def _warn(job: LocalJob, warnings: Iterable[str]) -> None:
-    job.outcome.environment_warnings += map(job_warnings.ENVIRONMENT, warnings)
+    job.environment.warnings += map(job_warnings.ENVIRONMENT, warnings)

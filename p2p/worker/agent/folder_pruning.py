@@ -8,6 +8,7 @@ import time
 from collections import Counter
 
 from config.settings import WorkerSettings
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.attempt.allocations import Allocations
@@ -31,16 +32,12 @@ class FolderPruner:
     ) -> None:
         self._allocations, self._work, self._logs, self._settings = allocations, work, logs, settings
         self._stats, self._ended = stats, ended
+        self._next_at, self._next_total = -math.inf, 0.0
         self._deleting = asyncio.Lock()  # one thread at a time deletes job folders
 
     async def run(self) -> None:
-        next_at, next_total = -math.inf, 0.0
-        while True:
-            if time.monotonic() >= next_at or self._ended.total() > next_total:
-                next_at = time.monotonic() + PRUNE_SECONDS
-                next_total = self._ended.total() + self._settings.keep_folders * PRUNE_EARLY_SHARE
-                await self._prune()
-            await asyncio.sleep(PRUNE_CHECK_SECONDS)
+        self._next_at = -math.inf
+        await run_periodically(self._prune_if_due, PRUNE_CHECK_SECONDS)
 
     async def make_room(self, free_bytes: int) -> int:
         """Deletes folders until `free_bytes` are free, and returns how many."""
@@ -50,8 +47,12 @@ class FolderPruner:
         self._stats["folders_deleted"] += deleted
         return deleted
 
-    async def _prune(self) -> None:
+    async def _prune_if_due(self) -> None:
+        if time.monotonic() < self._next_at and self._ended.total() <= self._next_total:
+            return
         settings = self._settings
+        self._next_at = time.monotonic() + PRUNE_SECONDS
+        self._next_total = self._ended.total() + settings.keep_folders * PRUNE_EARLY_SHARE
         await asyncio.to_thread(self._work.tidy)  # first, so that copies of inputs do not count towards the disk share
         if self._logs is not None:
             await self._logs.load()

@@ -80,10 +80,8 @@ class StartSpecs:
             argv = launch.container.default_command
         env: Mapping[str, str]
         env = given = self.environment_of(job, cwd or folder)
-        if job.gpus:
-            job.outcome.warn(*gpu_names.warnings(spec, self._allocations.read_gpus()))
-        if launch.resume_arguments:
-            argv = resume_arguments.appended(argv, launch.resume_arguments, given)
+        if job.preparation.resume_arguments:
+            argv = resume_arguments.appended(argv, job.preparation.resume_arguments, given)
         argv = [_with_absolute_paths(spec, word, cwd or folder) for word in argv]
         view = launch.view if launch.view is not None and launch.view.is_mounted else None
         if view is not None:
@@ -146,7 +144,7 @@ class StartSpecs:
         defaults: dict[str, str] = {}
         for hook in self.hooks.overriding("variables"):
             defaults |= hook.variables(job)
-        defaults |= job.launch.gang_interface
+        defaults |= job.preparation.gang_interface
         env = {
             **{name: value for name, value in defaults.items() if name not in shared},
             **self._replaced_temporary_folder(shared),

@@ -6,7 +6,8 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-from p2p.system.tasks import cancel_all
+from coordination.retries import STEADY
+from p2p.system.tasks import cancel_all, run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.attempt.allocations import Allocations
@@ -14,7 +15,6 @@ from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.lifecycle.outbox import ResultOutbox
 from p2p.worker.lifecycle.stopping import TAKEN_AWAY, AttemptStopper
 
-STOP_AGAIN_SECONDS = 0.5
 TERMINATED_SECONDS = 0.5  # see `excuse_terminated`
 STOP_RESERVE_SECONDS = 3.0  # the part of a spot notice that is reserved for reporting and stopping the node
 
@@ -94,12 +94,13 @@ class Leaving:
     async def _stop_all(self, stop_at: float) -> None:
         """Stops all jobs from `stop_at` (monotonic) on, so that they can save their work even without a leader."""
         await asyncio.sleep(max(stop_at - time.monotonic(), 0.0))
-        while True:
-            running = [key for key, job in self._allocations.jobs.items() if not job.ended]
-            await asyncio.gather(*(self._stopper.end_attempt(key, "drained", TAKEN_AWAY) for key in running))
-            self._excuse_now()
-            await self._outbox.start_saving()
-            await asyncio.sleep(STOP_AGAIN_SECONDS)
+        await run_periodically(self._stop_running, STEADY.pause_seconds())
+
+    async def _stop_running(self) -> None:
+        running = [key for key, job in self._allocations.jobs.items() if not job.ended]
+        await asyncio.gather(*(self._stopper.end_attempt(key, "drained", TAKEN_AWAY) for key in running))
+        self._excuse_now()
+        await self._outbox.start_saving()
 
 
 def _seconds_until_kill(notice_seconds: float) -> float:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator
 
 from p2p.runner.client import AttemptReport
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.job_files import JobFiles
@@ -42,8 +43,8 @@ class Watchers:
     def tasks(self) -> Iterator[NamedWork]:
         """Each is cancelled when the connection is lost, and started again after the reconnect."""
         files, parts = self._files, self._parts
-        yield "save", self._save_checkpoints
-        yield "snapshot", self._take_snapshots
+        yield "save", lambda: run_periodically(self._save_checkpoints, self._checkpoint_seconds)
+        yield "snapshot", lambda: run_periodically(self._take_snapshots, TURN_SECONDS)
         yield "warn", lambda: watch_unprotected(files.undeclared, self._allocations)
         yield "outside", files.outside.watch
         if parts.resumes is not None:
@@ -60,20 +61,16 @@ class Watchers:
 
     async def _save_checkpoints(self) -> None:
         """Sends checkpoints to the leader, separately from heartbeats so that leases never wait for a disk."""
-        while True:
-            due = await asyncio.to_thread(self._checkpoints.due, list(self._allocations.jobs.values()))
-            trusted = await self._files.snapshots.gpu_faults.trusted([checkpoint.job for checkpoint in due])
-            if checkpoints := [checkpoint for checkpoint in due if checkpoint.job.key in trusted]:
-                try:
-                    await self._checkpoints.send(checkpoints)
-                except NO_ANSWER as error:
-                    log.info("checkpoints will be sent again: %s", error)
-            await asyncio.sleep(self._checkpoint_seconds)
+        due = await asyncio.to_thread(self._checkpoints.due, list(self._allocations.jobs.values()))
+        trusted = await self._files.snapshots.gpu_faults.trusted([checkpoint.job for checkpoint in due])
+        if checkpoints := [checkpoint for checkpoint in due if checkpoint.job.key in trusted]:
+            try:
+                await self._checkpoints.send(checkpoints)
+            except NO_ANSWER as error:
+                log.info("checkpoints will be sent again: %s", error)
 
     async def _take_snapshots(self) -> None:
-        while True:
-            try:
-                await self._files.snapshots.turn(list(self._allocations.jobs.values()))
-            except NO_ANSWER as error:
-                log.info("snapshots will be offered again: %s", error)
-            await asyncio.sleep(TURN_SECONDS)
+        try:
+            await self._files.snapshots.turn(list(self._allocations.jobs.values()))
+        except NO_ANSWER as error:
+            log.info("snapshots will be offered again: %s", error)

@@ -84,12 +84,12 @@ class OutsideFiles:
             job.outside.search_at_age = age + min(age, LONGEST_PAUSE_SECONDS)
             job.heartbeat.outside_warning = await _unless_hung(job, lambda: self._while_running(job)) or ""
 
-    async def warnings(self, job: LocalJob, ended_ms: int | None) -> list[JobWarning]:
-        """Those of a finished attempt."""
+    async def warnings(self, job: LocalJob, ended_ms: int | None, *, owes_outputs: bool = True) -> list[JobWarning]:
+        """Those of a finished attempt. For `owes_outputs`, see `rest_is_scratch`."""
         if not job.spec.is_like_shell or job.started_ms is None:
             return []
         self._note_company(job)
-        return await _unless_hung(job, lambda: self._at_end(job, ended_ms or _now_ms())) or []
+        return await _unless_hung(job, lambda: self._at_end(job, ended_ms or _now_ms(), owes_outputs)) or []
 
     def _note_company(self, job: LocalJob) -> None:
         for other in self._jobs() if job.confinement is not None else ():

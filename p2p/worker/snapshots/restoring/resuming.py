@@ -10,6 +10,7 @@ import os
 from collections.abc import Mapping
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from coordination.jobs.ids import id_time_ms
 from p2p.transfer.content import hash_file
 from p2p.worker.attempt.local_job import LocalJob
@@ -48,14 +49,15 @@ def _content(path: bytes, *, is_file: bool) -> bytes:
         return b"" if handle is None else hash_file(handle)[1]
 
 
-def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> None:
-    """Sets `job.launch.resume_arguments`, or else adds a warning to `job.outcome.restore_warnings`. Blocks."""
+def choose_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> tuple[list[str], list[JobWarning]]:
+    """Returns the arguments to append to the command, or else a warning that says why there are none. Blocks."""
     saved = _saved_files(job, contents, initial)
     spec = job.spec
-    job.launch.resume_arguments, lacks = choose(spec.resume_with, spec.output_paths, program_folder(spec), saved)
+    arguments, lacks = choose(spec.resume_with, spec.output_paths, program_folder(spec), saved)
     if lacks and (not job.rank or spec.restore == "own"):
         warning = job_warnings.NOT_RESUMED_WITH(f"the restored snapshot has {lacks}", attempt=job.attempt)
-        job.outcome.restore_warnings.append(warning)
+        return arguments, [warning]
+    return arguments, []
 
 
 def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> RestoredSaves:

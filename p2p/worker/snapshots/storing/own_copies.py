@@ -48,7 +48,7 @@ class OwnCopies:
     @property
     def saves_repeatedly(self) -> bool:
         """The retry of an attempt that failed at a quota gets its room before its first save."""
-        return self._capture.saves.is_repeated or self._job.protection.follows_quota_fault
+        return self._capture.saves.is_repeated or self._job.preparation.follows_quota_fault
 
     @property
     def lacks_newest(self) -> bool:
@@ -74,7 +74,7 @@ class OwnCopies:
         if not any(snapshot.large for snapshot in snapshots) or (not coming and time.monotonic() < self._retry_at):
             return
         # A rename ends a loan by path, so an estimate alone does not replace a copy with one.
-        if is_short and self.saves_repeatedly and self.lend(by_path=self._job.protection.follows_quota_fault):
+        if is_short and self.saves_repeatedly and self.lend(by_path=self._job.preparation.follows_quota_fault):
             self._store.sweep()
         deleted, limit = self._store.loans.deleted(), 0 if is_short else self._capture.saves.size * (1 + ALIKE)
         gang = self._job.spec.gang["members"] if self._job.spec.gang else ()  # whose loss makes a restore necessary

@@ -32,7 +32,7 @@ EXEMPT = {
     "coordination/queue/tables/image_pins.py": {"--image"},
     "coordination/leader/ended_services.py": {"--from"},
     "coordination/leader/submitting/grid_jobs.py": {"--working-dir"},
-    "p2p/worker/agent/attempt_results.py": {"--idle-timeout"},
+    "p2p/worker/lifecycle/results.py": {"--idle-timeout"},
     # Shared by all waiting jobs with the same requirements
     "coordination/scheduling/reasons.py": {"--trusted-only", "--gpu-model"},
     # Flags of other programs

@@ -182,7 +182,7 @@ async def test_only_the_nodes_own_write_blames_the_quota(volume, size, error, is
     running = asyncio.create_task(faults.run(released.put_nowait))
     assert await asyncio.wait_for(released.get(), HUNG) == [report]
     running.cancel()
-    assert (job.outcome.exceeded_quota, disk_space.usage(volume.folder).is_learned) == (is_quota, is_quota)
+    assert (job.quota.is_exceeded, disk_space.usage(volume.folder).is_learned) == (is_quota, is_quota)
     assert not list(volume.folder.iterdir())
 
 

@@ -23,7 +23,7 @@ from p2p.loops.gpu_watch import GpuWatchLoop
 from p2p.runner.protocol import ActivitySample, AttemptReport
 from p2p.worker.agent import activity
 from p2p.worker.agent.activity import activity_of, gpu_use_of
-from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.agent.heartbeats import _warning_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob

@@ -17,10 +17,9 @@ from tests.unit.p2p.loops.test_worker_pull import Worker
 
 @pytest.mark.parametrize("steps", range(4))
 async def test_runner_that_dies_during_a_request_is_replaced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, steps: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick_retries: None, steps: int
 ) -> None:
     """The pending request fails `steps` event loop iterations before the worker learns of the lost connection."""
-    monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0.001)
     monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0.001)
     worker = Worker(tmp_path)
     worker.loop.interval_seconds = 0.001

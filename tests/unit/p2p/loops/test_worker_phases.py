@@ -7,7 +7,8 @@ from unittest.mock import AsyncMock, Mock
 
 from coordination.errors import Refused
 from coordination.leader.leases import Notice
-from p2p.loops import worker_pull
+from coordination.retries import RetryPolicy
+from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
 from p2p.worker import leader_errors
@@ -17,8 +18,8 @@ from p2p.worker.attempt.phases import EDGES
 from p2p.worker.hooks import CannotStart, Hooks
 from tests.support.patience import HUNG
 from tests.support.seeds import seeds
-from tests.unit.p2p.loops.test_worker_pull import FakeRunner, Worker
-from tests.unit.p2p.worker.agent.parts import idle_collaborators
+from tests.unit.p2p.loops.test_worker_pull import FakeRunner, NoSnapshots, Worker
+from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files
 
 
 async def delay(dice):
@@ -76,34 +77,37 @@ class Runner(FakeRunner):
             self.report(report)
 
 
-class Files(JobFiles):
-    def __init__(self, dice):
-        snapshots = Mock(turn=AsyncMock(), before_stop=lambda jobs: delay(dice))
-        super().__init__(Mock(), Mock(), snapshots, Hooks(), **idle_collaborators())
-        self.dice = dice
+def random_files(dice):
+    """Files whose steps take a random time. Some preparations fail."""
 
-    async def _make_folder(self, job):
-        await delay(self.dice)
-        if self.dice.random() < 0.2:
+    async def make(job):
+        await delay(dice)
+        if dice.random() < 0.2:
             raise CannotStart("its setup failed", "setup_failed")
 
-    def has_left(self, job, report):
-        return report.started_ms is not None and job.outcome.outputs is None
+    async def store_outputs(job, report):
+        await delay(dice)
+        return StoredFiles()
 
-    async def _save(self, job, report, saved):
-        await delay(self.dice)
-        job.outcome.outputs = b""
-        saved()
+    async def copy_outputs(job, report, stored):
+        return stored
+
+    snapshots = NoSnapshots()
+    snapshots.before_stop = lambda jobs: delay(dice)
+    files = new_job_files(Mock(), snapshots, Mock(make=make))
+    files.restore = files.await_upgrade = AsyncMock(return_value=None)
+    files.store_outputs, files.copy_outputs = store_outputs, copy_outputs
+    files.has_left = lambda job, report: report.started_ms is not None and job.outcome.outputs is None
+    return files
 
 
 @seeds(3, in_campaign=5)
 async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, monkeypatch, seed):
-    dice, worker, transitions, enter = random.Random(seed), Worker(tmp_path), set(), LocalJob.enter
-    loop, dispatcher = worker.loop, worker.dispatcher
-    runner = loop.runner = Runner(worker, dice)
-    loop.files = loop._outbox._files = Files(dice)
+    dice, transitions, enter = random.Random(seed), set(), LocalJob.enter
+    worker = Worker(tmp_path, lambda worker: Runner(worker, dice), files=random_files(dice))
+    loop, dispatcher, runner = worker.loop, worker.dispatcher, worker.runner
     loop.interval_seconds = 0
-    monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(RetryPolicy, "pause_seconds", lambda self, failures=1: 0)
     monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0)
     monkeypatch.setattr(LocalJob, "enter", lambda job, new: transitions.add((job.phase, new)) or enter(job, new))
     task, claimed = asyncio.create_task(loop.run()), set()
@@ -143,14 +147,15 @@ async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, m
 
 async def test_repeated_exit_is_answered_in_the_moment_after_its_files_were_stored():
     """The first task has then finished, but its callbacks have not run yet."""
-    files, job, answered = Files(random.Random(0)), Mock(), Mock()
+    finisher, job, answered = new_finisher(random_files(random.Random(0))), Mock(), Mock()
+    job.spec.component = None
     repeated = asyncio.Event()
 
     def repeat():
-        files.save(job, None, answered)
+        finisher.store(job, None, answered)
         repeated.set()
 
-    files.save(job, None, lambda: asyncio.get_running_loop().call_soon(repeat))
+    finisher.store(job, None, lambda: asyncio.get_running_loop().call_soon(repeat))
     await repeated.wait()
-    await asyncio.gather(*files._saving.values())
+    await asyncio.gather(*finisher.tasks.values())
     answered.assert_called_once()

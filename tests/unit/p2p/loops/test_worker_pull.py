@@ -22,7 +22,8 @@ from coordination.leader.leases import AttemptId, Notice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
-from p2p.loops import worker_pull
+from p2p.worker.agent import folder_pruning
+from p2p.worker.lifecycle import starting
 from p2p.loops.base import ErrorCount
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerUnavailable, StartSpec
@@ -30,7 +31,7 @@ from p2p.runner.protocol import VERSION
 from p2p.system.tasks import cancel_all
 from p2p.worker import leader_errors
 from p2p.worker.agent.activity import changed_progress
-from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import GpuFaults
@@ -196,18 +197,17 @@ def pull_loop(dispatcher: Any, place: Allocations, runner: Any, **options: Any) 
         retries=retries,
         errors=errors,
         secrets=JobSecrets(place.node, dispatcher, runner, retries.until_answered),
-        files=new_job_files(Mock(), NoSnapshots(), Mock()),
-        **options,
+        **{"files": new_job_files(Mock(), NoSnapshots(), Mock())} | options,
     )
 
 
 class Worker:
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, new_runner: Any = FakeRunner, **options: Any) -> None:
         self.dispatcher = FakeDispatcher()
         self.is_far = False
         place = Allocations("n1", Offer(node="n1", cpus=64), folder, 64)
-        self.runner = FakeRunner(self)
-        self.loop = pull_loop(self.dispatcher, place, self.runner, heartbeat_seconds=3_600, is_far=lambda: self.is_far)
+        self.runner = new_runner(self)
+        self.loop = pull_loop(self.dispatcher, place, self.runner, heartbeat_seconds=3_600, is_far=lambda: self.is_far, **options)
 
     async def until(self, what: Any) -> None:
         async with asyncio.timeout(HUNG):
@@ -221,8 +221,7 @@ class Worker:
 
 
 @pytest.fixture
-async def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Worker]:
-    monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0.001)
+async def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick_retries: None) -> AsyncIterator[Worker]:
     monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0.001)
     made = Worker(tmp_path)
     made.loop.interval_seconds = 0.001
@@ -360,9 +359,9 @@ async def test_folders_are_pruned_sooner_when_many_jobs_finish(worker: Worker, m
         tidied.append(worker.loop.ended.total())
         return 0
 
-    monkeypatch.setattr(worker_pull, "PRUNE_CHECK_SECONDS", 0.001)
+    monkeypatch.setattr(folder_pruning, "PRUNE_CHECK_SECONDS", 0.001)
     monkeypatch.setattr(worker.loop.allocations, "prune", tidy)
-    worker.loop._settings = WorkerSettings(keep_folders=8)
+    worker.loop._pruner._settings = WorkerSettings(keep_folders=8)
     worker.runner.lose()
     await worker.until(lambda: tidied == [0])
     for job in "abc":
@@ -418,8 +417,8 @@ async def test_attempt_that_is_stopped_while_its_input_is_written_never_starts(
             writing.set()
             stopped.wait(HUNG)
 
-    monkeypatch.setattr(worker_pull, "has_input_files", lambda job: job.id == "a")
-    monkeypatch.setattr(worker_pull, "write_input_files", write)
+    monkeypatch.setattr(starting, "has_input_files", lambda job: job.id == "a")
+    monkeypatch.setattr(starting, "write_input_files", write)
     worker.runner.failing_calls = {"start"} if reconnects else set()
     worker.dispatcher.give("a")
     await worker.until(writing.is_set)
@@ -647,9 +646,8 @@ async def test_leaving_node_saves_files_while_a_result_waits_for_the_leader(work
         await worker.holds(job)
     worker.loop.allocations.jobs["training", 1].folder.mkdir(parents=True, exist_ok=True)
     monkeypatch.setattr(worker.dispatcher, "finish", slow_finish)
-    worker.loop._outbox._files = SimpleNamespace(
-        has_left=lambda job, report: job.id == "training", save=lambda job, *_: saving.append(job.id)
-    )
+    monkeypatch.setattr(worker.loop.files, "has_left", lambda job, report: job.id == "training")
+    monkeypatch.setattr(worker.loop._finisher, "store", lambda job, *_: saving.append(job.id))
     leaving = asyncio.create_task(worker.loop.leave(10))
     worker.runner.report(AttemptReport("short", 1, "exited", reason="drained"))
     await worker.until(sending.is_set)

@@ -30,13 +30,13 @@ def finish_preparing(worker, names):
     for name in names:
         job = worker.loop.allocations.add({"id": name, "attempt": 1, "command": ["true"], "requires": {}})
         job.enter(Phase.PREPARING)
-        tasks[job.key] = asyncio.create_task(worker.loop._on_prepared(job, None))
+        tasks[job.key] = asyncio.create_task(worker.loop._starter.on_prepared(job, None))
     return tasks
 
 
 async def test_cancelling_the_job_whose_task_sends_the_request_does_not_affect_the_others(worker):
     tasks = finish_preparing(worker, "abc")
-    worker.loop.files = Mock(cancel=lambda key: tasks[key].cancel(), snapshots=AsyncMock())
+    worker.loop._preparer.tasks.update(tasks)
     await asyncio.sleep(0)
     await worker.loop.stop_attempts([Notice("a", 1, "cancelled")])
     await asyncio.wait(tasks.values())

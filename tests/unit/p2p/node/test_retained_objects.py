@@ -14,7 +14,8 @@ import pytest
 from config.settings import build
 from coordination.events import EventBus
 from p2p.features.on_node import FEATURES
-from p2p.loops import queue_maintenance, worker_pull
+from p2p.loops import queue_maintenance
+from p2p.worker.agent import folder_pruning
 from p2p.node import Node
 from p2p.raft.journal import log
 from tests.support.nodes import overdue
@@ -52,8 +53,8 @@ async def node(tmp_path, monkeypatch):
     monkeypatch.setattr("coordination.queue.state_machine.RECENT_NUMBERS", KEPT)
     monkeypatch.setattr("coordination.scheduling.failing_nodes.REMEMBERED", KEPT)
     monkeypatch.setattr(queue_maintenance, "PRUNE_SECONDS", 0.0)
-    monkeypatch.setattr(worker_pull, "PRUNE_SECONDS", 0.0)
-    monkeypatch.setattr(worker_pull, "PRUNE_CHECK_SECONDS", 0.1)
+    monkeypatch.setattr(folder_pruning, "PRUNE_SECONDS", 0.0)
+    monkeypatch.setattr(folder_pruning, "PRUNE_CHECK_SECONDS", 0.1)
     monkeypatch.setattr("p2p.worker.folders.job_folders.YOUNGEST_SECONDS", 0.0)
     monkeypatch.setenv("P2P_CONTAINER_ENGINE", "none")
     settings = {

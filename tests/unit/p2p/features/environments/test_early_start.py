@@ -158,7 +158,7 @@ async def test_job_is_warned_if_its_result_cannot_be_stored(node, storing):
     storing.errors.append(OSError(errno.ENOSPC, "No space left on device"))
     await node.work.make(job := node.job(setup="echo built > made"))
     await stored(node, storing)
-    assert "could not be stored" in job.outcome.environment_warnings[0]["message"]
+    assert "could not be stored" in job.environment.warnings[0]["message"]
     assert (await node.run("cat made", setup="echo built > made"), node.builds) == ("built", 2)
 
 

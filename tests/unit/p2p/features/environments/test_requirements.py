@@ -82,7 +82,7 @@ async def test_dead_extra_index_is_skipped_with_a_warning_unless_it_is_private(n
     for _ in range(2):
         job = node.job(INSTALLER, env={"PIP_EXTRA_INDEX_URL": dead_index}, **REQUIREMENTS)
         assert (await node.start(job)).stdout == "uv"
-        assert "accepted no connection" in text_of(job.outcome.environment_warnings)
+        assert "accepted no connection" in text_of(job.environment.warnings)
     cause = await first_cause(node, env={"PIP_EXTRA_INDEX_URL": dead_index.replace("//", "//me:hidden@")})
     assert "the private index" in cause and "hidden" not in cause
 

@@ -73,7 +73,7 @@ async def test_source_build_in_a_chosen_uv_cache_gets_a_warning(node, tmp_path):
     node.project["requirements.txt"] = "flavoured"
     job = node.job(gpus=["h100"], env={"UV_CACHE_DIR": str(tmp_path / "chosen")}, **REQUIREMENTS)
     await node.work.make(job)
-    (warning,) = job.outcome.environment_warnings
+    (warning,) = job.environment.warnings
     assert "UV_CACHE_DIR" in warning["message"]
 
 

@@ -14,7 +14,7 @@ from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport
 from p2p.runner.logs import tail
 from p2p.runner.masking import Mask
-from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.agent.logs.failure_summary import LONGEST_LINE
 from tests.unit.p2p.worker.agent.logs.test_failure_summary import BATCH, log
 from tests.unit.p2p.worker.attempt.test_occupancy import Machine
@@ -26,7 +26,7 @@ def result(
     machine = Machine()
     job = machine.start("a")
     job.directory, job.mask = str(folder), Mask(["output_absent", "hunter2-hunter2"])
-    job.outcome.warn(*warnings)
+    job.outcome.warnings = warnings
     report = AttemptReport(job="a", attempt=1, state="exited", reason=reason, error=error, exit_code=int(bool(error)))
     return result_of(machine.node, report, job)
 

@@ -105,5 +105,5 @@ async def test_jobs_that_were_prepared_together_share_a_request_to_the_runner(tm
     jobs = [worker.loop.allocations.add(job(id)) for id in "abc"]
     for claimed in jobs:
         claimed.enter(Phase.PREPARING)
-    await asyncio.gather(*(worker.loop._on_prepared(claimed, None) for claimed in jobs))
+    await asyncio.gather(*(worker.loop._starter.on_prepared(claimed, None) for claimed in jobs))
     assert [len(call.args[0]) for call in worker.runner.start.call_args_list] == [3]

@@ -9,13 +9,15 @@ import pytest
 
 from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.attempt_results import ResultOutbox
+from p2p.worker.lifecycle.outbox import ResultOutbox
+from p2p.worker.lifecycle.finishing import Finisher
+from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.agent.capacity import SLOW_SECONDS, Exits
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
 from tests.unit.coordination.scheduling.virtual_cluster import box
-from tests.unit.p2p.worker.agent.parts import new_job_files
+from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 
@@ -29,7 +31,7 @@ def add(allocations, name, phase=Phase.STORING, gpus=(), reason="exit", exit_cod
     if phase is Phase.STORING:
         job.phase = Phase.RUNNING
         report = AttemptReport(name, 1, "exited", reason=reason, exit_code=exit_code, started_ms=5)
-        ResultOutbox(None, allocations, Counter(), Hooks()).add(report)
+        ResultOutbox(None, allocations, Counter(), Finisher(FinishingParts(Hooks()))).add(report)
     job.phase = phase
 
 
@@ -89,7 +91,7 @@ async def test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has
     node.replicate, job.phase = note_copy, Phase.ENDED
     (job.checkpoints_folder / "step").write_text("1")
     (job.outputs_folder / "model").write_text("2")
-    files.save(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
+    new_finisher(files).store(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
     await saved.wait()
     assert Outputs.unpacked(copies[0][2]) == Outputs.unpacked(job.outcome.outputs)
     assert copies[-1][:2] == (Outputs.unpacked(job.outcome.outputs).root, ["n1", "n2"])
@@ -113,7 +115,7 @@ async def test_undeclared_outputs_are_in_use_until_their_result_is_reported(tmp_
     files.undeclared.mark_start(job)
     (job.work / "status").write_text("the same as that of a job which keep has just deleted")
     job.phase, job.started_ms = Phase.ENDED, 5
-    files.save(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
+    new_finisher(files).store(job, AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
     await saved.wait()
     root = Outputs.unpacked(job.outcome.outputs).root
     assert files.is_in_use(root)

@@ -79,7 +79,7 @@ def test_node_takes_no_job_until_its_ballast_fits_again(node, disk, tmp_path):
     disk.look()
     assert node.free_slots()
     assert (tmp_path / "ballast").stat().st_size == BALLAST_BYTES
-    assert (writer.outcome.met_full_disk, survivor.outcome.met_full_disk) == (True, False)
+    assert (writer.met_full_disk, survivor.met_full_disk) == (True, False)
 
 
 @pytest.mark.parametrize("has_only_copy", [False, True])

@@ -24,7 +24,7 @@ async def test_warning_that_has_ended_is_withdrawn_once(tmp_path):
     late = NOT_DELIVERED("late", path="games")
     sent = []
     for warnings in ([late], [], []):
-        job.outcome.follow_warnings["games"] = warnings
+        job.following.warnings["games"] = warnings
         await heartbeats.send([job], {}, first=False)
         sent.append([warning.text for warning in leader.heartbeat.call_args.kwargs["warnings"]])
     assert sent == [[late["message"]], [""], []]

@@ -21,7 +21,9 @@ from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.attempt_results import ResultOutbox
+from p2p.worker.lifecycle.outbox import ResultOutbox
+from p2p.worker.lifecycle.finishing import Finisher
+from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.agent.logs import empty_logs, job_logs
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.attempt.allocations import Allocations
@@ -42,7 +44,7 @@ class Worker:
         self.on_change = self.make_room = lambda *_: None
         self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", 9)
         self.logs = JobLogs(self, self.allocations, self.record, lambda: is_possible)
-        self.outbox = ResultOutbox(self, self.allocations, Counter(), Hooks(), None, self.logs)
+        self.outbox = ResultOutbox(self, self.allocations, Counter(), Finisher(FinishingParts(Hooks(), logs=self.logs)))
 
     async def run(self, work, *arguments):
         return work(*arguments)

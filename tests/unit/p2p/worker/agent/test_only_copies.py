@@ -10,10 +10,10 @@ import pytest
 from coordination import job_warnings
 from p2p.filestore.copying.awaited import Copies
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders.job_folders import JobFolders
-from tests.unit.p2p.worker.agent.parts import new_job_files
+from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 COMPLETED = AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_ms=5)
@@ -22,7 +22,7 @@ COMPLETED = AttemptReport("a", 1, "exited", reason="exit", exit_code=0, started_
 def ended(node, report, *warnings):
     job = node.add(report.job)
     (job.outputs_folder / "model").write_bytes(os.urandom(2 << 20))
-    job.outcome.warn(*warnings)
+    job.outcome.warnings = warnings
     result_of(node.allocations, report, job)
     os.utime(job.folder, (1, 1))
     return job.folder
@@ -60,7 +60,7 @@ async def test_job_fails_if_no_node_has_its_outputs(tmp_path):
 
     node.replicate, job.phase = given_up, Phase.ENDED
     (job.outputs_folder / "model").write_text("2")
-    files.save(job, COMPLETED, saved.set)
+    new_finisher(files).store(job, COMPLETED, saved.set)
     await saved.wait()
     result = result_of(node.allocations, COMPLETED, job)
     assert (result.ok, result.outputs, files.expected) == (False, None, {})

@@ -13,7 +13,8 @@ from coordination.reads import resume_warnings
 from p2p.cli import follow
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.attempt.local_job import LocalJob, Resumption
+from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.records import Resumption
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks, ResumeWarningDetails
 from tests.support.warning_texts import text_of
 from tests.unit.coordination.drive import dump

@@ -18,7 +18,7 @@ from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.storing.capture import STAGING
 from tests.support.patience import HUNG
-from tests.unit.p2p.worker.agent.parts import new_job_files
+from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files, new_preparer
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 
 
@@ -26,6 +26,7 @@ from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 def node(tmp_path):
     node = Node(tmp_path)
     node.files = new_job_files(node, node.snapshots)
+    node.finisher = new_finisher(node.files)
     return node
 
 
@@ -38,7 +39,7 @@ def played(node, name, **fields):
 
 async def save(node, job):
     saved = asyncio.Event()
-    node.files.save(job, AttemptReport(job.id, 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
+    node.finisher.store(job, AttemptReport(job.id, 1, "exited", reason="exit", exit_code=0, started_ms=5), saved.set)
     await asyncio.wait_for(saved.wait(), HUNG)
     return Outputs.unpacked(job.outcome.outputs).root
 
@@ -46,8 +47,10 @@ async def save(node, job):
 async def test_job_that_exits_before_its_start_is_acknowledged_is_saved(node):
     job, acknowledged = node.add("a"), asyncio.Event()
     (job.outputs_folder / "game").write_text("a")
-    node.files.prepare(job, lambda job, problem: acknowledged.wait())
+    preparer = new_preparer(node.files)
+    preparer.begin(job, lambda job, problem: acknowledged.wait())
     assert [await save(node, job)] == node.copied
+    await cancel_all(list(preparer.tasks.values()))
     await node.files.stop()
 
 
@@ -120,6 +123,7 @@ async def test_outputs_that_were_only_in_memory_are_read_again_after_a_restart(n
     job = played(node, "a")
     saving = asyncio.create_task(save(node, job))
     await asyncio.wait_for(is_read.wait(), HUNG)
+    await cancel_all(list(node.finisher.tasks.values()))
     await node.files.stop()
     await cancel_all([saving])
     assert (job.outcome.outputs, node.files.expected) == (None, {})

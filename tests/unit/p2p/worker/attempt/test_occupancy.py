@@ -13,7 +13,7 @@ import pytest
 from coordination.jobs import error_text
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.occupancy import LINGER_SECONDS

@@ -10,7 +10,7 @@ import pytest
 from coordination.repetitions import PAUSE_SECONDS
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.agent.capacity import CapacityReporter
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec

@@ -20,7 +20,8 @@ from p2p.loops import process_watch
 from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.runner.linux import processes
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.attempt.local_job import NO_MASK, Progress
+from p2p.worker.attempt.local_job import NO_MASK
+from p2p.worker.attempt.records import Progress
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, InspectedProcess, as_tree
 from p2p.worker.inspection.summary import story

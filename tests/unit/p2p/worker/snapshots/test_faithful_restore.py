@@ -20,11 +20,17 @@ from p2p.transfer import durable
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.worker.folders import job_folders
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import project_manifest, statuses
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restore import Restore, contents_of
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restoring import shortfalls
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.storing import staging
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.storing.files import Changed
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
@@ -73,7 +79,7 @@ def add(node, name, **fields):  # noqa: F811
 
 async def retry(node, name):  # noqa: F811
     job = add(node, name, attempt=2, snapshots=[Recorded(1, 0, {0: node.recorded[-1]}).for_worker()])
-    await node.snapshots.restore(job)
+    record(job, await node.snapshots.restore(job))
     return job
 
 
@@ -87,7 +93,7 @@ async def test_modes_and_times_outlast_two_restores_and_the_reads_of_the_node(no
         assert appearance(job.folder) == expected
         job = await retry(node, name)
         assert job.resumption.has_read_restored is False
-        assert (appearance(job.folder), job.outcome.restore_warnings) == (expected, [])
+        assert (appearance(job.folder), job.preparation.restore_warnings) == (expected, [])
 
 
 @pytest.mark.parametrize("again", ["never", "immediately", "after a restart"])

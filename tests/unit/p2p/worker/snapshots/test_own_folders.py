@@ -13,8 +13,11 @@ from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Recorded
 from p2p.transfer.project_manifest import Continued, ProjectManifest
 from p2p.transfer.sending.scan import scan
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import omitted, project_manifest
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.places import Places
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restore import read_object
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
@@ -43,7 +46,7 @@ def start(node):  # noqa: F811
         upload = ProjectManifest({b"src/train.py": 10**18}, continued=continued)
         project_manifest.apply(job, uploaded.tree, upload.packed())
         write(job.work, *given)
-        await node.snapshots.restore(job)
+        record(job, await node.snapshots.restore(job))
         next_tick(job.folder)
         return job
 
@@ -60,7 +63,7 @@ def paths_in(node, root):  # noqa: F811
 
 
 def warned(job):
-    return [(warning["code"], warning["fields"]["paths"]) for warning in job.outcome.restore_warnings]
+    return [(warning["code"], warning["fields"]["paths"]) for warning in job.preparation.restore_warnings]
 
 
 async def test_own_repositories_and_caches_are_restored_and_the_given_ones_stay(node, start):  # noqa: F811

@@ -122,7 +122,6 @@ def test_members_of_a_gang_agree_although_their_times_differ():
 def test_file_that_is_older_than_the_job_does_not_count_in_a_directory_of_the_host(tmp_path):
     description = {"cwd": str(tmp_path), "output_paths": ["out"], "resume_with": ["out/*"]}
     job = LocalJob(id="000000010" + "a" * 12, attempt=2, spec=ClaimedSpec(description), directory=str(tmp_path / "job"))
-    resuming.set_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {})
-    assert (job.launch.resume_arguments, text_of(job.outcome.restore_warnings)) == ([], "")
-    resuming.set_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})
-    assert job.launch.resume_arguments == ["out/own.pt"]
+    assert resuming.choose_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {}) == ([], [])
+    chosen = resuming.choose_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})
+    assert chosen == (["out/own.pt"], [])

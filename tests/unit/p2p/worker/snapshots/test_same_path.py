@@ -24,10 +24,15 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.folders import folder_paths, job_folders, overlays
 from p2p.worker.hooks import Hooks
 from p2p.worker.launch.start_specs import StartSpecs
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.manifest import SnapshotManifest
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.places import Places
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restoring import same_path, stored_paths
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
@@ -54,7 +59,7 @@ class Hosts:
         description = {"command": ["sh", "-ec", script], "output_paths": ["out"], "snapshots": snapshots, **fields}
         job = self.allocations.add({"id": "job", "attempt": self.attempt, **description})
         self.node.snapshots = JobSnapshots(self.node, host)
-        await self.node.snapshots.restore(job)
+        record(job, await self.node.snapshots.restore(job))
         for folder in (job.outputs_folder, job.checkpoints_folder):
             folder.mkdir(exist_ok=True)
         return job
@@ -114,7 +119,7 @@ async def test_every_later_attempt_has_the_paths_of_the_first(hosts):
     assert (hosts.out, attempts(first)) == (paths, ["1"])
     shutil.rmtree(hosts.folder / "a")
     last = await hosts.run("b", f"{RESUMES}; {PATHS}")
-    assert (hosts.out, attempts(last), text_of(last.outcome.restore_warnings)) == (paths, ["1", "2", "3"], "")
+    assert (hosts.out, attempts(last), text_of(last.preparation.restore_warnings)) == (paths, ["1", "2", "3"], "")
     assert not first.folder.exists()
 
 
@@ -192,7 +197,7 @@ async def test_path_is_kept_only_if_the_restored_state_names_it(hosts, monkeypat
     file.symlink_to(data) if isinstance(data, Path) else file.write_bytes(data)
     await hosts.node.end(first)
     job = await hosts.prepare("b", ":")
-    assert (job.launch.view is not None, text_of(job.outcome.restore_warnings)) == (is_named, "")
+    assert (job.launch.view is not None, text_of(job.preparation.restore_warnings)) == (is_named, "")
 
 
 @pytest.mark.parametrize("hosts_after", ["aa", "bb"])
@@ -205,7 +210,7 @@ async def test_without_a_mount_links_lead_to_the_new_files_and_the_job_is_warned
         job = await hosts.run(host, f'{RESUMES}; echo "$P2P_OUTPUT_DIR"')
     assert (attempts(job), hosts.out) == (["1", "2", "3"], f"{first.outputs_folder}\n")
     assert all(
-        part in text_of(job.outcome.restore_warnings)
+        part in text_of(job.preparation.restore_warnings)
         for part in (first.directory, "'out/state'", "not permitted", "Links lead")
     )
     job_folders.note_end(first.folder, failed=True)
@@ -218,13 +223,13 @@ async def test_folder_of_another_node_is_never_replaced_by_links(hosts):
     job = await hosts.prepare("b", ":", env=COPY)
     assert (job.launch.view, first.work.is_symlink()) == (None, False)
     assert f"{INPUT_MODE}=copy. A program that uses the stored path may start again" in text_of(
-        job.outcome.restore_warnings
+        job.preparation.restore_warnings
     )
 
 
 async def test_script_that_needs_the_host_gets_no_namespace(hosts):
     await hosts.run("a", f"{SAVES}; echo 'sudo nvidia-smi -pm 1' > out/run.sh")
-    assert "the command uses sudo" in text_of((await hosts.prepare("b", "sh out/run.sh")).outcome.restore_warnings)
+    assert "the command uses sudo" in text_of((await hosts.prepare("b", "sh out/run.sh")).preparation.restore_warnings)
 
 
 def test_manifest_keeps_only_paths_that_can_be_those_of_an_attempt():

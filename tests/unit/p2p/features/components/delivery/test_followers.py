@@ -59,7 +59,7 @@ class Node:
         return self.spawn(hook.before_start(self._follower.job), "start")
 
     async def state(self):
-        warnings = self._follower.job.outcome.follow_warnings.get("out", ())
+        warnings = self._follower.job.following.warnings.get("out", ())
         files = await asyncio.to_thread(read, self._follower.out)
         return files.get("model"), "".join(warning["message"].partition(": ")[2] for warning in warnings)
 

@@ -106,7 +106,7 @@ def conda(tmp_path_factory):
 @each(*LOCAL)
 async def test_job_gets_the_packages_of_mamba(comparison, layout):
     job = await comparison.check(layout)
-    assert text_of(job.outcome.environment_warnings) == ""
+    assert text_of(job.environment.warnings) == ""
     assert job.launch.variables.get("MESH_THREADS") == ("2" if EXPORT in layout.files.values() else None)
 
 
@@ -148,7 +148,7 @@ async def test_export_from_windows_gets_the_same_versions_and_a_warning(comparis
     text = EXPORT.replace("h1_0", "haa95532_0").replace("variables", "  - vc=14.2=h21ff451_1\nvariables")
     reference = f"{CREATE} --channel @CHANNEL@ mesh=1.0 solver=1.0"
     job = await comparison.check(replace(EXPORTED, files={"environment.yml": text}, reference=reference))
-    assert "other builds of the same versions, and lacks vc" in text_of(job.outcome.environment_warnings)
+    assert "other builds of the same versions, and lacks vc" in text_of(job.environment.warnings)
 
 
 @pytest.mark.parametrize(
@@ -169,4 +169,4 @@ async def test_file_for_other_packages_fails_with_the_cause(comparison, file, te
 async def test_empty_environment_has_a_warning(comparison, node):
     node.project["environment.yml"] = comparison.filled("channels: ['@CHANNEL@']\ndependencies: []\n")
     await node.work.make(job := node.job(environment="environment.yml"))
-    assert "lists no packages" in text_of(job.outcome.environment_warnings)
+    assert "lists no packages" in text_of(job.environment.warnings)

@@ -66,4 +66,4 @@ WITH_PYPI = {"UV_INDEX": "@PUBLIC@", "UV_DEFAULT_INDEX": os.environ.get("UV_DEFA
 )
 async def test_job_gets_the_packages_of_the_projects_own_tool(comparison, layout):
     job = await comparison.check(layout)
-    assert text_of(job.outcome.environment_warnings) == ""
+    assert text_of(job.environment.warnings) == ""

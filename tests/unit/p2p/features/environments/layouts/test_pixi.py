@@ -50,7 +50,7 @@ def comparison(comparison, channel, pixi, monkeypatch):
 )
 async def test_job_gets_the_packages_of_pixi(comparison, layout):
     job = await comparison.check(layout)
-    assert text_of(job.outcome.environment_warnings) == ""
+    assert text_of(job.environment.warnings) == ""
 
 
 async def test_environment_that_pixi_run_names_is_built_ahead(comparison):
@@ -61,13 +61,13 @@ async def test_environment_that_pixi_run_names_is_built_ahead(comparison):
 async def test_outdated_lock_file_is_updated_with_a_warning(comparison):
     prepare, expected = "pixi lock; sed -i 's/<2/>=2/' pixi.toml", {"conda:solver": "2.0 h1_0 lab"}
     job = await comparison.check(replace(LOCKED, prepare=prepare, expected=expected))
-    assert "pixi.lock does not match pixi.toml" in text_of(job.outcome.environment_warnings)
+    assert "pixi.lock does not match pixi.toml" in text_of(job.environment.warnings)
 
 
 async def test_empty_environment_and_missing_platform_are_named(comparison, node):
     node.project["pixi.toml"] = comparison.filled(WORKSPACE + FEATURE)
     await node.work.make(job := node.job(environment="pixi.toml"))
-    assert "environment default has no packages" in text_of(job.outcome.environment_warnings)
+    assert "environment default has no packages" in text_of(job.environment.warnings)
     node.project["pixi.toml"] = comparison.filled(WORKSPACE.replace(SUBDIR, "osx-arm64"))
     with pytest.raises(SetupFailed, match=f"platform add {SUBDIR}"):
         await node.run(environment="pixi.toml")

@@ -110,7 +110,7 @@ LOCKED = Layout(  # after what `poetry new` writes, with the lock file of an ear
 )
 async def test_job_gets_the_packages_of_poetry(comparison, layout):
     job = await comparison.check(layout)
-    assert text_of(job.outcome.environment_warnings) == ""
+    assert text_of(job.environment.warnings) == ""
 
 
 @campaign
@@ -133,7 +133,7 @@ async def test_project_without_its_readme_gets_its_dependencies_and_a_warning(co
     comparison.write(replace(LOCKED, files={"pyproject.toml": text, "mine/__init__.py": ""}, prepare=""))
     for _ in range(2):  # the second job reuses the environment
         assert (await comparison.node.start(job := comparison.node.job("tiny", **PYPROJECT))).returncode == 0
-        assert "but not the project itself" in text_of(job.outcome.environment_warnings)
+        assert "but not the project itself" in text_of(job.environment.warnings)
 
 
 @campaign
@@ -143,7 +143,7 @@ async def test_outdated_lock_file_is_updated_with_a_warning_unless_the_job_names
     job = await comparison.check(
         replace(LOCKED, prepare=prepare, reference=f"{NEW} lock; {NEW} install", expected=expected)
     )
-    assert "poetry.lock does not match pyproject.toml" in text_of(job.outcome.environment_warnings)
+    assert "poetry.lock does not match pyproject.toml" in text_of(job.environment.warnings)
     with pytest.raises(SetupFailed, match="changed significantly"):
         await node.run(environment="poetry.lock")
 
@@ -158,7 +158,7 @@ async def test_failures_name_their_cause(comparison, node):
     with pytest.raises(SetupFailed, match=r">=3\.1, ?<3\.2"):
         await node.run(env={"UV_PYTHON_DOWNLOADS": "never"}, **PYPROJECT)
     await node.work.make(job := node.job(["poetry", "run", "true"], env={"UV_PYTHON_DOWNLOADS": "never"}))
-    assert "Poetry could not install pyproject.toml" in text_of(job.outcome.environment_warnings)
+    assert "Poetry could not install pyproject.toml" in text_of(job.environment.warnings)
 
 
 @campaign

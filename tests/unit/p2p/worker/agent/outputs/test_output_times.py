@@ -36,6 +36,6 @@ def test_outputs_have_the_times_of_the_jobs_files(tmp_path, written, paths):
         file.write_text(name)
         os.utime(file, (seconds, seconds))
     final = attempt.watcher.finish(ProcessEnd(attempt.now), COMPLETED)
-    outputs, _ = outputs_of(job, final, undeclared, attempt.store, completed=True)
-    found = TimesReader(attempt.store).of_tree(attempt.store.tree(outputs.root), job.outcome.times)
+    stored = outputs_of(job, final, undeclared, attempt.store, completed=True)
+    found = TimesReader(attempt.store).of_tree(attempt.store.tree(stored.outputs.root), stored.times)
     assert found == {path.encode(): seconds * 1_000_000_000 for seconds, path in enumerate(paths, 1)}

@@ -9,9 +9,13 @@ from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import job_snapshots
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.activity import FileActivity
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
+from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.watcher import SnapshotWatcher
 from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
 
@@ -65,7 +69,7 @@ class Node:
             writers = self.snapshots.writers(self.job)
             received = ReceivedFolders(self.job, {GAMES: self.games}, store, files.make_room, writers)
         with patch.multiple(job_snapshots, Activity=self._activity, Watcher=self._watcher):
-            asyncio.run(self.snapshots.restore(self.job))
+            record(self.job, asyncio.run(self.snapshots.restore(self.job)))
         if self.games:
             self.job.act(self.games.prepare)
 

@@ -37,7 +37,7 @@ def restored(program, store, snapshot):
         check_holes(folder)
         if flaws := flaws_of(store, snapshot):
             named = {
-                path for warning in node.job.outcome.restore_warnings for path in warning["fields"].get("paths", ())
+                path for warning in node.job.preparation.restore_warnings for path in warning["fields"].get("paths", ())
             }
             assert named & flaws.keys(), "the user is not warned"
             return None
