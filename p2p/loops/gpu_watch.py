@@ -19,8 +19,8 @@ from coordination.causes import GPU_FAILED
 from coordination.wording import few
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
-from p2p.worker.attempt.gpu_faults import note_fault
 from p2p.runner.linux import processes
+from p2p.worker.attempt.gpu_faults import note_fault
 from p2p.worker.gpu.accounting import Excess, Leftover, excesses, leftovers
 from p2p.worker.gpu.devices import Reading
 

@@ -52,7 +52,6 @@ from p2p.worker.lifecycle.stopping import AttemptStopper
 from p2p.worker.lifecycle.watchers import NamedWork, Watchers
 
 
-
 class WorkerPullLoop(Loop):
     """One iteration lasts as long as a connection to the runner: adopt its attempts, then claim, run and report.
     Attempts outlive this process, and the runner keeps each result until the leader has accepted it."""

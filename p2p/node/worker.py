@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -41,7 +41,6 @@ from p2p.worker.agent.outputs.session_files import places_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.agent.quota_faults import QuotaFaults
-from p2p.worker.agent.resume_reports import record_restore
 from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
@@ -205,12 +204,7 @@ def _is_far(node: NodeParts) -> bool:
 
 
 def _make_job_files(
-    node: NodeParts,
-    allocations: Allocations,
-    hooks: Hooks,
-    *,
-    gpus: GpuSampler,
-    runner: RunnerClient
+    node: NodeParts, allocations: Allocations, hooks: Hooks, *, gpus: GpuSampler, runner: RunnerClient
 ) -> JobFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
     storage = (node.job_site.commands or allocations.folder).parent

@@ -11,8 +11,8 @@ from coordination.reads.progress import PREPARING
 from p2p.runner.client import ActivitySample
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.attempt.records import Heartbeat
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.attempt.records import Heartbeat
 from p2p.worker.gpu.accounting import CpuWork, ownership, utilization
 from p2p.worker.gpu.devices import IDLE_BELOW
 from p2p.worker.reports import progress_log

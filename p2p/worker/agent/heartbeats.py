@@ -225,7 +225,11 @@ def forget_start(job: LocalJob) -> None:
 
 def _warning_of(job: LocalJob) -> JobWarning | None:
     """The most important warning. Only an interactive job outlives the fault of its GPU."""
-    found = [*job.gpu_use.warnings, *job.gang_warnings, *filter(job_warnings.GPU_NAMES.matches, job.preparation.warnings)]
+    found = [
+        *job.gpu_use.warnings,
+        *job.gang_warnings,
+        *filter(job_warnings.GPU_NAMES.matches, job.preparation.warnings),
+    ]
     if job.spec.interactive and (fault := job.gpu_use.fault) is not None:
         advice = "Save your work, and start a new job to get another GPU"
         found.insert(0, job_warnings.GPU_FAILED(f"{fault.message}. {advice}"))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -18,20 +18,17 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.job_warnings import JobWarning
-from coordination.jobs.values import file_times
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.storing.store import BadPart, Missing
+from p2p.filestore.storing.store import BadPart
 from p2p.runner.client import AttemptReport
-from p2p.system.tasks import cancel_all
-from p2p.transfer.download import Unavailable
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent import reach_checks
-from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
+from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.outputs.job_outputs import StoredFiles, outputs_of
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, declare_outputs, rest_is_scratch
@@ -230,9 +227,7 @@ class JobFiles:
             return await self.snapshots.finish(job, report, completed=completed(report), on_stored=expect, then=choose)
         return await self._files.run(choose, None)
 
-    def _choose_outputs(
-        self, job: LocalJob, report: AttemptReport, final: Final | None
-    ) -> StoredFiles:
+    def _choose_outputs(self, job: LocalJob, report: AttemptReport, final: Final | None) -> StoredFiles:
         """Blocks."""
         warnings = []
         if final is not None:

@@ -13,7 +13,6 @@ from typing import Any, Protocol, TypeVar, cast
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import with_defaults
 from p2p.access.job_credentials import Claim
 from p2p.runner.confinement import behalf
@@ -23,12 +22,23 @@ from p2p.system.reach import Reach
 from p2p.worker.attempt.job_spec import ClaimedSpec, Shape
 from p2p.worker.attempt.phases import EDGES, ENDING, FINISHED, STARTED, Phase
 from p2p.worker.attempt.protection import Protection
-from p2p.worker.attempt.records import (EnvironmentNotes, FollowingNotes, GpuUse, Heartbeat, ImageRemarks, Outcome, Outside, Preparation, Progress, QuotaVerdict, Resumption)
+from p2p.worker.attempt.records import (
+    EnvironmentNotes,
+    FollowingNotes,
+    GpuUse,
+    Heartbeat,
+    ImageRemarks,
+    Outcome,
+    Outside,
+    Preparation,
+    Progress,
+    QuotaVerdict,
+    Resumption,
+)
 from p2p.worker.confinement.site import Confinement
 from p2p.worker.folders import folder_paths, overlays
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, WORK
-from p2p.worker.gpu.accounting import CpuWork, GpuGrant
-from p2p.worker.gpu.devices import Fault
+from p2p.worker.gpu.accounting import GpuGrant
 from p2p.worker.machine import job_environment
 from p2p.worker.reports.pace import Pace
 

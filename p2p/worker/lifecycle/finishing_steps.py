@@ -10,9 +10,9 @@ from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.job_files import JobFiles, ran_to_end
-from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.agent.job_secrets import mask_report_files
 from p2p.worker.agent.logs.job_logs import Finished, JobLogs, Noted, is_long
+from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.attempt.gpu_faults import GpuFaults

@@ -3,58 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Callable, Container, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Container
 from functools import partial
 from itertools import chain, islice
-from pathlib import Path
-from typing import NamedTuple
 
-from coordination import job_warnings
-from coordination.causes import DISK_QUOTA, IDLE, INPUT_NOT_FOUND, SERVICE_EXITED, STOPPED_EARLY
-from coordination.job_warnings import JobWarning, Trait, has
-from coordination.jobs import error_text
-from coordination.jobs.values import ignored_files
-from coordination.leader import failure_signs
-from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
-from coordination.reads.masking import masked_text
-from coordination.repetitions import pause_can_cause
-from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
-from coordination.wording import last_line, span
-from p2p.runner import logs as runner_logs
+from coordination.causes import SERVICE_EXITED
+from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport, RunnerClient
-from p2p.runner.scripts import WINDOWS_LINES
-from p2p.system.job_user import acting
 from p2p.system.tasks import wait_for_event
-from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.cohorts import Cohorts
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.inputs import hub_caches
-from p2p.worker.agent.job_files import completed, ran_to_end
-from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
-from p2p.worker.agent.logs import failure_summary
-from p2p.worker.agent.logs.job_logs import Finished, JobLogs, Noted, is_long
-from p2p.worker.agent.outputs import denials, image_notes, missing_files
-from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.attempt import repeats
+from p2p.worker.agent.job_files import ran_to_end
+from p2p.worker.agent.logs.job_logs import JobLogs, Noted
 from p2p.worker.attempt.allocations import Allocations
-from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
-from p2p.worker.folders.job_folders import note_end
-from p2p.worker.hooks import NOTHING, Collected, Hooks
-from p2p.worker.inspection import python_stack
-from p2p.worker.launch import gpu_names
-from p2p.worker.reports import progress_log
-from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
-from p2p.worker.snapshots.restoring import same_path
-from p2p.worker.workspace import input_notes
-
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import ExitBatch
 from p2p.worker.lifecycle.results import collect_results
@@ -211,5 +177,3 @@ def _was_terminated(report: AttemptReport) -> bool:
     In a login session, systemd adds SIGHUP."""
     by_signal = (report.signal or (report.exit_code or 0) - 128) in (signal.SIGTERM, signal.SIGHUP)
     return report.reason == "runner_stopped" or (report.reason == "exit" and by_signal)
-
-

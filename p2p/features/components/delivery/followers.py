@@ -75,13 +75,13 @@ class Followers(AttemptHook):
             job.doing = ""
 
     def watch(self, job: LocalJob) -> None:
-        if not job.outcome.last_checks:  # it was adopted
+        if not job.following.last_checks:  # it was adopted
             for path in job.spec.follows:
                 self._start(self.received(job), path).may_start.set()
 
     def _start(self, received: ReceivedFolders, path: str) -> _Follower:
         folder = received.folders[path]
-        folder.job.outcome.last_checks.append(partial(folder.job.act, folder.last_warnings))
+        folder.job.following.last_checks.append(partial(folder.job.act, folder.last_warnings))
         follower = _Follower(self._files, self._leader, received, path)
         self._files.spawn(follower.run(), f"follow-{folder.job.id}")
         return follower
@@ -253,7 +253,7 @@ class _Follower:
     def _show(self, texts: Iterable[str]) -> None:
         problems = first_of(list(dict.fromkeys(str(text)[:MOST_CHARS] for text in texts)))
         missing = [NOT_DELIVERED(f"in {self._path!r}: {problems}", path=self._path)] if problems else []
-        self._job.outcome.follow_warnings[self._path] = [*missing, *self._folder.warnings()]
+        self._job.following.warnings[self._path] = [*missing, *self._folder.warnings()]
         if not self.may_start.is_set():
             self._job.doing = f"receiving the followed folder {self._path!r}" + (f": {problems}" if problems else "")
 

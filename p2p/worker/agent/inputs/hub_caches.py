@@ -15,6 +15,7 @@ from pathlib import Path
 
 from config.urls import default_path
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from p2p.filestore.freeing.package_caches import Deletable
 from p2p.runner.containers import hub_home
 from p2p.transfer.content import digest_of

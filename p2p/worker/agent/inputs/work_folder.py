@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from coordination import job_warnings
+from coordination.job_warnings import JobWarning
 from coordination.jobs.values import ignored_files
 from p2p.filestore.freeing.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
@@ -44,9 +45,8 @@ from p2p.worker.agent.inputs.window_copies import Window, WindowCopies
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import Input
-from coordination.job_warnings import JobWarning
-from p2p.worker.attempt.records import Preparation
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import overlays
 from p2p.worker.hooks import Hooks
 from p2p.worker.snapshots import project_manifest, volume

@@ -50,7 +50,13 @@ class StoredFiles(NamedTuple):
 
 
 def outputs_of(
-    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool, owes_outputs: bool = True
+    job: LocalJob,
+    final: Final | None,
+    undeclared: UndeclaredFiles,
+    store: Store,
+    *,
+    completed: bool,
+    owes_outputs: bool = True,
 ) -> StoredFiles:
     """Stores the outputs. `final` is None if the job has no snapshot files. Raises BadTree, BadPart if a file changes
     meanwhile, and OSError if the disk is full."""
@@ -64,7 +70,13 @@ def outputs_of(
 
 
 def _outputs_of(
-    job: LocalJob, final: Final | None, undeclared: UndeclaredFiles, store: Store, *, completed: bool, owes_outputs: bool
+    job: LocalJob,
+    final: Final | None,
+    undeclared: UndeclaredFiles,
+    store: Store,
+    *,
+    completed: bool,
+    owes_outputs: bool,
 ) -> StoredFiles:
     warnings = _unwritten(job, final) if completed and not job.is_session else []
     if job.reach is not None and (denials := list(Places(job).denials())):

@@ -49,7 +49,9 @@ def _content(path: bytes, *, is_file: bool) -> bytes:
         return b"" if handle is None else hash_file(handle)[1]
 
 
-def choose_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> tuple[list[str], list[JobWarning]]:
+def choose_arguments(
+    job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]
+) -> tuple[list[str], list[JobWarning]]:
     """Returns the arguments to append to the command, or else a warning that says why there are none. Blocks."""
     saved = _saved_files(job, contents, initial)
     spec = job.spec

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from p2p.loops import worker_pull
 from p2p.runner.client import RunnerUnavailable
 from p2p.worker import leader_errors
 from tests.support.patience import HUNG

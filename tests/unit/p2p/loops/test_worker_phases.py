@@ -8,14 +8,13 @@ from unittest.mock import AsyncMock, Mock
 from coordination.errors import Refused
 from coordination.leader.leases import Notice
 from coordination.retries import RetryPolicy
-from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
 from p2p.worker import leader_errors
-from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import EDGES
-from p2p.worker.hooks import CannotStart, Hooks
+from p2p.worker.hooks import CannotStart
 from tests.support.patience import HUNG
 from tests.support.seeds import seeds
 from tests.unit.p2p.loops.test_worker_pull import FakeRunner, NoSnapshots, Worker

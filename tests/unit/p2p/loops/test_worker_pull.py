@@ -22,16 +22,14 @@ from coordination.leader.leases import AttemptId, Notice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
-from p2p.worker.agent import folder_pruning
-from p2p.worker.lifecycle import starting
 from p2p.loops.base import ErrorCount
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerUnavailable, StartSpec
 from p2p.runner.protocol import VERSION
 from p2p.system.tasks import cancel_all
 from p2p.worker import leader_errors
+from p2p.worker.agent import folder_pruning
 from p2p.worker.agent.activity import changed_progress
-from p2p.worker.lifecycle.results import result_of
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import GpuFaults
@@ -40,6 +38,8 @@ from p2p.worker.gpu.devices import Reading
 from p2p.worker.hooks import AttemptHook, Hooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import LeaderRetries
+from p2p.worker.lifecycle import starting
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
 from tests.support.patience import HUNG
 from tests.unit.p2p.worker.agent.parts import new_job_files
@@ -207,7 +207,9 @@ class Worker:
         self.is_far = False
         place = Allocations("n1", Offer(node="n1", cpus=64), folder, 64)
         self.runner = new_runner(self)
-        self.loop = pull_loop(self.dispatcher, place, self.runner, heartbeat_seconds=3_600, is_far=lambda: self.is_far, **options)
+        self.loop = pull_loop(
+            self.dispatcher, place, self.runner, heartbeat_seconds=3_600, is_far=lambda: self.is_far, **options
+        )
 
     async def until(self, what: Any) -> None:
         async with asyncio.timeout(HUNG):

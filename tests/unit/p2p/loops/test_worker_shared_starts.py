@@ -1,7 +1,7 @@
 """Jobs that are prepared together share a request to the runner, but not each other's fate."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 

@@ -21,7 +21,9 @@ def new_job_files(files, snapshots, work=None):
 
 
 def new_preparer(job_files):
-    return Preparer(job_files, Hooks(), fetch_secrets=AsyncMock(return_value=None), record_restore=AsyncMock(return_value=None))
+    return Preparer(
+        job_files, Hooks(), fetch_secrets=AsyncMock(return_value=None), record_restore=AsyncMock(return_value=None)
+    )
 
 
 def new_finisher(job_files):

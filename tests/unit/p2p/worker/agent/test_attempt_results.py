@@ -14,8 +14,8 @@ from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport
 from p2p.runner.logs import tail
 from p2p.runner.masking import Mask
-from p2p.worker.lifecycle.results import result_of
 from p2p.worker.agent.logs.failure_summary import LONGEST_LINE
+from p2p.worker.lifecycle.results import result_of
 from tests.unit.p2p.worker.agent.logs.test_failure_summary import BATCH, log
 from tests.unit.p2p.worker.attempt.test_occupancy import Machine
 

@@ -9,13 +9,13 @@ import pytest
 
 from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
-from p2p.worker.lifecycle.outbox import ResultOutbox
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.agent.capacity import SLOW_SECONDS, Exits
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
+from p2p.worker.lifecycle.finishing import Finisher
+from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.outbox import ResultOutbox
 from tests.unit.coordination.scheduling.virtual_cluster import box
 from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node

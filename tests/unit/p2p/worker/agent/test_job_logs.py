@@ -21,14 +21,14 @@ from p2p.filestore.copying.awaited import Copies
 from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
-from p2p.worker.lifecycle.outbox import ResultOutbox
-from p2p.worker.lifecycle.finishing import Finisher
-from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.agent.logs import empty_logs, job_logs
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
+from p2p.worker.lifecycle.finishing import Finisher
+from p2p.worker.lifecycle.finishing_steps import FinishingParts
+from p2p.worker.lifecycle.outbox import ResultOutbox
 
 
 class Worker:

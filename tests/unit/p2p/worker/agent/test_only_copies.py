@@ -10,9 +10,9 @@ import pytest
 from coordination import job_warnings
 from p2p.filestore.copying.awaited import Copies
 from p2p.runner.client import AttemptReport
-from p2p.worker.lifecycle.results import result_of
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders.job_folders import JobFolders
+from p2p.worker.lifecycle.results import result_of
 from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node
 

@@ -13,13 +13,13 @@ import pytest
 from coordination.jobs import error_text
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
-from p2p.worker.lifecycle.results import result_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.occupancy import LINGER_SECONDS
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.lifecycle.results import result_of
 from tests.support.warning_texts import text_of
 
 FOLDER = Path("/data/jobs")

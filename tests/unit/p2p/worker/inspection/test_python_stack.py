@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from p2p.runner.client import AttemptReport
-from p2p.worker.lifecycle.results import result_of
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.inspection import final_stacks, python_stack
 from p2p.worker.inspection.final_stacks import FinalStacks
+from p2p.worker.lifecycle.results import result_of
 from tests.support.patience import HUNG
 
 

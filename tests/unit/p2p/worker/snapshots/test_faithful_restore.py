@@ -22,15 +22,10 @@ from p2p.transfer.sending.scan import scan
 from p2p.worker.folders import job_folders
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import project_manifest, statuses
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restore import Restore, contents_of
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restoring import shortfalls
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.storing import staging
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.storing.files import Changed
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture

@@ -15,9 +15,7 @@ from p2p.transfer.project_manifest import Continued, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import omitted, project_manifest
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.places import Places
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restore import read_object
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture

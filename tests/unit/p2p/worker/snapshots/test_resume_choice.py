@@ -13,7 +13,6 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming
 from p2p.worker.snapshots.restoring.resume_choice import RestoredSaves, choose
-from tests.support.warning_texts import text_of
 
 FILES = {
     b"declared/out/last.pt": 5,

@@ -26,13 +26,9 @@ from p2p.worker.hooks import Hooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.manifest import SnapshotManifest
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.places import Places
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.restoring import same_path, stored_paths
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.warning_texts import text_of
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import Node

@@ -11,11 +11,8 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import job_snapshots
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.activity import FileActivity
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
-from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.watcher import SnapshotWatcher
 from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
 

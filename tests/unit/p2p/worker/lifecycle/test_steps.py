@@ -1,0 +1,59 @@
+"""Steps run in the order of their list, and only the module that runs a list records what they return."""
+
+import asyncio
+import re
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+import p2p
+from coordination import job_warnings
+from p2p.runner.client import AttemptReport
+from p2p.worker.attempt.records import Preparation
+from p2p.worker.hooks import AttemptHook, CannotStart, Hooks
+from p2p.worker.lifecycle import checks, finishing
+from p2p.worker.lifecycle.preparing import Preparer
+from p2p.worker.lifecycle.results import result_of
+from tests.unit.p2p.worker.attempt.test_occupancy import Machine
+
+ROOT = Path(p2p.__file__).parent.parent
+
+
+def test_check_from_the_documentation_adds_its_warning_to_the_result(tmp_path, monkeypatch):
+    kind, check = re.findall(r"```python\n(.*?)```", (ROOT / "docs/internals/attempts.md").read_text(), re.DOTALL)
+    monkeypatch.setattr(job_warnings, "CATALOGUE", dict(job_warnings.CATALOGUE))
+    names = vars(job_warnings) | vars(checks)
+    exec(kind + check, names)
+    monkeypatch.setattr(job_warnings, "CORE_DUMP", names["CORE_DUMP"], raising=False)
+    monkeypatch.setattr(finishing, "CHECKS", (*finishing.CHECKS, names["core_dump"]))
+    machine = Machine()
+    job = machine.start("a")
+    job.directory = str(tmp_path)
+    (tmp_path / "core").touch()
+
+    result = result_of(machine.node, AttemptReport("a", 1, "exited", reason="exit", signal=11), job)
+
+    assert [warning["message"] for warning in result.details["warnings"]] == [f"it left a core dump: {tmp_path}/core"]
+
+
+async def test_failed_preparing_step_skips_the_later_ones_and_keeps_the_findings_of_earlier_ones():
+    warning, problem = job_warnings.OLD_IMAGE("the registry is down"), CannotStart("no room", "setup_failed")
+    warns, fails, later = (Mock(AttemptHook) for _ in range(3))
+    warns.prepare.return_value, fails.prepare.side_effect = Preparation([warning]), problem
+    preparer = Preparer(Mock(), Hooks([warns, fails, later]), fetch_secrets=AsyncMock(), record_restore=AsyncMock())
+    job, then = Machine().node.add({"id": "a", "attempt": 1, "requires": {}}), AsyncMock()
+
+    preparer.begin(job, then)
+    await asyncio.gather(*preparer.tasks.values())
+
+    then.assert_awaited_once_with(job, problem)
+    later.prepare.assert_not_called()
+    assert job.preparation.warnings == [warning]
+
+
+@pytest.mark.parametrize(("record", "writer"), [("preparation", "preparing"), ("outcome", "finishing")])
+def test_record_of_the_steps_has_one_writer(record, writer):
+    assignment = re.compile(rf"job\.{record}(\.\w+)?(, [\w.]+)* [+|]?= ")
+    files = (file for package in ("worker", "loops", "features") for file in (ROOT / "p2p" / package).rglob("*.py"))
+    assert [file.stem for file in files if assignment.search(file.read_text())] == [writer]
