@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import Refused
+from coordination.job_warnings import JobWarning
 from coordination.leader.snapshots.offers import FUTILE
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
@@ -33,6 +34,7 @@ from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.attempt.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
+from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.inspection import processes as job_processes
@@ -196,21 +198,24 @@ class JobSnapshots:
 
     # -- before a job starts -------------------------------------------------------------------------------------------
 
-    async def restore(self, job: LocalJob, then: Callable[[LocalJob], None] = lambda job: None) -> None:
+    async def restore(self, job: LocalJob, then: Callable[[LocalJob], None] = lambda job: None) -> Preparation | None:
         """`then` is called last, on a file thread. Raises OSError and Unavailable."""
         if not job.spec.may_be_restored:
             await self._files.run(then, job)
-            return
+            return None
         others = [other for other in self._running if other.id != job.id and not other.ended]
         initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
         received = self._received(job) if job.spec.follows else NOTHING
-        contents = await snapshot_restore.restore(self._files, job, others, received)
+        contents, warnings = await snapshot_restore.restore(self._files, job, others, received)
+        arguments: list[str] = []
         if initial is not None:
-            await self._files.run(resuming.set_arguments, job, contents, initial)
+            arguments, more = await self._files.run(resuming.choose_arguments, job, contents, initial)
+            warnings += more
         attempt = await self._attempt(job)
-        await self._files.run(self._start_from, attempt, contents, self._is_alone(job), then)
+        warnings += await self._files.run(self._start_from, attempt, contents, self._is_alone(job), then)
         own = [entry for path, entry in contents.entries.items() if path in contents.own]
         attempt.copies.note_restored(await self._files.run(large_objects, own, self._files.store) if own else {})
+        return Preparation(restore_warnings=warnings, resume_arguments=arguments)
 
     def _is_alone(self, job: LocalJob) -> bool:
         """Whether no other attempt of the job runs on this node, or has files that are not stored yet."""
@@ -221,15 +226,15 @@ class JobSnapshots:
 
     def _start_from(
         self, attempt: _Attempt, contents: Contents, is_alone: bool, then: Callable[[LocalJob], None]
-    ) -> None:
-        """Blocks."""
+    ) -> list[JobWarning]:
+        """Returns the warnings about paths in the restored files. Blocks."""
         job, metrics = attempt.job, self._metrics()
         is_restored = bool(contents.entries or contents.history)
         if is_restored:  # this reads files, so it precedes the watches on them
             metrics.record_start(job, contents)
-        job.outcome.restore_warnings += same_path.arrange(job, contents, is_alone=is_alone)
+        warnings = same_path.arrange(job, contents, is_alone=is_alone)
         if job.ended:  # it was cancelled meanwhile, so nothing would remove the watches on its files
-            return
+            return warnings
         if contents.entries:
             self.resume_checks.start(job, contents, self._files.store, metrics, attempt.new_work.has_resumed)
             attempt.new_work.start_from(contents, metrics.is_metric_file)
@@ -237,6 +242,7 @@ class JobSnapshots:
         if not is_restored and attempt.watcher.starts_with_files:
             metrics.record_start(job, contents)
         then(job)
+        return warnings
 
     # -- while it runs -------------------------------------------------------------------------------------------------
 
@@ -374,7 +380,7 @@ class JobSnapshots:
         for attempt in attempts:
             job, saved = attempt.job, attempt.copies.as_checkpoint()
             if job.ended:
-                job.outcome.saved = saved
+                job.protection.last_checkpoint = saved
             elif saved is not None:
                 items.append(Began(*job.key, job.started_ms or 0, None, saved))
         if items:

@@ -61,10 +61,10 @@ def _sources(job: LocalJob) -> Iterator[_Source]:
 
 async def restore(
     files: NodeFiles, job: LocalJob, others: Collection[LocalJob], received: Received = NOTHING
-) -> Contents:
-    """Returns what was restored, and sets the job's `restore_warnings`. `others` are the jobs that run on this node.
+) -> tuple[Contents, list[JobWarning]]:
+    """Returns what was restored, and the warnings about it. `others` are the jobs that run on this node.
     Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
-    contents, sources = Contents(), list(_sources(job))
+    contents, warnings, sources = Contents(), list[JobWarning](), list(_sources(job))
     if not job.spec.working_dir:  # otherwise they exist
         await files.run(_make_folders, job)
     if WHOLE_DIRECTORY in job.spec.output_paths:
@@ -86,19 +86,19 @@ async def restore(
         older = job_warnings.OLDER_SNAPSHOT(
             "from an older snapshot, because no node had the newest", attempt=job.attempt
         )
-        job.outcome.restore_warnings = [older, *warnings] if n else warnings
+        warnings = [older, *warnings] if n else warnings
         break
     else:
         if sources:
             lost = job_warnings.CHECKPOINT_LOST("because no node had its checkpoints any more", attempt=job.attempt)
-            job.outcome.restore_warnings = [lost]
+            warnings = [lost]
         if job.spec.continues:
-            contents = await _continue(files, job, received)
+            contents, warnings = await _continue(files, job, received, warnings)
     if job.spec.project and contents.directories:
         await files.run(job.act, _read_back, job, contents)
     if job.nodes > 1:
         await files.run(_write_borrowed, job, contents)
-    return contents
+    return contents, warnings
 
 
 def _note_given(job: LocalJob) -> None:
@@ -112,27 +112,28 @@ def _claim_for_job(job: LocalJob, contents: Contents) -> None:
         omitted.note_given(job, given - own)
 
 
-async def _continue(files: NodeFiles, job: LocalJob, received: Received) -> Contents:
-    """Raises Unavailable, as for an input, because the other copies continue."""
+async def _continue(
+    files: NodeFiles, job: LocalJob, received: Received, warnings: list[JobWarning]
+) -> tuple[Contents, list[JobWarning]]:
+    """`warnings` are those so far. Raises Unavailable, as for an input, because the other copies continue."""
     earlier = await files.run(continuing.earlier_of, job)
     if earlier is None:
-        return Contents()
+        return Contents(), warnings
     await member_trees.for_each(earlier.roots.values(), files.ensure)
     try:
-        return await files.run(_lay_out_earlier, files, job, earlier, received)
+        contents, more = await files.run(_lay_out_earlier, files, job, earlier, received)
     except BadTree as error:
-        job.outcome.restore_warnings = [job_warnings.CHECKPOINT_LOST(f"because {error}", attempt=job.attempt)]
-        return Contents()
+        return Contents(), [job_warnings.CHECKPOINT_LOST(f"because {error}", attempt=job.attempt)]
+    return contents, [*warnings, *more]
 
 
 def _lay_out_earlier(
     files: NodeFiles, job: LocalJob, earlier: continuing.RunToContinue, received: Received
-) -> Contents:
+) -> tuple[Contents, list[JobWarning]]:
     with ExitStack() as stack:
         trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in earlier.roots.items()}
         contents, writer = continuing.lay_out(job, trees, earlier.edited, files.store, received)
-    job.outcome.restore_warnings += _complete(Places(job), writer, contents)
-    return contents
+    return contents, _complete(Places(job), writer, contents)
 
 
 def _read_back(job: LocalJob, contents: Contents) -> None:

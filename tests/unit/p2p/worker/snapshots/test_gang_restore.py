@@ -119,9 +119,9 @@ async def test_member_with_own_restore_gets_its_files_and_keeps_the_uploaded_one
 async def test_member_with_own_restore_falls_back_when_another_members_files_are_lost(node):
     newest, older = node.snapshot({"0": b"new"}, {"1": b"new"}), node.snapshot({"0": b"old"}, {"1": b"old"})
     job, node.lost = node.job(1, newest, older, restore="own"), {newest["members"][0]["root"]}
-    await snapshot_restore.restore(node, job, [])
+    _, warnings = await snapshot_restore.restore(node, job, [])
     assert read(job.work) == {"1": b"old"}
-    assert "from an older snapshot" in text_of(job.outcome.restore_warnings)
+    assert "from an older snapshot" in text_of(warnings)
 
 
 async def test_member_with_own_restore_does_not_fall_back_if_its_files_are_lost_during_the_download(node):

@@ -27,15 +27,15 @@ from p2p.runner.client import AttemptReport
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent import job_files
 from p2p.worker.agent.activity import activity_of
-from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.lifecycle.results import result_of
 from p2p.worker.snapshots import job_snapshots, snapshot_copies
 from p2p.worker.snapshots.doubts import rhythm
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from tests.support.patience import HUNG
 from tests.support.warning_texts import text_of
-from tests.unit.p2p.worker.agent.parts import new_job_files
+from tests.unit.p2p.worker.agent.parts import new_finisher, new_job_files
 from tests.unit.p2p.worker.snapshots.attempt import read
 
 
@@ -140,7 +140,7 @@ class Node:
         fields = {"job": job.id, "attempt": 1, "state": "exited", "reason": "exit", "exit_code": 1, "started_ms": 5}
         report = AttemptReport(**fields | how)
         if files.has_left(job, report):
-            files.save(job, report, done.set)
+            new_finisher(files).store(job, report, done.set)
             await done.wait()
         assert not files.has_left(job, report)
         return report
@@ -236,9 +236,9 @@ async def test_a_tree_that_a_job_is_about_to_record_is_in_use(node):
 async def test_the_newest_snapshot_that_some_node_has_is_restored(node, away, found, warning):
     job = node.add("a", snapshots=await node.inherited("step-1", "step-2"))
     node.away = {one.whole.root for one in node.recorded[::-1][:away]}
-    await node.snapshots.restore(job)
-    assert (sorted(read(job.checkpoints_folder)), bool(text_of(job.outcome.restore_warnings))) == (found, bool(warning))
-    assert warning in text_of(job.outcome.restore_warnings)
+    warnings = (await node.snapshots.restore(job)).restore_warnings
+    assert (sorted(read(job.checkpoints_folder)), bool(text_of(warnings))) == (found, bool(warning))
+    assert warning in text_of(warnings)
 
 
 async def test_job_waits_for_lost_nodes_once_however_many_snapshots_they_had(node):
@@ -275,7 +275,7 @@ async def test_beside_an_older_voter_the_checkpoint_directory_is_recorded(node, 
     await node.turn()
     (job.checkpoints_folder / "step-2").write_text("step-2")
     await node.end(job)
-    assert [(one.name, one.files) for one in (*node.checkpoints, Saved.unpacked(job.outcome.saved))] == [
+    assert [(one.name, one.files) for one in (*node.checkpoints, Saved.unpacked(job.protection.last_checkpoint))] == [
         ("step-1", 1),
         ("step-2", 2),
     ]
