@@ -25,6 +25,8 @@ from tests.support.sources.documents import Page, activated, run
 from tests.support.sources.monitoring import MONITORING
 
 SAID = {
+    "docs/concepts/failures.md": ("attempt1savedepoch1\nattempt2savedepoch2\nattempt2savedepoch3\n",),
+    "docs/concepts/files.md": ("3data/words",),
     "docs/concepts/jobs.md": ("part4", "allpartsaredone", "0.93"),
     "docs/concepts/scheduling.md": ("fitsonnonode,evenwhenidle:needs4096cores", "guest"),
     "examples/README.md": (
@@ -117,6 +119,7 @@ def test_best_run_is_fetched_by_the_values_in_its_reports_file(node: NodeProcess
     assert (tmp_path / "best/model").read_text() == "0.9\n"
 
 
+@pytest.mark.campaign("variants")
 def test_batch_inference_has_each_item_once_and_repeats_only_a_missing_part(node: NodeProcess, tmp_path: Path) -> None:
     with Page("docs/guides/batch-inference.md") as page:
         run("\n".join(page.take("bash")), tmp_path, P2P_URL=node.url, PATH=forked_shell.search_path())
@@ -151,6 +154,7 @@ raise SystemExit(0 if options.resume else 1)
 """
 
 
+@pytest.mark.campaign("variants")
 def test_command_for_timm_resumes_and_reads_only_whole_validations(node: NodeProcess, tmp_path: Path) -> None:
     (command,) = (block for block in Page("docs/guides/trainers.md").take("bash") if "last.pth.tar" in block)
     (tmp_path / "train.py").write_text(LIKE_TIMM)
@@ -272,6 +276,7 @@ def _ends_something(command: str) -> int:
     return 2 * ("/admin/shutdown" in command) + ("-X DELETE" in command)
 
 
+@pytest.mark.campaign("variants")
 def test_example_of_the_testing_guide_passes(node: NodeProcess) -> None:
     with Page("docs/testing.md") as page:
         (example,) = page.take("python")
