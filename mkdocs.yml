@@ -103,6 +103,7 @@ nav:
           - internals/membership.md
           - internals/consensus.md
           - internals/queue.md
+          - internals/attempts.md
           - internals/runner.md
           - internals/files.md
           - internals/versions.md

@@ -88,7 +88,7 @@ async def test_modes_and_times_outlast_two_restores_and_the_reads_of_the_node(no
         assert appearance(job.folder) == expected
         job = await retry(node, name)
         assert job.resumption.has_read_restored is False
-        assert (appearance(job.folder), job.preparation.restore_warnings) == (expected, [])
+        assert (appearance(job.folder), list(job.preparation.restore_warnings)) == (expected, [])
 
 
 @pytest.mark.parametrize("again", ["never", "immediately", "after a restart"])
