@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
+from coordination.findings.finding import Finding
 from p2p.cli.doctor.facts import Outcome, Visit
-from p2p.cli.doctor.findings import DAEMONS, GPUS, OPERATIONS, Finding, problem, see, warning
+from p2p.cli.doctor.findings import DAEMONS, GPUS, OPERATIONS, problem, see, warning
 from p2p.cli.doctor.machine import DataDir, MachineFacts
 
 START = "nohup python scripts/p2p_orchestrator.py >> logs/p2p.log 2>&1 &"
@@ -40,7 +41,7 @@ def settings(m: MachineFacts) -> list[Finding]:
 def token_file(m: MachineFacts) -> list[Finding]:
     if m.token is None or m.token.trouble is None:
         return []
-    if "can be read by others" in m.token.trouble:
+    if m.token.is_readable_by_others:
         says = f"the token file {m.token.path} can be read by others, so nodes and clients reject it"
         return [problem("token_file", says, f"chmod 600 {m.token.path}")]
     says = f"{m.token.trouble} (named by {m.token.from_})"

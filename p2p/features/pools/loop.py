@@ -10,6 +10,7 @@ import logging
 from coordination.alert_catalogue import POOL_FAILING
 from coordination.alerts import AlertBook
 from coordination.errors import Refused
+from coordination.findings.finding import Finding
 from coordination.jobs.records import JobRecord
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.departures import FOR_REMOVAL
@@ -62,7 +63,7 @@ class PoolsLoop(Loop):
     def may_add_nodes(self) -> bool:
         return bool(self._outlooks)
 
-    def explain(self, reason: str, record: JobRecord) -> str:
+    def explain(self, reason: Finding, record: JobRecord) -> Finding:
         return explain(reason, record, self._outlooks, self._dispatcher.rounds.trust.of_job(record))
 
     def describe(self, stored: Stored) -> report.PoolList:
