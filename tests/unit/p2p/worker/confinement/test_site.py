@@ -14,13 +14,13 @@ from coordination.jobs.features import CLOSED_HOST, CONFINE, OPEN_HOST
 from coordination.scheduling.trust import Trust
 from p2p.cli.doctor import judge_work, reading
 from p2p.cli.doctor.facts import ConfinementFacts
-from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.alerting.detectors.odd_nodes import open_hosts
 from p2p.runner.protocol import StartSpec
 from p2p.worker.agent.confinement_watch import OLD_RUNNER, ConfinementWatch
 from p2p.worker.agent.outputs import denials
 from p2p.worker.confinement import gaps, homes
 from p2p.worker.confinement.host import Host
+from p2p.worker.lifecycle.starting import AttemptStarter
 
 
 def test_shared_path_never_opens_the_nodes_data_home_or_code(new_worker, monkeypatch):
@@ -92,9 +92,10 @@ def test_node_with_an_older_runner_neither_advertises_confinement_nor_starts_a_c
     assert CONFINE in watch.node_features()
     fields.remove("confinement")
     assert not watch.node_features()
-    loop = SimpleNamespace(confinement=watch, _end_unstarted=lambda job, _, error: failed.append(error))
+    stopper = SimpleNamespace(end_unstarted=lambda job, _, error: failed.append(error))
+    starter = SimpleNamespace(_confinement=watch, _stopper=stopper)
     jobs = [worker.job(), worker.job(confined=False)]
-    assert WorkerPullLoop._without_unconfinable(loop, jobs) == jobs[1:]
+    assert AttemptStarter._without_unconfinable(starter, jobs) == jobs[1:]
     assert failed == [f"its node cannot confine it: {OLD_RUNNER}"]
 
 
