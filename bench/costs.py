@@ -23,7 +23,7 @@ from bench.harness import BenchNode, node, report
 from coordination.http.connection import Connection
 from coordination.http.target import resolve
 from coordination.pools.names import label_of, machine_name
-from coordination.pools.records import Machine, State
+from coordination.pools.records import MachineState, RentedMachine
 from coordination.queue import commands as c
 from p2p.features.pools.store import PAST_MACHINE
 from tests.unit.coordination.drive import Queue, new_job
@@ -33,7 +33,7 @@ USERS, POOLS, JOBS_AT_ONCE = 20, 4, 20
 JOB_MS = 10_000
 
 
-def work(queue: Queue, number: int, jobs: int) -> Machine:
+def work(queue: Queue, number: int, jobs: int) -> RentedMachine:
     """Runs jobs on one machine, and returns the machine's record."""
     pool, first, start_ms = f"pool{number % POOLS}", (number - 1) * jobs + 1, queue.now
     name = machine_name(pool, label_of("bench"), number)
@@ -48,10 +48,10 @@ def work(queue: Queue, number: int, jobs: int) -> Machine:
         queue.apply(c.Finish(queue.now, tuple(results)))
     queue.events.clear()
     times: dict[str, Any] = {"requested_ms": start_ms, "started_ms": start_ms, "released_ms": queue.now + JOB_MS}
-    return Machine(name=name, pool=pool, state=State.RELEASED, price_per_hour=2, gpus=1, **times)
+    return RentedMachine(name=name, pool=pool, state=MachineState.RELEASED, price_per_hour=2, gpus=1, **times)
 
 
-def fill(running: BenchNode, jobs: int, machines: int) -> list[Machine]:
+def fill(running: BenchNode, jobs: int, machines: int) -> list[RentedMachine]:
     """Writes the history into the node's queue."""
     queue = Queue(str(source := running.folder / "history.db"))
     queue.now = int(time.time() * 1000) - (jobs // JOBS_AT_ONCE + machines + 1) * JOB_MS

@@ -32,7 +32,7 @@ from typing import Protocol
 
 from bench.harness import machine, quantile
 from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import WHOLE, GpuOffer, Need, Node, Offer, Scoring
+from coordination.scheduling.fit import WHOLE, GpuOffer, Need, Offer, PlannedNode, Scoring
 from coordination.scheduling.scoring import SURVEY_EVERY, RoomScoring
 
 OVERLOAD = 1.3
@@ -50,7 +50,7 @@ class Nowhere:
 
     epoch = 0
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         raise NotImplementedError
 
 
@@ -60,7 +60,7 @@ class Policy(Protocol):
     def choose(self, need: Need) -> tuple[str, tuple[int, ...]] | None: ...
 
 
-def tightest(node: Node, fitting: Sequence[int], need: Need) -> tuple[int, ...]:
+def tightest(node: PlannedNode, fitting: Sequence[int], need: Need) -> tuple[int, ...]:
     """The fullest GPUs that fit."""
     return tuple(sorted(fitting, key=lambda index: node.gpus[index].share)[: need.gpus])
 
@@ -110,12 +110,12 @@ class BestFit:
 
     epoch = 0
 
-    def __init__(self, nodes: Iterable[Node]) -> None:
+    def __init__(self, nodes: Iterable[PlannedNode]) -> None:
         nodes = list(nodes)
         self._cpu = max(node.cpu_milli for node in nodes)
         self._gpu = max(len(node.gpus) for node in nodes) * 1000
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         gpu = sum(gpu.share for gpu in node.gpus) - need.gpu_milli
         left = 0.5 * (node.cpu_milli - need.cpu_milli) / self._cpu + 0.5 * gpu / self._gpu
         return -int(100 * (1 - left)), tightest(node, free, need)
@@ -171,7 +171,7 @@ class Fgd:
             lost += able * sum(shares[:small]) + (sums[-1] - able) * total
         return lost
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         shares = [gpu.share for gpu in node.gpus]
         model = node.gpus[0].model if node.gpus else ""
         before = self.fragments(node.cpu_milli, model, shares)
@@ -320,7 +320,7 @@ def replay(name: str, seed: int, shapes: Sequence[tuple[int, int, int, str]], po
     for number, (cpu, memory, gpus, model) in enumerate(shapes):
         node = f"{number:06d}"  # ties go to the first by name: the first in the file
         offered = tuple(GpuOffer(uuid=f"{node}-{n:03d}", model=model) for n in range(gpus))
-        fleet.put(Node.of(Offer(node=node, cpus=cpu / WHOLE, memory_mb=memory, gpus=offered)))
+        fleet.put(PlannedNode.of(Offer(node=node, cpus=cpu / WHOLE, memory_mb=memory, gpus=offered)))
         fleet.set_open(node, True)
     capacity = 1000 * sum(gpus for _, _, gpus, _ in shapes)
     policy = POLICIES[name](fleet, pods, seed)

@@ -25,7 +25,7 @@ from bench.harness import quantile, report
 from config.settings import HealthSettings
 from coordination.alerts import AlertBook
 from coordination.clock import SystemClock
-from coordination.daemon_manager import Supervisor
+from coordination.daemon_manager import DaemonSupervisor
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
 from coordination.leader.auto_submit.schedules import Scheduler
@@ -81,7 +81,7 @@ class Bench:
         self.operations = Operations(
             self.dispatcher,
             Populator(self.dispatcher, enabled=False, totals={}),
-            Supervisor(clock, bus),
+            DaemonSupervisor(clock, bus),
             AlertBook(bus),
             HealthSettings(),
             self._no_status,

@@ -1,7 +1,7 @@
 """Supervises the node's background loops (daemons). A loop that exits is restarted after a backoff, and is marked as
 failed if it keeps crashing. Operators start, stop and restart loops by name.
 
-`Supervisor` runs inside a node. `get_daemon_manager()` gives operators access to it from any process.
+`DaemonSupervisor` runs inside a node. `get_daemon_manager()` gives operators access to it from any process.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def backoff_seconds(quick_deaths: int) -> float:
     return doubled(FIRST_BACKOFF_SECONDS, quick_deaths, LAST_BACKOFF_SECONDS)
 
 
-class Supervisor:
+class DaemonSupervisor:
     """Owns one task per daemon. Use it inside a running event loop, and call `stop_all` before the loop closes."""
 
     def __init__(

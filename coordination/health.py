@@ -23,7 +23,7 @@ from coordination.wording import count, span
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class QueueFigures:
+class QueueHealthInputs:
     """The inputs of the health check. Ages are in seconds, and None means never."""
 
     pending: int
@@ -69,7 +69,7 @@ class HealthVerdict:
     def message(self) -> str:
         return "; ".join(self.breaches.values()) or "healthy"
 
-    def as_json(self, figures: QueueFigures) -> QueueHealth:
+    def as_json(self, figures: QueueHealthInputs) -> QueueHealth:
         finished = figures.completed_hour + figures.failed_hour
         return {
             "is_healthy": self.is_healthy,
@@ -122,7 +122,7 @@ def from_a_copy(health: QueueHealth, age: float | None) -> QueueHealth:
     return {"is_healthy": False, "message": message, "details": {**health["details"], "breaches": breaches}}
 
 
-def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = frozenset()) -> HealthVerdict:
+def judge(figures: QueueHealthInputs, limits: HealthSettings, standing: Set[str] = frozenset()) -> HealthVerdict:
     """Finds every threshold that is exceeded. `standing` has the names of the queue's active alerts."""
     breaches: dict[alerts.AlertName, str] = {}
     deep_for, eligible = figures.depth_over_for, max(figures.pending - figures.over_quota, 0)
@@ -152,7 +152,7 @@ def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = fr
     return HealthVerdict(breaches)
 
 
-def _pace(figures: QueueFigures) -> str:
+def _pace(figures: QueueHealthInputs) -> str:
     """Estimates how long the pending jobs will take, and explains how to add a node."""
     ended = figures.completed_hour + figures.failed_hour
     pace = (
@@ -164,12 +164,12 @@ def _pace(figures: QueueFigures) -> str:
     return f"{pace} on {count(figures.workers, 'node')}. To add a node, run on its machine: p2pctl node start{peers}"
 
 
-def _can_judge_stuck_jobs(figures: QueueFigures, limits: HealthSettings) -> bool:
+def _can_judge_stuck_jobs(figures: QueueHealthInputs, limits: HealthSettings) -> bool:
     """Whether this leader has monitored jobs for long enough, or too few are running to exceed the limit."""
     return figures.watched_for >= figures.stuck_seconds or figures.in_progress <= limits.stuck_jobs
 
 
-def _idle_for(figures: QueueFigures, stood: bool) -> float:
+def _idle_for(figures: QueueHealthInputs, stood: bool) -> float:
     """The seconds without a completion while work was pending. If the alert is already active (`stood`), the time for
     which work has been pending is ignored."""
     since_completion, since_pending = figures.since_completion, figures.since_pending

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Any, Protocol
 
 from coordination.answers import Answer
-from coordination.http.connection import Connection, Policy, new_key
+from coordination.http.connection import Connection, ConnectionPolicy, new_key
 from coordination.http.target import Target, resolve, with_own_token
 
 TIMEOUT_SECONDS, RESEND_SECONDS = 60.0, 30.0
@@ -107,7 +107,9 @@ class HttpBackend:
     def __init__(
         self, url: str | Target, token: str | None = None, *, tls: ssl.SSLContext | None = None, resend: float = 0.0
     ) -> None:
-        policy = Policy(read=TIMEOUT_SECONDS, write=TIMEOUT_SECONDS, retry=0.0, resend=resend, keep_alive=False)
+        policy = ConnectionPolicy(
+            read=TIMEOUT_SECONDS, write=TIMEOUT_SECONDS, retry=0.0, resend=resend, keep_alive=False
+        )
         target = url if isinstance(url, Target) else Target((url,), token, tls, warn=None)
         self._connection = Connection(target, policy=policy)
 

@@ -88,7 +88,7 @@ class Stuck(TypedDict):
     jobs: list[StuckJob]
 
 
-class Failures(TypedDict):
+class FailedJobList(TypedDict):
     jobs: Annotated[list[Failure], says("newest first")]
 
 

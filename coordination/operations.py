@@ -19,13 +19,13 @@ from coordination.access.callers import CALLER
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
 from coordination.causes import RETRY, in_words, not_counted
-from coordination.daemon_manager import Daemon, DaemonRecord, Supervisor
+from coordination.daemon_manager import Daemon, DaemonRecord, DaemonSupervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.findings import pending
 from coordination.findings.checks import PendingJobs
 from coordination.findings.diagnosis import diagnosis_of
-from coordination.health import QueueFigures, judge, with_dead_nodes
+from coordination.health import QueueHealthInputs, judge, with_dead_nodes
 from coordination.job_warnings import FILES_MISSING
 from coordination.jobs.field_types import WORD
 from coordination.jobs.received import as_record
@@ -36,11 +36,11 @@ from coordination.jobs.records import (
     Found,
     HowFar,
     Ids,
+    JobLookup,
     JobNotification,
     JobRecord,
-    Jobs,
+    JobRecords,
     MemberToCome,
-    Named,
     RetentionFields,
     Rows,
     StateCounts,
@@ -53,25 +53,25 @@ from coordination.jobs.states import JobState
 from coordination.leader import stop_signals
 from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.definitions.applying import Applier
+from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies
-from coordination.leader.leases import Lease, Verdict
+from coordination.leader.leases import Lease, LeaseVerdict
 from coordination.leader.monitoring import flow_graph, snapshot_warnings, work_at_risk
 from coordination.leader.monitoring.leader_events import LeaderEvents
-from coordination.leader.monitoring.queue_stats import MINUTES, History, QueueStats, history
+from coordination.leader.monitoring.queue_stats import MINUTES, QueueStats, QueueStatsHistory, history
 from coordination.leader.monitoring.recurring_work import unsubmitted
 from coordination.leader.monitoring.stalls import Stalls
 from coordination.queue.keys import new_key
 from coordination.reads import component_rows, notifications
-from coordination.reads.ended_jobs import Mark
+from coordination.reads.ended_jobs import EndedJobCursor
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
 from coordination.reads.failed_attempts import by_node
-from coordination.reads.job_list import FIRST, Place, Row
+from coordination.reads.job_list import FIRST, Row, RowSortKey
 from coordination.reads.job_names import NameSearch
 from coordination.reads.masking import masked
-from coordination.reads.progress import Report, how_far, seconds_left
-from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader, WorkerCounts
+from coordination.reads.progress import ProgressReport, how_far, seconds_left
+from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader, WorkerAttemptCounts
 from coordination.unified_queue_populator import Populator
 
 DEFAULT_STUCK_SECONDS = 3600.0
@@ -124,7 +124,7 @@ class Operations:
         self,
         dispatcher: Dispatcher,
         populator: Populator,
-        supervisor: Supervisor,
+        supervisor: DaemonSupervisor,
         alerts: AlertBook,
         limits: HealthSettings,
         node_status: Callable[[], Awaitable[Mapping[str, Any]]],
@@ -140,7 +140,7 @@ class Operations:
         self._limits, self._join_at = limits, join_at or ""
         self._node_status = node_status
         self._scheduler = scheduler
-        self.applier = Applier(dispatcher, scheduler, populator)
+        self.applier = DefinitionApplier(dispatcher, scheduler, populator)
         self._queue_stats, self._leader_events = queue_stats, leader_events
         self._depth = Depth()
         self.stalls = Stalls(dispatcher, gpu_idle_seconds=gpu_idle_seconds)
@@ -180,7 +180,7 @@ class Operations:
         active = self._active_workers(worker_rows, now)
         over_quota = min(dispatcher.rounds.planner.jobs_over_quota(), by_state["pending"])
         deep_for, pending_for = self._depth.note(by_state["pending"] - over_quota, self._limits.queue_depth, now)
-        figures = QueueFigures(
+        figures = QueueHealthInputs(
             pending=by_state["pending"],
             over_quota=over_quota,
             stuck=len(stuck),
@@ -228,7 +228,7 @@ class Operations:
             return ""
         return f"; {'all' if len(groups) == 1 else 'most'} of them with: {groups[0].error}"
 
-    def _active_workers(self, worker_rows: list[WorkerCounts], now: int) -> list[results.ActiveWorker]:
+    def _active_workers(self, worker_rows: list[WorkerAttemptCounts], now: int) -> list[results.ActiveWorker]:
         leases, rows = self._dispatcher.leases, {row.worker: row for row in worker_rows}
         return [
             {"node": worker, "last_heartbeat": leases.seen_ms.get(worker, 0) / 1000, **_counts(rows.get(worker))}
@@ -245,7 +245,7 @@ class Operations:
             for worker in sorted({*seen, *rows})
         }
 
-    async def history(self, minutes: Any = 60) -> History:
+    async def history(self, minutes: Any = 60) -> QueueStatsHistory:
         """The body of ``/work_queue/history``: statistics per minute, oldest first, including the current minute.
         Waiting times, run times and depths cover only the time since this node started."""
         count, last = int(check_number("minutes", minutes, least=1, most=MINUTES)), self._dispatcher.now_ms() // 60_000
@@ -267,7 +267,7 @@ class Operations:
         )
         return {"jobs": [_stuck_row(verdict, now_ms, names.get(verdict.lease.job)) for verdict in found]}
 
-    async def failures(self, limit: Any = 20) -> results.Failures:
+    async def failures(self, limit: Any = 20) -> results.FailedJobList:
         """The failed jobs, newest first."""
         n = int(check_number("limit", limit, least=1, most=MAX_PAGE))
         return {"jobs": await self._dispatcher.ask(lambda reader: reader.recent_failures(n))}
@@ -386,7 +386,7 @@ class Operations:
         found = await self._dispatcher.ask(lambda reader: reader.numbered(number, user))
         return {"ids": [job for job in found if job["id"].startswith(prefix)], "more": False}
 
-    async def named(self, search: NameSearch) -> Named:
+    async def named(self, search: NameSearch) -> JobLookup:
         """Runs a search by name to its end."""
         while await self._dispatcher.ask(lambda reader: reader.search_names(search)):
             pass
@@ -404,7 +404,7 @@ class Operations:
         before: int | None,
         array: str | None = None,
         text: str | None = None,
-    ) -> Jobs:
+    ) -> JobRecords:
         """A page of jobs: ``{"jobs", "cursor"}``. The cursor is null on the last page."""
         found, cursor = await self._dispatcher.ask(
             lambda reader: reader.jobs(filters=filters, limit=limit, before=before, array=array, text=text)
@@ -419,7 +419,7 @@ class Operations:
         array: str | None = None,
         q: str | None = None,
         **filters: Any,
-    ) -> Jobs:
+    ) -> JobRecords:
         """Like `jobs`, with the parameters of ``GET /jobs``."""
         columns = {"state": "state", "kind": "kind", "group": "grp", "worker": "worker", "user": "user"}
         for name in filters:
@@ -434,8 +434,8 @@ class Operations:
         )
 
     async def ended(
-        self, after: Mark, limit: int, *, filters: dict[str, str], ids: Collection[str] | None = None
-    ) -> Jobs:
+        self, after: EndedJobCursor, limit: int, *, filters: dict[str, str], ids: Collection[str] | None = None
+    ) -> JobRecords:
         """A page of the jobs that finished after the mark, with the next mark as its cursor. Raises Refused (404) for
         an unknown id."""
         try:
@@ -447,13 +447,13 @@ class Operations:
         await self._annotate_all(found)
         return {"jobs": found, "cursor": str(mark)}
 
-    async def job_list(self, filters: dict[str, str], limit: int, after: Place = FIRST) -> Rows:
+    async def job_list(self, filters: dict[str, str], limit: int, after: RowSortKey = FIRST) -> Rows:
         """A page of `coordination.reads.job_list`: ``{"jobs", "cursor"}``. An array with no running member includes the
         reason why its next member is pending. One user's jobs may lie behind large sweeps of others, so a page of them
         takes up to USER_SCANS scans, between which other queries run."""
         found: list[Row] = []
 
-        def read(reader: QueueReader) -> tuple[list[Row], Place | None, dict[str, JobRecord]]:
+        def read(reader: QueueReader) -> tuple[list[Row], RowSortKey | None, dict[str, JobRecord]]:
             rows, next_ = reader.list.page(filters, limit - len(found), after)
             still = [row["id"] for row in rows if "counts" in row and not _has_in_progress(row)]
             return rows, next_, {id: head for id in still if (head := reader.next_member(id)) is not None}
@@ -789,7 +789,9 @@ def _how_far(lease: Lease, progress: Any, now: int) -> HowFar | None:
     first = how_far(json.loads(lease.first_progress)) if lease.first_progress else None
     if first is None:  # the first report had no measurable progress
         lease.first_progress, lease.first_progress_at, first = lease.progress, lease.progress_at, far
-    left = seconds_left(Report(lease.first_progress_at, first.share), Report(lease.progress_at, far.share), now)
+    left = seconds_left(
+        ProgressReport(lease.first_progress_at, first.share), ProgressReport(lease.progress_at, far.share), now
+    )
     return {"share": far.share, "says": far.says, "seconds_left": left}
 
 
@@ -808,7 +810,7 @@ def _shown_schedule(row: ScheduleRecord) -> ScheduleRecord:
     return {**row, "schedule": {**body, "job": masked({**body["job"]})}}
 
 
-def _counts(row: WorkerCounts | None) -> results.WorkerCounts:
+def _counts(row: WorkerAttemptCounts | None) -> results.WorkerCounts:
     if row is None:
         return {"assigned": 0, "completed": 0, "failed": 0}
     return {"assigned": row.assigned, "completed": row.completed, "failed": row.failed}
@@ -848,7 +850,7 @@ def _shown_error_group(group: ErrorGroup) -> results.FailureReason:
     }
 
 
-def _stuck_row(verdict: Verdict, now_ms: int, name: str | None) -> results.StuckJob:
+def _stuck_row(verdict: LeaseVerdict, now_ms: int, name: str | None) -> results.StuckJob:
     lease = verdict.lease
     return {
         "id": lease.job,

@@ -81,7 +81,7 @@ class NotANode(Refused):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Policy:
+class ConnectionPolicy:
     """Timeouts and retries, in seconds. The defaults suit long-running programs."""
 
     connect: float = 5.0
@@ -104,7 +104,7 @@ class Connection:
         self,
         urls: Urls | Target,
         token: str | None = None,
-        policy: Policy | None = None,
+        policy: ConnectionPolicy | None = None,
         *,
         on_failover: Callable[[str], None] = log.warning,
         pool: ConnectionPool | None = None,
@@ -113,7 +113,7 @@ class Connection:
         token = self.target.token
         if token is not None and not (token.isascii() and token.isprintable()):
             raise InvalidInput("token", "must be one line of printable ASCII characters")
-        self.nodes, self.token, self.policy = list(self.target.nodes), token, policy or Policy()
+        self.nodes, self.token, self.policy = list(self.target.nodes), token, policy or ConnectionPolicy()
         self.on_failover, self._reported = on_failover, set[Endpoint]()
         has_choice = self.target.any_order and len(self.nodes) > 1
         self._observations = stored_for(self.target.nodes) if has_choice else None

@@ -52,7 +52,7 @@ class Parser:
             raise ValueError(f"a line is longer than {MAX_LINE_BYTES >> 20} MiB")
 
 
-class Event(NamedTuple):
+class StreamedEvent(NamedTuple):
     """`number` is specific to the node that sent the event. `body` has the event's type under ``"event"``."""
 
     number: int | None
@@ -75,16 +75,16 @@ class EventStream:
         self._latest: dict[bool, tuple[float, set[str]]] = {}
         self._skip: dict[bool, tuple[float, set[str]]] = {}
 
-    def history(self, *, silence: float, total: float | None = None) -> Iterator[Event]:
+    def history(self, *, silence: float, total: float | None = None) -> Iterator[StreamedEvent]:
         """The events that the node has retained. Raises as `read` does, also if the stream is cut short."""
         return self._events(silence, total, until=REPLAYED)
 
-    def read(self, *, silence: float) -> Iterator[Event]:
+    def read(self, *, silence: float) -> Iterator[StreamedEvent]:
         """The events after the current position, until the connection closes. Raises as `Connection.stream` does, and
         TimeoutError after `silence` seconds without a complete message."""
         return self._events(silence, None, until=None)
 
-    def _events(self, silence: float, total: float | None, until: str | None) -> Iterator[Event]:
+    def _events(self, silence: float, total: float | None, until: str | None) -> Iterator[StreamedEvent]:
         tried: list[Endpoint] = []
 
         def path(node: Endpoint) -> str:
@@ -146,7 +146,7 @@ def messages(response: http.client.HTTPResponse, *, each: float, total: float | 
             raise TimeoutError
 
 
-def events_in(stream: Iterable[StreamMessage], *, until: str | None = None) -> Iterator[Event]:
+def events_in(stream: Iterable[StreamMessage], *, until: str | None = None) -> Iterator[StreamedEvent]:
     """The events in these messages, skipping malformed ones. Stops at the comment `until`, and raises HTTPException if
     the messages run out first."""
     for name, data, number in stream:
@@ -157,6 +157,6 @@ def events_in(stream: Iterable[StreamMessage], *, until: str | None = None) -> I
         except ValueError:
             continue
         if isinstance(body, dict):
-            yield Event(int(number) if number.isascii() and number.isdigit() else None, {"event": name, **body})
+            yield StreamedEvent(int(number) if number.isascii() and number.isdigit() else None, {"event": name, **body})
     if until is not None:
         raise http.client.HTTPException("the stream closed too early")

@@ -538,7 +538,7 @@ class MemberToCome(TypedDict):
 Found = JobRecord | ArrayRecord | MemberToCome  # what an id may name
 
 
-class Jobs(TypedDict):
+class JobRecords(TypedDict):
     jobs: list[JobRecord]
     cursor: Annotated[
         str | None,
@@ -546,7 +546,7 @@ class Jobs(TypedDict):
     ]
 
 
-class JobPage(Jobs):
+class JobPage(JobRecords):
     """A page of jobs, newest first."""
 
     as_of: AsOf
@@ -602,12 +602,12 @@ class NamedJob(TypedDict):
     created_at: Annotated[float, says("unix seconds")]
 
 
-class Named(TypedDict):
+class JobLookup(TypedDict):
     jobs: Annotated[list[NamedJob], says("newest first; an array is listed without its runs")]
     complete: Annotated[bool, says("false if the search stopped at its limit, so that older jobs may match too")]
 
 
-class NamedJobs(Named):
+class NamedJobs(JobLookup):
     """The result of a search by name."""
 
     as_of: AsOf

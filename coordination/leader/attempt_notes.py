@@ -12,7 +12,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.core import LeaderCore
-from coordination.leader.leases import Verdict
+from coordination.leader.leases import LeaseVerdict
 from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue.tables.attempt_notes import Facts
@@ -65,7 +65,7 @@ def _checked(attempt: int, sent: Facts) -> Facts:
     return facts
 
 
-def of_verdicts(leader: LeaderCore, verdicts: Sequence[Verdict]) -> list[c.AttemptNote]:
+def of_verdicts(leader: LeaderCore, verdicts: Sequence[LeaseVerdict]) -> list[c.AttemptNote]:
     """Call this while the attempts still have their leases."""
     to_unix, notes = leader.now_ms() - leader.mono_ms(), []
     for lease, cause, *_ in verdicts:

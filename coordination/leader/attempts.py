@@ -13,7 +13,7 @@ from coordination.leader import attempt_notes, job_secrets
 from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
-from coordination.leader.leases import AttemptId, Lease, Verdict
+from coordination.leader.leases import AttemptId, Lease, LeaseVerdict
 from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue.specs import StoredSpec, parsed
@@ -104,7 +104,7 @@ class Attempts:
                 leader.rounds.endings.add(lease.seq, Ending(job, lease.attempt, lease.worker), until)
         leader.leases.drop(job, tell=tell)
 
-    async def expire(self, verdicts: list[Verdict]) -> int:
+    async def expire(self, verdicts: list[LeaseVerdict]) -> int:
         """Gives up attempts. Each is a failure, and its job is retried or fails. See `commands.Expire` for
         attempts without a reported start."""
         leader = self._leader
@@ -139,7 +139,7 @@ class Attempts:
             is_held = saved is not None and all(leader.files.holders(root) - {lease.worker} for root in saved.roots)
             lease.safe_ms = saved.after_ms if saved is not None and is_held else 0
 
-    def stuck(self, threshold_ms: int) -> list[Verdict]:
+    def stuck(self, threshold_ms: int) -> list[LeaseVerdict]:
         """See `LeaseTable.stuck`."""
         return self._leader.leases.stuck(self._clock.mono_ms(), self._leader.steady_ms(), threshold_ms)
 
@@ -195,7 +195,7 @@ class Attempts:
         return await job_secrets.for_worker(self._leader.secrets(), record, attempt, worker)
 
 
-def _lapse(verdict: Verdict) -> c.Lapse:
+def _lapse(verdict: LeaseVerdict) -> c.Lapse:
     lease, away = verdict.lease, verdict.cause == AWAY
     return c.Lapse(
         lease.job,
@@ -207,7 +207,7 @@ def _lapse(verdict: Verdict) -> c.Lapse:
     )
 
 
-def _as_result(verdict: Verdict) -> c.AttemptDone:
+def _as_result(verdict: LeaseVerdict) -> c.AttemptDone:
     lease = verdict.lease
     return c.AttemptDone(lease.job, lease.attempt, lease.worker, False, None, None, None, True, 0, verdict.cause)
 

@@ -1,4 +1,4 @@
-"""What the parts of the `dispatcher` share: the journal, the clocks, the state of the term, and `Hooks`.
+"""What the parts of the `dispatcher` share: the journal, the clocks, the state of the term, and `LeaderHooks`.
 
 Used only on the event loop's thread. On a follower, every call that would propose fails with 503 and has no effect.
 """
@@ -20,7 +20,7 @@ from coordination.jobs.values.images import TagQuery, TagStatus
 from coordination.leader import job_secrets
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.leases import LeaseTable
-from coordination.leader.proposals import Journal, Proposals, after_events, entry_slices
+from coordination.leader.proposals import LeaderJournal, Proposals, after_events, entry_slices
 from coordination.leader.rounds import PlacementRounds
 from coordination.queue import commands as c
 from coordination.queue.commands import Command
@@ -52,7 +52,7 @@ class NodeSupply(Protocol):
 
 
 @dataclass(frozen=True)
-class Hooks:
+class LeaderHooks:
     """Where loops and features plug in. Each appends to a list once, when the node starts."""
 
     job_waits: list[Callable[[], None]] = field(default_factory=list)  # see `WaitingJobs.wake_due`
@@ -72,7 +72,7 @@ class Hooks:
 class LeaderCore:
     """`leases`, `rounds` and `files` are replaced with each term, so the parts keep no reference to them."""
 
-    journal: Journal
+    journal: LeaderJournal
     state: QueueState
     read: ReadQueue
     kinds: Kinds
@@ -98,7 +98,7 @@ class LeaderCore:
 
     def __post_init__(self) -> None:
         self.leads = False
-        self.hooks = Hooks()
+        self.hooks = LeaderHooks()
         self.proposals = Proposals(self.journal, self.translate)
         self.forgetting = asyncio.Lock()  # held to delete finished jobs, or to block their deletion
         self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()

@@ -194,7 +194,7 @@ class Notice(NamedTuple):
     reason: str = "cancelled"
 
 
-class Verdict(NamedTuple):
+class LeaseVerdict(NamedTuple):
     """An attempt, and why it is to be given up."""
 
     lease: Lease
@@ -414,7 +414,7 @@ class LeaseTable:
             and now - lease.preempted_at >= lease.grace_ms + slack_ms
         ]
 
-    def lapsed(self, now: int) -> list[Verdict]:
+    def lapsed(self, now: int) -> list[LeaseVerdict]:
         """Attempts whose lease has run out."""
         return [v for lease in self._all() if (v := self._lapse(lease, now)) is not None]
 
@@ -436,32 +436,36 @@ class LeaseTable:
         wanted = lease.lost_after_ms or min(round(invested * INVESTED_SHARE), MOST_PATIENCE_MS)
         return max(self.lease_ms, wanted)
 
-    def _lapse(self, lease: Lease, now: int) -> Verdict | None:
+    def _lapse(self, lease: Lease, now: int) -> LeaseVerdict | None:
         silent = now - lease.renewed_at
         if silent < self.lease_ms or silent < self.patience_ms(lease):
             return None
-        return Verdict(lease, "lease_lapsed", f"lease lapsed: worker {lease.worker} silent for {span(silent / 1000)}")
+        return LeaseVerdict(
+            lease, "lease_lapsed", f"lease lapsed: worker {lease.worker} silent for {span(silent / 1000)}"
+        )
 
-    def overdue(self, now_ms: int, slack_ms: int) -> list[Verdict]:
+    def overdue(self, now_ms: int, slack_ms: int) -> list[LeaseVerdict]:
         """Attempts past their own timeout, `slack_ms` after their worker should have ended them."""
         return [v for lease in self._all() if (v := self._overdue(lease, now_ms, slack_ms)) is not None]
 
     @staticmethod
-    def _overdue(lease: Lease, now_ms: int, slack_ms: int) -> Verdict | None:
+    def _overdue(lease: Lease, now_ms: int, slack_ms: int) -> LeaseVerdict | None:
         if not lease.timeout_ms or lease.started_ms is None or lease.moves_files or now_ms < lease.grace_until_ms:
             return None
         over = now_ms - lease.started_ms - lease.timeout_ms - lease.grace_ms - slack_ms
         if over < 0:
             return None
         late = now_ms - lease.started_ms - lease.timeout_ms
-        return Verdict(
+        return LeaseVerdict(
             lease, "timeout", f"its time limit of {span(lease.timeout_ms / 1000)} passed {span(late / 1000)} ago"
         )
 
-    def never_started(self, now_ms: int, threshold_ms: int) -> list[Verdict]:
+    def never_started(self, now_ms: int, threshold_ms: int) -> list[LeaseVerdict]:
         """Attempts claimed at least `threshold_ms` ago whose process has not started."""
         return [
-            Verdict(lease, "never_started", f"claimed {span((now_ms - lease.claimed_ms) / 1000)} ago and never started")
+            LeaseVerdict(
+                lease, "never_started", f"claimed {span((now_ms - lease.claimed_ms) / 1000)} ago and never started"
+            )
             for lease in self._all()
             if lease.started_ms is None
             and not lease.moves_files
@@ -469,10 +473,10 @@ class LeaseTable:
             and now_ms >= lease.grace_until_ms
         ]
 
-    def stuck(self, now: int, now_ms: int, threshold_ms: int, slack_ms: int = 0) -> list[Verdict]:
+    def stuck(self, now: int, now_ms: int, threshold_ms: int, slack_ms: int = 0) -> list[LeaseVerdict]:
         """Attempts that have been in progress for at least `threshold_ms` *and* have lapsed, are overdue or are
         inactive. Age alone is not enough, because a healthy training run can take many hours."""
-        found: list[Verdict] = []
+        found: list[LeaseVerdict] = []
         for lease in self._all():
             if now_ms - lease.claimed_ms < threshold_ms:
                 continue
@@ -481,7 +485,7 @@ class LeaseTable:
             quiet = lease.renewed_at - lease.alive_at
             if verdict is None and not lease.own_limit and quiet >= max(threshold_ms, 1):
                 reason = f"no output, progress, CPU or GPU use for {span(quiet / 1000)}"
-                verdict = Verdict(lease, "no_sign_of_life", reason)
+                verdict = LeaseVerdict(lease, "no_sign_of_life", reason)
             if verdict is not None:
                 found.append(verdict)
         return sorted(found, key=lambda v: (v.lease.claimed_ms, v.lease.job))

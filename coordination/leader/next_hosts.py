@@ -27,7 +27,7 @@ from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.rounds import for_worker
 from coordination.queue.claimed import Claimed
 from coordination.queue.tables.snapshots import Recorded, Snapshot
-from coordination.scheduling.fit import Need, Node, need_of
+from coordination.scheduling.fit import Need, PlannedNode, need_of
 
 log = logging.getLogger(__name__)
 
@@ -189,7 +189,7 @@ class NextHosts:
     # -- choosing hosts ----------------------------------------------------------------------------------------------
 
     def _predict(self, jobs: list[Claimed], leaving: Collection[str], suspected: frozenset[str]) -> None:
-        later: dict[str, Node] = {}  # the hosts as they will be with the jobs that are predicted so far
+        later: dict[str, PlannedNode] = {}  # the hosts as they will be with the jobs that are predicted so far
         counts = Counter[str]()
         for claimed in sorted(jobs, key=lambda job: job.id not in self._next):  # earlier predictions come first
             members = [lease.worker for lease in self._leader.leases.members(claimed.id)]
@@ -215,7 +215,9 @@ class NextHosts:
             hint, until = Hint(job, sorted(suspected)), self._leader.mono_ms() + KEPT_MS
             self._prefer(claimed.id, _Next(claimed.seq, hosts if found else [], until, hint, is_gang=len(members) > 1))
 
-    def _free_hosts(self, job: Claimed, count: int, excluded: Collection[str], later: dict[str, Node]) -> list[str]:
+    def _free_hosts(
+        self, job: Claimed, count: int, excluded: Collection[str], later: dict[str, PlannedNode]
+    ) -> list[str]:
         """Up to `count` nodes that placement would choose now. A host that is fetching already stays while it fits."""
         candidates, need, known = self._leader.rounds.planner.candidates, self._need(job), self._next.get(job.id)
         wanted, hosts = candidates.could(need) or need, list[str]()

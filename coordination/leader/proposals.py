@@ -35,7 +35,7 @@ class RequestName(NamedTuple):
 REQUEST_NAME: ContextVar[RequestName] = ContextVar("ask", default=RequestName())  # noqa: B039 - the default is immutable
 
 
-class Journal(Protocol):
+class LeaderJournal(Protocol):
     """What a leader needs of `p2p.raft.driver`. Futures are resolved on another thread."""
 
     def propose(self, body: bytes, *, more: bool = False) -> Future[Any]: ...
@@ -45,7 +45,7 @@ class Journal(Protocol):
 class Proposals:
     """`translate` converts the journal's errors to those of `coordination.errors`."""
 
-    def __init__(self, journal: Journal, translate: Callable[[Exception], Exception]) -> None:
+    def __init__(self, journal: LeaderJournal, translate: Callable[[Exception], Exception]) -> None:
         self._journal, self._translate = journal, translate
         self.under_way: set[Future[Any]] = set()  # entries that are not applied yet
 

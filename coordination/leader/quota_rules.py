@@ -19,7 +19,7 @@ from coordination.reads.reader import QueueReader
 from coordination.responses import AsOf, says
 from coordination.scheduling.fit import WHOLE, need_of
 from coordination.scheduling.planner import Planner
-from coordination.scheduling.quotas import DEFAULT, KIND, Amounts, Quotas, Records, Usage, usage_by_user
+from coordination.scheduling.quotas import DEFAULT, KIND, Amounts, HeldResources, Quotas, Records, usage_by_user
 from coordination.scheduling.shelves import ALL
 
 
@@ -88,7 +88,7 @@ def report(planner: Planner) -> QuotaList:
             "user": user,
             "limits": _limits(quotas.limits(user)),
             "own": sorted(quotas.records.get(user, ())),
-            "usage": _usage(usage.get(user, Usage()).amounts),
+            "usage": _usage(usage.get(user, HeldResources()).amounts),
             "jobs_over_quota": held[user],
         }
         for user in sorted(held.keys() - {DEFAULT, ""})

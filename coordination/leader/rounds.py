@@ -48,7 +48,7 @@ from coordination.scheduling.fit import NO_END, Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Lane, PlacementPlan, PlannedAssignment, Planner, spared_until
 from coordination.scheduling.quotas import Records
-from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
+from coordination.scheduling.running_usage import NEVER, RunningAttempt, StartedAttempt
 from coordination.scheduling.trust import NO_RULES, Trust
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
@@ -262,7 +262,7 @@ class PlacementRounds:
         limit = row.timeout_ms + grace_ms + ENDS_SLACK_MS
         ends = self._mono_ms() + max((row.started_ms or steady_ms) - steady_ms + limit, 0) if row.timeout_ms else NEVER
         started = self._mono_ms() - max(steady_ms - (row.started_ms or row.claimed_ms), 0)
-        attempt = Running(
+        attempt = RunningAttempt(
             job=row.job,
             attempt=row.attempt,
             node=row.worker,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from coordination.pools.facts import Room, Waiting
+from coordination.pools.facts import NodeCapacity, Waiting
 from coordination.scheduling.fit import NO_END, Need, without_hints
 from coordination.scheduling.planner import Lane, Planner
 from coordination.scheduling.quotas import Amounts, Quotas
@@ -22,7 +22,7 @@ class PoolBacklog:
     def __init__(self) -> None:
         self._counts: dict[int, deque[tuple[int, int]]] = {}  # lane -> its recent (time, pending jobs)
 
-    def look(self, planner: Planner, templates: Sequence[Room], now_ms: int, soon_ms: int) -> list[Waiting]:
+    def look(self, planner: Planner, templates: Sequence[NodeCapacity], now_ms: int, soon_ms: int) -> list[Waiting]:
         """The jobs that fit some pool and will still be pending in `soon_ms`, the most urgent first."""
         lanes = [lane for lane in planner.lanes.values() if lane.user != POPULATOR and lane.undecided > 0]
         lanes.sort(key=lambda lane: (-lane.heads[0].priority, lane.heads[0].seq))
@@ -61,10 +61,12 @@ def _apart_for(planner: Planner, lane: Lane, need: Need, now_ms: int) -> Callabl
     return are_apart
 
 
-def free_soon(planner: Planner, name: str, now_ms: int, soon_ms: int) -> Room:
+def free_soon(planner: Planner, name: str, now_ms: int, soon_ms: int) -> NodeCapacity:
     """A node's free capacity, with that of the attempts whose time limits expire within `soon_ms`."""
     node, until_ms = planner.candidates.nodes[name], now_ms + soon_ms
-    room = Room(node.copy(), planner.places.get(name, 0), None if node.leaves_ms == NO_END else node.leaves_ms - now_ms)
+    room = NodeCapacity(
+        node.copy(), planner.places.get(name, 0), None if node.leaves_ms == NO_END else node.leaves_ms - now_ms
+    )
     for attempt in planner.usage.attempts(name):
         if attempt.ends_ms <= until_ms or attempt.stopping:
             room.node.give(attempt.need, room.node.numbers(attempt.gpus))
@@ -72,7 +74,7 @@ def free_soon(planner: Planner, name: str, now_ms: int, soon_ms: int) -> Room:
     return room
 
 
-def _need_to_serve(planner: Planner, lane: Lane, templates: Sequence[Room]) -> Need | None:
+def _need_to_serve(planner: Planner, lane: Lane, templates: Sequence[NodeCapacity]) -> Need | None:
     """As in placement, the hints from failed attempts apply if some node or pool can satisfy them."""
     for need in without_hints(lane.need):
         if any(template.accepts(Waiting(need, 1, lane.bound_ms)) for template in templates):

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from config import json_text
-from coordination.pools.records import HOUR_MS, Machine
+from coordination.pools.records import HOUR_MS, RentedMachine
 from coordination.scheduling.fit import WHOLE
 
 
@@ -32,7 +32,7 @@ class BilledAttempt(NamedTuple):
 
 
 # What costs can be summed by. The members of an array count as one job.
-KEYS: dict[str, Callable[[Machine, BilledAttempt], str | None]] = {
+KEYS: dict[str, Callable[[RentedMachine, BilledAttempt], str | None]] = {
     "pool": lambda machine, _: machine.pool,
     "user": lambda _, held: held.user,
     "job": lambda _, held: held.job.partition(".")[0],
@@ -71,7 +71,7 @@ class _Use(NamedTuple):
     held: BilledAttempt
 
 
-def paid_period(machine: Machine, since_ms: int, until_ms: int) -> tuple[int, int] | None:
+def paid_period(machine: RentedMachine, since_ms: int, until_ms: int) -> tuple[int, int] | None:
     """The part of a period in which the machine cost money, if there is any."""
     if machine.started_ms is None:
         return None
@@ -81,7 +81,12 @@ def paid_period(machine: Machine, since_ms: int, until_ms: int) -> tuple[int, in
 
 
 def divide(
-    machines: Iterable[Machine], held: Mapping[str, Sequence[BilledAttempt]], *, by: str, since_ms: int, until_ms: int
+    machines: Iterable[RentedMachine],
+    held: Mapping[str, Sequence[BilledAttempt]],
+    *,
+    by: str,
+    since_ms: int,
+    until_ms: int,
 ) -> Costs:
     """`held` has the allocations of each machine, by its name. `by` is one of `KEYS`."""
     costs, key_of = Costs(defaultdict(Amount), defaultdict(Amount), {}), KEYS[by]

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 from coordination.pools import demand, lifecycle, limits, losses, names
-from coordination.pools.facts import Facts, Room
-from coordination.pools.records import Losses, Machine, Pool, Presence, State
+from coordination.pools.facts import NodeCapacity, PoolFacts
+from coordination.pools.records import Losses, MachinePool, MachineState, Presence, RentedMachine
 from coordination.pools.template import template
 from coordination.scheduling.reasons import tally
 from coordination.wording import span
@@ -22,14 +22,14 @@ FORGIVEN_MS = 3_600_000  # a pool's failures are forgotten after this time witho
 
 
 @dataclass(slots=True)
-class Decision:
-    pools: list[Pool]  # the records that change
-    machines: list[Machine]
+class PoolDecision:
+    pools: list[MachinePool]  # the records that change
+    machines: list[RentedMachine]
     dropped_pools: list[str]
     last_number: int
     request: list[str]  # names of machines
-    drain: list[Machine]
-    delete: list[Machine]
+    drain: list[RentedMachine]
+    delete: list[RentedMachine]
 
 
 class Decider:
@@ -38,7 +38,7 @@ class Decider:
     def __init__(self) -> None:
         self._since: dict[tuple[str, str], int] = {}
 
-    def decide(self, facts: Facts) -> Decision:
+    def decide(self, facts: PoolFacts) -> PoolDecision:
         turn = _Turn(facts, self._since)
         turn.disown_foreign()
         turn.add_explanations()
@@ -54,7 +54,7 @@ class Decider:
 class _Turn:
     """The records as one decision changes them."""
 
-    def __init__(self, facts: Facts, since: dict[tuple[str, str], int]) -> None:
+    def __init__(self, facts: PoolFacts, since: dict[tuple[str, str], int]) -> None:
         self._facts, self._now, self._since_before = facts, facts.now_ms, since
         self.since: dict[tuple[str, str], int] = {}
         self._pools, self._machines = dict(facts.pools), dict(facts.machines)
@@ -70,11 +70,13 @@ class _Turn:
                 f"{pool.name}-{pool.label}-. Delete them unless the old cluster still runs"
             )
             for machine in self._of(pool):
-                self._put(replace(machine, state=State.RELEASED, released_ms=self._now, reason="of an earlier cluster"))
+                self._put(
+                    replace(machine, state=MachineState.RELEASED, released_ms=self._now, reason="of an earlier cluster")
+                )
             self._change(pool.name, label=self._facts.label, paused=True, error=error, losses=Losses())
 
     def add_explanations(self) -> None:
-        for machine in self._in(State.RELEASING):
+        for machine in self._in(MachineState.RELEASING):
             if (text := self._facts.explanations.get(machine.name, "")) not in machine.reason:
                 self._put(explained := replace(machine, reason=f"{machine.reason}: {text}"))
                 self._pools[machine.pool] = losses.with_new_reason(self._pools[machine.pool], explained)
@@ -82,7 +84,7 @@ class _Turn:
                     self._change(machine.pool, error=f"{machine.name}: {machine.reason}: {text}")
 
     def advance_machines(self) -> None:
-        for machine in self._in(*(state for state in State if state is not State.RELEASED)):
+        for machine in self._in(*(state for state in MachineState if state is not MachineState.RELEASED)):
             silent_ms = self._for_ms("silent", machine.name, not self._facts.node(machine).is_present)
             after, failed, lost = lifecycle.advance(machine, self._pools[machine.pool], self._facts, silent_ms)
             self._put(after)
@@ -90,7 +92,7 @@ class _Turn:
                 self._succeed(after)
             if failed:
                 self._fail(after, lost=lost)
-            elif machine.state.is_coming and after.state is State.READY:
+            elif machine.state.is_coming and after.state is MachineState.READY:
                 self._change(machine.pool, start_seconds=round(after.hours(self._now) * 3_600, 1))
             elif self._facts.node(machine).jobs and machine.requested_ms >= self._pools[machine.pool].failed_ms:
                 self._forgive(self._pools[machine.pool])
@@ -102,13 +104,13 @@ class _Turn:
         for pool, listing in self._facts.listings.items():
             for name in listing.machines:
                 if pool in self._pools and name not in self._machines and names.is_ours(name, pool, self._facts.label):
-                    orphan = Machine(name=name, pool=pool, requested_ms=self._now)
+                    orphan = RentedMachine(name=name, pool=pool, requested_ms=self._now)
                     self._put(lifecycle.release(orphan, "it appeared after it had been released"))
                     self._last_number = max(self._last_number, names.number_of(name))
 
     def enforce_limits(self) -> None:
         for pool in self._pools.values():
-            staying = self._in(State.READY, State.STARTING, State.REQUESTED, pool=pool)
+            staying = self._in(MachineState.READY, MachineState.STARTING, MachineState.REQUESTED, pool=pool)
             if pool.removing:
                 self._give_up(staying, "its pool is being removed")
             elif limits.is_over_budget(pool, self._of(pool), self._now):
@@ -127,24 +129,24 @@ class _Turn:
         self._note_who_confines()
         self._note_open_pools()
         templates = {name: template(pool, self._facts.trust) for name, pool in self._pools.items()}
-        for machine in self._in(State.READY):
+        for machine in self._in(MachineState.READY):
             self._check_fit(machine, templates[machine.pool])
         supplies = {
             name: demand.Supply(name, templates[name], self._headroom(pool), pool.price_per_hour)
             for name, pool in self._pools.items()
         }
         found = demand.plan(self._facts.backlog, self._rooms(supplies), supplies.values())
-        for machine in self._in(State.READY, State.STARTING):
+        for machine in self._in(MachineState.READY, MachineState.STARTING):
             self._release_if_unused(machine, is_wanted=machine.name in found.wanted)
         for name, machines in found.new.items():
             for _ in range(machines):
                 self._request(self._pools[name])
 
-    def decision(self) -> Decision:
+    def decision(self) -> PoolDecision:
         facts = self._facts
         dropped = [name for name, pool in self._pools.items() if pool.removing and not self._of(pool)]
-        given_up = self._in(State.LEAVING, State.RELEASING)
-        return Decision(
+        given_up = self._in(MachineState.LEAVING, MachineState.RELEASING)
+        return PoolDecision(
             pools=[pool for name, pool in self._pools.items() if name not in dropped and self._is_written(pool)],
             machines=[machine for name, machine in self._machines.items() if machine != facts.machines.get(name)],
             dropped_pools=dropped,
@@ -153,15 +155,15 @@ class _Turn:
             drain=[
                 machine for machine in given_up if facts.node(machine).is_present and not facts.node(machine).is_drained
             ],
-            delete=[machine for machine in self._in(State.RELEASING) if self._is_deletion_due(machine)],
+            delete=[machine for machine in self._in(MachineState.RELEASING) if self._is_deletion_due(machine)],
         )
 
-    def _is_written(self, pool: Pool) -> bool:
+    def _is_written(self, pool: MachinePool) -> bool:
         """A request rewrites its pool, so that it is rejected if an admin has just changed the pool."""
         is_asked = any(self._machines[name].pool == pool.name for name in self._requested)
         return is_asked or pool != self._facts.pools[pool.name]
 
-    def _is_deletion_due(self, machine: Machine) -> bool:
+    def _is_deletion_due(self, machine: RentedMachine) -> bool:
         deleted_ms = self._facts.downs.get(machine.name)
         if machine.name in self._facts.calling:
             return False
@@ -169,15 +171,17 @@ class _Turn:
             return True
         return self._facts.listed(machine) is not None and self._now - deleted_ms >= DELETE_AGAIN_MS
 
-    def _rooms(self, supplies: dict[str, demand.Supply]) -> dict[str, Room]:
+    def _rooms(self, supplies: dict[str, demand.Supply]) -> dict[str, NodeCapacity]:
         """Own nodes first, then those of pools, then the machines that are coming, the surest first."""
         present = self._facts.rooms
         rooms = {name: room.copy() for name, room in present.items() if name not in self._machines}
         rooms |= {
-            machine.name: present[machine.name].copy() for machine in self._in(State.READY) if machine.name in present
+            machine.name: present[machine.name].copy()
+            for machine in self._in(MachineState.READY)
+            if machine.name in present
         }
         for machine in sorted(
-            self._in(State.STARTING, State.REQUESTED), key=lambda machine: machine.started_ms is None
+            self._in(MachineState.STARTING, MachineState.REQUESTED), key=lambda machine: machine.started_ms is None
         ):
             supply, waited_ms = supplies[machine.pool], self._now - machine.requested_ms
             is_delayed = machine.started_ms is None and waited_ms > self._pools[machine.pool].join_seconds * 1000
@@ -187,7 +191,9 @@ class _Turn:
     def _note_who_confines(self) -> None:
         """Only a machine shows whether a pool can confine jobs. If it cannot, it still serves those of admins."""
         for pool in list(self._pools.values()) if self._facts.trust.confined_users else ():
-            answers = {self._facts.node(machine).can_confine for machine in self._in(State.READY, pool=pool)} - {None}
+            answers = {self._facts.node(machine).can_confine for machine in self._in(MachineState.READY, pool=pool)} - {
+                None
+            }
             if answers:
                 self._change(pool.name, cannot_confine=not any(answers))
 
@@ -196,11 +202,11 @@ class _Turn:
         if not self._facts.trust.avoids_open_hosts:
             return
         for pool in list(self._pools.values()):
-            nodes = map(self._facts.node, self._in(State.READY, pool=pool))
+            nodes = map(self._facts.node, self._in(MachineState.READY, pool=pool))
             if answers := {node.is_closed for node in nodes} - {None}:
                 self._change(pool.name, is_open=not any(answers))
 
-    def _check_fit(self, machine: Machine, expected: Room) -> None:
+    def _check_fit(self, machine: RentedMachine, expected: NodeCapacity) -> None:
         """Without this, a pool whose nodes offer less than it declares would rent useless machines without end."""
         room = self._facts.rooms.get(machine.name)
         if room is None or self._facts.node(machine).jobs:
@@ -216,10 +222,10 @@ class _Turn:
             self._give_up([machine], f"it has less than the pool's resources file promises, and a job {lacks}")
             self._fail(self._machines[machine.name], lost=True)
 
-    def _release_if_unused(self, machine: Machine, *, is_wanted: bool) -> None:
+    def _release_if_unused(self, machine: RentedMachine, *, is_wanted: bool) -> None:
         node, pool, listed = self._facts.node(machine), self._pools[machine.pool], self._facts.listed(machine)
         unused_ms = self._for_ms(f"unused while {machine.state}", machine.name, not is_wanted and not node.jobs)
-        if machine.state is State.READY:
+        if machine.state is MachineState.READY:
             is_suspect = ("unfit", machine.name) in self.since  # a short idle time must not hide that failure
             if node.is_present and not is_suspect and unused_ms > pool.idle_seconds * 1000:
                 self._give_up([machine], f"it was idle for {span(pool.idle_seconds)}")
@@ -227,9 +233,9 @@ class _Turn:
         elif listed is not None and listed.presence is Presence.QUEUED and unused_ms > UNWANTED_MS:
             self._give_up([machine], "no job needs it any more")
 
-    def _request(self, pool: Pool) -> None:
+    def _request(self, pool: MachinePool) -> None:
         self._last_number += 1
-        machine = Machine(
+        machine = RentedMachine(
             name=names.machine_name(pool.name, self._facts.label, self._last_number),
             pool=pool.name,
             requested_ms=self._now,
@@ -241,16 +247,16 @@ class _Turn:
         self._put(machine)
         self._requested.append(machine.name)
 
-    def _headroom(self, pool: Pool) -> int:
+    def _headroom(self, pool: MachinePool) -> int:
         """Nothing is requested from a provider that has not listed its machines, because nothing could be verified."""
         is_listed = pool.name in self._facts.listings
         return limits.headroom(pool, self._of(pool), self._now).machines if is_listed else 0
 
-    def _give_up(self, machines: Iterable[Machine], reason: str) -> None:
+    def _give_up(self, machines: Iterable[RentedMachine], reason: str) -> None:
         for machine in machines:
             self._put(lifecycle.leave(machine, reason))
 
-    def _fail(self, machine: Machine, *, lost: bool) -> None:
+    def _fail(self, machine: RentedMachine, *, lost: bool) -> None:
         """Machines that were requested together count as one failure."""
         pool = self._pools[machine.pool]
         failures = pool.failures + (not pool.failures or machine.requested_ms >= pool.failed_ms)
@@ -258,29 +264,29 @@ class _Turn:
         if lost:
             self._pools[pool.name] = losses.after_loss(self._pools[pool.name], machine, self._now)
 
-    def _succeed(self, machine: Machine) -> None:
+    def _succeed(self, machine: RentedMachine) -> None:
         self._pools[machine.pool] = losses.after_success(self._pools[machine.pool], machine)
 
-    def _forgive(self, pool: Pool) -> None:
+    def _forgive(self, pool: MachinePool) -> None:
         if pool.failures:
             self._change(pool.name, failures=0, error="")
 
-    def _put(self, machine: Machine) -> None:
+    def _put(self, machine: RentedMachine) -> None:
         self._machines[machine.name] = machine
-        if machine.state is State.RELEASED:
+        if machine.state is MachineState.RELEASED:
             self._change(machine.pool, spent=self._pools[machine.pool].spent + machine.cost(self._now))
 
     def _change(self, name: str, **fields: object) -> None:
         self._pools[name] = replace(self._pools[name], **fields)  # type: ignore[arg-type]
 
-    def _of(self, pool: Pool) -> list[Machine]:
+    def _of(self, pool: MachinePool) -> list[RentedMachine]:
         return [
             machine
             for machine in self._machines.values()
-            if machine.pool == pool.name and machine.state is not State.RELEASED
+            if machine.pool == pool.name and machine.state is not MachineState.RELEASED
         ]
 
-    def _in(self, *states: State, pool: Pool | None = None) -> list[Machine]:
+    def _in(self, *states: MachineState, pool: MachinePool | None = None) -> list[RentedMachine]:
         """The oldest first."""
         machines = self._machines.values() if pool is None else self._of(pool)
         return sorted(

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
-from coordination.pools.facts import Room, Waiting
+from coordination.pools.facts import NodeCapacity, Waiting
 from coordination.scheduling.routes import first_group
 
 
@@ -18,10 +18,10 @@ class Supply:
     """
 
     pool: str
-    template: Room
+    template: NodeCapacity
     machines: int
     price: float = 0.0
-    delayed: dict[str, Room] = field(default_factory=dict)
+    delayed: dict[str, NodeCapacity] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -30,7 +30,7 @@ class MachineDemand:
     wanted: set[str] = field(default_factory=set)  # the existing machines and nodes that pending jobs count on
 
 
-def plan(backlog: Sequence[Waiting], rooms: dict[str, Room], supplies: Iterable[Supply]) -> MachineDemand:
+def plan(backlog: Sequence[Waiting], rooms: dict[str, NodeCapacity], supplies: Iterable[Supply]) -> MachineDemand:
     """`rooms` are the present and coming nodes, in the order in which they are to be used. Changes its arguments."""
     packing = _Packing(rooms, sorted(supplies, key=lambda supply: (bool(supply.delayed), supply.price, supply.pool)))
     for waiting in backlog:
@@ -47,12 +47,12 @@ def plan(backlog: Sequence[Waiting], rooms: dict[str, Room], supplies: Iterable[
 
 
 class _Packing:
-    def __init__(self, rooms: dict[str, Room], supplies: list[Supply]) -> None:
+    def __init__(self, rooms: dict[str, NodeCapacity], supplies: list[Supply]) -> None:
         self._rooms, self._supplies = rooms, supplies
         self.demand = MachineDemand()
 
     def copy(self) -> _Packing:
-        def copies(rooms: dict[str, Room]) -> dict[str, Room]:
+        def copies(rooms: dict[str, NodeCapacity]) -> dict[str, NodeCapacity]:
             return {name: room.copy() for name, room in rooms.items()}
 
         made = _Packing(
@@ -85,12 +85,12 @@ class _Packing:
                     return True
         return False
 
-    def _take(self, rooms: dict[str, Room], members: list[str], waiting: Waiting) -> None:
+    def _take(self, rooms: dict[str, NodeCapacity], members: list[str], waiting: Waiting) -> None:
         for name in members:
             rooms[name].take(waiting, 1)
             self.demand.wanted.add(name)
 
-    def _fill(self, rooms: dict[str, Room], waiting: Waiting, jobs: int) -> int:
+    def _fill(self, rooms: dict[str, NodeCapacity], waiting: Waiting, jobs: int) -> int:
         """Returns how many of the jobs are left."""
         for name, room in rooms.items():
             if not jobs:
@@ -100,14 +100,14 @@ class _Packing:
                 self.demand.wanted.add(name)
         return jobs
 
-    def _request(self, supply: Supply) -> Room:
+    def _request(self, supply: Supply) -> NodeCapacity:
         supply.machines -= 1
         self.demand.new[supply.pool] += 1
         room = self._rooms[f"{supply.pool} {self.demand.new[supply.pool]}"] = supply.template.copy()
         return room
 
 
-def _members(rooms: dict[str, Room], waiting: Waiting) -> list[str] | None:
+def _members(rooms: dict[str, NodeCapacity], waiting: Waiting) -> list[str] | None:
     """The first of these rooms that are enough for a gang and are not known to be apart."""
     size, are_apart = waiting.need.nodes, waiting.are_apart
     if are_apart is None:
@@ -120,7 +120,7 @@ def _members(rooms: dict[str, Room], waiting: Waiting) -> list[str] | None:
     return first_group(list(rooms), size, apart_from)
 
 
-def _with_space(rooms: dict[str, Room], waiting: Waiting) -> dict[str, Room]:
+def _with_space(rooms: dict[str, NodeCapacity], waiting: Waiting) -> dict[str, NodeCapacity]:
     return {
         name: room
         for name, room in rooms.items()

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from coordination.pools.records import Listed, Machine, Pool
-from coordination.scheduling.fit import Need, Node
+from coordination.pools.records import Listed, MachinePool, RentedMachine
+from coordination.scheduling.fit import Need, PlannedNode
 from coordination.scheduling.trust import NO_RULES, Trust
 
 
@@ -24,10 +24,10 @@ class Waiting(NamedTuple):
 
 
 @dataclass(slots=True)
-class Room:
+class NodeCapacity:
     """The capacity that a node has, or will have soon. Planning takes from it."""
 
-    node: Node
+    node: PlannedNode
     places: int  # free job slots
     longest_ms: int | None = None  # the longest time limit that it accepts
 
@@ -47,8 +47,8 @@ class Room:
         self.places -= taken
         return taken
 
-    def copy(self) -> Room:
-        return Room(self.node.copy(), self.places, self.longest_ms)
+    def copy(self) -> NodeCapacity:
+        return NodeCapacity(self.node.copy(), self.places, self.longest_ms)
 
 
 class NodeFacts(NamedTuple):
@@ -78,18 +78,18 @@ class UpResult(NamedTuple):
 
 
 @dataclass(slots=True, kw_only=True)
-class Facts:
+class PoolFacts:
     """The responses of providers are those that this leader has received in its term."""
 
     now_ms: int
     label: str
-    pools: Mapping[str, Pool]
-    machines: Mapping[str, Machine]
+    pools: Mapping[str, MachinePool]
+    machines: Mapping[str, RentedMachine]
     last_number: int = 0
     knows_workers: bool = True  # false while a new leader has not heard from all of them
     trust: Trust = NO_RULES
     backlog: Sequence[Waiting] = ()  # the most urgent first
-    rooms: Mapping[str, Room] = field(default_factory=dict)  # of the nodes that take work
+    rooms: Mapping[str, NodeCapacity] = field(default_factory=dict)  # of the nodes that take work
     nodes: Mapping[str, NodeFacts] = field(default_factory=dict)  # by machine
     listings: Mapping[str, ProviderListing] = field(default_factory=dict)  # by pool
     calling: Set[str] = frozenset()  # machines with a call in progress
@@ -97,14 +97,14 @@ class Facts:
     downs: Mapping[str, int] = field(default_factory=dict)  # when the last attempt to delete a machine ended
     explanations: Mapping[str, str] = field(default_factory=dict)  # the last output of machines that did not join
 
-    def node(self, machine: Machine) -> NodeFacts:
+    def node(self, machine: RentedMachine) -> NodeFacts:
         return self.nodes.get(machine.name, NodeFacts())
 
-    def listed(self, machine: Machine) -> Listed | None:
+    def listed(self, machine: RentedMachine) -> Listed | None:
         listing = self.listings.get(machine.pool)
         return None if listing is None else listing.machines.get(machine.name)
 
-    def is_unlisted(self, machine: Machine, since_ms: int) -> bool:
+    def is_unlisted(self, machine: RentedMachine, since_ms: int) -> bool:
         """Whether a list that was requested after `since_ms` lacks the machine."""
         listing = self.listings.get(machine.pool)
         return listing is not None and listing.began_ms > since_ms and machine.name not in listing.machines

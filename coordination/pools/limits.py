@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from coordination.backoff import doubled
 from coordination.pools.losses import why_paused
-from coordination.pools.records import Machine, Pool, State
+from coordination.pools.records import MachinePool, MachineState, RentedMachine
 from coordination.wording import count, span
 
 FIRST_BACKOFF_MS, LONGEST_BACKOFF_MS = 10_000, 1_800_000
@@ -22,7 +22,7 @@ class Headroom(NamedTuple):
     needs_admin: bool = False
 
 
-def headroom(pool: Pool, machines: Collection[Machine], now_ms: int, list_error: str = "") -> Headroom:
+def headroom(pool: MachinePool, machines: Collection[RentedMachine], now_ms: int, list_error: str = "") -> Headroom:
     """`machines` are those of the pool. They count until the provider has confirmed that they are gone."""
     if pool.removing:
         return Headroom(0, "is being removed", needs_admin=True)
@@ -35,20 +35,20 @@ def headroom(pool: Pool, machines: Collection[Machine], now_ms: int, list_error:
     if (wait_ms := retry_ms(pool) - now_ms) > 0:
         return Headroom(0, f"tries again in {span(wait_ms / 1000)}, after a failure: {pool.error}")
     limit = f"is limited to {count(pool.max_nodes, 'node')}"
-    if going := sum(machine.state in (State.LEAVING, State.RELEASING) for machine in machines):
+    if going := sum(machine.state in (MachineState.LEAVING, MachineState.RELEASING) for machine in machines):
         limit += f", and waits for the release of {going}" + (f", after a failure: {pool.error}" if pool.error else "")
     return Headroom(max(pool.max_nodes - len(machines), 0), limit)
 
 
-def spent(pool: Pool, machines: Collection[Machine], now_ms: int) -> float:
+def spent(pool: MachinePool, machines: Collection[RentedMachine], now_ms: int) -> float:
     return pool.spent + sum(machine.cost(now_ms) for machine in machines)
 
 
-def is_over_budget(pool: Pool, machines: Collection[Machine], now_ms: int) -> bool:
+def is_over_budget(pool: MachinePool, machines: Collection[RentedMachine], now_ms: int) -> bool:
     return pool.budget is not None and spent(pool, machines, now_ms) >= pool.budget
 
 
-def retry_ms(pool: Pool) -> int:
+def retry_ms(pool: MachinePool) -> int:
     """When the backoff is over. It doubles with each failure in a row."""
     if not pool.failures:
         return 0

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from coordination.pools.records import Losses, Machine, Pool
+from coordination.pools.records import Losses, MachinePool, RentedMachine
 from coordination.wording import count
 
 MOST_ROUNDS = 3
 EARLIER_REASON_CHARS = 300
 
 
-def after_loss(pool: Pool, machine: Machine, now_ms: int) -> Pool:
+def after_loss(pool: MachinePool, machine: RentedMachine, now_ms: int) -> MachinePool:
     """Machines that were on their way at the same time are one round, however far apart they fail."""
     before = _current(pool)
     is_new_round = machine.requested_ms >= before.round_ms
@@ -33,7 +33,7 @@ def after_loss(pool: Pool, machine: Machine, now_ms: int) -> Pool:
     return replace(pool, losses=losses)
 
 
-def after_success(pool: Pool, machine: Machine) -> Pool:
+def after_success(pool: MachinePool, machine: RentedMachine) -> MachinePool:
     """A machine that had joined before the last lost one was requested proves nothing about new ones.
 
     Failures are often faster than successes, so a success also ends a pause that no admin has ordered.
@@ -43,14 +43,14 @@ def after_success(pool: Pool, machine: Machine) -> Pool:
     return replace(pool, paused=pool.paused and not pool.losses.has_paused, losses=Losses())
 
 
-def with_new_reason(pool: Pool, machine: Machine) -> Pool:
+def with_new_reason(pool: MachinePool, machine: RentedMachine) -> MachinePool:
     """The provider's explanation arrives after the machine was given up."""
     name, reasons = f"{machine.name}: ", pool.losses.reasons
     reasons = [name + machine.reason if reason.startswith(name) else reason for reason in reasons]
     return replace(pool, losses=replace(pool.losses, reasons=reasons))
 
 
-def why_paused(pool: Pool) -> str:
+def why_paused(pool: MachinePool) -> str:
     """Completes the message "pool NAME is paused: ...". Empty unless its losses have paused it."""
     losses = _current(pool)
     if not losses.has_paused:
@@ -64,7 +64,7 @@ def why_paused(pool: Pool) -> str:
     )
 
 
-def _current(pool: Pool) -> Losses:
+def _current(pool: MachinePool) -> Losses:
     """A leader of an earlier release resumes a pool without knowing of its losses."""
     return Losses() if pool.losses.has_paused and not pool.paused else pool.losses
 

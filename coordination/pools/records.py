@@ -38,7 +38,7 @@ class Losses:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pool:
+class MachinePool:
     name: str
     provider: str
     resources: OfferedResources
@@ -73,7 +73,7 @@ class Pool:
         return self.join_seconds if self.provider == "command" else min(self.join_seconds, CALL_SECONDS)
 
 
-class State(StrEnum):
+class MachineState(StrEnum):
     REQUESTED = "requested"  # the intent is committed, and the provider may or may not have received it
     STARTING = "starting"  # the provider has the machine, and its node has not joined
     READY = "ready"
@@ -83,14 +83,14 @@ class State(StrEnum):
 
     @property
     def is_coming(self) -> bool:
-        return self in (State.REQUESTED, State.STARTING)
+        return self in (MachineState.REQUESTED, MachineState.STARTING)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Machine:
+class RentedMachine:
     name: str
     pool: str
-    state: State = State.REQUESTED
+    state: MachineState = MachineState.REQUESTED
     requested_ms: int
     started_ms: int | None = None  # when it began to cost money; None while it is in the provider's queue
     joined_ms: int | None = None

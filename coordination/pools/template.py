@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from coordination.jobs.features import CLOSED_HOST, CONFINE, FEATURES, GANG_KEY, OF_MACHINE, TRUSTED
-from coordination.pools.facts import Room
-from coordination.pools.records import Pool
-from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Node, Offer
+from coordination.pools.facts import NodeCapacity
+from coordination.pools.records import MachinePool
+from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Offer, PlannedNode
 from coordination.scheduling.gangs import new_node_of
 from coordination.scheduling.trust import NO_RULES, Trust
 from coordination.scheduling.wall_time import longest_bound_ms
@@ -15,7 +15,7 @@ UNKNOWN_MB = 1 << 40
 PLACES = 256  # the default of `work.max_jobs`
 
 
-def template(pool: Pool, trust: Trust = NO_RULES) -> Room:
+def template(pool: MachinePool, trust: Trust = NO_RULES) -> NodeCapacity:
     """What is not known is assumed to suffice. `lifecycle` notices a node that offers less."""
     resources = pool.resources
     gpus = tuple(
@@ -41,10 +41,10 @@ def template(pool: Pool, trust: Trust = NO_RULES) -> Room:
         labels={**resources.labels, POOL_LABEL: pool.name},
         features=features if pool.trusted else features - {TRUSTED},
     )
-    return Room(Node.of(offer), PLACES, _longest_ms(pool))
+    return NodeCapacity(PlannedNode.of(offer), PLACES, _longest_ms(pool))
 
 
-def _longest_ms(pool: Pool) -> int | None:
+def _longest_ms(pool: MachinePool) -> int | None:
     """If machines start more slowly than is assumed, they would be rented for jobs that they then reject."""
     if pool.wall_seconds is None:
         return None

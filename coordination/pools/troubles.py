@@ -6,20 +6,20 @@ from collections.abc import Mapping
 
 from coordination.alert_catalogue import POOL_BUDGET, POOL_FAILING, POOL_PAUSED, POOL_UNRELEASED, AlertName
 from coordination.pools import limits, losses, names
-from coordination.pools.facts import Facts
-from coordination.pools.records import Machine, Pool
+from coordination.pools.facts import PoolFacts
+from coordination.pools.records import MachinePool, RentedMachine
 
 PATIENCE_MS = 60_000  # how long a problem that may pass lasts before it is an alert
 
 
-class Troubles:
+class PoolTroubles:
     """Belongs to one term."""
 
     def __init__(self) -> None:
         self._since: dict[str, int] = {}
 
     def alerts(
-        self, facts: Facts, list_errors: Mapping[str, str], obstacles: Mapping[str, str], pool_nodes: list[str]
+        self, facts: PoolFacts, list_errors: Mapping[str, str], obstacles: Mapping[str, str], pool_nodes: list[str]
     ) -> dict[AlertName, str]:
         """`obstacles` says why a machine cannot be released. `pool_nodes` are the running nodes of any pool."""
         before, self._since = self._since, {}
@@ -59,7 +59,7 @@ class Troubles:
         return found
 
 
-def _budget(pool: Pool, machines: list[Machine], now_ms: int) -> str:
+def _budget(pool: MachinePool, machines: list[RentedMachine], now_ms: int) -> str:
     spent = limits.spent(pool, machines, now_ms)
     if pool.budget is None or pool.removing or spent < limits.NEAR_BUDGET * pool.budget:
         return ""

@@ -10,9 +10,9 @@ from coordination.findings.finding import Finding
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.pools.backlog import POPULATOR
-from coordination.pools.facts import Room, Waiting
+from coordination.pools.facts import NodeCapacity, Waiting
 from coordination.pools.limits import Headroom
-from coordination.pools.records import Machine, Pool
+from coordination.pools.records import MachinePool, RentedMachine
 from coordination.scheduling.fit import need_of, without_hints
 from coordination.scheduling.pending_reasons import shape_of
 from coordination.scheduling.reasons import tally
@@ -26,10 +26,10 @@ MOST_POOLS = 3
 class Outlook(NamedTuple):
     """A pool after the last decision. `coming` has its machines that have not joined, with the provider's messages."""
 
-    pool: Pool
-    template: Room
+    pool: MachinePool
+    template: NodeCapacity
     headroom: Headroom
-    coming: Sequence[tuple[Machine, str]]
+    coming: Sequence[tuple[RentedMachine, str]]
 
 
 def explain(

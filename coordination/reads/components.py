@@ -43,7 +43,7 @@ class FollowedComponent(NamedTuple):
     trees: list[FollowedTree]
 
 
-class Copy(NamedTuple):
+class ComponentCopy(NamedTuple):
     """The job of a component, or a member of its array. `token` is the index of the entry that claimed `attempt`."""
 
     id: str
@@ -66,7 +66,7 @@ class Component(NamedTuple):
     number: int
     field: ComponentField
     size: int
-    copies: list[Copy]
+    copies: list[ComponentCopy]
     is_finished: bool
     restarted_at: int  # the index of the last entry that requeued its only copy after a start, or 0
     to_come: int  # copies that will still be created
@@ -76,7 +76,7 @@ class Component(NamedTuple):
         return self.is_finished or any(copy.state in IN_PROGRESS for copy in self.copies)
 
     @property
-    def unfinished(self) -> list[Copy]:
+    def unfinished(self) -> list[ComponentCopy]:
         return [copy for copy in self.copies if copy.state not in FINISHED]
 
 
@@ -104,7 +104,7 @@ class ComponentJob(NamedTuple):
         """The component of the copy with this id."""
         return next((component for component in self.components.values() if component.id == id.partition(".")[0]), None)
 
-    def is_outdated(self, copy: Copy) -> bool:
+    def is_outdated(self, copy: ComponentCopy) -> bool:
         """Whether the copy's newest attempt may have started before the restart of a component that it restarts
         with, or must restart to be confined."""
         if copy.state in IN_PROGRESS and copy.token < self.confined_at:
@@ -165,6 +165,6 @@ def _component(run: Callable[..., Any], id: str) -> Component | None:
     else:
         return None
     field = spec["component"]
-    copies = [Copy(*row[1:]) for row in rows]
+    copies = [ComponentCopy(*row[1:]) for row in rows]
     restarted_at = spec.get("restarted_at", 0)
     return Component(field["name"], id, seq, field, size, copies, bool(is_finished), restarted_at, to_come)

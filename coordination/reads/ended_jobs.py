@@ -1,8 +1,8 @@
 """Lists finished jobs in the order in which they finished, for programs that wait for results.
 
-A reader that continues from a `Mark` misses no job, because the queue's time does not decrease. Another job may still
-finish within the mark's millisecond. `Mark.given` detects that and the millisecond is read again, so a job may be
-listed twice.
+A reader that continues from an `EndedJobCursor` misses no job, because the queue's time does not decrease. Another job
+may still finish within the mark's millisecond. `EndedJobCursor.given` detects that and the millisecond is read again,
+so a job may be listed twice.
 
 The queue's time does step back when a leader's clock is corrected by more than a minute. A client that has waited for a
 long time should therefore also check its jobs directly.
@@ -25,7 +25,7 @@ PAGE_BYTES = 2 << 20  # of specs and results per page
 MARK = r"^([0-9]{1,11}(\.[0-9]{1,9})?|[0-9]{1,16}-[0-9]{1,16}-[0-9]{1,19})$"
 
 
-class Mark(NamedTuple):
+class EndedJobCursor(NamedTuple):
     """A cursor after job `seq` of this millisecond. `given` is the sum of the job numbers read in it."""
 
     at_ms: int = 0
@@ -36,13 +36,13 @@ class Mark(NamedTuple):
         return f"{self.at_ms}-{self.seq}-{self.given}"
 
 
-def mark_of(text: str) -> Mark:
+def mark_of(text: str) -> EndedJobCursor:
     """Parses a mark or a time in unix seconds. Raises ValueError with a message for the user."""
     if not re.fullmatch(MARK, text, re.ASCII):
         raise ValueError("must be unix seconds, or the `cursor` of the previous page")
     if "-" in text:
-        return Mark(*map(int, text.split("-")))
-    return Mark(int(float(text) * 1000))
+        return EndedJobCursor(*map(int, text.split("-")))
+    return EndedJobCursor(int(float(text) * 1000))
 
 
 class EndedJobs:
@@ -53,12 +53,12 @@ class EndedJobs:
 
     def page(
         self,
-        after: Mark,
+        after: EndedJobCursor,
         limit: int,
         *,
         filters: Mapping[str, str] | None = None,
         spans: Sequence[tuple[int, int]] | None = None,
-    ) -> tuple[list[JobRecord], Mark]:
+    ) -> tuple[list[JobRecord], EndedJobCursor]:
         """Up to `limit` records, and the next mark. `filters` maps kind, grp, state, worker or user to a value. `spans`
         are sorted (first, last) ranges of job numbers. A page examines at most SCAN_LIMIT jobs, so it may be empty
         although the mark has advanced."""
@@ -69,14 +69,14 @@ class EndedJobs:
         for looked_at, (at_ms, seq, id, hit, weight) in enumerate(self._rows(last, states, filters)):
             if looked_at == SCAN_LIMIT or len(found) == limit or size >= PAGE_BYTES:
                 break
-            last = Mark(at_ms, seq, (last.given if last.at_ms == at_ms else 0) + seq)
+            last = EndedJobCursor(at_ms, seq, (last.given if last.at_ms == at_ms else 0) + seq)
             record = self._job(id) if hit and (spans is None or _is_within(seq, spans)) else None
             if record is not None:
                 found.append(record)
                 size += weight
         return found, last
 
-    def _checked(self, mark: Mark, states: Sequence[str]) -> Mark:
+    def _checked(self, mark: EndedJobCursor, states: Sequence[str]) -> EndedJobCursor:
         """The mark, or the start of its millisecond if another job has since finished in it."""
         total = sum(
             self._execute(
@@ -86,10 +86,10 @@ class EndedJobs:
             ).fetchone()[0]
             for state in states
         )
-        return mark if total == mark.given else Mark(mark.at_ms)
+        return mark if total == mark.given else EndedJobCursor(mark.at_ms)
 
     def _rows(
-        self, after: Mark, states: Sequence[str], filters: Mapping[str, str]
+        self, after: EndedJobCursor, states: Sequence[str], filters: Mapping[str, str]
     ) -> Iterator[tuple[int, int, str, int, int]]:
         """Yields (finish time, number, id, whether it passes the filters, size) for the jobs after the mark."""
         fits = condition(filters)

@@ -31,7 +31,7 @@ LAST = 10**16 - 1  # greater than every time and number
 Row = JobRecord | ArrayRow
 
 
-class Place(NamedTuple):
+class RowSortKey(NamedTuple):
     """A row's sort key, in descending order. `at_ms` is the finish time, or 0 for an unfinished job."""
 
     part: int
@@ -42,14 +42,14 @@ class Place(NamedTuple):
         return f"{self.part}.{self.at_ms}.{self.seq}"
 
 
-FIRST = Place(RUNS, LAST, LAST)
+FIRST = RowSortKey(RUNS, LAST, LAST)
 
 
-def place_of(cursor: str) -> Place:
+def place_of(cursor: str) -> RowSortKey:
     """Parses a cursor. Raises ValueError with a message for the user."""
     if not re.fullmatch(CURSOR, cursor, re.ASCII):
         raise ValueError("must be the `cursor` of the previous page")
-    return Place(*map(int, cursor.split(".")))
+    return RowSortKey(*map(int, cursor.split(".")))
 
 
 class _Array(NamedTuple):
@@ -74,7 +74,9 @@ class JobListQuery:
     ) -> None:
         self._execute, self._job, self._array = execute, job, array
 
-    def page(self, filters: Mapping[str, str], limit: int, after: Place = FIRST) -> tuple[list[Row], Place | None]:
+    def page(
+        self, filters: Mapping[str, str], limit: int, after: RowSortKey = FIRST
+    ) -> tuple[list[Row], RowSortKey | None]:
         """Up to `limit` records of jobs and arrays, and the cursor of the next page, or None at the end. `filters` maps
         state, kind, grp or user to a value. An array matches the state of any of its members. A page examines at most
         SCAN_LIMIT jobs per state, so it may be short or empty and still have a cursor."""
@@ -100,7 +102,7 @@ class JobListQuery:
                 size += weight
         return found, None
 
-    def _rows(self, filters: Mapping[str, str], after: Place) -> Iterator[tuple[Place, str | None]]:
+    def _rows(self, filters: Mapping[str, str], after: RowSortKey) -> Iterator[tuple[RowSortKey, str | None]]:
         """Yields (place, id) for the rows after `after`. The id is that of an array, "" for a job, or None when the
         scan limit is reached at this place."""
         arrays = self._arrays()
@@ -109,7 +111,7 @@ class JobListQuery:
             states = [state for state in STATES_OF[part] if wanted in (None, state)]
             if not states:
                 continue
-            begin = after if part == after.part else Place(part, LAST, LAST)
+            begin = after if part == after.part else RowSortKey(part, LAST, LAST)
             rows = [self._singles(state, begin, filters, arrays) for state in states]
             chosen = (row for row in _chosen(arrays, begin, filters) if self._is_owned(row[1], filters.get("user")))
             yield from merge(chosen, *rows, key=itemgetter(0), reverse=True)
@@ -118,8 +120,8 @@ class JobListQuery:
         return user is None or owners(self._execute, [array])[array] == user
 
     def _singles(
-        self, state: str, after: Place, filters: Mapping[str, str], arrays: list[_Array]
-    ) -> Iterator[tuple[Place, str | None]]:
+        self, state: str, after: RowSortKey, filters: Mapping[str, str], arrays: list[_Array]
+    ) -> Iterator[tuple[RowSortKey, str | None]]:
         """The jobs in one state that are not array members."""
         fits = condition(filters)
         over = after.part == OVER
@@ -140,10 +142,10 @@ class JobListQuery:
                 before = bisect_left(firsts, seq) - 1
                 is_member = before >= 0 and seq <= arrays[before].last
                 if hit and not is_member:
-                    yield Place(after.part, at_ms, seq), ""
+                    yield RowSortKey(after.part, at_ms, seq), ""
                 left -= 1
                 if not left:
-                    yield Place(after.part, at_ms, seq), None
+                    yield RowSortKey(after.part, at_ms, seq), None
                     return
                 if is_member and not over:  # skip the rest of its array
                     below, looking = firsts[before], True
@@ -165,7 +167,7 @@ class JobListQuery:
         return found
 
 
-def _chosen(arrays: list[_Array], after: Place, filters: Mapping[str, str]) -> list[tuple[Place, str]]:
+def _chosen(arrays: list[_Array], after: RowSortKey, filters: Mapping[str, str]) -> list[tuple[RowSortKey, str]]:
     """The arrays in one part of the list that pass the filters, in order."""
     wanted = filters.get("state")
     places = []
@@ -176,7 +178,7 @@ def _chosen(arrays: list[_Array], after: Place, filters: Mapping[str, str]) -> l
             continue
         part = PART_OF[wanted or array.state]
         # An unfinished array sorts first among finished jobs.
-        place = Place(part, (array.finished_ms or LAST) if part == OVER else 0, array.seq)
+        place = RowSortKey(part, (array.finished_ms or LAST) if part == OVER else 0, array.seq)
         if part == after.part and place < after:
             places.append((place, array.id))
     return sorted(places, reverse=True)

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from coordination.jobs.compound_fields import ComponentField
 from coordination.jobs.provenance import INDIRECT
-from coordination.jobs.records import Named, NamedJob
+from coordination.jobs.records import JobLookup, NamedJob
 from coordination.jobs.states import FINISHED
 from coordination.jobs.values import services
 from coordination.jobs.values.indexes import PLACEHOLDER
@@ -72,7 +72,7 @@ class NameSearch:
     _is_complete: bool = False
 
     @property
-    def result(self) -> Named:
+    def result(self) -> JobLookup:
         return {"jobs": list(self._found.values()), "complete": self._is_complete}
 
     def step(self, execute: Execute) -> bool:

@@ -43,7 +43,7 @@ class BarProgress(NamedTuple):
         return 0 <= self.share <= 1 and len(self.says) <= MOST_CHARS and has_valid_time
 
 
-class Report(NamedTuple):
+class ProgressReport(NamedTuple):
     """A share that was reported at this time, in milliseconds."""
 
     at: int
@@ -81,7 +81,7 @@ def _figure(number: float) -> str:
     return str(int(number)) if number == int(number) else f"{number:g}"
 
 
-def seconds_left(first: Report, newest: Report, now: int) -> float | None:
+def seconds_left(first: ProgressReport, newest: ProgressReport, now: int) -> float | None:
     """The remaining time at the rate between two reports. None if there was no progress or the estimate has passed."""
     if newest.at <= first.at or newest.share <= first.share:
         return None

@@ -63,7 +63,7 @@ from coordination.queue.tables.notifications import NotificationReads
 from coordination.reads import confinement, older_snapshots, resume_warnings
 from coordination.reads.cached import CachedReads
 from coordination.reads.components import component_job, followed
-from coordination.reads.ended_jobs import EndedJobs, Mark
+from coordination.reads.ended_jobs import EndedJobCursor, EndedJobs
 from coordination.reads.error_groups import FailedJob, Failure, error_key
 from coordination.reads.experiments.runs import RunReads
 from coordination.reads.failed_attempts import failed_attempts
@@ -149,7 +149,7 @@ class NodeMark(NamedTuple):
     reason: str
 
 
-class WorkerCounts(NamedTuple):
+class WorkerAttemptCounts(NamedTuple):
     """How many attempts of a worker have completed, have failed, and are in progress."""
 
     worker: str
@@ -622,15 +622,15 @@ class QueueReader:
         return found, last if seen == SCAN_LIMIT else None
 
     def ended(
-        self, after: Mark, limit: int, *, filters: Mapping[str, str], ids: Collection[str] | None = None
-    ) -> tuple[list[JobRecord], Mark]:
+        self, after: EndedJobCursor, limit: int, *, filters: Mapping[str, str], ids: Collection[str] | None = None
+    ) -> tuple[list[JobRecord], EndedJobCursor]:
         """The jobs that finished after the mark; see `EndedJobs.page`. `ids` selects jobs and the members of arrays,
         and the scan then starts at their earliest submission. Raises KeyError for an unknown id."""
         if ids is None:
             return self._ended.page(after, limit, filters=filters)
         spans = [self._span(id) for id in ids]
         begin = min((created_ms for _, _, created_ms in spans), default=after.at_ms)
-        after = after if after.at_ms >= begin else Mark(begin)
+        after = after if after.at_ms >= begin else EndedJobCursor(begin)
         return self._ended.page(after, limit, filters=filters, spans=sorted(span[:2] for span in spans))
 
     def _span(self, id: str) -> tuple[int, int, int]:
@@ -823,8 +823,8 @@ class QueueReader:
         row = self._db.execute("SELECT value FROM meta WHERE key = 'seq'").fetchone()
         return int(cast(int, cast(Any, row)[0]))
 
-    def workers(self) -> list[WorkerCounts]:
-        return [WorkerCounts(*row) for row in self._all("workers")]
+    def workers(self) -> list[WorkerAttemptCounts]:
+        return [WorkerAttemptCounts(*row) for row in self._all("workers")]
 
     def held(self) -> list[HeldRow]:
         """The attempts in progress, with one row for each unfinished member of a gang."""

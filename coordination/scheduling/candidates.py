@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
-from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Scoring, without_hints
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, PlannedNode, Scoring, without_hints
 from coordination.scheduling.routes import MeasuredRoutes
 from coordination.scheduling.space import shortage
 
@@ -56,7 +56,7 @@ class Candidates:
         self._scoring = scoring
         self._remoteness = remoteness
         self._remote_costs: dict[str, float] = {}  # as of each node's latest claim
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, PlannedNode] = {}
         self.open: set[str] = set()
         self.pooled: set[str] = set()  # the nodes of pools
         self.with_end: set[str] = set()  # nodes that leave at a known time
@@ -80,7 +80,7 @@ class Candidates:
 
     # -- node changes --------------------------------------------------------------------------------------------------
 
-    def put(self, node: Node) -> Node:
+    def put(self, node: PlannedNode) -> PlannedNode:
         """Adds or updates a node, and returns the object that represents it."""
         known = self.nodes.get(node.name)
         if known is not None and known.same_kind(node):
@@ -144,7 +144,7 @@ class Candidates:
             self.note_change(name)
 
     def note_change(self, name: str) -> None:
-        """Invalidates a node's scores after its files changed, or after a direct call of `Node.take`."""
+        """Invalidates a node's scores after its files changed, or after a direct call of `PlannedNode.take`."""
         if name in self.nodes:
             self.nodes[name].version += 1
             self._touch(name)
@@ -181,7 +181,7 @@ class Candidates:
             self._by_disk.add(need)
         return found
 
-    def could_among(self, need: Need, is_usable: Callable[[Node], bool]) -> Need | None:
+    def could_among(self, need: Need, is_usable: Callable[[PlannedNode], bool]) -> Need | None:
         """Like `could`, for some of the nodes only. It is not cached."""
         nodes = list(filter(is_usable, self.nodes.values()))
         names = {
@@ -233,12 +233,12 @@ class Candidates:
             self.scored += 1
         rank.upto = self._changes
 
-    def _score(self, rank: _Rank, node: Node) -> None:
+    def _score(self, rank: _Rank, node: PlannedNode) -> None:
         found = self._candidate(rank.need, node)
         if found is not None:
             heapq.heappush(rank.heap, found)
 
-    def _candidate(self, need: Need, node: Node) -> CandidateNode | None:
+    def _candidate(self, need: Need, node: PlannedNode) -> CandidateNode | None:
         free = node.fitting(need)
         if free is None:
             return None
@@ -269,7 +269,7 @@ class Candidates:
                 self._score(rank, node)
         return None
 
-    def score(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def score(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         """The cost of serving the need on a node, and the GPUs chosen from `free`."""
         return self._scoring.cost(need, node, free)
 
@@ -308,7 +308,7 @@ def _before_cost(candidate: CandidateNode) -> tuple[int, int, int]:
     return candidate.detour, candidate.shortage, candidate.lacks_files
 
 
-def _detour(need: Need, node: Node) -> int:
+def _detour(need: Need, node: PlannedNode) -> int:
     """1 if the node is a second choice. CPU jobs avoid GPU nodes, unless they prefer them. Pool nodes come
     after all of those, and a last resort after them."""
     if node.name in need.last_resort:
@@ -319,7 +319,7 @@ def _detour(need: Need, node: Node) -> int:
     return detour + (bool(node.gpus) != (need.prefer == "gpus"))
 
 
-def _fullness(node: Node) -> float:
+def _fullness(node: PlannedNode) -> float:
     """The used fraction of a node's cores plus that of its GPUs."""
     cpus = 1 - node.cpu_milli / node.total_cpu_milli if node.total_cpu_milli else 0.0
     return cpus + sum(WHOLE - gpu.share for gpu in node.gpus) / (WHOLE * len(node.gpus) or 1)

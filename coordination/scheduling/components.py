@@ -16,10 +16,10 @@ from typing import NamedTuple
 from coordination.findings import pending
 from coordination.findings.finding import Finding
 from coordination.scheduling.fit import Need, without_hints
-from coordination.scheduling.packing import Room, Spot
+from coordination.scheduling.packing import FreeCapacity, Spot
 from coordination.scheduling.planner import Planner
 from coordination.scheduling.quotas import Amounts
-from coordination.scheduling.running_usage import Running
+from coordination.scheduling.running_usage import RunningAttempt
 
 NOT_TOGETHER = pending.reason(
     pending.COMPONENTS_DO_NOT_FIT, "each fits alone, but they do not fit together, even when idle"
@@ -31,7 +31,7 @@ _QUOTA_TOO_SMALL = pending.reason(
 _QUOTA_IN_USE = pending.reason(pending.OVER_QUOTA, "waits for quota: what is left of it does not allow them together")
 
 
-class Missing(NamedTuple):
+class MissingCopy(NamedTuple):
     """The pending copy that a component without a node gets first."""
 
     name: str
@@ -40,11 +40,11 @@ class Missing(NamedTuple):
     bound_ms: int
 
 
-class Held(NamedTuple):
+class ActiveCopy(NamedTuple):
     """A copy in progress, with an attempt on each of its nodes. A `surplus` one is not its component's only one."""
 
     id: str
-    attempts: list[Running]
+    attempts: list[RunningAttempt]
     is_surplus: bool
 
 
@@ -53,8 +53,8 @@ class Incomplete(NamedTuple):
     number: int
     user: str
     priority: int
-    missing: list[Missing]  # empty while one of them is not pending, as during a backoff
-    held: list[Held]
+    missing: list[MissingCopy]  # empty while one of them is not pending, as during a backoff
+    held: list[ActiveCopy]
     has_started: bool  # some process runs
 
 
@@ -67,15 +67,15 @@ class Permit(NamedTuple):
 
 
 @dataclass
-class Verdict:
+class ComponentVerdict:
     permits: dict[int, Permit] = field(default_factory=dict)  # by the number of a copy
-    waits: dict[str, Missing | Finding] = field(default_factory=dict)  # by job: its next copy, or why none comes
+    waits: dict[str, MissingCopy | Finding] = field(default_factory=dict)  # by job: its next copy, or why none comes
     releases: dict[str, list[str]] = field(default_factory=dict)  # the copies to release, by the job that waits
     unplaceable: list[Incomplete] = field(default_factory=list)  # they need further nodes
     is_starting: bool = False  # some job fits now
 
 
-def decide(jobs: Sequence[Incomplete], planner: Planner) -> Verdict:
+def decide(jobs: Sequence[Incomplete], planner: Planner) -> ComponentVerdict:
     """`jobs` are in the order in which they get nodes."""
     return _Decision(jobs, planner).verdict
 
@@ -94,7 +94,7 @@ def _all_needs(job: Incomplete) -> list[Need]:
     ]
 
 
-def _attempts(held: Iterable[Held]) -> list[Running]:
+def _attempts(held: Iterable[ActiveCopy]) -> list[RunningAttempt]:
     return [attempt for component in held for attempt in component.attempts]
 
 
@@ -104,8 +104,8 @@ def _is_within(most: Amounts, needs: Iterable[Need]) -> bool:
 
 class _Decision:
     def __init__(self, jobs: Sequence[Incomplete], planner: Planner) -> None:
-        self._planner, self.verdict = planner, Verdict()
-        self._free = Room(planner.candidates.nodes.values(), planner.places)
+        self._planner, self.verdict = planner, ComponentVerdict()
+        self._free = FreeCapacity(planner.candidates.nodes.values(), planner.places)
         self._idle = self._free.emptied(planner.running)
         self._contested: dict[str, int] = {}  # nodes that an earlier job waits for, with its number
         self._promised = defaultdict[str, list[Need]](list)  # what earlier jobs will take of each quota
@@ -126,7 +126,7 @@ class _Decision:
                 refused[kind] = reason
         self._break_deadlock([job for job in stuck if job.has_started])
 
-    def _without(self, jobs: Iterable[Incomplete]) -> Room:
+    def _without(self, jobs: Iterable[Incomplete]) -> FreeCapacity:
         room = self._idle.emptied({})
         room.take(room.spots_of(_attempts(component for job in jobs for component in job.held)))
         return room
@@ -164,7 +164,7 @@ class _Decision:
             self.verdict.releases[job.id] = [component.id for component in job.held]
 
     @staticmethod
-    def _hardest(job: Incomplete, room: Room) -> Missing:
+    def _hardest(job: Incomplete, room: FreeCapacity) -> MissingCopy:
         """The copy that comes first, so that the others hold no resources while it waits."""
         return min(
             job.missing,
@@ -228,7 +228,9 @@ class _Decision:
             self.verdict.releases.setdefault(job.id, victims)
         return victims
 
-    def _permit(self, job: Incomplete, first: Missing, room: Room, spots: list[Spot], without: Collection[str]) -> None:
+    def _permit(
+        self, job: Incomplete, first: MissingCopy, room: FreeCapacity, spots: list[Spot], without: Collection[str]
+    ) -> None:
         """Lets `first` use the nodes on which it leaves room for the job's other copies. `spots` is one solution."""
         rest = [component.need for component in job.missing if component is not first]
         own, others = ({spot.node for spot in spots if (spot.need is first.need) == is_own} for is_own in (True, False))
@@ -254,10 +256,10 @@ class _Decision:
             *(limit - sum(used) for limit, *used in zip(self._planner.quotas.limits(user), *held, strict=True))
         )
 
-    def _victims(self, job: Incomplete, room: Room, held: Sequence[Held], quota: Amounts) -> list[str]:
+    def _victims(self, job: Incomplete, room: FreeCapacity, held: Sequence[ActiveCopy], quota: Amounts) -> list[str]:
         """The fewest of these copies after whose release the job fits, preferring the first. Empty if it never does."""
 
-        def is_enough(victims: Sequence[Held]) -> bool:
+        def is_enough(victims: Sequence[ActiveCopy]) -> bool:
             freed = [Amounts.of(victim.attempts[0].need) for victim in victims if victim.attempts[0].user == job.user]
             spots = room.spots_of(_attempts(victims))
             room.give(spots)
@@ -267,7 +269,7 @@ class _Decision:
 
         if not (held and is_enough(held)):
             return []
-        victims: list[Held] = []
+        victims: list[ActiveCopy] = []
         while not is_enough(victims):  # the last of the shortest prefix that is enough cannot be spared
             end = bisect_left(range(len(held)), True, key=lambda n: is_enough([*victims, *held[: n + 1]]))
             victims, held = [*victims, held[end]], held[:end]

@@ -107,7 +107,7 @@ class Need:
     job: str = ""  # this and the next two are for a component: the id of its job
     component: str = ""
     ports: tuple[int, ...] = ()  # that no other job with components may use on the node
-    tags: tuple[str, ...] = ()  # what it adds to `Node.tags`
+    tags: tuple[str, ...] = ()  # what it adds to `PlannedNode.tags`
     nodes: int = 1  # the size of a gang; the other fields apply to each node
     routes: str = "prefer"  # between the members of a gang; see `gangs`
     prefer: str | None = None  # "gpus" or "memory"
@@ -211,7 +211,7 @@ def _version(text: str) -> tuple[int, ...]:
 
 
 @dataclass(slots=True)
-class Gpu:
+class PlannedGpu:
     """A GPU in the planner's accounting. `share` and `memory_mb` are the free amounts."""
 
     uuid: str
@@ -226,8 +226,8 @@ class Gpu:
     occupied: str = ""
     why: str = ""  # why it is not healthy; "" if it is
 
-    def copy(self) -> Gpu:
-        return Gpu(
+    def copy(self) -> PlannedGpu:
+        return PlannedGpu(
             self.uuid,
             self.model,
             self.capability,
@@ -243,7 +243,7 @@ class Gpu:
 
 
 @dataclass(slots=True, eq=False)
-class Node:
+class PlannedNode:
     """The total and free resources of a node. `take` and `give` change the free amounts.
 
     `tags` counts the running jobs by their `anti_affinity` and ports. `pool` is empty for the cluster's own nodes.
@@ -254,7 +254,7 @@ class Node:
     cpu_milli: int
     memory_mb: int
     disk_mb: int
-    gpus: list[Gpu]
+    gpus: list[PlannedGpu]
     labels: dict[str, str]
     total_cpu_milli: int
     total_memory_mb: int
@@ -271,7 +271,7 @@ class Node:
     unified_taken_mb: int = 0
 
     @classmethod
-    def of(cls, free: Offer, total: Offer | None = None) -> Node:
+    def of(cls, free: Offer, total: Offer | None = None) -> PlannedNode:
         """Builds a node from its free and total resources. `total` defaults to `free`."""
         total = total or free
         free_gpus = {gpu.uuid: gpu for gpu in free.gpus}
@@ -280,7 +280,7 @@ class Node:
             now = free_gpus.get(gpu.uuid)
             usable = now is not None and now.healthy and gpu.healthy
             gpus.append(
-                Gpu(
+                PlannedGpu(
                     uuid=gpu.uuid,
                     model=gpu.model,
                     capability=_version(gpu.compute_capability),
@@ -311,7 +311,7 @@ class Node:
             unified_mb=total.unified_mb,
         )
 
-    def same_kind(self, other: Node) -> bool:
+    def same_kind(self, other: PlannedNode) -> bool:
         """Whether the two nodes differ only in their free resources."""
         return (
             self.labels == other.labels
@@ -330,7 +330,7 @@ class Node:
             )
         )
 
-    def become(self, other: Node) -> None:
+    def become(self, other: PlannedNode) -> None:
         """Copies the free resources from another node of the same kind."""
         self.cpu_milli, self.memory_mb, self.disk_mb = other.cpu_milli, other.memory_mb, other.disk_mb
         self.total_disk_mb, self.tags, self.leaves_ms = other.total_disk_mb, other.tags, other.leaves_ms
@@ -339,9 +339,9 @@ class Node:
             mine.share, mine.memory_mb, mine.occupied, mine.why = its.share, its.memory_mb, its.occupied, its.why
         self.version += 1
 
-    def copy(self) -> Node:
+    def copy(self) -> PlannedNode:
         """A copy whose free part changes independently."""
-        return Node(
+        return PlannedNode(
             self.name,
             self.cpu_milli,
             self.memory_mb,
@@ -465,7 +465,7 @@ class Node:
         return [number[uuid] for uuid in uuids if uuid in number]
 
 
-def _may_serve(need: Need, gpu: Gpu) -> bool:
+def _may_serve(need: Need, gpu: PlannedGpu) -> bool:
     return (
         gpu.total_mb >= need.gpu_memory_mb
         and (not need.gpu_memory_above_mb or gpu.total_mb > need.gpu_memory_above_mb)
@@ -476,7 +476,7 @@ def _may_serve(need: Need, gpu: Gpu) -> bool:
     )
 
 
-def may_combine(need: Need, gpu: Gpu) -> bool:
+def may_combine(need: Need, gpu: PlannedGpu) -> bool:
     """Whether a job may get this GPU beside its others."""
     return not (need.avoids_mig and is_unasked_instance(gpu.model, need.model))
 
@@ -494,12 +494,12 @@ class Scoring(Protocol):
     @property
     def epoch(self) -> int: ...
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         """The cost of serving `need` on `node`, and the GPUs chosen from the indexes in `free`."""
         ...
 
 
-def closest(node: Node, free: Sequence[int], wanted: int) -> tuple[int, ...]:
+def closest(node: PlannedNode, free: Sequence[int], wanted: int) -> tuple[int, ...]:
     """Chooses `wanted` free GPUs that share NVLink, or else a NUMA node. The smallest sufficient group is used, so that
     large groups stay intact. A job runs at the speed of its slowest link, which is why Slurm and the Kubernetes
     topology manager choose in the same way."""

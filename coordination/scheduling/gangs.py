@@ -26,7 +26,7 @@ REPEAT_MS, SLOWEST_REPEAT_MS = 5_000, 60_000  # between two measurements of fail
 
 
 @dataclass(slots=True)
-class Wait:
+class GangWait:
     """What is known about the pending gangs with one need."""
 
     proposed: Sequence[str] = ()  # the nodes whose routes were requested last
@@ -43,7 +43,7 @@ class Wait:
 class Gangs:
     def __init__(self, candidates: Candidates) -> None:
         self._candidates, self.routes = candidates, candidates.routes
-        self.waits: defaultdict[Need, Wait] = defaultdict(Wait)
+        self.waits: defaultdict[Need, GangWait] = defaultdict(GangWait)
         self._pools_apart: set[tuple[str, str]] = set()  # outlasts the machines that have shown it
         self._mixes_ms: dict[Need, int] = {}  # when a pending gang stops waiting for nodes of one architecture
 
@@ -90,10 +90,10 @@ class Gangs:
         other jobs may take the right nodes meanwhile."""
         self.routes.measure(list(dict.fromkeys([*group, *others]))[: max(2 * len(group), HUBS)], EVER)
 
-    def wait_like(self, need: Need) -> Wait:
+    def wait_like(self, need: Need) -> GangWait:
         """For a need that was made from a job's record, which lacks some keys of its lane."""
         alike = (wait for other, wait in self.waits.items() if _asked(other) == _asked(need))
-        return next(alike, Wait()) if need.nodes > 1 else Wait()
+        return next(alike, GangWait()) if need.nodes > 1 else GangWait()
 
     def is_measuring(self, need: Need) -> bool:
         return need in self.waits and self.routes.is_measuring(self.waits[need].proposed)
@@ -126,7 +126,7 @@ class Gangs:
         for need, bound_ms in pending:
             if need.routes != "ignore":
                 bounds[need] = max(bounds.get(need, 0), bound_ms)
-        self.waits = defaultdict(Wait, {need: self.waits[need] for need in bounds})
+        self.waits = defaultdict(GangWait, {need: self.waits[need] for need in bounds})
         if not bounds:
             self._pools_apart.clear()
         elif self._candidates.pooled and self.pools_see_gaps:
@@ -142,7 +142,7 @@ class Gangs:
         if len(self._candidates.architectures) > 1 and now >= min(self._mixes_ms.values(), default=NO_END):
             self._candidates.news |= self._candidates.open
 
-    def _review(self, need: Need, bound_ms: int, wait: Wait, now: int, expects_nodes: bool) -> None:
+    def _review(self, need: Need, bound_ms: int, wait: GangWait, now: int, expects_nodes: bool) -> None:
         plain, routes = without_hints(need)[-1], self.routes
         nodes = self._candidates.nodes.values()
         names = [node.name for node in nodes if node.admits(plain) is not None and may_run(bound_ms, node, now)]

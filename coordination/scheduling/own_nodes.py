@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import Need, Node
+from coordination.scheduling.fit import Need, PlannedNode
 
 CLAIM_GAP_MS = 2_000  # a node that stays closed for longer may be dead, and no job waits for it
 
@@ -18,11 +18,11 @@ CLAIM_GAP_MS = 2_000  # a node that stays closed for longer may be dead, and no 
 class ClosedNodes:
     """The free capacity of the own nodes that are between two claims, as the jobs of one round would use it up."""
 
-    def __init__(self, nodes: list[Node], places: Mapping[str, int]) -> None:
+    def __init__(self, nodes: list[PlannedNode], places: Mapping[str, int]) -> None:
         self._nodes = [node.copy() for node in nodes]
         self._places = {node.name: places[node.name] for node in nodes}
 
-    def take(self, need: Need, jobs: int, may_use: Callable[[Node], bool]) -> int:
+    def take(self, need: Need, jobs: int, may_use: Callable[[PlannedNode], bool]) -> int:
         """Allocates capacity for up to `jobs` jobs, and returns for how many. One node is enough for a gang, because
         it replaces one pool node."""
         taken = 0

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-from coordination.scheduling.fit import WHOLE, Need, Node
-from coordination.scheduling.running_usage import Running
+from coordination.scheduling.fit import WHOLE, Need, PlannedNode
+from coordination.scheduling.running_usage import RunningAttempt
 
 MOST_STEPS = 5_000  # of one search; it then reports that the needs do not fit
 
@@ -20,16 +20,18 @@ class Spot(NamedTuple):
     gpus: tuple[int, ...]
 
 
-class Room:
+class FreeCapacity:
     """A private copy of the free resources and job slots of the nodes."""
 
-    def __init__(self, nodes: Iterable[Node], slots: Mapping[str, int]) -> None:
+    def __init__(self, nodes: Iterable[PlannedNode], slots: Mapping[str, int]) -> None:
         self.nodes = {node.name: node.copy() for node in nodes}
         self._slots = {name: slots.get(name, 0) for name in self.nodes}
 
-    def emptied(self, running: Mapping[str, Collection[str]]) -> Room:
+    def emptied(self, running: Mapping[str, Collection[str]]) -> FreeCapacity:
         """The same nodes after the `running` attempts have finished."""
-        room = Room(self.nodes.values(), {name: n + len(running.get(name, ())) for name, n in self._slots.items()})
+        room = FreeCapacity(
+            self.nodes.values(), {name: n + len(running.get(name, ())) for name, n in self._slots.items()}
+        )
         for node in room.nodes.values():
             node.cpu_milli, node.memory_mb, node.disk_mb = (
                 node.total_cpu_milli,
@@ -42,7 +44,7 @@ class Room:
                 gpu.share, gpu.memory_mb = (0, 0) if gpu.why else (WHOLE, gpu.total_mb)
         return room
 
-    def spots_of(self, attempts: Iterable[Running]) -> list[Spot]:
+    def spots_of(self, attempts: Iterable[RunningAttempt]) -> list[Spot]:
         known = (attempt for attempt in attempts if attempt.node in self.nodes)
         return [
             Spot(attempt.need, attempt.node, tuple(self.nodes[attempt.node].numbers(attempt.gpus))) for attempt in known

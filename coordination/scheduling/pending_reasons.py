@@ -15,8 +15,8 @@ from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
 from coordination.reads.reader import NodeMark
 from coordination.scheduling.architectures import MIX_AFTER_MS, Architectures
-from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
-from coordination.scheduling.gangs import Wait
+from coordination.scheduling.fit import Need, Offer, PlannedNode, need_of, without_hints
+from coordination.scheduling.gangs import GangWait
 from coordination.scheduling.planner import SPARED_AFTER, Planner
 from coordination.scheduling.reasons import Miss, Unmet, unmet
 from coordination.scheduling.running_usage import NEVER
@@ -50,7 +50,7 @@ class PendingReasons(NamedTuple):
     `absent` lists the known nodes that are not in `nodes`. `now_ms` is monotonic."""
 
     planner: Planner
-    nodes: Sequence[Node]
+    nodes: Sequence[PlannedNode]
     excluded: int
     now_ms: int
     more_features: Callable[[JobRecord], Set[str]]  # those that a job needs although its fields do not say so
@@ -122,19 +122,19 @@ class PendingReasons(NamedTuple):
         says = f"waits for resources: {many}{'; '.join(details)}{self._what_stays(record)}"
         return pending.reason(pending.BUSY, says, lacks, details)
 
-    def _no_route(self, need: Need, wait: Wait) -> Finding:
+    def _no_route(self, need: Need, wait: GangWait) -> Finding:
         advice = "put the nodes on one network or VPN and allow TCP between them on all ports, or request fewer nodes"
         detail = self._with_start("; ".join([*self._with_excluded([wait.missing]), advice]), wait)
         says = f"needs {need.nodes} nodes that can connect to each other, and there are none, even when idle: {detail}"
         return pending.reason(pending.NO_ROUTE, says, details=[detail])
 
-    def _with_start(self, text: str, wait: Wait) -> str:
+    def _with_start(self, text: str, wait: GangWait) -> str:
         if wait.starts_ms is None:
             return text
         left = span(max(wait.starts_ms - self.now_ms, 0) / 1000)
         return f"{text}; it starts in {left} in case it needs no such route (--routes require or ignore)"
 
-    def _mixed_now(self, need: Need, wait: Wait, bound_ms: int) -> Finding | None:
+    def _mixed_now(self, need: Need, wait: GangWait, bound_ms: int) -> Finding | None:
         """The reason of a gang for which enough nodes are free, but not of one architecture."""
         connected = need.routes != "ignore" and not wait.is_waived
         architectures = Architectures(self.planner.candidates, need, bound_ms, self.now_ms, connected=connected)
@@ -148,7 +148,7 @@ class PendingReasons(NamedTuple):
             f"it accepts a mix after waiting for {span(MIX_AFTER_MS / 1000)}",
         )
 
-    def _routes_now(self, need: Need, wait: Wait) -> Finding | None:
+    def _routes_now(self, need: Need, wait: GangWait) -> Finding | None:
         """What holds back a gang for which enough nodes are free."""
         if need.routes == "ignore" or wait.is_waived:
             return None
@@ -244,7 +244,7 @@ class AbsentNode(NamedTuple):
     def could_run(self, need: Need) -> bool:
         if self.silent_ms > ABSENT_MS:
             return False
-        return need.node == self.name if self.total is None else Node.of(self.total).admits(need) is not None
+        return need.node == self.name if self.total is None else PlannedNode.of(self.total).admits(need) is not None
 
     def describe(self) -> str:
         if self.silent_ms and self.total is not None:

@@ -44,13 +44,13 @@ from coordination.jobs.features import EXTERNAL, ROUTE_CHECKS
 from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import CandidateNode, Candidates
 from coordination.scheduling.fair_share import FairShares
-from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Offer
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Offer, PlannedNode
 from coordination.scheduling.gangs import Gangs
 from coordination.scheduling.own_nodes import CLAIM_GAP_MS, ClosedNodes, OwnNodes
 from coordination.scheduling.quotas import NO_LIMITS, Quotas, Records
 from coordination.scheduling.ranks import by_rank
 from coordination.scheduling.reservations import Reservation, Reservations
-from coordination.scheduling.running_usage import NEVER, Running, RunningUsage, StartedAttempt
+from coordination.scheduling.running_usage import NEVER, RunningAttempt, RunningUsage, StartedAttempt
 from coordination.scheduling.safety_net import SafetyNet
 from coordination.scheduling.shelves import ALL, START, Ask, Entry, Place, Shelf, Shelves
 from coordination.scheduling.wall_time import may_run
@@ -111,7 +111,7 @@ class Preemption(NamedTuple):
 
     seq: int
     lane: int
-    victims: tuple[Running, ...]
+    victims: tuple[RunningAttempt, ...]
 
 
 class PlacementPlan(NamedTuple):
@@ -210,9 +210,9 @@ class _Victims(NamedTuple):
     many: int
     lost_ms: int  # their running time
     node: str
-    stopped: list[Running]
-    awaited: list[Running]  # these, and those that were asked to stop before
-    later: Node  # the node after they have stopped
+    stopped: list[RunningAttempt]
+    awaited: list[RunningAttempt]  # these, and those that were asked to stop before
+    later: PlannedNode  # the node after they have stopped
 
     @property
     def grace_ms(self) -> int:
@@ -248,7 +248,7 @@ class Planner:
         self._part: dict[Need, float] = {}
 
     @property
-    def running(self) -> dict[str, dict[str, Running]]:
+    def running(self) -> dict[str, dict[str, RunningAttempt]]:
         """Node -> job -> attempt."""
         return self.usage.running
 
@@ -273,7 +273,7 @@ class Planner:
         """Records a node's report of its free resources and job slots (`places`). `waits` means that it accepts work
         now. The free amounts are capped at `total` minus the known attempts (`running_usage`). `features` replace
         those that it advertises (`trust`)."""
-        node = Node.of(free, total)
+        node = PlannedNode.of(free, total)
         node.pool, node.leaves_ms, node.features = pool, leaves_ms, features or node.features
         self.usage.limit(node, total)
         known = self.candidates.nodes.get(node.name)
@@ -344,7 +344,7 @@ class Planner:
 
     # -- running attempts ----------------------------------------------------------------------------------------------
 
-    def began(self, attempt: Running, now: int) -> None:
+    def began(self, attempt: RunningAttempt, now: int) -> None:
         """An attempt was given to a node."""
         self.ended(attempt.job, attempt.node, now)
         self._note_user(attempt.user)
@@ -356,7 +356,7 @@ class Planner:
             self._first_user = user
         self._has_users |= user != self._first_user
 
-    def _add(self, attempt: Running, now: int) -> None:
+    def _add(self, attempt: RunningAttempt, now: int) -> None:
         self.usage.add(attempt)
         attempt.part = self.part_of_all(attempt.need)
         self.shares.add(attempt.group, attempt.kind, attempt.part, now, attempt.user)
@@ -719,7 +719,7 @@ class Planner:
         if this.closed is None or this.kept is None:
             this.closed, this.kept = self._own_nodes.between_claims(this.now), {}
 
-        def may_use(node: Node) -> bool:
+        def may_use(node: PlannedNode) -> bool:
             reserved = self.reserved.by_node.get(node.name)
             is_free = reserved is None or reserved[0].lane == lane.number
             return is_free and node.name not in lane.need.last_resort and may_run(lane.bound_ms, node, this.now)
@@ -868,9 +868,11 @@ class Planner:
             self.candidates.set_open(name, False)
 
     @staticmethod
-    def _attempt(lane: Lane, head: Head, node: str, gpus: tuple[str, ...], now: int, part: float = 0.0) -> Running:
+    def _attempt(
+        lane: Lane, head: Head, node: str, gpus: tuple[str, ...], now: int, part: float = 0.0
+    ) -> RunningAttempt:
         """The placeholder attempt of a decision until it is `settled`."""
-        return Running(
+        return RunningAttempt(
             job=_under_way(head.seq),
             attempt=0,
             node=node,
@@ -942,7 +944,7 @@ class Planner:
                 self._reserve(other, head, this)
         return len(self.reservations) > had
 
-    def _earlier_lanes(self, key: Key, nodes: list[Node], this: _Round) -> Iterator[int]:
+    def _earlier_lanes(self, key: Key, nodes: list[PlannedNode], this: _Round) -> Iterator[int]:
         """The lanes ahead of `key` that may fit these nodes when they are idle."""
         turns: list[LaneTurn] = []
 
@@ -1016,7 +1018,7 @@ class Planner:
         self._waiting[lane.number].stop_again_ms = this.now + self.policy.preempt_after_ms
         share = self.shares.of_group(lane.group, this.now)
 
-        def yields(attempt: Running) -> bool:
+        def yields(attempt: RunningAttempt) -> bool:
             return (
                 attempt.preemptible
                 and attempt.spared_ms <= this.now
@@ -1061,7 +1063,7 @@ class Planner:
         this.plan.preemptions.append(Preemption(head.seq, lane.number, victims))
         return True
 
-    def _victims(self, node: Node, need: Need, stoppable: list[Running], now: int) -> _Victims | None:
+    def _victims(self, node: PlannedNode, need: Need, stoppable: list[RunningAttempt], now: int) -> _Victims | None:
         """Chooses the attempts to preempt on a node. Returns None if stopping all of them is not enough."""
         later, places = node.copy(), self.places.get(node.name, 0)
 
@@ -1072,7 +1074,7 @@ class Planner:
         for attempt in awaited:
             later.give(attempt.need, later.numbers(attempt.gpus))
             places += 1
-        stopped: list[Running] = []
+        stopped: list[RunningAttempt] = []
         for attempt in sorted(stoppable, key=lambda attempt: (attempt.priority, -attempt.started_ms, attempt.job)):
             if attempt.stopping:
                 continue
@@ -1101,7 +1103,7 @@ def _are_alike(a: Lane, b: Lane) -> bool:
     return (a.need, a.group, a.user, a.kind, a.bound_ms) == (b.need, b.group, b.user, b.kind, b.bound_ms)
 
 
-def _most_when_idle(node: Node, family: Need) -> Ask | None:
+def _most_when_idle(node: PlannedNode, family: Need) -> Ask | None:
     """The most that a lane of this family may ask for on a node that is idle."""
     gpus = node.admits(family)
     if gpus is None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from coordination.scheduling.fit import WHOLE, Need
-from coordination.scheduling.running_usage import Running
+from coordination.scheduling.running_usage import RunningAttempt
 from coordination.scheduling.shelves import ALL, Ask
 
 KIND = "quota"
@@ -41,14 +41,14 @@ NO_LIMITS = Amounts(ALL, ALL, ALL)
 
 
 @dataclass(slots=True)
-class Usage:
+class HeldResources:
     """What the attempts of one user hold."""
 
     gpus: int = 0
     cpus: int = 0
     members: Counter[int] = field(default_factory=Counter)  # job number -> its attempts; a gang has several
 
-    def add(self, attempt: Running, n: int) -> None:
+    def add(self, attempt: RunningAttempt, n: int) -> None:
         self.gpus += n * attempt.need.gpu_milli
         self.cpus += n * attempt.need.cpu_milli
         self.members[attempt.seq] += n
@@ -60,17 +60,17 @@ class Usage:
         return Amounts(self.gpus, self.cpus, len(self.members) * WHOLE)
 
 
-def usage_by_user(attempts: Iterable[Running]) -> dict[str, Usage]:
-    found: dict[str, Usage] = {}
+def usage_by_user(attempts: Iterable[RunningAttempt]) -> dict[str, HeldResources]:
+    found: dict[str, HeldResources] = {}
     for attempt in attempts:
-        found.setdefault(attempt.user, Usage()).add(attempt, 1)
+        found.setdefault(attempt.user, HeldResources()).add(attempt, 1)
     return found
 
 
 class Quotas:
     """False if there are no quotas. Jobs without a user have none."""
 
-    def __init__(self, records: Records | None = None, attempts: Iterable[Running] = ()) -> None:
+    def __init__(self, records: Records | None = None, attempts: Iterable[RunningAttempt] = ()) -> None:
         self.records = records = records or {}
         default = records.get(DEFAULT, {})
         self._limits = {user: _limits({**default, **record}) for user, record in records.items()}
@@ -83,9 +83,9 @@ class Quotas:
     def limits(self, user: str) -> Amounts:
         return self._limits.get(user, self._default) if user else NO_LIMITS
 
-    def add(self, attempt: Running, n: int) -> None:
+    def add(self, attempt: RunningAttempt, n: int) -> None:
         """Counts an attempt that begins (1) or is over (-1)."""
-        usage = self._usage.get(attempt.user) or self._usage.setdefault(attempt.user, Usage())
+        usage = self._usage.get(attempt.user) or self._usage.setdefault(attempt.user, HeldResources())
         usage.add(attempt, n)
         if not usage.members:
             del self._usage[attempt.user]

@@ -1,6 +1,6 @@
 """Explains why a need does not fit: on how many nodes each requirement fails, and the nearest miss. Pure.
 
-The requirements are those of `Node.admits` and `Node.fitting`, in the same order.
+The requirements are those of `PlannedNode.admits` and `PlannedNode.fitting`, in the same order.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from coordination.jobs.features import (
     lacks_only_runner,
 )
 from coordination.jobs.names import shortened_list
-from coordination.scheduling.fit import ARCH_LABEL, WHOLE, Gpu, Need, Node, may_combine
+from coordination.scheduling.fit import ARCH_LABEL, WHOLE, Need, PlannedGpu, PlannedNode, may_combine
 from coordination.scheduling.trust import ALLOW
 from coordination.scheduling.wall_time import may_run
 from coordination.wording import size, span
@@ -70,7 +70,7 @@ _OF_TRUST = {
 }
 
 
-def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
+def misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
     """The requirements that this node does not meet now, or with `idle` would not meet even if it were idle."""
     found: dict[str, Miss] = {}
     amounts = (
@@ -119,7 +119,7 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     return found
 
 
-def _feature_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
+def _feature_misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
     found = {}
     for feature in sorted(need.features - node.features):
         wants = f"needs support for {describe(feature)}"
@@ -141,7 +141,7 @@ def _cores(milli: int) -> tuple[str, str]:
     return f"{milli / WHOLE:g}", "core" if milli == WHOLE else "cores"
 
 
-def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
+def _gpu_misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
     count = f"{need.gpus} GPU{'s' if need.gpus > 1 else ''}"
     right = [
         gpu
@@ -179,7 +179,7 @@ def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     return {**(busy or {}), "gpu occupied": Miss(f"needs {count} that nothing else uses", len(others), has)}
 
 
-def _busy_gpus(need: Need, node: Node, large: Sequence[Gpu]) -> dict[str, Miss]:
+def _busy_gpus(need: Need, node: PlannedNode, large: Sequence[PlannedGpu]) -> dict[str, Miss]:
     """Why these GPUs, which would serve the need on an idle node, do not serve it now."""
     count = f"{need.gpus} GPU{'s' if need.gpus > 1 else ''}"
     which_gpus = "one GPU" if need.gpus == 1 else f"each of {count}"
@@ -207,20 +207,26 @@ def _nearest_memory(memories: Iterable[int], enough: int, wanted: int) -> tuple[
     return (top, top) if wanted == 1 else (enough + top / 1e9, enough)
 
 
-def _time_miss(bound_ms: int, node: Node, now_ms: int) -> Miss:
+def _time_miss(bound_ms: int, node: PlannedNode, now_ms: int) -> Miss:
     left_ms = max(node.leaves_ms - now_ms, 0)
     wants = f"needs {span(bound_ms / 1000)} for its time limit and grace period" if bound_ms else "needs time to run"
     return Miss(wants, left_ms, f"{node.name} leaves in {span(left_ms / 1000)}, before its wall time ends")
 
 
-def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, int]:
+def tally(need: Need, nodes: Iterable[PlannedNode], *, idle: bool) -> tuple[str, int, int]:
     """Returns (the reasons as one message, the number of nodes that fail, the number of all nodes)."""
     found = unmet(need, nodes, idle=idle)
     return "; ".join(found.sentences), found.failed, found.total
 
 
 def unmet(
-    need: Need, nodes: Iterable[Node], more: Mapping[str, Miss] = {}, *, idle: bool, bound_ms: int = 0, now_ms: int = 0
+    need: Need,
+    nodes: Iterable[PlannedNode],
+    more: Mapping[str, Miss] = {},
+    *,
+    idle: bool,
+    bound_ms: int = 0,
+    now_ms: int = 0,
 ) -> Unmet:
     """For `bound_ms` and `now_ms`, see `wall_time`. `more` has what else keeps the job off a node that fits now."""
     failing: dict[str, list[Miss]] = {}

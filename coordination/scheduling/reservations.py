@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 from coordination.scheduling.architectures import Architectures
 from coordination.scheduling.candidates import CandidateNode, Candidates
-from coordination.scheduling.fit import WHOLE, Need, Node
-from coordination.scheduling.running_usage import NEVER, Running, RunningUsage
+from coordination.scheduling.fit import WHOLE, Need, PlannedNode
+from coordination.scheduling.running_usage import NEVER, RunningAttempt, RunningUsage
 from coordination.scheduling.shelves import Ask
 from coordination.scheduling.wall_time import may_run
 
@@ -32,7 +32,7 @@ class Reservation:
     members: dict[str, tuple[int, ...]]
     until_ms: int  # when it will fit at the latest; NEVER: unknown
     ends_ms: int = NEVER  # when its job will have finished
-    awaited: set[Running]  # attempts that must finish first
+    awaited: set[RunningAttempt]  # attempts that must finish first
     after: set[Reservation] = field(default_factory=set)  # reserved jobs that must run first
     preempts: bool = False
 
@@ -48,8 +48,8 @@ class ReservationOption(NamedTuple):
     unknown: int  # how many of those attempts finish at an unknown time
     elsewhere: bool  # not where the job has its reservation already
     name: str
-    later: Node  # the node at that time
-    awaited: list[Running]
+    later: PlannedNode  # the node at that time
+    awaited: list[RunningAttempt]
     after: list[Reservation]
 
 
@@ -97,7 +97,7 @@ class Reservations:
             else:
                 del self.by_node[name]
 
-    def drop_occupied(self, node: Node) -> None:
+    def drop_occupied(self, node: PlannedNode) -> None:
         """Drops the reservations of whole GPUs that a foreign process has taken, since it may never leave."""
         for reservation in list(self.by_node.get(node.name, ())):
             if reservation.need.share == WHOLE and any(node.gpus[n].occupied for n in reservation.members[node.name]):
@@ -113,7 +113,7 @@ class Reservations:
         reservation.until_ms = now
         self._release(reservation.members)
 
-    def started(self, lane: int, attempts: Iterable[Running]) -> None:
+    def started(self, lane: int, attempts: Iterable[RunningAttempt]) -> None:
         """Drops the reservation of a job that has started. Reservations behind it now wait for its attempts."""
         reservation = self.by_lane.get(lane)
         if reservation is not None:
@@ -123,7 +123,7 @@ class Reservations:
                         other.awaited.add(attempt)
             self.drop(lane)
 
-    def ended(self, attempt: Running) -> None:
+    def ended(self, attempt: RunningAttempt) -> None:
         for reservation in self.by_node.get(attempt.node, ()):
             reservation.awaited.discard(attempt)
 
@@ -146,7 +146,7 @@ class Reservations:
         `connected` rules out nodes that are apart, and `behind` allows a reservation behind the existing one."""
         own, earliest, routes = self.by_lane.get(lane), now, self._candidates.routes
         while True:
-            nodes: Iterable[Node] = self._candidates.nodes.values()
+            nodes: Iterable[PlannedNode] = self._candidates.nodes.values()
             if self._candidates.with_end:
                 nodes = [node for node in nodes if may_run(bound_ms, node, earliest)]
             if architectures.must_agree or (connected and routes.has_gaps):
@@ -176,7 +176,7 @@ class Reservations:
         )
 
     def _best(
-        self, nodes: Iterable[Node], need: Need, most: int, now: int, own: Reservation | None, *, behind: bool
+        self, nodes: Iterable[PlannedNode], need: Need, most: int, now: int, own: Reservation | None, *, behind: bool
     ) -> list[ReservationOption]:
         """The earliest options on these nodes."""
         best: list[ReservationOption] = []
@@ -193,7 +193,7 @@ class Reservations:
         return best
 
     @staticmethod
-    def _enough_at(node: Node, need: Need, ending: list[Running], latest: int) -> bool:
+    def _enough_at(node: PlannedNode, need: Need, ending: list[RunningAttempt], latest: int) -> bool:
         """A quick check, by totals only, of whether enough will be free by `latest`. It rules out most nodes."""
         cpu, memory, gpu = node.cpu_milli, node.memory_mb, sum(gpu.share for gpu in node.gpus)
         for attempt in ending:
@@ -203,13 +203,13 @@ class Reservations:
             cpu, memory, gpu = cpu + theirs.cpu_milli, memory + theirs.memory_mb, gpu + theirs.gpus * theirs.share
         return cpu >= need.cpu_milli and memory >= need.memory_mb and gpu >= need.gpu_milli
 
-    def _gpus(self, need: Need, node: Node) -> tuple[int, ...]:
+    def _gpus(self, need: Need, node: PlannedNode) -> tuple[int, ...]:
         free = node.fitting(need)
         assert free is not None
         return self._candidates.score(need, node, free)[1]
 
     def _soonest(
-        self, node: Node, need: Need, now: int, latest: int, own: Reservation | None
+        self, node: PlannedNode, need: Need, now: int, latest: int, own: Reservation | None
     ) -> ReservationOption | None:
         """The earliest option on this node, or None if there is none by `latest`. Other reservations count as allocated
         from now until their jobs finish, so that they are not displaced."""
@@ -229,15 +229,15 @@ class Reservations:
         later = node.copy()
         for reservation in others:
             later.take(reservation.need, reservation.members[name])
-        steps: list[Running | Reservation] = sorted([*ending, *others], key=lambda step: step.ends_ms)
-        awaited: list[Running] = []
+        steps: list[RunningAttempt | Reservation] = sorted([*ending, *others], key=lambda step: step.ends_ms)
+        awaited: list[RunningAttempt] = []
         after: list[Reservation] = []
         until, unknown = now, 0
         while later.fitting(need) is None or places <= 0:
             if not steps or steps[0].ends_ms > latest:
                 return None
             step = steps.pop(0)
-            if isinstance(step, Running):
+            if isinstance(step, RunningAttempt):
                 later.give(step.need, later.numbers(step.gpus))
                 awaited.append(step)
             else:
@@ -350,7 +350,7 @@ class Reservations:
                 return False
         return True
 
-    def _when_it_starts(self, reservation: Reservation, name: str, own: Reservation | None) -> tuple[Node, int]:
+    def _when_it_starts(self, reservation: Reservation, name: str, own: Reservation | None) -> tuple[PlannedNode, int]:
         """The node and its free job slots just before a reserved job starts, ignoring the reservation `own`."""
         node, places = self._candidates.nodes[name].copy(), self._places.get(name, 0)
         for attempt in self._usage.attempts(name):

@@ -11,13 +11,13 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from coordination.scheduling.fit import Need, Node, Offer
+from coordination.scheduling.fit import Need, Offer, PlannedNode
 
 NEVER = 1 << 62
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class Running:
+class RunningAttempt:
     """An attempt on one node. `ends_ms` is when its time limits expire, or NEVER."""
 
     job: str
@@ -55,19 +55,19 @@ class RunningUsage:
     """Attempts by node. Each member of a gang is a separate attempt of the same job."""
 
     def __init__(self) -> None:
-        self.running: dict[str, dict[str, Running]] = {}  # node -> job -> attempt
-        self.components: dict[Running, None] = {}  # the attempts of components, as an ordered set
-        self._left: dict[str, tuple[Offer, Node]] = {}  # a node's total, and the remainder after `running`
-        self._ending: dict[str, list[Running]] = {}
+        self.running: dict[str, dict[str, RunningAttempt]] = {}  # node -> job -> attempt
+        self.components: dict[RunningAttempt, None] = {}  # the attempts of components, as an ordered set
+        self._left: dict[str, tuple[Offer, PlannedNode]] = {}  # a node's total, and the remainder after `running`
+        self._ending: dict[str, list[RunningAttempt]] = {}
         self._priorities: Counter[int] = Counter()  # the number of preemptible attempts by priority
 
-    def attempts(self, node: str) -> Collection[Running]:
+    def attempts(self, node: str) -> Collection[RunningAttempt]:
         return self.running.get(node, {}).values()
 
-    def __iter__(self) -> Iterator[Running]:
+    def __iter__(self) -> Iterator[RunningAttempt]:
         return (attempt for attempts in self.running.values() for attempt in attempts.values())
 
-    def ending(self, node: str) -> list[Running]:
+    def ending(self, node: str) -> list[RunningAttempt]:
         """The attempts on a node, sorted by `ends_ms`."""
         known = self._ending.get(node)
         if known is None:
@@ -79,7 +79,7 @@ class RunningUsage:
         """The lowest priority of a preemptible attempt."""
         return min(self._priorities, default=NEVER)
 
-    def add(self, attempt: Running) -> None:
+    def add(self, attempt: RunningAttempt) -> None:
         self.running.setdefault(attempt.node, {})[attempt.job] = attempt
         self._ending.pop(attempt.node, None)
         self._count(attempt, 1)
@@ -87,7 +87,7 @@ class RunningUsage:
             left = self._left[attempt.node][1]
             left.take(attempt.need, left.numbers(attempt.gpus))
 
-    def remove(self, job: str, node: str) -> Running | None:
+    def remove(self, job: str, node: str) -> RunningAttempt | None:
         attempts = self.running.get(node, {})
         attempt = attempts.pop(job, None)
         if attempt is None:
@@ -113,7 +113,7 @@ class RunningUsage:
         attempts[attempt.job] = attempt
         self._ending.pop(attempt.node, None)
 
-    def _count(self, attempt: Running, n: int) -> None:
+    def _count(self, attempt: RunningAttempt, n: int) -> None:
         if attempt.need.job and n > 0:
             self.components[attempt] = None
         elif attempt.need.job:
@@ -123,7 +123,7 @@ class RunningUsage:
             if not self._priorities[attempt.priority]:
                 del self._priorities[attempt.priority]
 
-    def limit(self, node: Node, total: Offer | None) -> None:
+    def limit(self, node: PlannedNode, total: Offer | None) -> None:
         """Caps a node's reported free resources at `total` minus its recorded attempts, if `total` is known."""
         for attempt in self.attempts(node.name):
             for tag in attempt.need.tags:
@@ -133,7 +133,7 @@ class RunningUsage:
             return
         record = self._left.get(node.name)
         if record is None or record[0] != total:
-            record = self._left[node.name] = (total, Node.of(total))
+            record = self._left[node.name] = (total, PlannedNode.of(total))
             for attempt in self.attempts(node.name):
                 record[1].take(attempt.need, record[1].numbers(attempt.gpus))
         left = record[1]

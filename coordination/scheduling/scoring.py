@@ -29,7 +29,7 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from coordination.scheduling.fit import MAX_KNOWN_NEEDS, WHOLE, Need, Node, closest
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, WHOLE, Need, PlannedNode, closest
 
 PROFILES = 8
 # How many arrivals may fill the remainder of a GPU. From 20 to 100, the results differ by less than 0.1 %.
@@ -161,7 +161,7 @@ def serves(kind: GpuKind, need: Need) -> bool:
     )
 
 
-def inventory_of(node: Node) -> Inventory:
+def inventory_of(node: PlannedNode) -> Inventory:
     """The node's free GPUs by kind, in the order of their first appearance."""
     free: dict[GpuKind, tuple[int, int]] = {}
     for gpu in node.gpus:
@@ -191,7 +191,7 @@ def room_for(demand_class: DemandClass, cpu_milli: int, memory_mb: int, inventor
     return jobs * gpus * share / WHOLE
 
 
-def least_cost(need: Need, node: Node, free: Sequence[int], tables: Tables) -> tuple[float, tuple[int, ...]]:
+def least_cost(need: Need, node: PlannedNode, free: Sequence[int], tables: Tables) -> tuple[float, tuple[int, ...]]:
     """The lowest cost of this need on a node that it fits, and the GPUs chosen from the indexes in `free`.
 
     Among GPUs of one kind only the waste differs, so only the best whole and the best partial GPU of each kind are
@@ -213,7 +213,7 @@ def least_cost(need: Need, node: Node, free: Sequence[int], tables: Tables) -> t
 
 
 def _choices(
-    need: Need, node: Node, free: Sequence[int], waste: Sequence[float]
+    need: Need, node: PlannedNode, free: Sequence[int], waste: Sequence[float]
 ) -> list[tuple[float, tuple[int, ...]]]:
     """The GPU choices worth evaluating, as (added waste, indexes)."""
     gpus, wanted = node.gpus, need.share
@@ -230,7 +230,7 @@ def _choices(
     return [(wasted, (n,)) for wasted, _, n in sorted(kinds.values())]
 
 
-def _without(inventory: Inventory, node: Node, taken: Sequence[int], share: int) -> Inventory:
+def _without(inventory: Inventory, node: PlannedNode, taken: Sequence[int], share: int) -> Inventory:
     """The inventory once `share` of each taken GPU is gone."""
     left = []
     for kind, milli, wholes in inventory:
@@ -241,7 +241,7 @@ def _without(inventory: Inventory, node: Node, taken: Sequence[int], share: int)
     return tuple(left)
 
 
-def survey(demand: RecentDemand, nodes: Iterable[Node]) -> Tables:
+def survey(demand: RecentDemand, nodes: Iterable[PlannedNode]) -> Tables:
     """Computes the tables. This takes about 10 ms for a thousand nodes, so it is done every hundred arrivals."""
     wants = [(need, count) for need, count in demand.counts.items() if need.gpus]
     if not wants:
@@ -341,7 +341,7 @@ class RoomScoring:
         """Whether enough jobs have arrived to recompute the tables. This happens more often at first."""
         return self._new_arrivals >= SURVEY_EVERY or self._new_arrivals > self.demand.total // 4
 
-    def renew(self, nodes: Iterable[Node], waiting: Iterable[tuple[Need, int]] = ()) -> None:
+    def renew(self, nodes: Iterable[PlannedNode], waiting: Iterable[tuple[Need, int]] = ()) -> None:
         """Recomputes the tables from the demand, the `waiting` jobs and the nodes, and starts a new `epoch`."""
         demand = RecentDemand()
         demand.counts = dict(self.demand.counts)
@@ -350,7 +350,7 @@ class RoomScoring:
         self.tables, self._new_arrivals = survey(demand, nodes), 0
         self.epoch += 1
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         """See `least_cost`. Ties go to the node with less free CPU, which keeps large gaps intact."""
         cost, gpus = least_cost(need, node, free, self.tables)
         return cost + TIGHT * node.cpu_milli, gpus

@@ -72,7 +72,7 @@ _family_values = attrgetter(*_OF_FAMILY)
 
 def family_of(need: Need) -> Need:
     """The need without its amounts and hints, which leaves the constraints on nodes and GPUs. Interned."""
-    gpus = min(need.gpus, 2)  # one or several: several must be visible to one process, see `Gpu.alone`
+    gpus = min(need.gpus, 2)  # one or several: several must be visible to one process, see `PlannedGpu.alone`
     return _family(gpus, _family_values(need))
 
 

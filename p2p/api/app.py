@@ -50,7 +50,7 @@ from p2p.api.server import held_open
 from p2p.api.server.audit import record_write
 from p2p.api.server.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_type
 from p2p.api.server.context import CONTEXT, Context
-from p2p.api.server.errors import Problem, problem_of
+from p2p.api.server.errors import ProblemError, problem_of
 from p2p.api.server.forward import Forwarder
 from p2p.api.server.policy import Policy, Routes, policy_for, policy_of
 from p2p.api.server.relay import DIRECT
@@ -86,7 +86,7 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             if request.version < (1, 0):
-                raise Problem(400, "the request line must end with HTTP/1.1", field="(request)")
+                raise ProblemError(400, "the request line must end with HTTP/1.1", field="(request)")
             check_not_removed(request, context)
             policy = policy_for(request)
             CALLER.set(caller := await _check_access(request, policy))
@@ -116,7 +116,7 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
         """Runs `Gate.check`, and records the name of a node that has the wrong token."""
         try:
             return await gate.check(request, policy.role, for_workers=policy.for_workers)
-        except Problem as problem:
+        except ProblemError as problem:
             wrong_token = problem.status == 401 and context.token.current and request.path.startswith(PEER_PATHS)
             if wrong_token and ASKER in request.headers and not has_workers_credential(request):
                 if problem.field != ROTATED:
@@ -194,7 +194,7 @@ async def _answer_expect(request: web.Request) -> web.StreamResponse | None:
     """Accepts ``100-continue``, and rejects any other expectation."""
     expectation = request.headers["Expect"]
     if expectation.lower() != "100-continue":
-        return Problem(417, "only 100-continue is supported", field="Expect").response()
+        return ProblemError(417, "only 100-continue is supported", field="Expect").response()
     if request.version >= (1, 1):
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request.writer.output_size = 0  # otherwise aiohttp treats the real response as started

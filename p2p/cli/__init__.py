@@ -6,6 +6,6 @@ and `call` (shared options). `client` sends the HTTP requests, and `output` form
 The commands are in `submit`, `run`, `fetch`, `jobs`, `access`, `fleet`, `doctor` and `top`, and those about nodes,
 files and the cluster in `commands`. A feature's commands are in its folder under `p2p.features`.
 
-To add a command, decorate a function that takes a `Call` with `@command`, in a module that has an ``app``, and add an
-entry to the table in `app`, under a noun.
+To add a command, decorate a function that takes an `Invocation` with `@command`, in a module that has an ``app``, and
+add an entry to the table in `app`, under a noun.
 """

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from p2p.cli.call import AsJson, Call, ContextName, Timeout, TokenFile, Url, flag
+from p2p.cli.call import AsJson, ContextName, Invocation, Timeout, TokenFile, Url, flag
 from p2p.cli.lazy import CommandLocation, group_of
 
 EXIT_CODES = (
@@ -197,7 +197,7 @@ def shared_flags(
     version: Annotated[bool, flag("--version", "Print the version and exit.", callback=_version)] = False,
 ) -> None:
     call = ctx.obj
-    assert isinstance(call, Call)
+    assert isinstance(call, Invocation)
     call.merge(
         url=url, token_file=Path(token_file) if token_file else None, context=context, timeout=timeout, as_json=as_json
     )

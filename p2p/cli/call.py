@@ -1,9 +1,9 @@
 """The options that all commands share, and the printing of results.
 
-A command is a function that takes a `Call` and its own options and returns a `CommandResult`. The `command` decorator
-adds the shared options, which may come before or after the command's name, and prints the result. A command that
-streams its output (``logs``, ``events -f``, ``top``) returns None. Commands raise `p2p.system.errors.CliError`, which
-`p2p.cli.main` prints.
+A command is a function that takes an `Invocation` and its own options and returns a `CommandResult`. The `command`
+decorator adds the shared options, which may come before or after the command's name, and prints the result. A command
+that streams its output (``logs``, ``events -f``, ``top``) returns None. Commands raise `p2p.system.errors.CliError`,
+which `p2p.cli.main` prints.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from config import contexts
 from config.access import DEFAULT_PORT, SettingsError
 from coordination.errors import InvalidInput
 from coordination.http.target import Target, resolve
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import CliError, Usage
@@ -43,7 +43,7 @@ class CommandResult(NamedTuple):
 
 
 @dataclass(slots=True)
-class Call:
+class Invocation:
     """The shared options of one invocation, and the client that it created last."""
 
     url: str | None = None
@@ -51,14 +51,14 @@ class Call:
     timeout: float | None = None
     as_json: bool = False
     context: str | None = None
-    last_client: Client | None = None
+    last_client: CliClient | None = None
 
-    def client(self, target: Target | None = None, **options: Any) -> Client:
+    def client(self, target: Target | None = None, **options: Any) -> CliClient:
         """A client for the cluster of this invocation, or for `target`. Raises Usage."""
         target = target or self.target()
         if self.last_client is not None and self.last_client.connection.target == target:
             options.setdefault("pool", self.last_client.connection.pool)
-        self.last_client = Client(
+        self.last_client = CliClient(
             target,
             seconds=self.timeout,
             busy=terminal.busy,
@@ -178,7 +178,8 @@ LOCAL = ("as_json",)  # the shared options of a command that contacts no node
 
 
 def command(app: typer.Typer, name: str, *, remote: bool = True, **options: Any) -> Callable[[Action], Action]:
-    """Register a function as the command `name`. Its first parameter is the `Call`, and its docstring is the help."""
+    """Register a function as the command `name`. Its first parameter is the `Invocation`, and its docstring is the
+    help."""
 
     def add(function: Action) -> Action:
         app.command(name, **options)(_with_shared_flags(function, tuple(SHARED) if remote else LOCAL))
@@ -213,7 +214,7 @@ def _with_shared_flags(function: Callable[..., CommandResult | None], names: Seq
 
     def run(ctx: typer.Context, **values: Any) -> int:
         call = ctx.find_root().obj
-        assert isinstance(call, Call)
+        assert isinstance(call, Invocation)
         shared = {name: values.pop(name, default) for name, (_, default) in SHARED.items()}
         call.merge(**shared)
         if ctx.invoked_subcommand is not None:
@@ -238,7 +239,7 @@ def _rewrapped(doc: str) -> str:
     return "\n\n".join(" ".join(part.split()) for part in inspect.cleandoc(doc).split("\n\n"))
 
 
-def print_answer(call: Call, answer: CommandResult | None) -> int:
+def print_answer(call: Invocation, answer: CommandResult | None) -> int:
     """Print the result and return its exit code."""
     if answer is None:
         return 0

@@ -15,7 +15,7 @@ from typing import Any
 
 from config.access import JOB_TOKEN_PREFIX
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
-from coordination.http.connection import Connection, NotANode, Policy, concerns_another_node, new_key
+from coordination.http.connection import Connection, ConnectionPolicy, NotANode, concerns_another_node, new_key
 from coordination.http.endpoint import UNTRUSTED
 from coordination.http.link import Address
 from coordination.http.pool import ConnectionPool
@@ -23,7 +23,7 @@ from coordination.http.target import ContextUnreachable, Target
 from coordination.wording import plain
 from p2p.cli import state_folder
 from p2p.startup.start_line import FLEET_HINT, is_fleet_node
-from p2p.system.errors import CliError, Failed, TargetUnreachable, Unknown, Usage
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable, UnknownResult, Usage
 
 CONNECT_SECONDS = 5.0
 READ_SECONDS, WRITE_SECONDS = 10.0, 90.0  # the slowest write is adding a voter, which waits until it has caught up
@@ -70,7 +70,7 @@ def _discard(text: str) -> None:
     """For a client that prints no notices."""
 
 
-class Client:
+class CliClient:
     """Sends requests to the nodes of a `Target`, or of a comma-separated list of URLs.
     All methods raise CliError.
 
@@ -91,7 +91,7 @@ class Client:
         pool: ConnectionPool | None = None,
     ) -> None:
         self._warn_once = cache(say)  # a file of jobs takes several requests
-        policy = Policy(
+        policy = ConnectionPolicy(
             connect=connect_seconds,
             read=READ_SECONDS if seconds is None else seconds + slack_seconds,
             write=WRITE_SECONDS if seconds is None else seconds + slack_seconds,
@@ -139,13 +139,13 @@ class Client:
         if not self._reads_copy:
             try:
                 return self.get(path)
-            except Failed as error:
+            except CommandFailed as error:
                 if error.status != 503:
                     raise
                 no_leader = error
         try:
             response = self.get(f"{path}{'&' if '?' in path else '?'}consistency=stale")
-        except Failed:
+        except CommandFailed:
             if self._reads_copy:
                 raise
             raise no_leader from None
@@ -172,11 +172,11 @@ class Client:
         its outcome is unknown, as when the leader stalls or changes."""
         try:
             return self.post(path, body)
-        except Unknown:
+        except UnknownResult:
             for _ in range(self._resends):
                 time.sleep(PAUSE_SECONDS)
                 with suppress(
-                    Unknown, TargetUnreachable, Failed
+                    UnknownResult, TargetUnreachable, CommandFailed
                 ):  # none of them shows that the first try had no effect
                     return self.post(path, body)
             raise
@@ -210,7 +210,7 @@ class Client:
     def _with_context(self, error: CliError) -> CliError:
         """Say where a rejected token came from, because the user did not type it."""
         target = self.connection.target
-        if isinstance(error, Failed) and error.status == 401 and target.context is not None:
+        if isinstance(error, CommandFailed) and error.status == 401 and target.context is not None:
             error.hint = (
                 f"the token is from the context {target.context!r}; get a new one from an admin, and run `p2pctl login`"
                 if target.stored_token
@@ -231,8 +231,8 @@ def ask_until(
             if is_done(response := ask()):
                 return response
             until = time.monotonic() + patience
-        except (TargetUnreachable, Unknown, Failed) as error:
-            if time.monotonic() > until or (isinstance(error, Failed) and error.status != 503):
+        except (TargetUnreachable, UnknownResult, CommandFailed) as error:
+            if time.monotonic() > until or (isinstance(error, CommandFailed) and error.status != 503):
                 raise
             time.sleep(PAUSE_SECONDS)
 
@@ -242,7 +242,7 @@ def ignoring(*statuses: int) -> Iterator[None]:
     """Like `suppress`, for a request that is rejected with one of these HTTP statuses."""
     try:
         yield
-    except Failed as error:
+    except CommandFailed as error:
         if error.status not in statuses:
             raise
 
@@ -270,18 +270,18 @@ def cli_error(error: CoordinationError, path: str = "") -> CliError:
             failure.tls_faults = error.tls_faults
             return failure
         case OutcomeUnknown():
-            return Unknown(str(error), f"check before you repeat it: {_where_to_look(path)}")
+            return UnknownResult(str(error), f"check before you repeat it: {_where_to_look(path)}")
         case NotANode():
-            return Failed(str(error), "correct --url or P2P_URL")
+            return CommandFailed(str(error), "correct --url or P2P_URL")
         case Refused(status=404):
             listing = next((name for start, name in _LISTINGS.items() if path.startswith(start)), "status")
-            return Failed(error.detail, f"list them with p2pctl {listing}", status=404, field=error.field)
+            return CommandFailed(error.detail, f"list them with p2pctl {listing}", status=404, field=error.field)
         case Refused(status=403):
-            return Failed(error.detail, _FORBIDDEN.get(error.field, ""), status=403, field=error.field)
+            return CommandFailed(error.detail, _FORBIDDEN.get(error.field, ""), status=403, field=error.field)
         case Refused(status=503) if concerns_another_node(error):
-            return Failed(error.detail, "check that node with p2pctl status", status=503, field=error.field)
+            return CommandFailed(error.detail, "check that node with p2pctl status", status=503, field=error.field)
         case Refused() | InvalidInput():
-            return Failed(error.detail, _HINTS.get(error.status, ""), status=error.status, field=error.field)
+            return CommandFailed(error.detail, _HINTS.get(error.status, ""), status=error.status, field=error.field)
     return CliError(str(error))
 
 
@@ -296,7 +296,7 @@ def _where_to_look(path: str) -> str:
     return f"p2pctl {path.split('/')[1]}" if path.startswith(("/nodes", "/files")) else "p2pctl jobs, p2pctl jobs stats"
 
 
-def add_other_nodes(client: Client) -> None:
+def add_other_nodes(client: CliClient) -> None:
     """Find more nodes to fail over to, for commands that run for hours.
 
     The addresses that the nodes advertise are used only if the client reaches its node at one of them. Behind a

@@ -26,12 +26,12 @@ def _completer(find: Callable[[Any, str], Iterable[tuple[str, str]]]) -> Callabl
     """Build the callback that typer calls with (context, previous words, incomplete word)."""
 
     def offers(ctx: Any, args: list[str], incomplete: str) -> Offer:
-        from p2p.cli.call import Call
+        from p2p.cli.call import Invocation
 
         try:
             root = ctx.find_root().params
             shared = {name: ctx.params.get(name) or root.get(name) for name in ("url", "token_file", "context")}
-            call = Call(**shared, timeout=DEADLINE_SECONDS)
+            call = Invocation(**shared, timeout=DEADLINE_SECONDS)
             # A warning would garble the prompt. The command that is being completed prints it.
             target = replace(call.target(), warn=lambda message: None)
             client = call.client(target, connect_seconds=DEADLINE_SECONDS, slack_seconds=0.0)

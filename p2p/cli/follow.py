@@ -29,11 +29,11 @@ from coordination.jobs.received import AnyRecord, as_record, get_record, job_pat
 from coordination.links import FAR_SECONDS
 from coordination.wording import plain
 from p2p.cli.attempt_notice import AttemptNotice, is_backing_off
-from p2p.cli.client import Client, cli_error
+from p2p.cli.client import CliClient, cli_error
 from p2p.cli.output import components as show_components
 from p2p.cli.output import jobs as show_jobs
 from p2p.system.background import Background
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 if TYPE_CHECKING:
     from coordination.jobs.records import ComponentRow
@@ -206,7 +206,7 @@ class LaterJobs:
     """While a command waits for one job, passes the records of those that it waits for next to `on_record`. It
     requests one record every LOOK_SECONDS."""
 
-    def __init__(self, client: Client, ids: Iterable[str], on_record: Callable[[AnyRecord], None]) -> None:
+    def __init__(self, client: CliClient, ids: Iterable[str], on_record: Callable[[AnyRecord], None]) -> None:
         self._client, self._ids, self._on_record = client, deque(ids), on_record
         self._looked = time.monotonic()
 
@@ -254,12 +254,12 @@ class Contact:
         return call()
 
 
-def job_record(client: Client, job_id: str, contact: Contact, until: float | None = None) -> AnyRecord:
+def job_record(client: CliClient, job_id: str, contact: Contact, until: float | None = None) -> AnyRecord:
     """The job's record. Raises as `get_with_retries` does."""
     return as_record(get_with_retries(client, job_path(job_id), contact, until))
 
 
-def _may_hold(client: Client, contact: Contact, until: float | None) -> bool:
+def _may_hold(client: CliClient, contact: Contact, until: float | None) -> bool:
     """Whether to wait at the node instead of polling. A slow node on this machine is busy, and not far. A deadline may
     leave the node no time to wait."""
     is_far = FAR_SECONDS < contact.fastest_seconds < math.inf
@@ -270,11 +270,11 @@ def _may_hold(client: Client, contact: Contact, until: float | None) -> bool:
     return until is None or time.monotonic() + HOLD_SECONDS < until
 
 
-def _held_record(client: Client, job_id: str, contact: Contact, until: float | None) -> AnyRecord:
+def _held_record(client: CliClient, job_id: str, contact: Contact, until: float | None) -> AnyRecord:
     """The job's record when the job finishes, or after HOLD_SECONDS. Raises as `get_with_retries` does."""
     try:
         response = client.get(f"{job_path(job_id)}?wait={HOLD_SECONDS}")
-    except Failed:  # the first release cannot wait, and a later one limits the number of waiting requests
+    except CommandFailed:  # the first release cannot wait, and a later one limits the number of waiting requests
         contact.can_hold = False
     except CliError as error:
         contact.failed(error)
@@ -285,7 +285,7 @@ def _held_record(client: Client, job_id: str, contact: Contact, until: float | N
 
 
 def when_stopped(
-    client: Client, record: AnyRecord, say: Say, until: float | None, contact: Contact | None = None
+    client: CliClient, record: AnyRecord, say: Say, until: float | None, contact: Contact | None = None
 ) -> AnyRecord:
     """The record of a finished job with its last files. A cancelled one is stopped only then, and may still save. Its
     user may have cancelled it because of a stalled link, so only a component is awaited for long."""
@@ -300,14 +300,14 @@ def when_stopped(
     return record
 
 
-def get_with_retries(client: Client, path: str, contact: Contact, until: float | None = None) -> JsonObject:
+def get_with_retries(client: CliClient, path: str, contact: Contact, until: float | None = None) -> JsonObject:
     """The response to a GET, repeated while there is no leader. Raises Failed, and Unreachable after PATIENCE_SECONDS,
     or at `until` (monotonic seconds)."""
     while True:
         sent_at = time.monotonic()
         try:
             response = client.get(path)
-        except Failed as error:
+        except CommandFailed as error:
             if error.status not in TRANSIENT or is_past(until):
                 raise
             contact.answered()
@@ -327,7 +327,7 @@ def is_past(until: float | None) -> bool:
 
 
 def wait(
-    client: Client,
+    client: CliClient,
     job_id: str,
     contact: Contact,
     *,
@@ -388,7 +388,7 @@ class JobOutput:
 
     def __init__(
         self,
-        client: Client,
+        client: CliClient,
         job_id: str,
         sinks: Mapping[JobLogStream, Sink],
         say: Say,
@@ -447,7 +447,7 @@ class JobOutput:
         self._client.streams_output = True
         self._record = record or job_record(self._client, self._id, self._contact, until)
         if "counts" in self._record:
-            raise Failed(f"{self._id} is an array", f"follow a run: p2pctl logs -f {self._id}.INDEX")
+            raise CommandFailed(f"{self._id} is an array", f"follow a run: p2pctl logs -f {self._id}.INDEX")
         self._first = max(int(self._record["attempt"]), 1)
         if not strict and not self._record.get("folder", True):
             self._sinks = {}  # the job was submitted without logs

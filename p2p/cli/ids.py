@@ -21,11 +21,11 @@ from coordination.jobs.received import AnyRecord, as_record, get_record, records
 from coordination.jobs.values import services
 from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli import job_names
-from p2p.cli.client import Client, ignoring
+from p2p.cli.client import CliClient, ignoring
 from p2p.cli.job_names import Ambiguous
 from p2p.cli.job_numbers import id_of, split_number
 from p2p.cli.parallel import prefetching
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 ID_LENGTH = 21
 MOST_NAMED = 5
@@ -45,7 +45,7 @@ class _Found(NamedTuple):
 
 
 def full_id(
-    client: Client,
+    client: CliClient,
     text: str,
     *,
     ask: Ask | None = None,
@@ -60,7 +60,7 @@ def full_id(
     return _resolve(client, text, ask or client.get, changes=changes, names=names, suggest=suggest).id
 
 
-def id_to_read(client: Client, text: str, ask: Ask) -> str:
+def id_to_read(client: CliClient, text: str, ask: Ask) -> str:
     """Like `full_id`, but looks the text up as a prefix, a service and a name in the same round trip."""
     return full_id(client, text, ask=prefetching(ask, _other_lookups(text)))
 
@@ -80,11 +80,11 @@ def _other_lookups(text: str) -> list[str]:
 
 
 def _resolve(
-    client: Client, text: str, ask: Ask, *, changes: bool = False, names: bool = True, suggest: bool = True
+    client: CliClient, text: str, ask: Ask, *, changes: bool = False, names: bool = True, suggest: bool = True
 ) -> _Found:
     try:
         return _whole_job(client, text, ask, changes=changes, names=names, suggest=suggest)
-    except Failed as error:
+    except CommandFailed as error:
         if error.status != 404 or not (match := _COMPONENT.fullmatch(text)):
             raise
         job, name, index = match.groups("")
@@ -96,17 +96,17 @@ def _resolve(
             raise
         if name not in field["ids"]:
             sentence = f"{job} has no component {name!r}"
-            raise Failed(sentence, f"it has {', '.join(field['ids'])}", status=404, field="id") from None
+            raise CommandFailed(sentence, f"it has {', '.join(field['ids'])}", status=404, field="id") from None
         return _Found(field["ids"][name] + index)
 
 
-def _whole_job(client: Client, text: str, ask: Ask, *, changes: bool, names: bool, suggest: bool) -> _Found:
+def _whole_job(client: CliClient, text: str, ask: Ask, *, changes: bool, names: bool, suggest: bool) -> _Found:
     try:
         return _id_or_service(client, text, ask)
-    except (Failed, Usage, Ambiguous) as error:
-        if not names or (isinstance(error, Failed) and error.status != 404):
+    except (CommandFailed, Usage, Ambiguous) as error:
+        if not names or (isinstance(error, CommandFailed) and error.status != 404):
             raise
-        is_number, is_unknown = split_number(text) is not None, isinstance(error, Failed)
+        is_number, is_unknown = split_number(text) is not None, isinstance(error, CommandFailed)
         try:
             if not is_number and (id := job_names.find(ask, text, changes=changes)):
                 return _Found(id)
@@ -117,10 +117,10 @@ def _whole_job(client: Client, text: str, ask: Ask, *, changes: bool, names: boo
         raise
 
 
-def _id_or_service(client: Client, text: str, ask: Ask) -> _Found:
+def _id_or_service(client: CliClient, text: str, ask: Ask) -> _Found:
     try:
         return _Found(_full_id(text, ask))
-    except Failed as error:
+    except CommandFailed as error:
         if error.status != 404 or (service := find_service(client, text, ask=ask)) is None:
             raise
         return _Found(str(service["id"]), is_service=True)
@@ -134,19 +134,19 @@ def service_path(text: str) -> str | None:
     return f"/services/{name}{'?' + urllib.parse.urlencode({'user': user}) if user else ''}"
 
 
-def find_service(client: Client, text: str, *, ask: Ask | None = None) -> AnyRecord | None:
+def find_service(client: CliClient, text: str, *, ask: Ask | None = None) -> AnyRecord | None:
     """The record of the service with this name. None if the text is no name, or the cluster has no support for
     services. Raises Failed (404) or the request's error."""
     if (path := service_path(text)) is None:
         return None
     try:
         return as_record((ask or client.get)(path))
-    except Failed as error:
+    except CommandFailed as error:
         if error.status != 404:
             raise
         if error.field == "name":
             sentence = f"there is no job {text[:80]!r}{''.join(error.sentence.partition('; ')[1:])}"
-            raise Failed(sentence, LISTING, status=404, field="id") from None
+            raise CommandFailed(sentence, LISTING, status=404, field="id") from None
         return None
 
 
@@ -155,7 +155,7 @@ def _full_id(text: str, ask: Ask) -> str:
         number, index = numbers
         id = _numbered(ask, int(number)) if len(number) <= MAX_DIGITS else None
         if id is None or (index and "." in id):
-            raise Failed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
+            raise CommandFailed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
         return f"{id}.{index}" if index else id
     wanted = id_of(text)
     prefix, dot, index = wanted.partition(".")
@@ -167,7 +167,7 @@ def _full_id(text: str, ask: Ask) -> str:
     response = ask(f"/job_ids?{query}")
     found = response["ids"]
     if not found:
-        raise Failed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
+        raise CommandFailed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
     if len(found) > 1:
         named = ", ".join(_named(job) for job in found)
         raise Ambiguous(
@@ -180,7 +180,7 @@ def _full_id(text: str, ask: Ask) -> str:
 def _numbered(ask: Ask, number: int) -> str | None:
     try:
         rows = ask(f"/job_ids?number={number}")["ids"]
-    except Failed as error:
+    except CommandFailed as error:
         if error.field != "number":
             raise
         rows = records_in(ask(f"/jobs?cursor={number + 1}&limit=1"))  # an older leader, whose cursors are numbers
@@ -192,11 +192,11 @@ def is_whole(text: str) -> bool:
     return _WHOLE.fullmatch(text) is not None
 
 
-def full_ids(client: Client, texts: Iterable[str], *, changes: bool = False) -> list[str]:
+def full_ids(client: CliClient, texts: Iterable[str], *, changes: bool = False) -> list[str]:
     return [full_id(client, text, changes=changes) for text in texts]
 
 
-def dependency(client: Client, text: str) -> str:
+def dependency(client: CliClient, text: str) -> str:
     """Like `full_id`, but keeps a suffix such as ``:ended`` or ``:failed``."""
     id, colon, end = text.partition(":")
     if colon and not id[:1].isdigit():  # a name may contain colons

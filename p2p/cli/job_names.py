@@ -15,7 +15,7 @@ from coordination.jobs import outcome
 from coordination.wording import span
 from p2p.cli.output.terminal import say
 from p2p.cli.owner_options import login_name
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 LAST = "last"
 MOST_NAMED = 5
@@ -86,7 +86,7 @@ def _search(ask: Ask, name: str, *, mine: bool = True) -> JsonObject:
 def _ask(ask: Ask, query: dict[str, str]) -> JsonObject:
     try:
         return ask(_path(query))
-    except Failed as error:
+    except CommandFailed as error:
         if error.status in (404, 405):
             raise NamesUnavailable("names and `last` work once the cluster is upgraded") from None
         if error.field != "mine":

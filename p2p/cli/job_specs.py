@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.received import job_path
 from coordination.jobs.values.indexes import parse
-from p2p.cli.client import Client, ignoring
+from p2p.cli.client import CliClient, ignoring
 from p2p.cli.ids import full_id
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 _PLAIN = re.compile(r"[A-Za-z_/][A-Za-z0-9_./@=-]*")
 _NOT_TEXT = ("true", "false", "null", "yes", "no", "on", "off", "inf", "nan")
@@ -39,7 +39,7 @@ class Spec(NamedTuple):
         return shown
 
 
-def read(client: Client, text: str) -> Spec:
+def read(client: CliClient, text: str) -> Spec:
     """The job with this id or prefix, unmasked if the caller owns it. Raises CliError."""
     id = full_id(client, text, ask=client.read)
     path = job_path(id)
@@ -48,16 +48,18 @@ def read(client: Client, text: str) -> Spec:
         image = found.get("image_digest", ""), found.get("image_id", "")
         return Spec(id, found["spec"], found["hidden"], found["deleted"], found["input_roots"], *image)
     client.read(path)  # raises the usual error if the job does not exist
-    raise Failed("the cluster runs an older release, which cannot return a job's spec", "upgrade it")
+    raise CommandFailed("the cluster runs an older release, which cannot return a job's spec", "upgrade it")
 
 
-def with_components(client: Client, spec: Spec) -> list[Spec]:
+def with_components(client: CliClient, spec: Spec) -> list[Spec]:
     """The spec, followed by those of the other components if it is a first one. Raises Failed for any other."""
     if "component" not in spec.body:
         return [spec]
     field = client.read(job_path(spec.id))["component"]
     if field["job"] != spec.id:
-        raise Failed(f"{spec.id} is a component, which cannot be submitted alone", f"name its job, {field['job']}")
+        raise CommandFailed(
+            f"{spec.id} is a component, which cannot be submitted alone", f"name its job, {field['job']}"
+        )
     return [spec, *(read(client, id) for id in list(field["ids"].values())[1:])]
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from config import contexts
 from coordination.http import target
 from p2p.cli import state_folder
-from p2p.cli.call import Call
-from p2p.cli.client import Client
+from p2p.cli.call import Invocation
+from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.startup.import_path import isolated_command
@@ -30,7 +30,7 @@ def flags() -> list[str]:
     return ["--node-id", "local", "--port", port, "--no-populate", *places]
 
 
-def connect(call: Call, connections: int = 1) -> Client:
+def connect(call: Invocation, connections: int = 1) -> CliClient:
     """The client of this command, with that many open connections. Starts the local node if no cluster is configured
     and no node is running."""
     client = call.client()
@@ -43,7 +43,7 @@ def connect(call: Call, connections: int = 1) -> Client:
     return client
 
 
-def _is_configured(call: Call, client: Client) -> bool:
+def _is_configured(call: Invocation, client: CliClient) -> bool:
     """A token or an inventory also counts, because the default address may then be a tunnel that is down."""
     chosen = client.connection.target
     if call.url or os.environ.get("P2P_URL") or chosen.context or chosen.token or chosen.ca:
@@ -52,7 +52,7 @@ def _is_configured(call: Call, client: Client) -> bool:
     return chosen.urls != (target.LOCAL_URL,) or is_fleet_node() or any(path.exists() for path in inventories)
 
 
-def _listens(client: Client) -> bool:
+def _listens(client: CliClient) -> bool:
     try:
         client.check_listens()
     except TargetUnreachable:

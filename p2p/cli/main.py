@@ -12,10 +12,10 @@ from collections.abc import Sequence
 import typer
 
 from p2p.cli import interrupts
-from p2p.cli.call import Call, print_error
+from p2p.cli.call import Invocation, print_error
 from p2p.cli.output import terminal
 from p2p.cli.output.open_line import STDERR_LINE
-from p2p.system.errors import CliError, Failed, Unknown, Usage
+from p2p.system.errors import CliError, CommandFailed, UnknownResult, Usage
 
 INTERRUPTED = 130
 UNPROCESSABLE = 422
@@ -30,7 +30,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     argv = list(sys.argv[1:] if arguments is None else arguments)
     terminal.open_closed()
     STDERR_LINE.reset()
-    call = Call()
+    call = Invocation()
     try:
         with interrupts.repeated():
             code = _run(argv, call)
@@ -49,27 +49,27 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return print_error(_unexpected(error, call), as_json=call.as_json)
 
 
-def _interrupted(call: Call) -> int:
+def _interrupted(call: Invocation) -> int:
     if call.last_client is not None and call.last_client.under_way:
         terminal.err("p2pctl: interrupted before the node responded: it may have been done")
         terminal.err("  check before you repeat it: p2pctl jobs, p2pctl nodes")
     return INTERRUPTED
 
 
-def _unexpected(error: Exception, call: Call) -> CliError:
+def _unexpected(error: Exception, call: Invocation) -> CliError:
     """Convert an unexpected exception. The likely cause is a response from a node of another version."""
     if call.last_client is not None and isinstance(
         error, KeyError | TypeError | AttributeError | IndexError | ValueError
     ):
-        failure: CliError = Failed(
+        failure: CliError = CommandFailed(
             f"the server at {call.last_client.url} is not a node of this version ({type(error).__name__}: {error})",
             "correct --url or P2P_URL, or use the same version for p2pctl and the node",
         )
-        return Unknown(failure.sentence, failure.hint) if call.last_client.has_written else failure
-    return Unknown(f"a bug in p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set")
+        return UnknownResult(failure.sentence, failure.hint) if call.last_client.has_written else failure
+    return UnknownResult(f"a bug in p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set")
 
 
-def _run(argv: Sequence[str], call: Call) -> int:
+def _run(argv: Sequence[str], call: Invocation) -> int:
     from p2p.cli.app import app
     from p2p.cli.lazy import built
 
@@ -106,7 +106,7 @@ def _bad_command_line(error: Exception, argv: Sequence[str]) -> CliError:
 
 def _name_field(error: CliError) -> None:
     """Prefix the message with the name of the invalid field, if the node reported one."""
-    if isinstance(error, Failed) and error.status == UNPROCESSABLE and error.field not in ("", "(body)"):
+    if isinstance(error, CommandFailed) and error.status == UNPROCESSABLE and error.field not in ("", "(body)"):
         error.sentence = f"{error.field}: {error.sentence}"
 
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from coordination.http.endpoint import NETWORK_ERRORS, abort
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.http.ports import JobPort, PortLink
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.system.errors import CliError, Usage
 
 HERE = "127.0.0.1"
@@ -29,14 +29,14 @@ def listen(port: int | None, preferred: int) -> socket.socket:
         return socket.create_server((HERE, 0))
 
 
-def serve(client: Client, listener: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:
+def serve(client: CliClient, listener: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:
     """Forward each connection to the job's current location, which `find` returns. Never returns."""
     while True:
         ours, _ = listener.accept()
         threading.Thread(target=carry, args=(client, ours, find, say), daemon=True).start()
 
 
-def carry(client: Client, ours: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:
+def carry(client: CliClient, ours: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:
     """Forward one connection until either side closes it."""
     with ours:
         try:
@@ -46,7 +46,7 @@ def carry(client: Client, ours: socket.socket, find: Callable[[], JobPort], say:
 
 
 def relay(
-    client: Client,
+    client: CliClient,
     ours: socket.socket,
     target: JobPort,
     on_open: Callable[[Callable[[], None]], None] = lambda abort: None,

@@ -18,12 +18,12 @@ from weakref import WeakSet
 from coordination.http.endpoint import abort
 from coordination.http.link import Address, LinkBroken, LinkRefused
 from coordination.leader.files.lost import reports_loss
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.follow import BRIEF_SECONDS, Contact
 from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output.byte_bar import Bytes, counting
 from p2p.cli.output.terminal import say
-from p2p.system.errors import CliError, Failed, TargetUnreachable, Usage
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable, Usage
 from p2p.transfer.download import Denied, Unavailable
 from p2p.transfer.fetching.landing import Landed, WantedTrees, land
 from p2p.transfer.fetching.staging import Begin
@@ -52,7 +52,7 @@ def errors() -> Iterator[None]:
         raise Usage(str(error)) from None
     except (LinkRefused, Denied) as error:
         hint = "get a new token from an admin, and run `p2pctl login`" if error.status == 401 else ""
-        raise Failed(str(error), hint, status=error.status) from None
+        raise CommandFailed(str(error), hint, status=error.status) from None
     except (LinkBroken, Unavailable) as error:
         if reports_loss(str(error)):
             hint = "p2pctl files missing lists what is lost; p2pctl retry JOB runs a job again"
@@ -62,7 +62,7 @@ def errors() -> Iterator[None]:
 
 @contextmanager
 def sending(
-    client: Client, *, summarize: Callable[[str], None] = say, warn: Callable[[str], None] = say
+    client: CliClient, *, summarize: Callable[[str], None] = say, warn: Callable[[str], None] = say
 ) -> Iterator[Sender]:
     """A sender that reports on stderr. Its errors leave the block as CliError. If no node listens, it fails before it
     reads any file."""
@@ -76,7 +76,7 @@ def sending(
         yield Sender(address=address, info=say, summarize=summarize, warn=warn, meter=meter)
 
 
-def fetch(client: Client, wanted: WantedTrees, download: Land = land) -> Landed:
+def fetch(client: CliClient, wanted: WantedTrees, download: Land = land) -> Landed:
     """Downloads one tree. Raises CliError."""
     found: list[Landed | CliError] = []
     fetch_all(client, [wanted], lambda _, landed: found.append(landed), download=download)
@@ -86,7 +86,7 @@ def fetch(client: Client, wanted: WantedTrees, download: Land = land) -> Landed:
 
 
 def fetch_all(
-    client: Client,
+    client: CliClient,
     wanted: Sequence[WantedTrees],
     came: Callable[[WantedTrees, Landed | CliError], None],
     *,

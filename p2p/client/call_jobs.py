@@ -26,7 +26,7 @@ from coordination.jobs.received import AnyRecord
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, name_of, split
 from p2p.client.fields import Fields
 from p2p.client.futures import Call, Record, settle, take_finished
-from p2p.client.pool_call import Options, PoolCall
+from p2p.client.pool_call import ExecutorOptions, PoolCall
 from p2p.client.protocol import JobClient
 
 Calls = dict[Call[Any], PackedCall]
@@ -40,7 +40,7 @@ WITHDRAWN = "one of its calls was cancelled"
 class CallJobs:
     """Thread-safe."""
 
-    def __init__(self, client: JobClient, fields: Fields, options: Options) -> None:
+    def __init__(self, client: JobClient, fields: Fields, options: ExecutorOptions) -> None:
         self._client, self._fields, self._options, self._limit = client, fields, options, options.max_workers
         self._changed, self._requests = threading.Condition(), threading.Lock()
         self._waiting: Calls = {}

@@ -44,7 +44,7 @@ from p2p.client.fields import Fields, body_of
 from p2p.client.folder import send_files
 from p2p.client.futures import Job, Map, Record, Runs, with_progress
 from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
-from p2p.client.pool_call import Options, call_of
+from p2p.client.pool_call import ExecutorOptions, call_of
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import JobWatcher
 from p2p.transfer.fetching.job_changes import members_of
@@ -204,7 +204,7 @@ class Client:
         does so with a warning if it cannot connect to a worker within a minute of its start.
         """
         body_of(fields)
-        options = Options(
+        options = ExecutorOptions(
             ExecutorFolder(), max_workers, initializer, tuple(initargs), max_tasks_per_child, idle_seconds
         )
         return Executor(self, fields, options, warm=warm)

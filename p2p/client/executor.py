@@ -16,9 +16,9 @@ from p2p.client.call_jobs import CallJobs
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
 from p2p.client.futures import Call
-from p2p.client.pool_call import Options, PoolCall
+from p2p.client.pool_call import ExecutorOptions, PoolCall
 from p2p.client.protocol import JobClient
-from p2p.client.warm.pool import Pool
+from p2p.client.warm.pool import WarmPool
 
 T = TypeVar("T")
 # On a worker, these fields would apply to all of its calls together.
@@ -53,11 +53,11 @@ class Executor(futures.Executor):
     are submitted as jobs. With `max_workers`, the program exits only when all calls have started.
     """
 
-    def __init__(self, client: JobClient, fields: Fields, options: Options, *, warm: bool = True) -> None:
+    def __init__(self, client: JobClient, fields: Fields, options: ExecutorOptions, *, warm: bool = True) -> None:
         _check(options)
         self._client, self._fields, self._options = client, fields, options
         self._jobs = CallJobs(client, fields, options)
-        self._pool = Pool(client, fields, options, self._jobs)
+        self._pool = WarmPool(client, fields, options, self._jobs)
         self._pool.is_used = warm and _suits_workers(client.job_fields(fields))
         self._lock = threading.Lock()
         self._unfinished: dict[Any, None] = {}  # in the order of submission
@@ -130,7 +130,7 @@ class Executor(futures.Executor):
         return list(self._unfinished.copy())
 
 
-def _check(options: Options) -> None:
+def _check(options: ExecutorOptions) -> None:
     if options.max_workers is not None and options.max_workers <= 0:
         raise ValueError("max_workers must be greater than 0")
     if options.initializer is not None and not callable(options.initializer):

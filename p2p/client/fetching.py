@@ -11,7 +11,7 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, request_bodies
-from p2p.transfer.fetching.job_changes import JobChanges
+from p2p.transfer.fetching.job_changes import JobRecordWatch
 from p2p.transfer.fetching.landing import land
 from p2p.transfer.fetching.results import (
     TRIES,
@@ -34,7 +34,7 @@ def fetch(
     """Raises Unavailable and OSError."""
     nothing, had_files = list[NothingToFetch](), False
     complete: list[FinalResult] = []
-    for record in JobChanges(connection.get, id).all():
+    for record in JobRecordWatch(connection.get, id).all():
         folder = into if record["id"] == id else folder_of(record, into)
         for line in outcome.warning_lines(record):
             log.warning("%s", line)

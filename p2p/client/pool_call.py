@@ -15,7 +15,7 @@ T = TypeVar("T")
 _by_job: WeakValueDictionary[int, PoolCall[Any]] = WeakValueDictionary()  # by the identity of their `job`
 
 
-class Options(NamedTuple):
+class ExecutorOptions(NamedTuple):
     """See `Client.executor`."""
 
     folder: ExecutorFolder

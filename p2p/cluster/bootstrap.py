@@ -17,7 +17,7 @@ from p2p.system.ids import ClusterId, DiskId, NodeId, voter_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hello:
+class BootstrapHello:
     """A node's description of itself. `addresses` are its --peers."""
 
     node: NodeId
@@ -40,7 +40,7 @@ class Hello:
         }  # fmt: skip
 
     @classmethod
-    def from_wire(cls, wire: Any) -> Hello:
+    def from_wire(cls, wire: Any) -> BootstrapHello:
         """Raises KeyError or TypeError for malformed input."""
         known = {field.name: wire[field.name] for field in fields(cls)}
         addresses = known["addresses"]
@@ -51,97 +51,101 @@ class Hello:
         return cls(**{**known, "addresses": tuple(addresses), "dialable": bool(known["dialable"])})
 
 
-class Wait(NamedTuple):
+class WaitForPeers(NamedTuple):
     why: str
     code: str = readiness.NO_CLUSTER
 
 
-class Join(NamedTuple):
+class JoinCluster(NamedTuple):
     """A cluster exists: join it through these addresses."""
 
     cluster: ClusterId
     through: tuple[str, ...]
 
 
-class Found(NamedTuple):
+class FoundCluster(NamedTuple):
     """Found a cluster once all `others` (addresses) confirm that they see `members`."""
 
     members: tuple[tuple[NodeId, DiskId], ...]
     others: tuple[str, ...]
 
 
-class Refuse(NamedTuple):
+class RefuseToForm(NamedTuple):
     """The peers cannot form one cluster until an operator intervenes."""
 
     why: str
     code: str = readiness.NO_CLUSTER
 
 
-Decision = Wait | Join | Found | Refuse
+Decision = WaitForPeers | JoinCluster | FoundCluster | RefuseToForm
 MAX_CLOSURE = 128
 
 
-def members_seen(me: Hello, replies: Mapping[str, Hello | str]) -> tuple[tuple[NodeId, DiskId], ...]:
+def members_seen(me: BootstrapHello, replies: Mapping[str, BootstrapHello | str]) -> tuple[tuple[NodeId, DiskId], ...]:
     """The nodes reached, including this one, sorted so that the tuples of different nodes are comparable."""
-    found = {(me.node, me.disk)} | {(h.node, h.disk) for h in replies.values() if isinstance(h, Hello)}
+    found = {(me.node, me.disk)} | {(h.node, h.disk) for h in replies.values() if isinstance(h, BootstrapHello)}
     return tuple(sorted(found))
 
 
-def to_ask(me: Hello, replies: Mapping[str, Hello | str]) -> set[str]:
+def to_ask(me: BootstrapHello, replies: Mapping[str, BootstrapHello | str]) -> set[str]:
     """The --peers of this node and of those that replied."""
     wanted = set(me.addresses)
     for hello in replies.values():
-        if isinstance(hello, Hello):
+        if isinstance(hello, BootstrapHello):
             wanted |= set(hello.addresses)
     return wanted
 
 
-def too_many(me: Hello, replies: Mapping[str, Hello | str]) -> bool:
+def too_many(me: BootstrapHello, replies: Mapping[str, BootstrapHello | str]) -> bool:
     return len(to_ask(me, replies)) > MAX_CLOSURE
 
 
-def are_all_blank(me: Hello, replies: Mapping[str, Hello | str]) -> bool:
+def are_all_blank(me: BootstrapHello, replies: Mapping[str, BootstrapHello | str]) -> bool:
     """Whether every peer has replied and none has a cluster, so that one of them is about to found one."""
-    hellos = {address: hello for address, hello in replies.items() if isinstance(hello, Hello)}
+    hellos = {address: hello for address, hello in replies.items() if isinstance(hello, BootstrapHello)}
     return to_ask(me, replies) <= hellos.keys() and not any(hello.cluster for hello in hellos.values())
 
 
-def decide(me: Hello, replies: Mapping[str, Hello | str]) -> Decision:
+def decide(me: BootstrapHello, replies: Mapping[str, BootstrapHello | str]) -> Decision:
     """`replies` maps each address to its reply, or to the reason why there was none."""
-    hellos = {address: hello for address, hello in replies.items() if isinstance(hello, Hello)}
+    hellos = {address: hello for address, hello in replies.items() if isinstance(hello, BootstrapHello)}
     others = {address: hello for address, hello in hellos.items() if hello.disk != me.disk}
     clusters = sorted({hello.cluster for hello in others.values() if hello.cluster})
     if len(clusters) > 1:
-        return Refuse(
+        return RefuseToForm(
             f"the peers belong to {len(clusters)} clusters ({', '.join(clusters)}), which never merge: "
             "name the nodes of one in --peers",
             readiness.WRONG_CLUSTER,
         )
     if clusters:
-        return Join(clusters[0], tuple(sorted(a for a, hello in others.items() if hello.cluster)))
+        return JoinCluster(clusters[0], tuple(sorted(a for a, hello in others.items() if hello.cluster)))
     twins = next((hello for hello in others.values() if hello.node == me.node), None)
     if twins is not None:
-        return Refuse(f"another node has the id {me.node} too: give one of them another --node-id")
+        return RefuseToForm(f"another node has the id {me.node} too: give one of them another --node-id")
     if too_many(me, replies):
-        return Refuse(f"the peers name more than {MAX_CLOSURE} addresses: name the same few in --peers everywhere")
+        return RefuseToForm(
+            f"the peers name more than {MAX_CLOSURE} addresses: name the same few in --peers everywhere"
+        )
     unasked = to_ask(me, replies) - set(hellos)
     if unasked:
         address = sorted(unasked)[0]
         why = replies.get(address, "not queried yet")
         more = f" and {len(unasked) - 1} more" if len(unasked) > 1 else ""
-        return Wait(f"no peer belongs to a cluster yet, and {address}{more} cannot be reached ({why})")
+        return WaitForPeers(f"no peer belongs to a cluster yet, and {address}{more} cannot be reached ({why})")
     if not me.dialable and not others:
-        return Wait("no other node is running yet, and this node cannot be dialled")
+        return WaitForPeers("no other node is running yet, and this node cannot be dialled")
     candidates = [hello for hello in (me, *others.values()) if hello.dialable and hello.votes]
     if not candidates:
-        return Wait("no running node can both vote and be dialled: start one without --no-voter")
+        return WaitForPeers("no running node can both vote and be dialled: start one without --no-voter")
     founder = max(candidates, key=lambda hello: order(hello.priority, voter_id(hello.node, hello.disk)))
     if founder.disk != me.disk:
-        return Wait(f"{founder.node} will found the cluster", readiness.JOINING)
-    return Found(members_seen(me, replies), tuple(sorted(others)))
+        return WaitForPeers(f"{founder.node} will found the cluster", readiness.JOINING)
+    return FoundCluster(members_seen(me, replies), tuple(sorted(others)))
 
 
-def confirms(me: Hello, replies: Mapping[str, Hello | str], members: tuple[tuple[NodeId, DiskId], ...]) -> str:
+def confirms(
+    me: BootstrapHello, replies: Mapping[str, BootstrapHello | str], members: tuple[tuple[NodeId, DiskId], ...]
+) -> str:
     """Returns this node's objection to a cluster of these members, or "" if it agrees."""
     if me.cluster:
         return f"{me.node} belongs to cluster {me.cluster}"
@@ -152,5 +156,5 @@ def confirms(me: Hello, replies: Mapping[str, Hello | str], members: tuple[tuple
         return f"{me.node} sees {', '.join(node for node, _ in mine)}"
     if too_many(me, replies):
         return f"{me.node} knows of more than {MAX_CLOSURE} addresses"
-    unasked = to_ask(me, replies) - {a for a, hello in replies.items() if isinstance(hello, Hello)}
+    unasked = to_ask(me, replies) - {a for a, hello in replies.items() if isinstance(hello, BootstrapHello)}
     return f"{me.node} cannot reach {sorted(unasked)[0]}" if unasked else ""

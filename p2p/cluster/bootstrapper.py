@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 
 from coordination.findings import readiness
 from p2p.cluster import bootstrap
-from p2p.cluster.bootstrap import Hello
+from p2p.cluster.bootstrap import BootstrapHello
 from p2p.cluster.lock_out import REMOVED
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.refused_nodes import CLOCK, ROTATED, SPEAKS, UNTRUSTED
@@ -40,7 +40,7 @@ class Bootstrapper:
 
     def __init__(
         self,
-        hello: Callable[[], Hello],
+        hello: Callable[[], BootstrapHello],
         *,
         address: str | None,
         max_clock_skew_seconds: float,
@@ -81,27 +81,27 @@ class Bootstrapper:
                 await asyncio.sleep(ATTEMPT_SECONDS)
         self.waiting_for = None
 
-    async def attempt(self) -> bootstrap.Wait:
+    async def attempt(self) -> bootstrap.WaitForPeers:
         """Tries once to found or join a cluster. The reason is empty if that succeeded. Raises WouldFound."""
         self._rejection = self._mismatch = ""
         replies = await self._ask_everybody()
         decision = bootstrap.decide(self._hello(), replies)
-        if self._objection and not isinstance(decision, bootstrap.Join):
+        if self._objection and not isinstance(decision, bootstrap.JoinCluster):
             if bootstrap.are_all_blank(self._hello(), replies):
                 self._objects_until = self._objects_until or time.monotonic() + OBJECTING_SECONDS
             if self._objects_until is not None:
                 if time.monotonic() >= self._objects_until:
                     raise WouldFound(self._objection)
-                return bootstrap.Wait(OBJECTS, readiness.JOINING)
+                return bootstrap.WaitForPeers(OBJECTS, readiness.JOINING)
         match decision:
-            case bootstrap.Wait(why, code) | bootstrap.Refuse(why, code):
-                return bootstrap.Wait(self._rejection or why, self._mismatch or code)
-            case bootstrap.Join(cluster, through):
-                return bootstrap.Wait(await self._join(cluster, through), readiness.JOINING)
-            case bootstrap.Found(members, others):
+            case bootstrap.WaitForPeers(why, code) | bootstrap.RefuseToForm(why, code):
+                return bootstrap.WaitForPeers(self._rejection or why, self._mismatch or code)
+            case bootstrap.JoinCluster(cluster, through):
+                return bootstrap.WaitForPeers(await self._join(cluster, through), readiness.JOINING)
+            case bootstrap.FoundCluster(members, others):
                 self._founding = True
                 try:
-                    return bootstrap.Wait(await self._found_with(members, others), readiness.JOINING)
+                    return bootstrap.WaitForPeers(await self._found_with(members, others), readiness.JOINING)
                 finally:
                     self._founding = False
 
@@ -161,9 +161,9 @@ class Bootstrapper:
         except (KeyError, TypeError):
             return f"{address} is not a node of this version"
 
-    async def _ask_everybody(self) -> dict[str, Hello | str]:
+    async def _ask_everybody(self) -> dict[str, BootstrapHello | str]:
         """Queries the peers transitively. Maps each address to its reply or the reason for a failure."""
-        replies: dict[str, Hello | str] = {}
+        replies: dict[str, BootstrapHello | str] = {}
         me = self._hello()
         while (wanted := sorted(bootstrap.to_ask(me, replies) - set(replies))) and not bootstrap.too_many(me, replies):
             for address, reply in zip(wanted, await asyncio.gather(*map(self.ask, wanted)), strict=True):
@@ -171,13 +171,13 @@ class Bootstrapper:
                 replies[address] = me if isinstance(reply, str) and address == self._address else reply
         return replies
 
-    async def ask(self, address: str) -> Hello | str:
+    async def ask(self, address: str) -> BootstrapHello | str:
         """Returns the description of the node at this address, or the reason why it cannot be used."""
         me = self._hello()
         about = {CLOCK: str(me.time_ms), SPEAKS: str(me.protocol)}  # lets the peer report a mismatch too
         try:
             answer = await self._peers.call("GET", address, "/peer/hello", seconds=REQUEST_SECONDS, headers=about)
-            hello = Hello.from_wire(answer)
+            hello = BootstrapHello.from_wire(answer)
         except PeerRefused as error:
             if error.status == 401 and error.field != REMOVED:
                 self._mismatch = readiness.WRONG_TOKEN

@@ -556,8 +556,8 @@ class Cluster:
             self.refused.judge(headers, time_ms=me.time_ms, most_skew_seconds=most, protocol=PROTOCOL)
         return me.to_wire()
 
-    def _hello(self) -> bootstrap.Hello:
-        return bootstrap.Hello(
+    def _hello(self) -> bootstrap.BootstrapHello:
+        return bootstrap.BootstrapHello(
             node=node_of(self.me),
             disk=disk_of(self.me),
             cluster=self.cluster,

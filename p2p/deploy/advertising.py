@@ -21,7 +21,7 @@ from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool, raise_all
 from p2p.deploy.inventory import bracketed, split_port
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - where a node listens
 MOST_ADDRESSES = 6  # that are tried for a host
@@ -60,7 +60,7 @@ async def choose(pool: HostPool, names: list[str]) -> dict[str, AddressChoice]:
         choice.keys["advertise"] == "none" for choice in chosen.values()
     ):
         tried = "; ".join(f"{name} at {', '.join(addresses)}" for name, addresses in sorted(candidates.items()))
-        raise Failed(
+        raise CommandFailed(
             f"no host was added: none accepts connections from all others on port {hosts[0].plan.p2p_port} ({tried})",
             "open that port between the hosts; for mapped ports, write an inventory with `advertise` "
             "(docs/operating/fleet.md)",
@@ -87,7 +87,7 @@ def _check_distinct(pool: HostPool, networks: dict[str, JsonObject], new: list[s
     for name, host in pool.hosts.items():
         other = seen.setdefault((networks[name]["machine"], host.plan.p2p_port), name)
         if other != name and name in new:
-            raise Failed(f"no host was added: {name} is the same machine as {other}", "name each machine once")
+            raise CommandFailed(f"no host was added: {name} is the same machine as {other}", "name each machine once")
 
 
 async def _candidates(pool: HostPool, host: FleetHost, networks: dict[str, JsonObject]) -> dict[str, str]:
@@ -130,7 +130,7 @@ async def check_listed(pool: HostPool, new: Collection[str]) -> None:
         if name not in new and port is not None and not is_loopback(address) and len(pool.hosts) > 1:
             targets[name] = (address, port)
     errors = {
-        name: Failed(
+        name: CommandFailed(
             f"{name}: no other host reaches it at {pool.hosts[name].plan.advertise}",
             f"open that port; if the address has changed, delete the host's line in {pool.inventory.path} and repeat",
         )

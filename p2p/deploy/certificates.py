@@ -26,7 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from coordination.http import authority
 from p2p.deploy.inventory import HostPlan, Inventory, make_once
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 DAY = datetime.timedelta(days=1)
 CA_VALID = 3650 * DAY
@@ -146,7 +146,7 @@ def trusted_authority(inventory: Inventory, trusted: Collection[str]) -> Authori
     """The inventory's CA, or None if it has none yet. Raises CliError unless its fingerprint is one of `trusted`."""
     found = authority_of(inventory) if (inventory.tls_dir / "ca.pem").exists() else None
     if found is not None and next(iter(authority.certificates(found.ca))) not in trusted:
-        raise Failed(
+        raise CommandFailed(
             f"the cluster that you are logged in to does not trust {inventory.tls_dir}/ca.pem",
             "choose the inventory's cluster with --context, or the cluster's inventory with --inventory",
         )

@@ -23,7 +23,7 @@ from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.onhost.token import digest
 from p2p.system.disk import write_private
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 Reports = dict[str, JsonObject]  # the results of `p2p.deploy.onhost.inspection.credentials`, by host
 
@@ -93,12 +93,12 @@ def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) ->
     """Decides for an inventory without ``tls``. Raises Failed instead of guessing."""
     plain = sorted(name for name, report in reports.items() if report["scheme"] == "http")
     if plain and len(plain) < len(reports):
-        raise Failed(
+        raise CommandFailed(
             f"{', '.join(plain)}: does not use TLS, but the other hosts do; nothing was changed on any host",
             f"set `tls: true` or `tls: false` in {inventory.path}; {ALL_AT_ONCE}",
         )
     if not reports and unreachable and inventory.token_file.exists() and not (inventory.tls_dir / "ca.pem").exists():
-        raise Failed(
+        raise CommandFailed(
             f"cannot tell whether the cluster uses TLS: {', '.join(unreachable)} cannot be reached, and no other host "
             "has a node; nothing was changed on any host",
             f"set `tls` in {inventory.path}: true for a new cluster, false for an existing cluster without TLS; "
@@ -114,7 +114,7 @@ def _copy_ca(inventory: Inventory, reports: Reports) -> list[str]:
     if not holders or path.exists():
         return []
     if len(holders) > 1:
-        raise Failed(
+        raise CommandFailed(
             f"{path} is missing, and {' and '.join(sorted(holders.values()))} have different versions of it; "
             "nothing was changed on any host",
             "copy it from the machine that created the cluster",
@@ -170,7 +170,7 @@ def _current_token(path: Path, holders: dict[str, str], record: JsonObject) -> t
     if len(found) == 1:
         return found[0]
     why = f"{' and '.join(sorted(holders.values()))} have different tokens" if found else "no host that responds has it"
-    raise Failed(
+    raise CommandFailed(
         f"the cluster's current token is not in {path}, and {why}; nothing was changed on any host",
         "write it to that file, with mode 0600",
     )

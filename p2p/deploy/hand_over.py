@@ -11,7 +11,7 @@ from coordination.retries import QUICK
 from p2p.deploy.host import FleetHost, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 REASON = "fleet remove"  # `up` cancels drains with this reason
 LONGEST_POLL_SECONDS = 10.0
@@ -32,16 +32,16 @@ async def hand_over(
     try:
         for node in nodes:
             await _ask(via, "POST", f"/nodes/{node}/drain", body)
-    except Failed as error:
+    except CommandFailed as error:
         if error.status != 422:  # the field "remove" is unknown
             raise
         unsafe = ["the leader runs an older release, so the files of a removed node are not copied first"]
         if force:
             return unsafe
-        raise Failed(f"{unsafe[0]}; nothing was stopped", f"first: p2pctl fleet upgrade; {FORCE}") from None
+        raise CommandFailed(f"{unsafe[0]}; nothing was stopped", f"first: p2pctl fleet upgrade; {FORCE}") from None
     unsafe = await _wait(via, nodes, say, seconds)
     if unsafe and not force:
-        raise Failed(
+        raise CommandFailed(
             f"{'. '.join(unsafe)}. Nothing was stopped, and the hand-over continues",
             f"repeat this command to wait again; to keep the node: p2pctl fleet up; {FORCE}",
         )
@@ -77,7 +77,7 @@ async def lost_with(via: FleetHost, nodes: Collection[str]) -> list[JsonObject] 
         rows = (await _ask(via, "GET", "/nodes"))["nodes"]
         try:
             report = await _ask(via, "GET", "/missing-files")
-        except Failed as error:
+        except CommandFailed as error:
             if error.status != 404:  # an older release
                 raise
             return None
@@ -91,7 +91,7 @@ async def lost_with(via: FleetHost, nodes: Collection[str]) -> list[JsonObject] 
 def check_stopped(lost: list[JsonObject], nodes: Collection[str]) -> None:
     """Raises Failed if one of these nodes, whose hosts can be reached, could save files by running again."""
     if holders := sorted({node for loss in lost for node in loss["nodes"] if node in nodes}):
-        raise Failed(
+        raise CommandFailed(
             f"{', '.join(holders)}: the node is stopped and has the only copy of some files; nothing was changed",
             f"list them: p2pctl files missing; start the node first: p2pctl fleet up; {FORCE}",
         )
@@ -103,7 +103,7 @@ async def mark_removed(via: FleetHost, nodes: Collection[str]) -> list[str]:
     for node in sorted(nodes):
         try:
             row = await _ask(via, "POST", f"/nodes/{node}/drain", {"reason": REASON + removal.DONE, "remove": True})
-        except Failed as error:
+        except CommandFailed as error:
             if error.status not in (404, 422):  # the cluster has forgotten the node, or runs an older release
                 raise
         else:
@@ -114,6 +114,6 @@ async def mark_removed(via: FleetHost, nodes: Collection[str]) -> list[str]:
 async def _ask(via: FleetHost, method: str, path: str, body: JsonObject | None = None) -> JsonObject:
     return await QUICK.retry_async(
         lambda: via.ask(method, path, body),
-        on=lambda error: isinstance(error, Failed) and error.status in (503, 504),
+        on=lambda error: isinstance(error, CommandFailed) and error.status in (503, 504),
         seconds=ELECTION_SECONDS,
     )

@@ -23,7 +23,7 @@ from p2p.deploy.service import ProbedMachine
 from p2p.deploy.ssh.probe import machine_of
 from p2p.deploy.ssh.remote import Conversation, Done, Remote
 from p2p.system import locks
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 ORDER_SECONDS = 60.0
 SLACK_SECONDS = 20.0
@@ -54,7 +54,7 @@ class FleetHost(HostLayout):
         """Probes the machine and returns its Host."""
         machine = await machine_of(plan, remote)
         if plan.service == "systemd" and machine.systemd is None:
-            raise Failed(
+            raise CommandFailed(
                 f"{plan.name}: `service: systemd`, but systemd does not run there", "remove the key, or set it to nohup"
             )
         return cls(plan, inventory, remote, machine, say)
@@ -115,10 +115,10 @@ class FleetHost(HostLayout):
         if responses and "done" in responses[-1]:
             return dict(responses[-1]["done"])
         if responses and "failed" in responses[-1]:
-            raise Failed(f"{self.name}: {responses[-1]['failed']}", responses[-1].get("hint", ""))
+            raise CommandFailed(f"{self.name}: {responses[-1]['failed']}", responses[-1].get("hint", ""))
         errors = [line for line in done.err.splitlines() if line.strip()]
         reason = errors[-1][:300] if errors else "no reason was given"
-        raise Failed(f"{self.name}: {op} exited with code {done.code}: {reason}")
+        raise CommandFailed(f"{self.name}: {op} exited with code {done.code}: {reason}")
 
     async def _converse(self, command: str, line: bytes, on_line: Callable[[str], bool], seconds: float | None) -> Done:
         """Like `Remote.run`, but reuses the previous request's process if it is still alive."""
@@ -137,7 +137,7 @@ class FleetHost(HostLayout):
         response = await self.order("ask", method=method, path=path, body=body, within=seconds, token=token)
         if not 200 <= response["status"] < 300:
             detail = response["body"].get("detail") if isinstance(response["body"], dict) else None
-            raise Failed(f"{self.name}: {detail or response['status']}", status=response["status"])
+            raise CommandFailed(f"{self.name}: {detail or response['status']}", status=response["status"])
         return dict(response["body"])
 
     # -- Desired state -------------------------------------------------------------------------------------------------

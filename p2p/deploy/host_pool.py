@@ -16,7 +16,7 @@ from p2p.deploy.host import FleetHost, Say
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.ssh.probe import NoPython, may_get_python
 from p2p.deploy.ssh.remote import Remote
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 from p2p.system.tasks import cancel_all
 
 S = TypeVar("S")
@@ -139,7 +139,7 @@ class HostPool:
                 async with asyncio.timeout(OTHER_HOST_SECONDS):
                     return await act(await self._connect(plan))
             except TimeoutError:
-                raise Failed(f"{plan.name}: no response") from None
+                raise CommandFailed(f"{plan.name}: no response") from None
 
         plans = {plan.name: plan for plan in self.inventory.hosts if plan not in self._plans}
         results, errors = await spread(plans, one, self._parallel)
@@ -190,7 +190,7 @@ def raise_all(errors: Mapping[str, CliError], what: str = "", hint: str = "") ->
         templates.setdefault(error.hint.replace(f"--limit {name} ", f"--limit {THESE} "), []).append(name)
     hints = [template.replace(THESE, ",".join(names)) for template, names in templates.items() if template]
     several = f"{len(errors)} hosts failed:" if len(errors) > 1 else str(next(iter(errors.values())))
-    combined = Failed(f"{what}: {several}" if what else several, "; ".join([*hints, *([hint] if hint else [])]))
+    combined = CommandFailed(f"{what}: {several}" if what else several, "; ".join([*hints, *([hint] if hint else [])]))
     combined.each = {name: str(error) for name, error in errors.items()} if len(errors) > 1 else {}
     combined.code = max(error.code for error in errors.values())
     raise combined

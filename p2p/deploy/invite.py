@@ -18,7 +18,7 @@ from p2p.deploy.join import HOME
 from p2p.deploy.layout import FleetSecrets, HostLayout
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.service import ProbedMachine
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 WITHHELD = ("alerts", "smtp", "tracing", "archive")  # settings with the addresses and passwords of the team's services
 _RUN_VERIFIED = (
@@ -30,7 +30,7 @@ _RUN_VERIFIED = (
 def issuer(inventory: Inventory, trusted: Collection[str]) -> Authority:
     """The inventory's CA. Raises CliError unless it can issue a certificate for a cluster with these `trusted` CAs."""
     if not trusted:
-        raise Failed(
+        raise CommandFailed(
             "the cluster does not use TLS, so a new machine could not verify it or receive its token safely",
             "turn TLS on (docs/operating/tls.md), or add the machine over ssh with p2pctl fleet up",
         )

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from p2p.deploy.credentials import Survey
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 ERASE_SECONDS = 3_600.0
 
@@ -36,12 +36,12 @@ def returning(
     names = [name for name, host in pool.hosts.items() if host.plan.node_id in survey.removed]
     unwanted = ",".join(name for name in names if wanted is None or (name not in wanted and looks[name]["release"]))
     if unwanted:
-        raise Failed(
+        raise CommandFailed(
             f"{unwanted}: was removed from the cluster; nothing was changed on any host",
             f"delete its line in {pool.inventory.path}; or add it again: p2pctl fleet up --readmit {unwanted}",
         )
     if names and survey.serving is None:
-        raise Failed(
+        raise CommandFailed(
             f"{','.join(names)}: was removed, and only a running cluster can readmit it; nothing was changed",
             f"first: p2pctl fleet up --skip {','.join(names)}",
         )

@@ -19,7 +19,7 @@ from p2p.deploy import addresses
 from p2p.deploy.host import FleetHost
 from p2p.deploy.inventory import Inventory
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 NOT_UPGRADED = "not all nodes support users; after `p2pctl fleet upgrade`, run `p2pctl fleet up` again"
 
@@ -66,7 +66,7 @@ async def _stored_login(via: FleetHost, name: str, ca: str | None, user: str) ->
     for context in await asyncio.to_thread(_contexts_of_cluster, name, ca):
         try:
             who = await via.ask("GET", "/whoami", token=context.token)
-        except Failed as error:
+        except CommandFailed as error:
             if error.status not in (401, 404):  # the token may well be valid, so it must not be replaced
                 raise
             continue
@@ -101,7 +101,7 @@ async def _create_user(via: FleetHost, user: str, nodes: JsonObject) -> tuple[st
             yours = f"if that is you, run `p2pctl cluster users token {user}` and the line that it prints"
             return None, {"reason": f"the user {user} exists already; {yours}"}
         issued = await via.ask("POST", "/users", {"name": user, "role": "admin"})
-    except Failed as error:
+    except CommandFailed as error:
         return None, {"reason": NOT_UPGRADED if error.status == 404 else f"the user {user} was not created: {error}"}
     return issued["token"], {"user": user, "role": "admin", "created": True}
 

@@ -9,7 +9,7 @@ from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 REPORT_SECONDS = 30.0
 
@@ -40,7 +40,7 @@ async def _remedy_if_open(host: FleetHost) -> JsonObject | None:
     report = await _confinement_report(host)
     is_open = report.get("open", bool(report.get("ways_out")))  # release 0.4.0 only reports the sockets that it sees
     if report and "open" not in report and not is_open:
-        raise Failed(f"{host.name}: its release does not check that; run p2pctl fleet upgrade")
+        raise CommandFailed(f"{host.name}: its release does not check that; run p2pctl fleet upgrade")
     if not is_open:
         return None
     return {"node": host.plan.node_id, **await host.order("examine_profile")}
@@ -55,4 +55,4 @@ async def _confinement_report(host: FleetHost) -> JsonObject:
             resources = status["peers"].get(host.plan.node_id, {}).get("resources") or {}
             return dict(resources.get("confinement", {}))
         await asyncio.sleep(POLL_SECONDS)
-    raise Failed(f"{host.name}: its worker did not start within {REPORT_SECONDS:g} s")
+    raise CommandFailed(f"{host.name}: its worker did not start within {REPORT_SECONDS:g} s")

@@ -30,7 +30,7 @@ from p2p.deploy.package import Package
 from p2p.deploy.rolling import POLL_SECONDS, Roll, RollingFacts, settled_facts
 from p2p.deploy.ssh.remote import Remote
 from p2p.raft.quorum import majority
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 INSTALL_SECONDS = 1_800.0
 VOTERS_SECONDS = 60.0
@@ -184,14 +184,14 @@ async def _install(
     await pool.all(install, names)
 
 
-def _cannot_install(host: FleetHost, look: JsonObject) -> Failed | None:
+def _cannot_install(host: FleetHost, look: JsonObject) -> CommandFailed | None:
     """Detects a certain installation failure before any host is changed."""
     reuses = host.plan.reuse_packages
     if host.machine.lacks_venv and not reuses:
         sentence = f"{host.name}: its Python ({host.machine.python}) cannot create virtual environments"
-        return Failed(sentence, host.machine.lacks_venv)
+        return CommandFailed(sentence, host.machine.lacks_venv)
     error = disk_full_error(Path(host.dir), look["free_mb"], reuse=reuses)
-    return Failed(f"{host.name}: {error.sentence}", error.hint) if error else None
+    return CommandFailed(f"{host.name}: {error.sentence}", error.hint) if error else None
 
 
 async def _write_files(
@@ -292,7 +292,7 @@ async def _wait_for_voters(fleet: Fleet, pool: HostPool) -> None:
             fleet.say("", f"{alive} of {wanted} voters" if wanted else "waiting for more voters")
         if late:
             warning = table.get("fault_tolerance", {}).get("warning")
-            raise Failed(
+            raise CommandFailed(
                 f"all nodes are ready, but after {VOTERS_SECONDS:g} s {alive} of {wanted} voters are alive"
                 + (f"; {warning}" if warning else ""),
                 "see p2pctl fleet status, and p2pctl cluster voters list on one of them",
@@ -446,7 +446,9 @@ async def _look_at_installed(fleet: Fleet, pool: HostPool) -> tuple[FleetSecrets
         if look["release"] is None or look["files"][f"{pool.hosts[name].dir}/config/cluster.yaml"] is None
     )
     if missing:
-        raise Failed(f"{', '.join(missing)}: there is no node yet; nothing was changed", "first: p2pctl fleet up")
+        raise CommandFailed(
+            f"{', '.join(missing)}: there is no node yet; nothing was changed", "first: p2pctl fleet up"
+        )
     _check_same_cluster(fleet, pool, looks, secrets)
     return secrets, looks, notes
 
@@ -460,21 +462,21 @@ def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObjec
     other = sorted(name for name, look in looks.items() if _other_scheme(pool.inventory, pool.hosts[name], look))
     if other:
         scheme = looks[other[0]]["speaks"]
-        raise Failed(
+        raise CommandFailed(
             f"{', '.join(other)}: serves {scheme}, but {fleet.inventory.path} specifies "
             f"{'http' if scheme == 'https' else 'https'}; nothing was changed on any host",
             ALL_AT_ONCE,
         )
     other = sorted(name for name, look in looks.items() if look["node_pid"] and look["other_token"])
     if other:
-        raise Failed(
+        raise CommandFailed(
             f"{', '.join(other)}: its token differs from {fleet.inventory.token_file}; nothing was changed there",
             "delete that file to get the hosts' token; to change the token: p2pctl cluster token rotate, or p2pctl "
             "fleet down, then up",
         )
     other = sorted(name for name, look in looks.items() if look["node_pid"] and look["other_ca"])
     if other:
-        raise Failed(
+        raise CommandFailed(
             f"{', '.join(other)}: does not trust {fleet.inventory.tls_dir}/ca.pem; nothing was changed there",
             "copy the cluster's ca.pem and ca.key to that folder; to rotate the CA, see docs/operating/tls.md",
         )
@@ -485,7 +487,7 @@ def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObjec
 def _check_ports(pool: HostPool, looks: dict[str, JsonObject]) -> None:
     raise_all(
         {
-            name: Failed(
+            name: CommandFailed(
                 f"{name}: port {pool.hosts[name].plan.p2p_port} is taken there by {look['port_taken']}",
                 "stop that program, or give the host another `p2p_port`",
             )
@@ -543,7 +545,7 @@ def _check_majority(facts: RollingFacts, leaving: Set[str]) -> None:
     voters, serving = facts.voters, facts.voters & facts.serving
     left, needed = serving - leaving, majority(len(voters)) if voters else 0
     if left and len(left) < needed <= len(serving):
-        raise Failed(
+        raise CommandFailed(
             f"{', '.join(sorted(serving & leaving))}: the cluster would lose quorum, with {len(left)} of "
             f"{len(voters)} voters serving and {needed} needed; nothing was stopped",
             "stop fewer nodes, or all; to remove them permanently: p2pctl fleet remove; to continue: --accept-pause",
@@ -558,7 +560,7 @@ def _check_no_jobs(running: dict[str, int], or_else: str = "") -> None:
     """`running` counts the jobs of each host that has any."""
     if running:
         where = ", ".join(f"{count} on {name}" for name, count in sorted(running.items()))
-        raise Failed(
+        raise CommandFailed(
             f"{jobs_are(sum(running.values()))} running ({where}); nothing was stopped",
             f"wait for them: --drain; kill them: --kill-jobs{or_else}",
         )
@@ -584,7 +586,7 @@ async def remove(
         staying = [host for name, host in pool.hosts.items() if name not in leaving and name in looks]
         serving = [host for host in staying if looks[host.name]["node"]]
         if not serving:
-            raise Failed(
+            raise CommandFailed(
                 "no other host has a responding node; nothing was changed",
                 "to stop the whole cluster: p2pctl fleet down",
             )
@@ -594,7 +596,7 @@ async def remove(
         peers = looks[serving[0].name]["node"]["peers"]
         alive = [name for name in gone if peers.get(nodes[name], {}).get("state") == "alive"]
         if alive:
-            raise Failed(
+            raise CommandFailed(
                 f"{', '.join(alive)}: its node is alive, and cannot be reached by ssh; nothing was changed",
                 "; ".join(dict.fromkeys(str({**pool.absent, **errors}[name]) for name in alive)),
             )
@@ -637,7 +639,7 @@ async def _remove_votes(host: FleetHost, nodes: set[str], say: Say) -> None:
             say("", f"removing {row['node']} from the voters")
             try:
                 await host.ask("POST", "/admin/voters/remove", {"node": row["node"]}, seconds=70.0)
-            except Failed as error:
+            except CommandFailed as error:
                 if error.status != 404:  # the autopilot was faster
                     raise
 
@@ -677,7 +679,7 @@ async def _drain(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], sec
             fleet.say("", f"{jobs_are(left)} still running")
         passed = time.monotonic() - began
         if passed > seconds:
-            raise Failed(
+            raise CommandFailed(
                 f"{jobs_are(left)} still running after {seconds:g} s; nothing was stopped, and the nodes stay drained",
                 "wait longer: --drain-seconds; kill them: --kill-jobs; or cancel the drain: p2pctl fleet up",
             )

@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from p2p.deploy import wheels
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 NAME = "p2p-orchestrator"
 BUILD_SECONDS = 300.0
@@ -89,7 +89,7 @@ def _of_installation() -> Package:
         (file := _temporary_folder() / wheel.file_name).write_bytes(wheel.content)
         return of_wheel(file)
     except OSError as error:
-        raise Failed(
+        raise CommandFailed(
             f"cannot build a wheel from the installed p2pctl: {error}",
             "reinstall it, or pass a wheel or a checkout with --package",
         ) from None
@@ -143,13 +143,13 @@ def _build(root: Path) -> Path:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise Failed(
+        raise CommandFailed(
             f"building a wheel of {root} took longer than {BUILD_SECONDS:g} s", "build one and pass it with --package"
         ) from None
     wheel = next(iter(folder.glob("*.whl")), None)
     if done.returncode or wheel is None:
         lines = [line for line in (done.stdout + done.stderr).splitlines() if line.strip()]
-        raise Failed(
+        raise CommandFailed(
             f"cannot build a wheel of {root}: {lines[-1].strip() if lines else 'no reason was given'}",
             f"to build offline: pip install '{_build_system(tree)[1]}', or pass a wheel with --package",
         )

@@ -26,7 +26,7 @@ from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.raft.quorum import majority
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 
 MAX_LAG = 256  # entries; while there are writes, a voter is always a few behind
 MAX_SILENCE_SECONDS = 5.0
@@ -187,9 +187,9 @@ class Roll:
             if step is None:
                 return
             if isinstance(step, Refusal):
-                raise Failed(f"{step.sentence}; {self._so_far(by_node[node] for node in todo)}", step.hint)
+                raise CommandFailed(f"{step.sentence}; {self._so_far(by_node[node] for node in todo)}", step.hint)
             if not self.pool.holds:
-                raise Failed(
+                raise CommandFailed(
                     f"another command may be running now; {self._so_far(by_node[node] for node in todo)}",
                     "the lock on the hosts was lost with the connection; repeat the command",
                 )
@@ -221,7 +221,7 @@ class Roll:
         try:
             await host.ask("POST", "/admin/leadership/transfer", {}, seconds=HAND_OVER_SECONDS)
         except CliError as error:
-            raise Failed(
+            raise CommandFailed(
                 f"{host.name} cannot transfer its leadership: {error}", "see p2pctl cluster voters list"
             ) from None
 
@@ -229,7 +229,7 @@ class Roll:
         try:
             look = await host.order("look", files=[])
         except CliError as error:
-            raise Failed(f"{error}; {self._so_far([host.name, *rest])}", error.hint) from None
+            raise CommandFailed(f"{error}; {self._so_far([host.name, *rest])}", error.hint) from None
         jobs = [job for job in look["jobs"] if job["state"] != "exited"]
         running = f", {len(jobs)} job{'s run' if len(jobs) > 1 else ' runs'} on" if jobs else ""
         host.say(f"restarting{running}")
@@ -272,7 +272,7 @@ class Roll:
                     return
                 missing = "it has not caught up"
             if time.monotonic() > deadline:
-                raise Failed(f"{host.name}: {missing} within {self.wait_seconds:g} s")
+                raise CommandFailed(f"{host.name}: {missing} within {self.wait_seconds:g} s")
             await asyncio.sleep(POLL_SECONDS)
 
     def _missing(self, host: FleetHost, before: JsonObject, now: JsonObject) -> str | None:
@@ -281,15 +281,15 @@ class Roll:
         if node is None:
             return "its API does not respond"
         if self.version is not None and node["version"] != self.version:
-            raise Failed(f"{host.name}: it is version {node['version']}, not {self.version}")
+            raise CommandFailed(f"{host.name}: it is version {node['version']}, not {self.version}")
         ran = {(job["job"], job["attempt"]): job for job in before["jobs"] if job["state"] != "exited"}
         if ran and now["runner_pid"] != before["runner_pid"]:
-            raise Failed(f"{host.name}: its runner was replaced, so the jobs that ran there are lost")
+            raise CommandFailed(f"{host.name}: its runner was replaced, so the jobs that ran there are lost")
         runs = [job for job in now["jobs"] if job["state"] != "exited"]
         adopted = node["peers"].get(host.plan.node_id, {}).get("running_jobs") or 0
         return f"it has adopted {adopted} of its {len(runs)} jobs" if adopted < len(runs) else None
 
-    async def _abort(self, host: FleetHost, rest: list[str], error: CliError) -> Failed:
+    async def _abort(self, host: FleetHost, rest: list[str], error: CliError) -> CommandFailed:
         """Restores the old release on a failed node, if it is reachable, and returns the command's error."""
         parts = [f"{host.name} did not come back: {str(error).removeprefix(f'{host.name}: ')}"]
         if host.name in self.before and not isinstance(error, TargetUnreachable):
@@ -298,9 +298,9 @@ class Roll:
         parts.append(self._so_far(rest))
         if isinstance(error, TargetUnreachable):
             hint = f"try again when the host is back; if it is gone permanently: p2pctl fleet remove {host.name}"
-            return Failed("; ".join(parts), hint)
+            return CommandFailed("; ".join(parts), hint)
         hint = f"see p2pctl fleet logs --limit {host.name}; fix the cause, then repeat the command"
-        return Failed("; ".join(parts), "; ".join(filter(None, [error.hint, hint])))
+        return CommandFailed("; ".join(parts), "; ".join(filter(None, [error.hint, hint])))
 
     async def _restore(self, host: FleetHost, release: str) -> str:
         """Restarts the node with its previous release, and describes the outcome."""

@@ -26,7 +26,7 @@ from p2p.deploy.ssh.openssh import asyncssh
 from p2p.deploy.ssh.output import CHUNK, ReadableStream
 from p2p.deploy.ssh.program import SshProcess
 from p2p.deploy.ssh.remote import Remote
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 from p2p.system.tasks import cancel_all, spawn
 
 POLL_SECONDS = 2.0  # between two checks of the node, and between two rounds of connection attempts
@@ -55,9 +55,9 @@ class SshRoute:
             host = await FleetHost.met(plan, fleet.inventory, remote, fleet.say)
             look = await host.order("look", files=[])
             if not look["node_pid"]:
-                raise Failed(f"{plan.name}: its node is not running")
+                raise CommandFailed(f"{plan.name}: its node is not running")
             if (look["ready"] or {}).get("reason") == NO_RESPONSE:
-                raise Failed(f"{plan.name}: its node does not respond")
+                raise CommandFailed(f"{plan.name}: its node does not respond")
             traffic = await stack.enter_async_context(Remote(plan, fleet.inventory))
             (await _open(host, traffic))[1].close()  # sshd may forbid forwarding
             return cls(host=host, traffic=traffic, scheme=look["speaks"], connections=stack.pop_all())
@@ -100,7 +100,7 @@ class SshTunnel:
         try:
             server = await asyncio.start_server(self._accept, "127.0.0.1", port)
         except OSError as error:
-            raise Failed(
+            raise CommandFailed(
                 f"cannot listen on local port {port}: {error.strerror}", "choose another with --port"
             ) from None
         with contextlib.closing(server):
@@ -143,7 +143,7 @@ class SshTunnel:
         while True:
             try:
                 return await self._first_route(plans)
-            except Failed as error:
+            except CommandFailed as error:
                 if str(error) != reported:
                     reported = str(error)
                     self._fleet.say("", f"{error}; still trying")
@@ -170,7 +170,7 @@ class SshTunnel:
             for spare in await asyncio.gather(*attempts, return_exceptions=True):
                 if isinstance(spare, SshRoute):
                     await spare.close()
-        raise Failed("; ".join(["no host has a running node", *sorted(errors)]), "start them: p2pctl fleet up")
+        raise CommandFailed("; ".join(["no host has a running node", *sorted(errors)]), "start them: p2pctl fleet up")
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Owns the task itself, because `start_server` logs a traceback for each of its tasks that Ctrl-C cancels."""

@@ -16,7 +16,7 @@ from pathlib import Path
 from p2p.deploy.inventory import HostPlan
 from p2p.deploy.ssh.probe import NoPython, python_folder
 from p2p.deploy.ssh.remote import Remote
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 VERSION = f"{sys.version_info[0]}.{sys.version_info[1]}"  # as here, so that this machine's pickles and wheels fit
 INSTALL_SECONDS = 600.0
@@ -56,7 +56,7 @@ async def install(plan: HostPlan, remote: Remote, lack: NoPython, say: Callable[
     if done.code:
         lines = [line.strip() for line in done.err.splitlines() if line.strip()] or ["no reason was given"]
         why = "; ".join(dict.fromkeys((lines[0][:200], lines[-1][:200])))
-        raise Failed(
+        raise CommandFailed(
             f"{plan.name}: {lack.reason}, and installing Python {VERSION} with uv failed: {why}",
             f"that needs internet access on the host; without it, {lack.remedy}",
         )

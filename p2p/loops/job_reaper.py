@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, fields
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import Lease, Verdict
+from coordination.leader.leases import Lease, LeaseVerdict
 from p2p.loops.base import Loop
 from p2p.system.tasks import cancel_all
 
@@ -82,7 +82,7 @@ class JobReaperLoop(Loop):
         if len(verdicts) > len(batch):
             self.poke()  # the rest need not wait a whole interval
 
-    async def _expire(self, verdicts: list[Verdict]) -> None:
+    async def _expire(self, verdicts: list[LeaseVerdict]) -> None:
         reaped = await self._dispatcher.attempts.expire(verdicts)
         self.stats["jobs_reaped"] += reaped
         self.stats.update(verdict.cause for verdict in verdicts)
@@ -94,7 +94,7 @@ class JobReaperLoop(Loop):
         if (left_ms := self._dispatcher.leases.next_lapse_ms(self._dispatcher.mono_ms())) is not None:
             self._alarm = asyncio.get_running_loop().call_later(left_ms / 1000, self.poke)
 
-    async def _look(self, silent: list[Verdict]) -> None:
+    async def _look(self, silent: list[LeaseVerdict]) -> None:
         """Requests a final inspection of these attempts from their nodes, waiting at most `LOOK_SECONDS`."""
         if self._record_stacks is None:
             return
@@ -103,11 +103,11 @@ class JobReaperLoop(Loop):
         await asyncio.wait(looks, timeout=LOOK_SECONDS)
         await cancel_all(looks)
 
-    def verdicts(self) -> list[Verdict]:
+    def verdicts(self) -> list[LeaseVerdict]:
         """The attempts to expire now, one per job, oldest first."""
         dispatcher, config = self._dispatcher, self.config
         now, now_ms = dispatcher.mono_ms(), dispatcher.steady_ms()
-        found: dict[str, Verdict] = {}
+        found: dict[str, LeaseVerdict] = {}
         for verdict in (
             *dispatcher.leases.lapsed(now),
             *dispatcher.leases.overdue(now_ms, OVERDUE_SLACK_MS),

@@ -14,7 +14,7 @@ from config.settings import Settings
 from coordination.alert_catalogue import DAEMON_FAILED
 from coordination.alerts import AlertBook
 from coordination.clock import SystemClock
-from coordination.daemon_manager import Daemon, Supervisor
+from coordination.daemon_manager import Daemon, DaemonSupervisor
 from coordination.daemon_types import DaemonType
 from coordination.event_log import EventLog
 from coordination.events import EventBus
@@ -119,7 +119,7 @@ class NodeParts:
         self.leader_events = LeaderEvents(settings.node_id, self.alerts)
         self.loops: dict[str, Loop] = {}
         self._loop_of: dict[DaemonType, Loop] = {}
-        self.supervisor = Supervisor(self.clock, self.bus, on_failed=self._on_daemon_failed)
+        self.supervisor = DaemonSupervisor(self.clock, self.bus, on_failed=self._on_daemon_failed)
         self.info = NodeInfo(
             self.alerts, self.loops, lambda: self.hardware, lambda: None if settings.untrusted else self.tls
         )

@@ -15,7 +15,7 @@ class CliError(Exception):
         self.in_document = False  # already printed as part of a JSON document
 
 
-class Failed(CliError):
+class CommandFailed(CliError):
     """The node rejected the request or failed, and nothing was changed. `status` is the HTTP status, and `field` is the
     invalid field of the request, if the node named one."""
 
@@ -37,7 +37,7 @@ class TargetUnreachable(CliError):
     tls_faults: frozenset[str] = frozenset()  # those of the `NodeUnreachable` that caused it
 
 
-class Unknown(CliError):
+class UnknownResult(CliError):
     """The request was sent, and its outcome is unknown."""
 
     code = 4

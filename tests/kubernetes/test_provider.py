@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from coordination.pools.records import Listed, OfferedResources, Pool, Presence
+from coordination.pools.records import Listed, MachinePool, OfferedResources, Presence
 from p2p.features.pools.providers import kubernetes_pod
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.kubernetes import KubernetesProvider
@@ -34,7 +34,9 @@ class Machine:
 
     def __init__(self, secrets, resources=SMALL, label=LABEL, **options):
         options = {"namespace": NAMESPACE, "image": "python", **options}
-        pool = Pool(name=f"k{next(_numbers)}", provider="kubernetes", resources=resources, max_nodes=1, options=options)
+        pool = MachinePool(
+            name=f"k{next(_numbers)}", provider="kubernetes", resources=resources, max_nodes=1, options=options
+        )
         self.name, self.provider = f"{pool.name}-{label}-1", KubernetesProvider(pool, label, secrets)
 
     def up(self, code=WAITS):

@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from coordination.pools.records import Listed, OfferedResources, Pool, Presence
+from coordination.pools.records import Listed, MachinePool, OfferedResources, Presence
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.slurm import SlurmProvider
 from tests.slurm.pool_site import Site, running_site
@@ -39,7 +39,9 @@ class Machine:
 
     def __init__(self, site: Site, folder, pool, resources=SMALL, *, ssh=False, **options):
         options = {**site.options(folder, ssh=ssh), **options}
-        record = Pool(name=pool, provider="slurm", resources=resources, max_nodes=1, options=options, wall_seconds=600)
+        record = MachinePool(
+            name=pool, provider="slurm", resources=resources, max_nodes=1, options=options, wall_seconds=600
+        )
         self.provider = SlurmProvider(record, LABEL, {"SSH_KEY": site.key.read_text().strip()} if ssh else {})
         self.name, self._report = f"{pool}-{LABEL}-1", folder / "report"
 

@@ -40,7 +40,7 @@ class IterationStep(Enum):
     OVER = "nothing"
 
 
-class Progress(NamedTuple):
+class LoopProgress(NamedTuple):
     """A loop's progress, according to the newest version of its state."""
 
     version: int = 0  # 0: there is none
@@ -109,7 +109,7 @@ class LastJob(NamedTuple):
         return cls(record["id"], record["state"], batch, int(batch.split("/")[-2]), root, record["result"], record)
 
 
-def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept: str = "") -> IterationStep:
+def next_step(loop: TrainingLoop, progress: LoopProgress, last: LastJob | None, kept: str = "") -> IterationStep:
     """`kept` is the last job whose outputs this leader stored. Without it, a job whose version was dropped would look
     like one whose outputs have not been stored yet."""
     if last is None or last.id == kept or (last.iteration, last.root) != (progress.iteration + 1, progress.root):
@@ -137,7 +137,7 @@ def keys_of(jobs: int, batch: str) -> list[str]:
     return [*(f"{batch}/{n}" for n in range(jobs - 1)), f"{batch}/{LAST}"]
 
 
-def jobs_of(name: str, loop: TrainingLoop, batch: str, progress: Progress) -> list[dict[str, Any]]:
+def jobs_of(name: str, loop: TrainingLoop, batch: str, progress: LoopProgress) -> list[dict[str, Any]]:
     """The iteration that comes after `progress`, as bodies of ``POST /jobs``."""
     number = progress.iteration + 1
     state = {STATE: f"{name_of(name)}@{progress.version}"} if progress.version else {}
@@ -150,14 +150,14 @@ def jobs_of(name: str, loop: TrainingLoop, batch: str, progress: Progress) -> li
 
 
 def tags_of(loop: TrainingLoop, last: LastJob) -> tuple[str, ...]:
-    """The tags of the version that this job produces, for `Progress`: ``iteration-12 accuracy-0.93``."""
+    """The tags of the version that this job produces, for `LoopProgress`: ``iteration-12 accuracy-0.93``."""
     result = last.result if isinstance(last.result, dict) else {}
     numbers = {name: result[name] for name in loop.until if name != ITERATION and _is_number(result.get(name))}
     tags = [
         f"{ITERATION}-{last.iteration}",
         *(f"{name}-{number:.15g}".replace("+", "") for name, number in numbers.items()),
     ]
-    is_over = Progress(1, "", last.iteration, numbers).is_enough(loop)
+    is_over = LoopProgress(1, "", last.iteration, numbers).is_enough(loop)
     return (*tags, DONE) if is_over else tuple(tags)
 
 

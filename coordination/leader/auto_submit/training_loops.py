@@ -81,7 +81,7 @@ class TrainingLoopRunner:
             raise _Waits("a voter runs an earlier version that does not support files; upgrade it")
         progress, record = await self._dispatcher.ask(
             lambda reader: (
-                iterations.Progress.of(loop, reader.files.find(name_of(name), 0)),
+                iterations.LoopProgress.of(loop, reader.files.find(name_of(name), 0)),
                 reader.last_of_loop(name_of(name)),
             )
         )
@@ -106,7 +106,7 @@ class TrainingLoopRunner:
         self,
         name: str,
         loop: TrainingLoop,
-        progress: iterations.Progress,
+        progress: iterations.LoopProgress,
         last: iterations.LastJob,
         trouble: str,
         *,
@@ -188,7 +188,7 @@ class TrainingLoopRunner:
         self,
         name: str,
         loop: TrainingLoop,
-        progress: iterations.Progress,
+        progress: iterations.LoopProgress,
         last: iterations.LastJob | None,
         this_try: iterations.Try,
     ) -> int:
@@ -207,7 +207,7 @@ class TrainingLoopRunner:
         return added
 
     async def _submit(
-        self, name: str, loop: TrainingLoop, progress: iterations.Progress, this_try: iterations.Try, *, after: str
+        self, name: str, loop: TrainingLoop, progress: iterations.LoopProgress, this_try: iterations.Try, *, after: str
     ) -> int:
         """`after` is the last job of the previous iteration. It keeps the keys unique even if a restarted loop reaches
         the same iteration and version again."""

@@ -18,12 +18,19 @@ from coordination.jobs.states import IN_PROGRESS
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.queue.pending_lanes import ReadyLane
-from coordination.reads.components import Component, ComponentJob, Copy
+from coordination.reads.components import Component, ComponentCopy, ComponentJob
 from coordination.scheduling.component_lanes import kept_off
-from coordination.scheduling.components import NOT_TOGETHER, Held, Incomplete, Missing, Verdict, decide
+from coordination.scheduling.components import (
+    NOT_TOGETHER,
+    ActiveCopy,
+    ComponentVerdict,
+    Incomplete,
+    MissingCopy,
+    decide,
+)
 from coordination.scheduling.fit import need_of
 from coordination.scheduling.planner import Lane
-from coordination.scheduling.running_usage import Running
+from coordination.scheduling.running_usage import RunningAttempt
 from coordination.scheduling.wall_time import may_run
 
 MOST_QUEUED = 100  # a review considers the first jobs without a node, and as many of the others in turn
@@ -45,7 +52,7 @@ class Admission:
     def __init__(self, leader: LeaderCore) -> None:
         self._leader = leader
         self._jobs: dict[str, ComponentJob] = {}
-        self._verdict = Verdict()
+        self._verdict = ComponentVerdict()
         self._blocked_at: dict[str, int] = {}  # monotonic, by job
         self._reviewed_at = self._skipped = 0
 
@@ -75,7 +82,7 @@ class Admission:
             self._incomplete(job, lanes[id], running[id]) for id, job in self._jobs.items() if not job.is_placed
         ]
         incomplete.sort(key=lambda job: self._order(lanes[job.id], running[job.id], job.has_started))
-        self._verdict = decide(incomplete, leader.rounds.planner) if incomplete else Verdict()
+        self._verdict = decide(incomplete, leader.rounds.planner) if incomplete else ComponentVerdict()
         leader.rounds.planner.unplaceable = [
             [Lane(number=0, need=part.need, user=job.user, bound_ms=part.bound_ms) for part in job.missing]
             for job in self._verdict.unplaceable
@@ -87,15 +94,17 @@ class Admission:
         for job in self._jobs.values():
             await self._restart_outdated(job)
 
-    def _by_job(self) -> tuple[dict[str, list[ReadyLane]], dict[str, list[Running]]]:
-        lanes, running = defaultdict[str, list[ReadyLane]](list), defaultdict[str, list[Running]](list)
+    def _by_job(self) -> tuple[dict[str, list[ReadyLane]], dict[str, list[RunningAttempt]]]:
+        lanes, running = defaultdict[str, list[ReadyLane]](list), defaultdict[str, list[RunningAttempt]](list)
         for lane in self._leader.rounds.components.lanes.values():
             lanes[need_of(lane.requires).job].append(lane)
         for attempt in self._leader.rounds.planner.usage.components:
             running[attempt.need.job].append(attempt)
         return lanes, running
 
-    def _order(self, lanes: list[ReadyLane], running: list[Running], has_started: bool = False) -> tuple[float, ...]:
+    def _order(
+        self, lanes: list[ReadyLane], running: list[RunningAttempt], has_started: bool = False
+    ) -> tuple[float, ...]:
         """By priority, then by what the job would lose, and then as the planner orders jobs."""
         heads = [(head.priority, head.seq) for lane in lanes for head in lane.heads[:1]]
         heads += [(attempt.priority, attempt.seq) for attempt in running]
@@ -111,20 +120,20 @@ class Admission:
             min((seq for _, seq in heads), default=0),
         )
 
-    def _incomplete(self, job: ComponentJob, lanes: list[ReadyLane], running: list[Running]) -> Incomplete:
-        rounds, by_copy = self._leader.rounds, defaultdict[str, list[Running]](list)
+    def _incomplete(self, job: ComponentJob, lanes: list[ReadyLane], running: list[RunningAttempt]) -> Incomplete:
+        rounds, by_copy = self._leader.rounds, defaultdict[str, list[RunningAttempt]](list)
         for attempt in sorted(running, key=lambda attempt: attempt.started_ms):
             by_copy[attempt.job].append(attempt)
         oldest = {attempts[0].need.component: id for id, attempts in reversed(by_copy.items())}
-        held = [Held(id, attempts, id not in oldest.values()) for id, attempts in reversed(by_copy.items())]
-        pending: dict[str, Missing] = {}
+        held = [ActiveCopy(id, attempts, id not in oldest.values()) for id, attempts in reversed(by_copy.items())]
+        pending: dict[str, MissingCopy] = {}
         candidates, now = rounds.planner.candidates, self._leader.mono_ms()
         for lane in sorted(lanes, key=lambda lane: -lane.heads[0].seq):
             bound_ms = lane_key(lane.requires).bound_ms
             leaving = [name for name in candidates.with_end if not may_run(bound_ms, candidates.nodes[name], now)]
             need = rounds.need_of_lane(kept_off(lane.requires, leaving))
             head = min(lane.heads, key=lambda head: head.seq in rounds.endings)
-            pending[need.component] = Missing(need.component, head.seq, candidates.could(need) or need, bound_ms)
+            pending[need.component] = MissingCopy(need.component, head.seq, candidates.could(need) or need, bound_ms)
         names = [name for name, component in job.components.items() if not component.is_placed and name not in oldest]
         missing = [pending[name] for name in names] if pending.keys() >= set(names) else []
         copies = [copy for component in job.components.values() for copy in component.copies]
@@ -169,7 +178,7 @@ class Admission:
                     with suppress(Refused):  # its job has ended meanwhile
                         await self._leader.propose(c.Retry(self._leader.now_ms(), copy.id, rerun=True))
 
-    async def _restart_with_needed(self, job: ComponentJob, component: Component, copies: list[Copy]) -> None:
+    async def _restart_with_needed(self, job: ComponentJob, component: Component, copies: list[ComponentCopy]) -> None:
         """An attempt that has certainly not started keeps its claim, and waits for the needed component's next one."""
         needed = max(component.field["needs"], key=job.restarted_at)
         held = tuple(copy.id for copy in copies if self._leader.level() >= c.WAITING_COPIES and self._is_held(copy))
@@ -177,7 +186,7 @@ class Admission:
         if held:
             await self._leader.propose(c.NoteWaiting(self._leader.now_ms(), held, job.restarted_at(needed)))
 
-    def _is_held(self, copy: Copy) -> bool:
+    def _is_held(self, copy: ComponentCopy) -> bool:
         leases = self._leader.leases.members(copy.id)
         return copy.state == "claimed" and bool(leases) and all(lease.is_held for lease in leases)
 
@@ -210,7 +219,7 @@ class Admission:
         return Explanation("" if name == own else f"{TOGETHER}; {name}: ", placed)
 
 
-def _placed_as(record: JobRecord, copy: Copy) -> JobRecord:
+def _placed_as(record: JobRecord, copy: ComponentCopy) -> JobRecord:
     need = need_of(copy.requires)
     hints = shown_hints(copy.requires) | {"part_of": need.shape["part_of"]}
     changes = {"requires": shown_requires(copy.requires), "placement_hints": hints, "nodes": need.nodes}

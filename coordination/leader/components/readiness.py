@@ -13,7 +13,7 @@ from typing import NamedTuple
 from coordination.jobs.states import IN_PROGRESS
 from coordination.leader.core import LeaderCore
 from coordination.leader.leases import ComponentReport, Lease
-from coordination.reads.components import Component, ComponentJob, Copy
+from coordination.reads.components import Component, ComponentCopy, ComponentJob
 
 SILENT_MS = 5_000  # older reports let no attempt start
 SETTLE_MS = 500  # a report that arrives this soon after a failure may describe the time before it
@@ -227,5 +227,5 @@ def _cut_off_from(leader: LeaderCore, job: ComponentJob, lease: Lease) -> str:
     return next((port.name for port in _ports(leader, job, lease) if port.mode not in (DIRECT, UNKNOWN)), "")
 
 
-def _own(job: ComponentJob, lease: Lease) -> list[Copy]:
+def _own(job: ComponentJob, lease: Lease) -> list[ComponentCopy]:
     return [copy for component in job.components.values() for copy in component.copies if copy.id == lease.job]

@@ -65,7 +65,7 @@ class Revert(NamedTuple):
 FileLister = Callable[[str], Awaitable[Mapping[str, object] | None]]
 
 
-class Applier:
+class DefinitionApplier:
     """Used only on the event loop. Each change raises InvalidInput, Refused and OutcomeUnknown. With `replace`, it
     also replaces the populator's waiting jobs, even if the definition was in force already."""
 

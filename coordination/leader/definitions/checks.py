@@ -19,7 +19,7 @@ from coordination.leader.definitions.flows import Flow, flows_of
 from coordination.leader.submitting.submission import Submission
 
 ANY_ROOT = "0" * 64
-WITH_STATE = iterations.Progress(version=1)  # of a loop after its first iteration
+WITH_STATE = iterations.LoopProgress(version=1)  # of a loop after its first iteration
 
 
 @dataclass

@@ -13,7 +13,7 @@ from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.series import counted_jobs
 from coordination.jobs.states import FINISHED
 from coordination.jobs.training_loops import name_of
-from coordination.leader.auto_submit.iterations import Progress
+from coordination.leader.auto_submit.iterations import LoopProgress
 from coordination.leader.monitoring.flow_states import failures_in_words, failures_to_stop
 from coordination.queue.tables.streaks import LOOP, SCHEDULE, SERIES
 from coordination.reads.reader import QueueReader
@@ -40,7 +40,7 @@ def read(reader: QueueReader, kinds: Kinds, totals: Mapping[str, int], *, is_pop
         return failures
     for name, loop in kinds.loops.items():
         streak = streaks.get((LOOP, name_of(name)))
-        if streak and not Progress.of(loop, reader.files.find(streak.name, 0)).is_enough(loop):
+        if streak and not LoopProgress.of(loop, reader.files.find(streak.name, 0)).is_enough(loop):
             failures.append(_failure(f"loop {name}", streak, "iteration"))
     for name in sorted({streak.kind for streak in streaks.values()} & kinds.by_name.keys()):
         kind = kinds.by_name[name]

@@ -18,12 +18,12 @@ from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import FINISHED
 from coordination.jobs.training_loops import TrainingLoop, name_of
 from coordination.jobs.validation import validated
-from coordination.leader.auto_submit.iterations import Progress
+from coordination.leader.auto_submit.iterations import LoopProgress
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
 from coordination.leader.definitions.flows import Flow, flow_of_job, flow_of_series
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring import flow_states
-from coordination.leader.monitoring.flow_states import Activity, Jobs, PopulatorView
+from coordination.leader.monitoring.flow_states import FlowActivity, PopulatorView, UnfinishedJobs
 from coordination.queue.tables.streaks import LOOP, SCHEDULE, SERIES
 from coordination.reads.masking import masked_texts
 from coordination.reads.reader import QueueReader
@@ -42,7 +42,7 @@ class TriggerProgress(TypedDict):
     needed: int
 
 
-class FlowVariant(Activity):
+class FlowVariant(FlowActivity):
     """One combination of a kind's `vary`. A loop or a schedule has one variant."""
 
     params: dict[str, str]
@@ -175,7 +175,7 @@ class _Graph:
     def _of_loop(self, name: str, loop: TrainingLoop) -> FlowStep:
         group = name_of(name)
         oldest = next(iter(self._reader.streaks.unstarted_of_loop(group)), None)
-        is_over = Progress.of(loop, self._reader.files.find(group, 0)).is_enough(loop)
+        is_over = LoopProgress.of(loop, self._reader.files.find(group, 0)).is_enough(loop)
         jobs, streak = _jobs(self._of_groups, group, oldest), self._streaks.get((LOOP, group))
         activity = flow_states.of_loop(group, self._populator, jobs, streak, is_over=is_over)
         work = _guarded(lambda: self._work_of_jobs(("loops", name), loop.jobs))
@@ -209,12 +209,12 @@ def _guarded(describe: Callable[[], _Work]) -> _Work:
         return _Work([], mistake=f"its jobs cannot be submitted: {error}")
 
 
-def _jobs(unfinished: Counter[tuple[str, str]], key: str, oldest: Unstarted | None) -> Jobs:
+def _jobs(unfinished: Counter[tuple[str, str]], key: str, oldest: Unstarted | None) -> UnfinishedJobs:
     running = sum(unfinished[key, state] for state in _STARTED)
-    return Jobs(running, unfinished[key, "pending"] + unfinished[key, "waiting"], oldest)
+    return UnfinishedJobs(running, unfinished[key, "pending"] + unfinished[key, "waiting"], oldest)
 
 
-def _variant(activity: Activity, work: _Work) -> FlowVariant:
+def _variant(activity: FlowActivity, work: _Work) -> FlowVariant:
     if work.mistake:
         state = activity["state"] if activity["state"] in ("off", "done") else "stopped"
         activity = {**activity, "state": state, "why": work.mistake, "job": None}

@@ -25,7 +25,7 @@ FAILURES_AMONG_MANY = 3
 State = Literal["running", "queued", "waiting", "stopped", "off", "done"]
 
 
-class Activity(TypedDict):
+class FlowActivity(TypedDict):
     state: Annotated[
         State,
         says(
@@ -41,7 +41,7 @@ class Activity(TypedDict):
     queued_at: Annotated[At | None, says("since when the oldest has waited for a node; null unless it is pending")]
 
 
-class Jobs(NamedTuple):
+class UnfinishedJobs(NamedTuple):
     """The unfinished jobs of a series, loop or schedule."""
 
     running: int = 0
@@ -60,7 +60,9 @@ class PopulatorView:
     stopped: frozenset[str] = frozenset()
 
 
-def of_series(name: str, kind: Kind, key: str, populator: PopulatorView, jobs: Jobs, streak: Streak | None) -> Activity:
+def of_series(
+    name: str, kind: Kind, key: str, populator: PopulatorView, jobs: UnfinishedJobs, streak: Streak | None
+) -> FlowActivity:
     """`name` is that of the kind, and `key` that of the series."""
     rule, counts = kind.populate, populator.counts.get(name, KindCounts())
     assert rule is not None
@@ -80,7 +82,9 @@ def of_series(name: str, kind: Kind, key: str, populator: PopulatorView, jobs: J
     return _unhindered(jobs, wait_of(series, rule, force=False) if kind.trigger else reason)
 
 
-def of_loop(group: str, populator: PopulatorView, jobs: Jobs, streak: Streak | None, *, is_over: bool) -> Activity:
+def of_loop(
+    group: str, populator: PopulatorView, jobs: UnfinishedJobs, streak: Streak | None, *, is_over: bool
+) -> FlowActivity:
     reason = populator.reasons.get(group, "")
     if group in populator.off or is_over:
         return _activity("done" if is_over else "off", reason, jobs)
@@ -91,7 +95,7 @@ def of_loop(group: str, populator: PopulatorView, jobs: Jobs, streak: Streak | N
     return _activity("running", reason, jobs) if jobs.running else _unhindered(jobs, reason)
 
 
-def of_schedule(row: ScheduleRecord, jobs: Jobs, streak: Streak | None) -> Activity:
+def of_schedule(row: ScheduleRecord, jobs: UnfinishedJobs, streak: Streak | None) -> FlowActivity:
     if row["next_due_at"] is None:
         return _activity("off", "it is paused" if row["schedule"].get("enabled") is False else "it is never due", jobs)
     if (note := row["note"] or "").startswith(UNSUBMITTED):
@@ -111,11 +115,11 @@ def failures_in_words(streak: Streak, unit: str) -> str:
     return f"{failed}: {last_line(streak.error) or 'no error message'}"
 
 
-def _failing(streak: Streak, unit: str, jobs: Jobs) -> Activity:
+def _failing(streak: Streak, unit: str, jobs: UnfinishedJobs) -> FlowActivity:
     return _activity("stopped", failures_in_words(streak, unit), jobs, streak.job)
 
 
-def _unhindered(jobs: Jobs, wait: str) -> Activity:
+def _unhindered(jobs: UnfinishedJobs, wait: str) -> FlowActivity:
     if jobs.running:
         return _activity("running", "", jobs)
     if jobs.queued:
@@ -123,8 +127,8 @@ def _unhindered(jobs: Jobs, wait: str) -> Activity:
     return _activity("waiting", wait, jobs)
 
 
-def _activity(state: State, why: str, jobs: Jobs, job: str | None = None) -> Activity:
+def _activity(state: State, why: str, jobs: UnfinishedJobs, job: str | None = None) -> FlowActivity:
     queued_at = jobs.oldest.since_ms / 1000 if jobs.oldest else None
-    return Activity(
+    return FlowActivity(
         state=state, why=why, job=job or None, running=jobs.running, queued=jobs.queued, queued_at=queued_at
     )

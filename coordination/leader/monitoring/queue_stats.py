@@ -203,7 +203,7 @@ class Quantiles(TypedDict):
     p90: list[float | None]
 
 
-class History(TypedDict):
+class QueueStatsHistory(TypedDict):
     minutes: Annotated[list[int], says("start of each minute in unix seconds, oldest first; the last is incomplete")]
     total: EndsByMinute
     kinds: Annotated[dict[str, EndsByMinute], says("by kind")]
@@ -212,7 +212,9 @@ class History(TypedDict):
     run_seconds: Quantiles
 
 
-def history(ends: Iterable[tuple[int, str, str, int]], observed: QueueStats, last: int, count: int) -> History:
+def history(
+    ends: Iterable[tuple[int, str, str, int]], observed: QueueStats, last: int, count: int
+) -> QueueStatsHistory:
     """The body of ``/work_queue/history``: `count` minutes up to number `last`. `ends` is `QueueReader.ends_since`."""
     first = last - count + 1
     kinds: dict[str, dict[str, list[int]]] = {}

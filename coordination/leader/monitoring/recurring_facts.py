@@ -14,7 +14,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.series import JobSeries, counted_jobs
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, PopulatorHealth
-from coordination.leader.auto_submit.iterations import Progress
+from coordination.leader.auto_submit.iterations import LoopProgress
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring.recurring_work import JOBS_IN_A_ROW, RecurringWorkFacts, unsubmitted
 from coordination.leader.submitting.watched_work import uncounted_streaks
@@ -69,7 +69,7 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
 
 def _is_over(kinds: Kinds, name: str, reader: QueueReader) -> bool:
     loop = kinds.loops[name]
-    return Progress.of(loop, reader.files.find(name_of(name), 0)).is_enough(loop)
+    return LoopProgress.of(loop, reader.files.find(name_of(name), 0)).is_enough(loop)
 
 
 def _is_due(kinds: Kinds, streak: Streak, submitted: int, reader: QueueReader) -> bool:

@@ -9,7 +9,7 @@ attempts by its own threshold.
 from __future__ import annotations
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import AttemptId, Verdict
+from coordination.leader.leases import AttemptId, LeaseVerdict
 from coordination.wording import span
 
 
@@ -20,7 +20,7 @@ class Stalls:
         self._dispatcher, self._gpu_idle_ms = dispatcher, int(gpu_idle_seconds * 1000)
         self._has_gpus: dict[AttemptId, bool] = {}
 
-    async def now(self, threshold_ms: int) -> list[Verdict]:
+    async def now(self, threshold_ms: int) -> list[LeaseVerdict]:
         """Longest in progress first."""
         found = {verdict.lease.job: verdict for verdict in self._dispatcher.attempts.stuck(threshold_ms)}
         if self._gpu_idle_ms < threshold_ms:
@@ -28,7 +28,7 @@ class Stalls:
                 found[verdict.lease.job] = verdict
         return sorted(found.values(), key=lambda verdict: (verdict.lease.claimed_ms, verdict.lease.job))
 
-    async def _idle(self, known: set[str]) -> list[Verdict]:
+    async def _idle(self, known: set[str]) -> list[LeaseVerdict]:
         silent = [v for v in self._dispatcher.attempts.stuck(self._gpu_idle_ms) if v.cause == "no_sign_of_life"]
         claimants = {v.lease.job: AttemptId(v.lease.job, v.lease.attempt) for v in silent if v.lease.job not in known}
         has_gpus = {claimant: self._has_gpus[claimant] for claimant in claimants.values() if claimant in self._has_gpus}
@@ -43,7 +43,7 @@ class Stalls:
         return record is not None and bool(record["requires"].get("gpus"))
 
 
-def _in_words(verdict: Verdict) -> Verdict:
+def _in_words(verdict: LeaseVerdict) -> LeaseVerdict:
     quiet = (verdict.lease.renewed_at - verdict.lease.alive_at) / 1000
     reason = f"its GPUs idle below 5 %, and no output, progress or work, for {span(quiet)}"
     return verdict._replace(reason=reason, has_idle_gpus=True)

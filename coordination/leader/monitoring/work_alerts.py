@@ -18,7 +18,7 @@ from coordination.alert_catalogue import (
 )
 from coordination.findings import checks, pending
 from coordination.findings.checks import PendingJobs
-from coordination.leader.leases import Lease, Verdict
+from coordination.leader.leases import Lease, LeaseVerdict
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
 
@@ -28,7 +28,7 @@ _HELD_BACK = {*pending.NEVER_STARTS, pending.OVER_QUOTA}  # free GPUs would not 
 
 def work_alerts(
     waiting: Sequence[PendingJobs],
-    stalled: Sequence[Verdict],
+    stalled: Sequence[LeaseVerdict],
     *,
     workers: int,
     name: str = "",

@@ -19,7 +19,7 @@ from importlib import resources
 
 from aiohttp import web
 
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import ETAG, IF_NONE_MATCH, UNCHANGED, DeclaredAnswer, operation
 from p2p.api.server.policy import LOCAL, OPEN, Policy, Routes
 
@@ -115,7 +115,7 @@ async def asset(request: web.Request) -> web.Response:
 def _send(request: web.Request, name: str) -> web.Response:
     found = assets().get(name)
     if found is None:
-        raise Problem(404, f"the dashboard has no file {name[:80]!r}", field="asset")
+        raise ProblemError(404, f"the dashboard has no file {name[:80]!r}", field="asset")
     packed = "gzip" in request.headers.get("Accept-Encoding", "")
     headers = {**HEADERS, "ETag": f'"{found.etag}{"-gz" if packed else ""}"'}
     if headers["ETag"] in request.headers.get("If-None-Match", ""):

@@ -13,7 +13,7 @@ from typing_extensions import TypedDict
 from coordination.responses import At, says
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
@@ -49,7 +49,7 @@ async def backup(request: web.Request, body: Nothing) -> Json[QueueBackup]:
     except OSError as error:
         if not is_full(error):
             raise
-        raise Problem(507, f"the leader has no free space for a copy of the queue: {error.strerror}") from None
+        raise ProblemError(507, f"the leader has no free space for a copy of the queue: {error.strerror}") from None
     root = copy.files.tree.root
     node.dispatcher.files.note_copy(root, node.settings.node_id)
     node.files.on_change()

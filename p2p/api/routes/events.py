@@ -19,7 +19,7 @@ from coordination.events import Event, EventBus
 from coordination.http.events import REPLAYED
 from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.event_relay import LOST, EventRelay
 from p2p.api.server.operation import DeclaredAnswer, Header, integer, operation, string
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
@@ -119,10 +119,10 @@ async def events(request: web.Request) -> web.StreamResponse:
         return await _from_copy(request)
     feeds, limit = (listeners.nodes, MAX_NODES) if from_node else (listeners.people, MAX_LISTENERS)
     if len(feeds) >= limit:
-        raise Problem(429, f"{limit} listeners are connected already")
+        raise ProblemError(429, f"{limit} listeners are connected already")
     after = _after(request)
     if from_node and not node_context.has_copy():
-        raise Problem(503, f"node {node_context.settings.node_id} has no copy of the queue")
+        raise ProblemError(503, f"node {node_context.settings.node_id} has no copy of the queue")
     feed = _Feed()
     feeds.add(feed)
     try:
@@ -138,7 +138,7 @@ async def _from_copy(request: web.Request) -> web.StreamResponse:
     """Relays the stream from a node with a copy of the queue, which knows the groups of jobs."""
     copies = context(request).cluster.copies()
     if not copies:
-        raise Problem(503, "this node has no copy of the queue, and knows no node that has one")
+        raise ProblemError(503, "this node has no copy of the queue, and knows no node that has one")
     return await relay(request, str(copies[0][0]), request.rel_url.raw_path_qs)
 
 

@@ -20,7 +20,7 @@ from p2p.access.removal import LockOut
 from p2p.api.routes.access.removal import NODE, check_known, lock_out_if_gone, removals
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import (
     FRESHNESS,
     TEXT,
@@ -152,7 +152,7 @@ async def ready(request: web.Request) -> Json[Ready]:
     """
     status = context(request).node_status()
     if (reason := status["not_ready"]) is not None:
-        raise Problem(503, reason, ready=False, reason=reason, code=status["not_ready_code"])
+        raise ProblemError(503, reason, ready=False, reason=reason, code=status["not_ready_code"])
     return answer(request, {"ready": True})
 
 

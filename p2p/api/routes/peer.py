@@ -22,7 +22,7 @@ from p2p.api.routes.jobs.processes import JobProcesses, look
 from p2p.api.routes.jobs.stacks import Stack, stack_here
 from p2p.api.server.bodies import check_query, query_int, read_object, read_raw
 from p2p.api.server.context import answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.api.server.relay import listens, relay
@@ -55,15 +55,15 @@ async def gossip(request: web.Request) -> web.Response:
     node_context, limit = context(request), None
     if node := CALLER.get().untrusted_node:
         if request.content_length is None or request.content_length > MAX_BYTES:
-            raise Problem(413, f"needs a Content-Length of at most {MAX_BYTES}", field="(body)")
+            raise ProblemError(413, f"needs a Content-Length of at most {MAX_BYTES}", field="(body)")
         pool = (node_context.access.get(untrusted.KIND, node) or {}).get("pool")
         limit = partial(own_part, node=node, pool=pool, now_ms=time.time_ns() // 1_000_000)
     try:
         reply = await node_context.cluster.gossip.handle(await read_raw(request), limit)
     except (MalformedMessage, InvalidMeta) as error:
-        raise Problem(400, str(error), field="(body)") from None
+        raise ProblemError(400, str(error), field="(body)") from None
     except MembershipError as error:  # gossip is not running, or is overloaded
-        raise Problem(503, str(error)) from None
+        raise ProblemError(503, str(error)) from None
     return web.Response(body=reply, content_type=PACKED)
 
 
@@ -105,12 +105,12 @@ async def alerts(request: web.Request) -> web.Response:
         -1 if (changes := query_int(request, "changes", least=0, most=1 << 60)) is None else changes,
     )
     if not node_context.dispatcher.leads:
-        raise Problem(503, "this node does not lead")
+        raise ProblemError(503, "this node does not lead")
     news = await node_context.leader_events.more(
         query.get("by", ""), heard_up_to, MAX_WAIT_SECONDS, node_context.stopping.is_set
     )
     if not node_context.dispatcher.leads:
-        raise Problem(503, "this node does not lead any more")
+        raise ProblemError(503, "this node does not lead any more")
     return answer(request, news)
 
 
@@ -151,7 +151,7 @@ async def genesis(request: web.Request) -> web.Response:
     if not isinstance(members, list) or not all(
         isinstance(m, list | tuple) and len(m) == 2 and all(isinstance(part, str) for part in m) for m in members
     ):
-        raise Problem(400, "must be a list of [node, disk]", field="members")
+        raise ProblemError(400, "must be a list of [node, disk]", field="members")
     return answer(request, {"why": await context(request).cluster.confirms([(m[0], m[1]) for m in members])})
 
 
@@ -163,12 +163,12 @@ async def capabilities(request: web.Request) -> web.Response:
     name = request.query.get("node", node_context.settings.node_id)
     found = await node_context.cluster.ask_capabilities(name)
     if found is None:
-        raise Problem(404, f"nothing is known of {name[:80]!r}", field="node")
+        raise ProblemError(404, f"nothing is known of {name[:80]!r}", field="node")
     if untrusted.is_untrusted(node_context.access, name):
         try:  # alerts suggest `start` and `pid` to admins as shell commands
             found = checked(Resources, {key: value for key, value in found.items() if key not in ("start", "pid")})
         except ValueError as error:
-            raise Problem(502, f"the resources of {name} are not known: {error}", field="node") from None
+            raise ProblemError(502, f"the resources of {name} are not known: {error}", field="node") from None
     return answer(request, found)
 
 
@@ -210,7 +210,7 @@ async def wish(request: web.Request) -> web.Response:
     check_query(request)
     voter = (await read_object(request)).get("voter")
     if not isinstance(voter, bool):
-        raise Problem(400, "must be true or false", field="voter")
+        raise ProblemError(400, "must be true or false", field="voter")
     node_context = context(request)
     await asyncio.to_thread(node_context.cluster.remember_wish, voter)
     node_context.cluster.refresh()
@@ -229,7 +229,7 @@ async def chunk(request: web.Request) -> web.Response:
             snapshot.read_chunk, node_context.cluster.snapshots, request.match_info["name"], offset, length
         )
     except snapshot.SnapshotError as error:
-        raise Problem(404, str(error), field="name") from None
+        raise ProblemError(404, str(error), field="name") from None
     return web.Response(body=raw, content_type="application/octet-stream")
 
 
@@ -249,11 +249,11 @@ async def dispatcher_call(request: web.Request) -> web.Response:
             untrusted=CALLER.get().untrusted_node,
         )
     except (KeyError, TypeError, ValueError, IndexError, AttributeError, OverflowError) as error:
-        raise Problem(
+        raise ProblemError(
             400, f"is not a valid {call[:40]!r} for this version: {type(error).__name__}", field="(body)"
         ) from None
     if result is None:
-        raise Problem(404, f"there is no call {call[:40]!r}", field="call")
+        raise ProblemError(404, f"there is no call {call[:40]!r}", field="call")
     return answer(request, result)
 
 

@@ -20,7 +20,7 @@ from coordination.queue.tables.audit import SUBMIT
 from p2p.api.server import caller_header
 from p2p.api.server.bodies import SMALL_BYTES, decode, is_msgpack, read_raw
 from p2p.api.server.context import Context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.policy import NODE, Policy
 from p2p.api.server.relay import DIRECT
 from p2p.api.server.security import SAFE_METHODS, bearer_token
@@ -93,7 +93,7 @@ async def _target(request: web.Request, response: web.StreamResponse, *, is_in_r
             return ""
         packed = response.content_type.endswith("msgpack") if is_in_response else is_msgpack(request)
         body = decode(raw, packed=packed)
-    except (Problem, ConnectionError):
+    except (ProblemError, ConnectionError):
         return ""
     fields: Mapping[str, Any] = {**request.query, **body} if isinstance(body, dict) else request.query
     return " ".join(f"{name}={_text(fields[name])}" for name in _NAMED if fields.get(name) is not None)

@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from coordination.backoff import doubled
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 
 FREE_FAILURES = 5  # a few mistakes are not delayed
 FIRST_SECONDS, LONGEST_SECONDS = 0.1, 2.0
@@ -45,7 +45,7 @@ class BadTokens:
         if not (seconds := self.note(address)):
             return
         if self._delayed >= MAX_DELAYED:
-            raise Problem(429, "too many requests with an invalid token", field="Authorization")
+            raise ProblemError(429, "too many requests with an invalid token", field="Authorization")
         self._delayed += 1
         try:
             await asyncio.sleep(min(seconds, PEER_SECONDS) if from_peer else seconds)

@@ -23,7 +23,7 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput
 from coordination.http.link import BYTES
 from coordination.jobs.validation import MAX_DEPTH, join, nested_deeper, validated
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.policy import NODE, policy_for
 from p2p.system.parsing import AT_ONCE, JsonReader, PackedReader, TooManyValues
 
@@ -50,7 +50,7 @@ def check_content_type(request: web.Request, byte_paths: tuple[str, ...]) -> Non
         return
     if request.content_type != JSON_TYPE and not is_msgpack(request):
         for_files = f", or for a file {BYTES}" if accepts_bytes else ""
-        raise Problem(
+        raise ProblemError(
             415,
             f"writes need Content-Type: {JSON_TYPE} (or msgpack); with curl add -H 'Content-Type: {JSON_TYPE}'"
             + for_files,
@@ -69,7 +69,7 @@ def decode_text(raw: bytes) -> str:
     try:
         return raw.decode("utf-8").removeprefix("\ufeff")
     except UnicodeDecodeError as error:
-        raise Problem(400, f"is not UTF-8: {error.reason} at byte {error.start}", field="(body)") from None
+        raise ProblemError(400, f"is not UTF-8: {error.reason} at byte {error.start}", field="(body)") from None
 
 
 @contextmanager
@@ -81,12 +81,12 @@ def parsing(*, packed: bool, place: Callable[[], str] = str) -> Iterator[None]:
         detail = f"has more than {MAX_VALUES:,} keys and values, which is too large for a job or any other object"
         raise InvalidInput(join(place(), error.key) or "(body)", detail) from None
     except json_text.DuplicateKey as error:
-        raise Problem(400, str(error), field="(body)") from None
+        raise ProblemError(400, str(error), field="(body)") from None
     except RecursionError:
-        raise Problem(400, "is nested too deeply", field="(body)") from None
+        raise ProblemError(400, "is nested too deeply", field="(body)") from None
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         detail = f"is not msgpack: {type(error).__name__}" if packed else f"is not JSON: {error}"
-        raise Problem(400, detail, field="(body)") from None
+        raise ProblemError(400, detail, field="(body)") from None
 
 
 def decode(raw: bytes, *, packed: bool, report: bool = False, most: float = math.inf) -> Any:
@@ -111,7 +111,7 @@ def decode(raw: bytes, *, packed: bool, report: bool = False, most: float = math
 def check_depth(value: Any) -> None:
     """Raises Problem (400) for a value nested deeper than MAX_DEPTH."""
     if nested_deeper(value, MAX_DEPTH):
-        raise Problem(400, f"is nested more than {MAX_DEPTH} levels deep", field="(body)")
+        raise ProblemError(400, f"is nested more than {MAX_DEPTH} levels deep", field="(body)")
 
 
 async def read_raw(request: web.Request) -> bytes:
@@ -119,9 +119,9 @@ async def read_raw(request: web.Request) -> bytes:
     try:
         return await request.read()
     except web.HTTPRequestEntityTooLarge:
-        raise Problem(413, f"a request is at most {MAX_REQUEST_BYTES >> 20} MiB", field="(body)") from None
+        raise ProblemError(413, f"a request is at most {MAX_REQUEST_BYTES >> 20} MiB", field="(body)") from None
     except (web.RequestPayloadError, web.PayloadAccessError, ValueError) as error:
-        raise Problem(400, f"cannot be read: {' '.join(str(error).split())}", field="(body)") from None
+        raise ProblemError(400, f"cannot be read: {' '.join(str(error).split())}", field="(body)") from None
 
 
 async def by_size(raw: bytes, work: Callable[[], T]) -> T:
@@ -138,7 +138,7 @@ async def read_as(request: web.Request, convert: Callable[[Any], T]) -> T:
 
 def as_object(value: Any) -> dict[str, Any]:
     if not isinstance(value, dict):
-        raise Problem(400, f"must be an object, not {_kind(value)}", field="(body)")
+        raise ProblemError(400, f"must be an object, not {_kind(value)}", field="(body)")
     return value
 
 

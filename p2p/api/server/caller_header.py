@@ -8,7 +8,7 @@ from __future__ import annotations
 from urllib.parse import parse_qsl, urlencode
 
 from coordination.access.callers import Caller, Role, Via
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 
 HEADER = "X-P2P-Caller"
 _VIAS: dict[str, Via] = {via: via for via in ("local", "cluster", "token", "job", "worker", "anonymous")}
@@ -24,4 +24,4 @@ def decode(text: str) -> Caller:
         fields = dict(parse_qsl(text))
         return Caller(fields.get("name"), Role[fields["role"]], _VIAS[fields["via"]], fields.get("address", ""))
     except (KeyError, ValueError):
-        raise Problem(400, "is set by nodes when they forward a request", field=HEADER) from None
+        raise ProblemError(400, "is set by nodes when they forward a request", field=HEADER) from None

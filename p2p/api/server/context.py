@@ -31,7 +31,7 @@ from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
 from p2p.access.secrets import Secrets
 from p2p.api.server.bodies import is_msgpack
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import CONSISTENCY, MIN_INDEX, Json
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
@@ -134,14 +134,18 @@ class Context:
         if wanted is not None:
             if self._is_beyond_journal(wanted) and await self._leads_for_sure() and self._is_beyond_journal(wanted):
                 # No client can have been given this index: waiting is useless.
-                raise Problem(409, f"there is no entry {wanted}; the newest is {self._newest()}", field="min_index")
+                raise ProblemError(
+                    409, f"there is no entry {wanted}; the newest is {self._newest()}", field="min_index"
+                )
             deadline = time.monotonic() + MIN_INDEX_SECONDS
             while self.applied_index() < wanted:
                 if time.monotonic() > deadline:
                     newest = await self._newest_at_leader()
                     if newest is not None and wanted > newest:
-                        raise Problem(409, f"there is no entry {wanted}; the newest is {newest}", field="min_index")
-                    raise Problem(503, f"this node has not applied entry {wanted} yet", field="min_index")
+                        raise ProblemError(
+                            409, f"there is no entry {wanted}; the newest is {newest}", field="min_index"
+                        )
+                    raise ProblemError(503, f"this node has not applied entry {wanted} yet", field="min_index")
                 await asyncio.sleep(0.02)
         elif consistency == "linearizable" and self.dispatcher.leads and not self.alone():
             try:

@@ -22,7 +22,7 @@ CONTENT_TYPE = "application/problem+json"
 MAX_DETAIL = 2_000
 
 
-class Problem(Exception):
+class ProblemError(Exception):
     """An error response as an exception. `field` names the invalid part of the request."""
 
     def __init__(
@@ -50,39 +50,39 @@ class Problem(Exception):
         )
 
 
-class Defect(Problem):
+class Defect(ProblemError):
     """An error caused by a bug in the node, which a retry would only hit again."""
 
 
-def problem_of(error: Exception, key: str | None = None) -> Problem:
+def problem_of(error: Exception, key: str | None = None) -> ProblemError:
     """Translates an exception of a lower layer into an error response."""
     extra: dict[str, Any] = {"idempotency_key": key} if key else {}
     match error:
-        case Problem():
+        case ProblemError():
             return error
         case InvalidInput(field=field, detail=detail):
-            return Problem(422, detail, field=field or "(body)", **extra)
+            return ProblemError(422, detail, field=field or "(body)", **extra)
         case Refused(status=status, detail=detail, field=field):
-            return Problem(status, detail, field=field or None, **extra)
+            return ProblemError(status, detail, field=field or None, **extra)
         case OutcomeUnknown():
-            return Problem(504, str(error), **extra)
+            return ProblemError(504, str(error), **extra)
         case Overloaded():
-            return Problem(429, str(error), **extra)
+            return ProblemError(429, str(error), **extra)
         case Stopped() | GossipStopped():
-            return Problem(503, str(error), **extra)
+            return ProblemError(503, str(error), **extra)
         case CoordinationError():
-            return Problem(422, str(error), **extra)
+            return ProblemError(422, str(error), **extra)
         case web.HTTPException():
             return _of_http(error)
     log.exception("unexpected error while handling a request")
     return Defect(503, "internal error; see the node's log for the cause", **extra)
 
 
-def _of_http(error: web.HTTPException) -> Problem:
+def _of_http(error: web.HTTPException) -> ProblemError:
     headers = {"Allow": error.headers["Allow"]} if "Allow" in error.headers else {}
     sentences = {
         404: "there is no such endpoint; GET / lists them",
         405: f"this method is not allowed here; allowed: {headers.get('Allow', '')}",
         413: "the request is larger than 16 MiB",
     }
-    return Problem(error.status, sentences.get(error.status, error.reason), headers=headers)
+    return ProblemError(error.status, sentences.get(error.status, error.reason), headers=headers)

@@ -41,7 +41,7 @@ from coordination.reads.reader import ENTRIES_READ
 from p2p.api.server import caller_header
 from p2p.api.server.bodies import read_raw
 from p2p.api.server.context import MADE_KEY, Context
-from p2p.api.server.errors import Defect, Problem, problem_of
+from p2p.api.server.errors import Defect, ProblemError, problem_of
 from p2p.api.server.older_releases import check_leader
 from p2p.api.server.operation import WAIT
 from p2p.api.server.policy import LOCAL, PAGE, policy_for
@@ -113,7 +113,7 @@ def _number(request: web.Request, header: str, digits: int, problem: str) -> int
     if value is None:
         return None
     if not (value.isascii() and value.isdigit() and len(value) <= digits):
-        raise Problem(400, problem, field=header)
+        raise ProblemError(400, problem, field=header)
     return int(value)
 
 
@@ -185,10 +185,10 @@ class Forwarder:
                     response = await self._try_once(request, handler, forwarded)
         except NotNow as error:
             if forwarded.unknown:
-                raise Problem(504, f"{error}; it may have been done", **extra) from None
-            raise Problem(503, f"{error}; nothing was done", headers={NOT_LEADER: "1"}, **extra) from None
+                raise ProblemError(504, f"{error}; it may have been done", **extra) from None
+            raise ProblemError(503, f"{error}; nothing was done", headers={NOT_LEADER: "1"}, **extra) from None
         if forwarded.unknown and response.status in _INCONCLUSIVE:
-            raise Problem(504, "an earlier attempt got no response: it may have been done", **extra)
+            raise ProblemError(504, "an earlier attempt got no response: it may have been done", **extra)
         return response
 
     async def _try_once(
@@ -203,7 +203,7 @@ class Forwarder:
         if leader.node is None or leader.node == own_id:
             raise NotNow("there is no leader now")
         if forwarded.hops >= MAX_HOPS:
-            raise Problem(503, "this node is not the leader; nothing was done", headers={NOT_LEADER: "1"})
+            raise ProblemError(503, "this node is not the leader; nothing was done", headers={NOT_LEADER: "1"})
         return await self._forward_to(request, leader, forwarded)
 
     async def _answer_as_leader(
@@ -214,11 +214,11 @@ class Forwarder:
         REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))
         try:
             return await handler(request)
-        except (CoordinationError, Problem, Overloaded, Stopped) as error:
+        except (CoordinationError, ProblemError, Overloaded, Stopped) as error:
             problem = problem_of(error, forwarded.key)
             if problem.status not in (503, 504) or isinstance(problem, Defect):
                 if forwarded.unknown and problem.status in _INCONCLUSIVE:
-                    raise Problem(
+                    raise ProblemError(
                         504, f"{problem.detail}; an earlier attempt may have been done", **problem.extra
                     ) from error
                 raise problem from error
@@ -284,7 +284,7 @@ class Forwarder:
             raise NotNow(f"the leader {leader.node} cannot be reached: {tls.describe_error(error)}") from None
         except (Deposed, TimeoutError, aiohttp.ClientError, OSError):
             if not is_read and forwarded.key is None:
-                raise Problem(504, f"the leader {leader.node} did not respond: it may have been done") from None
+                raise ProblemError(504, f"the leader {leader.node} did not respond: it may have been done") from None
             forwarded.unknown = forwarded.unknown or not is_read
             raise NotNow(f"the leader {leader.node} did not respond") from None
         if response.status == 503 and (response.headers.get(NOT_LEADER) or forwarded.key is not None):
@@ -308,7 +308,7 @@ class Forwarder:
             # There is no local fallback, so a slow response is better than none.
             page = await self._first_page(request, [Leader(leader.term, *copy) for copy in copies], hops, WRITE_SECONDS)
             if page is None and policy_for(request).needs_copy:
-                raise Problem(503, "this node has no copy of the queue, and no node that has one can be reached")
+                raise ProblemError(503, "this node has no copy of the queue, and no node that has one can be reached")
         return page if page is not None else await handler(request)
 
     async def _first_page(
@@ -324,7 +324,7 @@ class Forwarder:
             for finished in asyncio.as_completed(requests):
                 try:
                     page = await finished
-                except (NotNow, Problem):
+                except (NotNow, ProblemError):
                     continue
                 if page.status < 500:
                     return page
@@ -346,7 +346,7 @@ def _request_name(request: web.Request) -> str:
     """Returns the request id set by the caller or the first node, or an empty string. Raises Problem (400)."""
     name = request.headers.get(ASKED_AS, "")
     if name and not (len(name) <= 40 and name.isascii() and name.isalnum()):
-        raise Problem(400, "must be a few letters and digits", field=ASKED_AS)
+        raise ProblemError(400, "must be a few letters and digits", field=ASKED_AS)
     return name
 
 
@@ -355,7 +355,7 @@ def _target(request: web.Request) -> str:
     target could change the address that it is appended to."""
     raw = request.rel_url.raw_path_qs
     if not raw.startswith("/"):
-        raise Problem(400, "the request target must start with a slash", field="(request)")
+        raise ProblemError(400, "the request target must start with a slash", field="(request)")
     return quote(raw.encode("utf-8", "surrogateescape"), safe=string.punctuation)
 
 

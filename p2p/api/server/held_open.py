@@ -15,7 +15,7 @@ from aiohttp import web
 
 from coordination.events import Event, EventBus, EventType
 from p2p.api.server.context import Context, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.forward import NOT_LEADER, seconds_left
 from p2p.api.server.operation import WAIT
 from p2p.api.server.relay import listens
@@ -51,7 +51,7 @@ class HeldOpen:
     async def waiting(self, jobs: Collection[str] | None) -> AsyncIterator[asyncio.Event]:
         """Yields an event that is set whenever one of `jobs` (None: any job) finishes. Raises Problem (429)."""
         if len(self._waiting) >= MOST_WAITING:
-            raise Problem(429, f"{MOST_WAITING} requests wait for jobs on this node already")
+            raise ProblemError(429, f"{MOST_WAITING} requests wait for jobs on this node already")
         woken, self._loop = asyncio.Event(), asyncio.get_running_loop()
         self._waiting[woken] = None if jobs is None else {_root(job) for job in jobs}
         try:
@@ -114,7 +114,7 @@ async def until(
                     while hint is not None and is_in_charge() and not await hint(found):
                         await _gathered(woken)
             if led and not node_context.dispatcher.leads:
-                raise Problem(503, "this node does not lead any more", headers={NOT_LEADER: "1"})
+                raise ProblemError(503, "this node does not lead any more", headers={NOT_LEADER: "1"})
 
 
 async def _gathered(woken: asyncio.Event) -> None:

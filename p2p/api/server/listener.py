@@ -16,7 +16,7 @@ from typing import Any
 
 from aiohttp import web
 
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.tls_listener import TlsListener
 from p2p.cluster.transport.rate_limited_log import RateLimitedLog
 
@@ -92,10 +92,10 @@ class _Connection(web.RequestHandler):
         if 400 <= status < 500:
             reason = " ".join((message or "this is not HTTP").split())[:MAX_MESSAGE]
             _log_refusal("request", f"refused a request from {request.remote}: {reason!a}")
-            problem = Problem(status, reason, field="(request)")
+            problem = ProblemError(status, reason, field="(request)")
         else:
             log.error("unexpected error while handling a request", exc_info=exc)
-            problem = Problem(503, "internal error; see the node's log for the cause")
+            problem = ProblemError(503, "internal error; see the node's log for the cause")
         response = problem.response()
         response.force_close()
         return response

@@ -15,7 +15,7 @@ from aiohttp import web
 
 from p2p.access import cluster_token, untrusted, users
 from p2p.api.server.context import Context, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.forward import LOOK_SECONDS, seconds_left
 from p2p.cluster.transient import TRANSIENT_ERRORS
 
@@ -47,7 +47,7 @@ class NewTokens:
         except TimeoutError:
             if not (is_known() or cannot_be_new):
                 detail = "this node does not know the token, which cannot be verified without a leader; try again"
-                raise Problem(503, detail, field="Authorization") from None
+                raise ProblemError(503, detail, field="Authorization") from None
         finally:
             self._waiting -= 1
 

@@ -21,7 +21,7 @@ from coordination.retries import QUICK
 from p2p.access.untrusted import is_untrusted
 from p2p.api.server.bodies import is_msgpack
 from p2p.api.server.context import Context, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import JSON, Relayed
 from p2p.api.server.untrusted_responses import checked
 from p2p.cluster.peer_client import NO_ROUTE, PACKED, PeerRefused, PeerRoute, PeerUnreachable
@@ -91,8 +91,8 @@ async def relay(
         may_open = node_context.cluster.expects_tunnel(node)
         if not may_open or time.monotonic() > deadline or not listens(node_context, request):
             if request.method in _READ_METHODS:
-                raise Problem(503, f"node {node[:80]} is unreachable: {reason}", field="node")
-            raise Problem(504, f"node {node[:80]} did not respond ({reason}): it may have been done", field="node")
+                raise ProblemError(503, f"node {node[:80]} is unreachable: {reason}", field="node")
+            raise ProblemError(504, f"node {node[:80]} did not respond ({reason}): it may have been done", field="node")
         await asyncio.sleep(QUICK.pause_seconds())
 
 
@@ -158,7 +158,7 @@ async def _try_all_routes(
         if address is None:
             try:
                 return await _through_tunnel(request, node, path, direct, body, added), ""
-            except Problem as problem:
+            except ProblemError as problem:
                 if NO_TUNNEL not in problem.headers:
                     raise
                 reason = problem.detail
@@ -196,7 +196,7 @@ async def _pass_back(
     """Streams the response to the client. If it is interrupted, the client's connection is aborted too, so that a
     partial log is not taken for a complete one. Raises Problem (404) for a `NOT_HERE` response."""
     if any(name.lower() == NOT_HERE.lower() for name in headers):
-        raise Problem(404, "the node does not have it any more", headers={NOT_HERE: "1"})
+        raise ProblemError(404, "the node does not have it any more", headers={NOT_HERE: "1"})
     response = _response(status, headers)
     response.headers.update(added)
     await response.prepare(request)
@@ -240,7 +240,7 @@ async def _through_tunnel(
         )
     except TunnelError as error:
         reason = "holds no tunnel to this one now" if isinstance(error, NoTunnel) else f"is unreachable: {error}"
-        raise Problem(503, f"node {node[:80]} {reason}", headers={NO_TUNNEL: "1"}, field="node") from None
+        raise ProblemError(503, f"node {node[:80]} {reason}", headers={NO_TUNNEL: "1"}, field="node") from None
     async with opened as response:
         return await _pass_back(request, response.status, dict(response.headers), aiter(response.chunks), added)
 

@@ -37,7 +37,7 @@ from p2p.access.token_delivery import FETCH_PATH
 from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.context import Context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.new_tokens import NewTokens
 from p2p.api.server.open_reads import OpenReads
 from p2p.api.server.policy import NODE, OPEN, VIEWER, Permission
@@ -107,7 +107,7 @@ class Gate:
                 _check_role(caller, needed)
             elif not for_workers:
                 detail = f"{caller.name} is an untrusted node, and may not do this; {_ELSEWHERE}"
-                raise Problem(403, detail, field=UNTRUSTED)
+                raise ProblemError(403, detail, field=UNTRUSTED)
             return caller
         if reading and self._local_reads and self._from_loopback(request) and not _came_through_proxy(request):
             return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
@@ -190,7 +190,7 @@ class Gate:
         if not is_valid:
             raise _unauthorized(f"this worker's credential has ended, because {node} was released or removed", REMOVED)
         if request.headers.get(ASKER, node) != node:
-            raise Problem(403, f"{node} is an untrusted node, and cannot speak for another node", field=UNTRUSTED)
+            raise ProblemError(403, f"{node} is an untrusted node, and cannot speak for another node", field=UNTRUSTED)
         return Caller(node, Role.VIEWER, "worker", request.remote or "")
 
     def _with_former_token(self, request: web.Request, expired_at: float) -> Caller:
@@ -202,7 +202,7 @@ class Gate:
             return _unrestricted(request, "cluster")
         advice = "It fetches the new one. If this message persists, put" if self._tls else "Put"
         detail = f"this node's cluster token was rotated. {advice} the new token in its token file and restart it"
-        raise Problem(401, detail, field=ROTATED, headers={"WWW-Authenticate": "Bearer"})
+        raise ProblemError(401, detail, field=ROTATED, headers={"WWW-Authenticate": "Bearer"})
 
     async def _local_caller(self, request: web.Request, *, reading: bool) -> Caller:
         """The caller on a cluster without a token. Raises Problem (401)."""
@@ -218,7 +218,7 @@ class Gate:
     def _check_host(self, request: web.Request) -> None:
         hosts = request.headers.getall("Host", [])
         if len(hosts) != 1 or not self._is_ours(hosts[0]):
-            raise Problem(403, "this node does not accept that host name; use its address", field="Host")
+            raise ProblemError(403, "this node does not accept that host name; use its address", field="Host")
 
     def _is_ours(self, host: str) -> bool:
         try:
@@ -230,10 +230,10 @@ class Gate:
     def _check_origin(self, request: web.Request) -> None:
         origin = request.headers.get("Origin")
         if origin is not None and _authority(origin) != request.headers["Host"]:
-            raise Problem(403, "requests from pages of other sites are refused", field="Origin")
+            raise ProblemError(403, "requests from pages of other sites are refused", field="Origin")
         site = request.headers.get("Sec-Fetch-Site")
         if site not in (None, "same-origin", "none") and not _follows_a_link(request):
-            raise Problem(403, "requests from pages of other sites are refused", field="Sec-Fetch-Site")
+            raise ProblemError(403, "requests from pages of other sites are refused", field="Sec-Fetch-Site")
 
     @staticmethod
     def _from_loopback(request: web.Request) -> bool:
@@ -254,12 +254,14 @@ class Gate:
     def _check_certificate(request: web.Request) -> None:
         """Rejects a client without a certificate. The handshake has already verified any certificate against the CA."""
         if not certificate_of(request):
-            raise Problem(403, "this is for nodes: it needs a certificate of the cluster's CA", field="(connection)")
+            raise ProblemError(
+                403, "this is for nodes: it needs a certificate of the cluster's CA", field="(connection)"
+            )
 
     async def _check_owner(self, request: web.Request) -> None:
         connection = request.transport
         if connection is None:
-            raise Problem(401, "the connection is gone")
+            raise ProblemError(401, "the connection is gone")
         if connection not in self._owners:
             ends = (connection.get_extra_info("peername"), connection.get_extra_info("sockname"))
             self._owners[connection] = await asyncio.to_thread(socket_owner, *ends)
@@ -273,35 +275,35 @@ class Gate:
 def _check_small(request: web.Request) -> None:
     """Keeps a caller without credentials from making the node buffer a large body."""
     if request.body_exists and (request.content_length is None or request.content_length > OPEN_BODY_BYTES):
-        raise Problem(413, f"needs a Content-Length of at most {OPEN_BODY_BYTES}", field="(body)")
+        raise ProblemError(413, f"needs a Content-Length of at most {OPEN_BODY_BYTES}", field="(body)")
 
 
 def _check_role(caller: Caller, needed: Permission) -> None:
     if caller.role >= needed or caller.via == "cluster":
         return
     if needed is NODE:
-        raise Problem(403, "this is for nodes: it needs the cluster's token", field="Authorization")
+        raise ProblemError(403, "this is for nodes: it needs the cluster's token", field="Authorization")
     who = caller.name or "the caller"
     detail = f"this needs the role {needed.label}, and {who} has the role {caller.role.label}"
-    raise Problem(403, detail, field="Authorization")
+    raise ProblemError(403, detail, field="Authorization")
 
 
 def _credential(needed: Permission) -> str:
     return "the cluster's token" if needed is NODE else f"a token with the role {needed.label}, or the cluster's token"
 
 
-def _unauthorized(detail: str, field: str = "Authorization") -> Problem:
-    return Problem(401, detail, field=field, headers={"WWW-Authenticate": "Bearer"})
+def _unauthorized(detail: str, field: str = "Authorization") -> ProblemError:
+    return ProblemError(401, detail, field=field, headers={"WWW-Authenticate": "Bearer"})
 
 
-def _not_served_here(given: str) -> Problem:
+def _not_served_here(given: str) -> ProblemError:
     """The response of an untrusted node to its jobs and to users, for whom it can do nothing in the cluster."""
     if given.startswith(JOB_TOKEN_PREFIX):
         detail = "this job runs on an untrusted node, where it cannot use the cluster; submit it with --trusted-only"
     else:
         exposed = ". The owner of this machine may have read the token that you sent" if given else ""
         detail = f"this is an untrusted node; {_ELSEWHERE}{exposed}"
-    return Problem(403, detail, field=UNTRUSTED)
+    return ProblemError(403, detail, field=UNTRUSTED)
 
 
 def _unrestricted(request: web.Request, via: Via) -> Caller:
@@ -357,7 +359,7 @@ def check_not_removed(request: web.Request, context: Context) -> None:
     node = request.headers.get(ASKER) or lock_out.certificates.get(certificate, "")  # a link names its node later
     if why := lock_out.why_rejected(node, certificate):
         context.cluster.refused.note(node, why)
-        raise Problem(403, f"node {node[:80]} is locked out: {why}", field=REMOVED)
+        raise ProblemError(403, f"node {node[:80]} is locked out: {why}", field=REMOVED)
 
 
 def check_name_is_trusted(request: web.Request, context: Context) -> None:
@@ -365,7 +367,7 @@ def check_name_is_trusted(request: web.Request, context: Context) -> None:
     if untrusted.is_untrusted(context.access, node := request.headers[ASKER]):
         why = f"an untrusted node has this name. Give it another, or run p2pctl nodes remove {node} and then readmit it"
         context.cluster.refused.note(node, why)
-        raise Problem(403, f"node {node} is rejected: {why}", field=REMOVED)
+        raise ProblemError(403, f"node {node} is rejected: {why}", field=REMOVED)
 
 
 def certificate_of(request: web.Request) -> dict[str, Any] | None:

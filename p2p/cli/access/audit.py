@@ -10,7 +10,7 @@ import typer
 
 from config import units
 from coordination.wording import clock
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, option
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
 
@@ -21,7 +21,7 @@ CREDENTIALS = {"cluster": " (cluster token)", "job": " (job)"}
 
 @command(app, "audit")
 def audit(
-    call: Call,
+    call: Invocation,
     text: Annotated[
         str | None, argument("TEXT", "Show only writes that mention this text, such as a job's id.")
     ] = None,

@@ -10,10 +10,10 @@ import typer
 from coordination import confinement_gaps
 from coordination.jobs.names import shortened_list
 from coordination.wording import count
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing
+from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import Table, plain
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 app = typer.Typer(
     help="Show or set whether members' jobs are confined.\n\n"
@@ -27,18 +27,18 @@ Name = Annotated[str, argument("NAME", "Name of a node or a pool.")]
 
 
 @listing(app)
-def confinement(call: Call) -> CommandResult:
+def confinement(call: Invocation) -> CommandResult:
     """Show whether members' jobs are confined, and which nodes can confine them."""
     answer = _request(call, None)
     if call.as_json:
-        with suppress(Failed):  # the caller is no admin, or the node runs an older release
+        with suppress(CommandFailed):  # the caller is no admin, or the node runs an older release
             answer.data["withheld_variables"] = call.client().get("/withheld-variables")
     return answer
 
 
 @command(app, "on")
 def on(
-    call: Call,
+    call: Invocation,
     untrusted_code: Annotated[
         bool, flag("--untrusted-code", "Also confine jobs that may run code of an untrusted node or a member.")
     ] = False,
@@ -66,7 +66,7 @@ def on(
 
 @command(app, "off")
 def off(
-    call: Call,
+    call: Invocation,
     untrusted_code: Annotated[bool, flag("--untrusted-code", "Only undo `on --untrusted-code`.")] = False,
     avoid_open_hosts: Annotated[bool, flag("--avoid-open-hosts", "Only let jobs run on open hosts again.")] = False,
 ) -> CommandResult:
@@ -80,7 +80,7 @@ def off(
 
 
 @command(app, "allow")
-def allow(call: Call, name: Name) -> CommandResult:
+def allow(call: Invocation, name: Name) -> CommandResult:
     """Let a node, or the machines of a pool, run members' jobs unconfined if it cannot confine them.
 
     Such a job can read everything that the node can, including its token and the secrets of other jobs there.
@@ -90,12 +90,12 @@ def allow(call: Call, name: Name) -> CommandResult:
 
 
 @command(app, "disallow")
-def disallow(call: Call, name: Name) -> CommandResult:
+def disallow(call: Invocation, name: Name) -> CommandResult:
     """Undo `allow` for a node or a pool. Running attempts continue."""
     return _request(call, {"disallow": name})
 
 
-def about_member(client: Client, name: str) -> list[str]:
+def about_member(client: CliClient, name: str) -> list[str]:
     """Whether the jobs of a member are confined. Empty if the cluster does not say."""
     try:
         state = client.get("/confinement")
@@ -111,7 +111,7 @@ def about_member(client: Client, name: str) -> list[str]:
     return [line, *confinement_gaps.about_ways_out(state), *confinement_gaps.warning(state), *_unconfined_jobs(running)]
 
 
-def gaps_of(client: Client, node: str) -> list[str]:
+def gaps_of(client: CliClient, node: str) -> list[str]:
     """What a confined job can still do on a node. Empty if the cluster does not say."""
     try:
         rows = client.read("/confinement")["nodes"]
@@ -120,13 +120,15 @@ def gaps_of(client: Client, node: str) -> list[str]:
     return [gap for row in rows if row["node"] == node for gap in row.get("gaps", ())]
 
 
-def _request(call: Call, body: JsonObject | None) -> CommandResult:
+def _request(call: Invocation, body: JsonObject | None) -> CommandResult:
     client = call.client()
     try:
         state = client.get("/confinement") if body is None else client.post("/confinement", body)
-    except Failed as error:
+    except CommandFailed as error:
         if error.status == 404 and not error.field:
-            raise Failed("the cluster runs an older release, which confines no jobs", "upgrade every voter") from None
+            raise CommandFailed(
+                "the cluster runs an older release, which confines no jobs", "upgrade every voter"
+            ) from None
         raise
     return CommandResult(state, [line if isinstance(line, Table) else plain(line) for line in _shown(state)])
 

@@ -10,7 +10,7 @@ import typer
 from config import contexts
 from config.access import SettingsError
 from coordination.http import authority
-from p2p.cli.call import Call, CommandResult, a_context, argument, command, flag, listing, usage_errors, warn
+from p2p.cli.call import CommandResult, Invocation, a_context, argument, command, flag, listing, usage_errors, warn
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
 
@@ -19,13 +19,13 @@ OVERRIDING = ("P2P_URL", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", "RINGRIFT_CLUSTER_A
 
 
 @listing(app)
-def default(call: Call) -> CommandResult:
+def default(call: Invocation) -> CommandResult:
     """List the clusters that you have logged in to, and select one."""
     return list_contexts(call)
 
 
 @command(app, "list", remote=False)
-def list_contexts(call: Call) -> CommandResult:
+def list_contexts(call: Invocation) -> CommandResult:
     """List the contexts, and mark the current one with *. --json adds the fingerprints of their CAs."""
     with usage_errors():
         current = contexts.current_name()
@@ -39,7 +39,7 @@ def list_contexts(call: Call) -> CommandResult:
 
 @command(app, "use", remote=False)
 def use(
-    call: Call,
+    call: Invocation,
     name: Annotated[str | None, argument("NAME", "Name of the context.", a_context)] = None,
     none: Annotated[bool, flag("--none", "Use no context, and so the node on this machine.")] = False,
 ) -> CommandResult:

@@ -28,7 +28,7 @@ from coordination.errors import CoordinationError
 from coordination.http.connection import Connection
 from coordination.http.endpoint import bearer
 from p2p.cli.access.verify_login import whoami
-from p2p.cli.call import Call, command
+from p2p.cli.call import Invocation, command
 from p2p.cli.output import terminal
 from p2p.cli.port_forward import HERE, listen
 
@@ -41,7 +41,7 @@ _LENGTH = re.compile("[0-9]{1,6}")  # the dashboard sends only small forms
 
 @command(app, "dashboard")
 def dashboard(
-    call: Call,
+    call: Invocation,
     port: Annotated[
         int | None, typer.Option("--port", min=1, max=65_535, help="Local port (default: any free port).")
     ] = None,
@@ -63,7 +63,7 @@ def dashboard(
         relay.serve(listener)
 
 
-def _print_link(call: Call, url: str) -> None:
+def _print_link(call: Invocation, url: str) -> None:
     terminal.out(json.dumps({"url": url}) if call.as_json else url)
 
 

@@ -23,7 +23,7 @@ from coordination.http import authority
 from coordination.http.endpoint import Endpoint
 from p2p.cli.access import verify_login
 from p2p.cli.access.contexts import warn_of_variables
-from p2p.cli.call import Call, CommandResult, a_context, argument, command, flag, option, usage_errors
+from p2p.cli.call import CommandResult, Invocation, a_context, argument, command, flag, option, usage_errors
 from p2p.cli.output import terminal
 from p2p.cli.output.shapes import plain
 from p2p.system.errors import Usage
@@ -45,7 +45,7 @@ class _Pasted(typer.core.TyperCommand):
 
 @command(app, "login", cls=_Pasted)
 def login(
-    call: Call,
+    call: Invocation,
     addresses: Annotated[
         list[str] | None,
         argument("URL[,URL…]", f"URLs of the cluster's nodes, or their hosts (default port: {DEFAULT_PORT})."),
@@ -105,7 +105,7 @@ def login(
 
 @command(app, "logout", remote=False)
 def logout(
-    call: Call,
+    call: Invocation,
     name: Annotated[str | None, argument("[NAME]", "Context to delete (default: the one in use).", a_context)] = None,
 ) -> CommandResult:
     """Delete a context and its token from this machine. The token stays valid until it expires or is revoked."""

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
 from p2p.cli.output.terminal import Table, say
 from p2p.system.errors import Usage
 
@@ -25,20 +25,20 @@ def _limit(name: str, what: str) -> Any:
 
 
 @listing(app)
-def quota(call: Call) -> CommandResult:
+def quota(call: Invocation) -> CommandResult:
     """List quotas with each user's usage."""
     return _shown(call.client().read("/quotas"))
 
 
 @command(app, "list")
-def list_them(call: Call) -> CommandResult:
+def list_them(call: Invocation) -> CommandResult:
     """List quotas with each user's usage. HELD is the number of pending jobs that the quota holds back."""
     return _shown(call.client().read("/quotas"))
 
 
 @command(app, "set")
 def set_limits(
-    call: Call,
+    call: Invocation,
     user: User = None,
     default: Default = False,
     gpus: Annotated[str | None, _limit("--gpus", "GPUs in use")] = None,
@@ -57,7 +57,7 @@ def set_limits(
 
 
 @command(app, "clear")
-def clear(call: Call, user: User = None, default: Default = False) -> CommandResult:
+def clear(call: Invocation, user: User = None, default: Default = False) -> CommandResult:
     """Delete a user's quota, so that the default applies, or with --default delete the default."""
     name = _name(user, default)
     return _shown(call.client().delete(f"/quotas/{quote(name, safe='')}"))

@@ -15,8 +15,8 @@ import typer
 
 from coordination.jobs.states import FINISHED
 from coordination.wording import count
-from p2p.cli.call import Call, CommandResult, JsonObject
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject
+from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.system.errors import CliError
 
@@ -24,7 +24,7 @@ MOST_LISTED = 10  # jobs, and schedules
 OF_FINISHED = "0."  # starts a cursor of /job_list that is past the unfinished jobs
 
 
-def offer_to_stop(call: Call, user: str, *, may_ask: bool = True) -> int:
+def offer_to_stop(call: Invocation, user: str, *, may_ask: bool = True) -> int:
     """Returns the exit code, which is 0 unless a person chose to stop the work and some of it continues."""
     try:
         client = call.client()
@@ -44,14 +44,14 @@ def offer_to_stop(call: Call, user: str, *, may_ask: bool = True) -> int:
     return 0
 
 
-def stop(client: Client, user: str) -> CommandResult:
+def stop(client: CliClient, user: str) -> CommandResult:
     response = client.post(f"/users/{quote(user, safe='')}/stop", {})
     jobs, schedules = count(response["cancelled"], "job"), count(len(response["paused"]), "schedule")
     left = [f"the schedule {name} is not paused: {why}" for name, why in response["not_paused"].items()]
     return CommandResult(response, [f"{jobs} of {user} cancelled, and {schedules} paused", *left], int(bool(left)))
 
 
-def _jobs(client: Client, user: str) -> list[str]:
+def _jobs(client: CliClient, user: str) -> list[str]:
     rows: list[JsonObject] = []
     query: JsonObject = {"user": user, "limit": MOST_LISTED + 1}
     while len(rows) <= MOST_LISTED:
@@ -68,7 +68,7 @@ def _job(row: JsonObject) -> str:
     return f"{row['id']}  {row['state']:<7}  {what} {(row.get('name') or shlex.join(row['command']))[:60]}"
 
 
-def _schedules(client: Client, user: str) -> list[str]:
+def _schedules(client: CliClient, user: str) -> list[str]:
     rows = [row for row in client.get("/schedules")["schedules"] if row["schedule"]["job"].get("user") == user]
     lines = [f"schedule {row['name']} ({row['schedule']['cron']})" for row in rows if row["next_due_at"]]
     return _shortened(lines, "more schedules: p2pctl jobs schedules list")
@@ -95,7 +95,7 @@ def _agrees(question: str) -> bool:
     return False
 
 
-def _command(call: Call, user: str) -> str:
+def _command(call: Invocation, user: str) -> str:
     """It has the options that chose the cluster, because another cluster may have a user of the same name."""
     given = {"--url": call.url, "--context": call.context, "--token-file": call.token_file}
     options = [f"{name}={value}" for name, value in given.items() if value]

@@ -13,7 +13,7 @@ import typer
 from config import secret_names
 from coordination.wording import clock
 from p2p.cli.access import secret_input
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -35,7 +35,7 @@ TrustedOnly = Annotated[
 
 @listing(app)
 @command(app, "list")
-def secrets(call: Call) -> CommandResult:
+def secrets(call: Invocation) -> CommandResult:
     """List your secrets and the shared ones, without their values. Admins see those of all users."""
     response = call.client().get("/secrets")
     found = response["secrets"]
@@ -59,7 +59,7 @@ def _state(secret: JsonObject) -> str:
 
 @command(app, "set")
 def set_it(
-    call: Call, name: Name, shared: Shared = False, user: User = None, trusted_only: TrustedOnly = None
+    call: Invocation, name: Name, shared: Shared = False, user: User = None, trusted_only: TrustedOnly = None
 ) -> CommandResult:
     """Create or replace a secret. Its value is read from standard input, or from a hidden prompt.
 
@@ -89,7 +89,7 @@ def set_it(
 
 
 @command(app, "delete")
-def delete(call: Call, name: Name, shared: Shared = False, user: User = None) -> CommandResult:
+def delete(call: Invocation, name: Name, shared: Shared = False, user: User = None) -> CommandResult:
     """Delete a secret. Running attempts keep its value, and jobs that need it later fail."""
     path = _path(name, shared=shared, user=user)
     response = call.client().delete(path)

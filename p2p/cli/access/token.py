@@ -16,13 +16,13 @@ import typer
 from config import contexts
 from config.access import SettingsError, read_token, with_home
 from coordination.wording import clock
-from p2p.cli.call import Call, CommandResult, JsonObject, command, flag, option
-from p2p.cli.client import Client, ask_until, ignoring
+from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
+from p2p.cli.client import CliClient, ask_until, ignoring
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
 from p2p.cli.units import time_of
 from p2p.system.disk import write_private
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 
 app = typer.Typer(help="Rotate the cluster token.", no_args_is_help=True)
 
@@ -38,7 +38,7 @@ def token() -> None:
 
 @command(app, "rotate")
 def rotate(
-    call: Call,
+    call: Invocation,
     grace: Annotated[str, option("--grace", "TIME", "How long the old token stays valid. Use 0 after a leak.")] = "1h",
     stdout: Annotated[bool, flag("--stdout", "Print the new token, and change no token file or context.")] = False,
 ) -> CommandResult | None:
@@ -73,15 +73,15 @@ def rotate(
     return None
 
 
-def _repeat(client: Client, path: str, body: JsonObject) -> JsonObject:
+def _repeat(client: CliClient, path: str, body: JsonObject) -> JsonObject:
     """Send an idempotent request until the cluster has carried it out or rejected it."""
     client.check_listens()
     with ignoring(404):
         return ask_until(lambda: client.post(path, body), bool, patience=PATIENCE_SECONDS)
-    raise Failed("a node runs an older release; nothing was changed", "upgrade every node first")
+    raise CommandFailed("a node runs an older release; nothing was changed", "upgrade every node first")
 
 
-def _places(call: Call, old: str) -> Places:
+def _places(call: Invocation, old: str) -> Places:
     """The token file and the contexts that hold the token `old`."""
     places: Places = {}
     for file in filter(None, (str(call.token_file or ""), os.environ.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"))):
@@ -122,7 +122,7 @@ def _save(new: str, places: Places, *, as_json: bool) -> None:
             sys.stdout.flush()
         except (OSError, SettingsError) as error:
             why = error.strerror if isinstance(error, OSError) else error
-            raise Failed(
+            raise CommandFailed(
                 f"cannot save the new token in {place}: {why}; the old token stays in use", "to print it: --stdout"
             ) from None
         say(plain("the new token is on stdout; keep it" if place == "stdout" else f"saved the new token in {place}"))

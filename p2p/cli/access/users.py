@@ -13,7 +13,7 @@ import typer
 from coordination.wording import clock, count
 from p2p.cli import units
 from p2p.cli.access import confinement, remaining_work
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, listing, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -32,7 +32,7 @@ Expires = Annotated[
 
 @listing(app)
 @command(app, "list")
-def users(call: Call) -> CommandResult:
+def users(call: Invocation) -> CommandResult:
     """List users with their roles and tokens."""
     response = call.client().get("/users")
     if not response["users"]:
@@ -48,7 +48,7 @@ def users(call: Call) -> CommandResult:
 
 @command(app, "add")
 def add(
-    call: Call,
+    call: Invocation,
     name: Name,
     role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)] = "member",
     expires: Expires = None,
@@ -62,7 +62,9 @@ def add(
 
 
 @command(app, "set")
-def set_role(call: Call, name: Name, role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)]) -> CommandResult:
+def set_role(
+    call: Invocation, name: Name, role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)]
+) -> CommandResult:
     """Change a user's role. The user's tokens stay valid."""
     response = call.client().post(_path(name), {"role": role})
     _say_if_confined(call, name, role)
@@ -75,13 +77,13 @@ def _ended_invites(response: JsonObject) -> list[str]:
     return [f"the user's invites for {nodes} have ended; machines that have already joined stay"] if nodes else []
 
 
-def _say_if_confined(call: Call, name: str, role: str) -> None:
+def _say_if_confined(call: Invocation, name: str, role: str) -> None:
     for line in confinement.about_member(call.client(), name) if role == "member" else ():
         terminal.err(terminal.plain(line))
 
 
 @command(app, "remove")
-def remove(call: Call, name: Name) -> CommandResult:
+def remove(call: Invocation, name: Name) -> CommandResult:
     """Delete a user with the user's tokens and secrets. The user's jobs, files and schedules remain."""
     client, path = call.client(), _path(name)
     # Requested first, because admins can remove themselves.
@@ -100,7 +102,7 @@ def remove(call: Call, name: Name) -> CommandResult:
 
 
 @command(app, "stop")
-def stop(call: Call, name: Name) -> CommandResult:
+def stop(call: Invocation, name: Name) -> CommandResult:
     """Cancel all jobs and services of a user, and pause the user's schedules. The user may have been removed."""
     if not name:
         raise Usage("NAME is empty")
@@ -108,14 +110,14 @@ def stop(call: Call, name: Name) -> CommandResult:
 
 
 @command(app, "token")
-def token(call: Call, name: Name, expires: Expires = None) -> CommandResult:
+def token(call: Invocation, name: Name, expires: Expires = None) -> CommandResult:
     """Issue another token to a user, and print it like `users add`. The user's other tokens stay valid."""
     return _issue(call, f"{_path(name)}/tokens", {"expires_seconds": _lifetime(expires)})
 
 
 @command(app, "revoke")
 def revoke(
-    call: Call,
+    call: Invocation,
     name: Name,
     id: Annotated[str | None, argument("[ID]", "Id of a token, as `users list` shows it (default: all).")] = None,
 ) -> CommandResult:
@@ -130,14 +132,14 @@ def revoke(
     return _with_offer(call, name, CommandResult(response, lines))
 
 
-def _with_offer(call: Call, name: str, answer: CommandResult) -> CommandResult:
+def _with_offer(call: Invocation, name: str, answer: CommandResult) -> CommandResult:
     """Prints the lines of the answer now, so that the user's remaining work follows them."""
     if not call.as_json:
         terminal.show(answer.shown)
     return CommandResult(answer.data, code=remaining_work.offer_to_stop(call, name))
 
 
-def _issue(call: Call, path: str, body: JsonObject) -> CommandResult:
+def _issue(call: Invocation, path: str, body: JsonObject) -> CommandResult:
     client = call.client()
     issued = client.post(path, body)
     if issued.get("was_removed"):

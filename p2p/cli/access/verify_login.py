@@ -9,16 +9,16 @@ from coordination.errors import NodeUnreachable, Refused
 from coordination.http import authority
 from coordination.http.endpoint import NOT_TLS, UNTRUSTED, Endpoint
 from coordination.http.target import Target
-from p2p.cli.call import Call, warn
-from p2p.cli.client import CONNECT_SECONDS, Client, ignoring
+from p2p.cli.call import Invocation, warn
+from p2p.cli.client import CONNECT_SECONDS, CliClient, ignoring
 from p2p.cli.output import terminal
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 
 _NETWORK = "check the addresses, and that this machine can reach them (VPN, firewall or ssh tunnel)"
 _NEW_LINE = "ask an admin of the cluster for a new login command"
 
 
-def fetch_ca(call: Call, urls: Sequence[str], pins: Sequence[str]) -> str:
+def fetch_ca(call: Invocation, urls: Sequence[str], pins: Sequence[str]) -> str:
     """The certificates with these fingerprints, as PEM text, from the first node that has any. Raises CliError."""
     failures: list[CliError] = []
     for node in map(Endpoint.parse, urls):
@@ -31,18 +31,18 @@ def fetch_ca(call: Call, urls: Sequence[str], pins: Sequence[str]) -> str:
             continue
         except Refused as error:
             hint = "the node may run an earlier release; get ca.pem from an admin, and pass it with --ca FILE"
-            failures.append(Failed(error.detail, hint if error.status in (401, 404) else ""))
+            failures.append(CommandFailed(error.detail, hint if error.status in (401, 404) else ""))
             continue
         if any(pin in offered for pin in pins):
             _report_differences(list(offered), pins)
             return "".join(pem for fingerprint, pem in offered.items() if fingerprint in pins)
         failures.append(
-            Failed(
+            CommandFailed(
                 f"the CA of {node.url} does not have the given fingerprint, so the token was not sent",
                 f"this is another cluster, its CA was replaced, or the connection is intercepted; {_NEW_LINE}",
             )
         )
-    responded = [failure for failure in failures if isinstance(failure, Failed)]
+    responded = [failure for failure in failures if isinstance(failure, CommandFailed)]
     raise (
         responded[0]
         if responded
@@ -61,7 +61,7 @@ def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:
         )
 
 
-def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None) -> dict[str, Any]:
+def identity(call: Invocation, urls: Sequence[str], token: str | None, ca: str | None) -> dict[str, Any]:
     """The response of ``/whoami``, which is empty for a node of an earlier release. Raises CliError."""
     try:
         found = whoami(call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)))
@@ -70,7 +70,7 @@ def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None)
         if UNTRUSTED in error.tls_faults:
             hint = f"the token was not sent; {_NEW_LINE}" if ca else "add the cluster's --ca-fingerprint, or --ca FILE"
         raise TargetUnreachable(error.sentence, hint) from None
-    except Failed as error:
+    except CommandFailed as error:
         if error.status != 401:
             raise
         raise _rejected(token, error.sentence) from None
@@ -81,22 +81,22 @@ def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None)
     return found
 
 
-def whoami(client: Client) -> dict[str, Any]:
+def whoami(client: CliClient) -> dict[str, Any]:
     """Like `identity`, for an existing client."""
     with ignoring(404):
         return client.get("/whoami")
     # Earlier releases do not check the token of most reads from their own machine, which may be the end of a tunnel.
     try:
         client.get("/trees/0")
-    except Failed as error:
+    except CommandFailed as error:
         if error.status == 401:
             raise
     return {}
 
 
-def _rejected(token: str | None, why: str) -> Failed:
+def _rejected(token: str | None, why: str) -> CommandFailed:
     if token is None:
-        return Failed("the cluster needs a token", "pass it with --token, or on stdin", status=401)
-    return Failed(
+        return CommandFailed("the cluster needs a token", "pass it with --token, or on stdin", status=401)
+    return CommandFailed(
         f"the cluster rejected the token: {why}", f"check that all of it was copied, or {_NEW_LINE}", status=401
     )

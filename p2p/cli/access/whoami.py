@@ -5,7 +5,7 @@ from __future__ import annotations
 import typer
 
 from p2p.cli.access.users import expiry
-from p2p.cli.call import Call, CommandResult, command
+from p2p.cli.call import CommandResult, Invocation, command
 
 app = typer.Typer()
 
@@ -19,7 +19,7 @@ CREDENTIALS = {
 
 
 @command(app, "whoami")
-def whoami(call: Call) -> CommandResult:
+def whoami(call: Invocation) -> CommandResult:
     """Show your user name and role, and when your token expires."""
     client = call.client()
     response = client.get("/whoami")

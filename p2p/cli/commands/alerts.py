@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, argument, command, listing, option
+from p2p.cli.call import CommandResult, Invocation, argument, command, listing, option
 from p2p.cli.job_numbers import numbering
 from p2p.cli.output import queue as show_queue
 
@@ -15,7 +15,7 @@ Name = Annotated[str, argument("NAME", "Name of the alert.")]
 
 
 @listing(app)
-def alerts(call: Call) -> CommandResult:
+def alerts(call: Invocation) -> CommandResult:
     """List the active alerts of all nodes. Use `raise` and `clear` for manual alerts."""
     client = call.client()
     response, numbered = client.get("/alerts"), numbering(client.get)
@@ -24,7 +24,7 @@ def alerts(call: Call) -> CommandResult:
 
 @command(app, "raise")
 def raise_alert(
-    call: Call,
+    call: Invocation,
     name: Name,
     message: Annotated[str, argument("MESSAGE", "Text that describes the alert.")] = "",
     severity: Annotated[
@@ -37,7 +37,7 @@ def raise_alert(
 
 
 @command(app, "clear")
-def clear(call: Call, name: Name) -> CommandResult:
+def clear(call: Invocation, name: Name) -> CommandResult:
     """Clear a manual alert."""
     response = call.client().post("/alerts/clear", {"name": name})
     return CommandResult(response, ["cleared" if response["cleared"] else "no such alert is active"])

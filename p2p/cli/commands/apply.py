@@ -13,10 +13,10 @@ from config import documents
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
 from coordination.wording import clock, count
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import plain, say
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 if TYPE_CHECKING:
     from coordination.jobs.kinds import Kinds
@@ -28,7 +28,7 @@ MOST_FILES = 20  # changed ones that are printed for a definition
 
 @command(app, "apply")
 def apply(
-    call: Call,
+    call: Invocation,
     file: Annotated[Path | None, argument("FILE", "The jobs.yaml to apply.")] = None,
     dry_run: Annotated[bool, flag("--dry-run", "Only validate, and show what would change.")] = False,
     show: Annotated[bool, flag("--show", "Print the jobs.yaml that is in force, as it was written.")] = False,
@@ -68,12 +68,14 @@ def apply(
         else:
             path = _path("/definition", dry_run=dry_run, replace=replace)
             plan = client.delete(path) if file is None else _send(client, file, path, yes=yes)
-    except Failed as error:
+    except CommandFailed as error:
         if error.status == 404 and error.field == "version":
-            raise Failed(error.sentence, "list the versions with p2pctl jobs apply --history", status=404) from None
+            raise CommandFailed(
+                error.sentence, "list the versions with p2pctl jobs apply --history", status=404
+            ) from None
         if error.status == 404:
             lacking = "a history of definitions" if history or revert else "definitions"
-            raise Failed(f"the cluster runs an older release without {lacking}", "upgrade every voter") from None
+            raise CommandFailed(f"the cluster runs an older release without {lacking}", "upgrade every voter") from None
         raise
     warnings = (f"warning: {text}" for text in plan["warnings"])
     lines = [*_changes(plan), *warnings, _outcome(plan, replaces=replace or revert is not None)]
@@ -86,7 +88,7 @@ def _path(route: str, **query: int | None) -> str:
     return f"{route}?{given}" if given else route
 
 
-def _history(client: Client) -> CommandResult:
+def _history(client: CliClient) -> CommandResult:
     found = client.get("/definition/history")
     lines = [line for version in found["versions"] for line in _about_version(version)]
     if not any(version["in_force"] for version in found["versions"]):
@@ -107,7 +109,7 @@ def _about_version(version: JsonObject) -> list[str]:
     return [", ".join(filter(None, facts)), *(f"  {line}" for line in changes or [nothing])]
 
 
-def _show(client: Client, path: str, *, as_json: bool) -> CommandResult | None:
+def _show(client: CliClient, path: str, *, as_json: bool) -> CommandResult | None:
     with client.stream(path) as response:
         content = response.read()
         version = int(response.headers["X-P2P-Definition"])
@@ -117,7 +119,7 @@ def _show(client: Client, path: str, *, as_json: bool) -> CommandResult | None:
     return None
 
 
-def _send(client: Client, file: Path, path: str, *, yes: bool) -> JsonObject:
+def _send(client: CliClient, file: Path, path: str, *, yes: bool) -> JsonObject:
     from coordination.jobs.kinds import FILE_NAME, MAX_APPLIED_BYTES, Kinds
 
     try:
@@ -131,13 +133,13 @@ def _send(client: Client, file: Path, path: str, *, yes: bool) -> JsonObject:
     folders = {folder: _send_folder(client, kinds, file, folder, yes=yes) for folder in kinds.named_folders}
     try:
         return client.post(path, {"text": kinds.text, "folders": folders})
-    except Failed as error:
+    except CommandFailed as error:
         if error.status == 422 and f"{FILE_NAME}:" in error.sentence:
             raise Usage(f"{file}:{error.sentence.partition(f'{FILE_NAME}:')[2]}") from None
         raise
 
 
-def _send_folder(client: Client, kinds: Kinds, file: Path, folder: str, *, yes: bool) -> dict[str, Any]:
+def _send_folder(client: CliClient, kinds: Kinds, file: Path, folder: str, *, yes: bool) -> dict[str, Any]:
     from p2p.cli.submit import working_folder
     from p2p.transfer.sending.omitted import JOB_FILE
 

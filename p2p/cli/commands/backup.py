@@ -16,8 +16,8 @@ import typer
 from config.settings import NODE_ID
 from coordination.http.link import Links
 from coordination.wording import clock, size_of
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.commands import cluster_requests
 from p2p.cli.output import cluster as show
 from p2p.cli.output.byte_bar import counting
@@ -26,7 +26,7 @@ from p2p.filestore.backup.archive import BackupArchive, BackupManifest, BadObjec
 from p2p.filestore.backup.bucket import BucketError, open_bucket
 from p2p.filestore.backup.prune import prune
 from p2p.filestore.backup.save import NodeSource, Saver, named_trees
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 from p2p.transfer.download import Unavailable
 
 app = typer.Typer()
@@ -39,7 +39,7 @@ def _errors(hint: str) -> Iterator[None]:
     try:
         yield
     except (BucketError, BadObject, Unavailable) as error:
-        raise Failed(str(error), hint) from None
+        raise CommandFailed(str(error), hint) from None
 
 
 def _open(location: str) -> BackupArchive:
@@ -58,7 +58,7 @@ def _is_same(first: str | None, second: str) -> bool:
 
 @command(app, "backup")
 def backup(
-    call: Call,
+    call: Invocation,
     dest: Annotated[str, argument("DEST", "A folder, or an fsspec URL such as s3://bucket/prefix.")],
     verify: Annotated[
         bool, flag("--verify", "Also read the objects that DEST already has, and replace corrupt ones.")
@@ -124,7 +124,7 @@ def backup(
 
 
 def _save(
-    client: Client, archive: BackupArchive, saver: Saver, source: NodeSource, copy: JsonObject
+    client: CliClient, archive: BackupArchive, saver: Saver, source: NodeSource, copy: JsonObject
 ) -> tuple[JsonObject, dict[str, str], dict[str, str]]:
     """Return the copy of the queue that was saved, its trees, and why some of them were not saved.
 
@@ -149,7 +149,7 @@ def _listed(problems: dict[str, str], trees: dict[str, str]) -> list[JsonObject]
 
 @command(app, "restore", remote=False)
 def restore(
-    call: Call,
+    call: Invocation,
     source: Annotated[str, argument("SOURCE", "The folder or URL of a backup or an archive.")],
     data_dir: Annotated[Path, option("--data-dir", "DIR", "The new, empty data directory.")],
     node_id: Annotated[
@@ -181,9 +181,9 @@ def restore(
         with _errors(again), counting("restoring", quiet=call.as_json) as bar:
             done = restoring.restore(archive, data_dir, node, number=number, queue_only=queue_only, on_bytes=bar.add)
     except restoring.CannotRestore as error:
-        raise Failed(str(error)) from None
+        raise CommandFailed(str(error)) from None
     except (OSError, StorageError) as error:
-        raise Failed(f"cannot write to {data_dir}: {error}", again) from None
+        raise CommandFailed(f"cannot write to {data_dir}: {error}", again) from None
     if take_over:
         with _errors(
             f"{data_dir} is restored; start the node, and run p2pctl cluster backup {archive.name} --take-over"

@@ -11,8 +11,8 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.received import AnyRecord, records_in
-from p2p.cli.call import Call, CommandResult, JsonObject, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.commands import cluster_requests
 from p2p.cli.job_numbers import numbering
 from p2p.cli.jobs import row_notes
@@ -28,7 +28,7 @@ JOBS_CHECKED = 100  # for warnings; the list starts with the running ones
 
 @command(app, "status")
 def status(
-    call: Call,
+    call: Invocation,
     since: Annotated[
         str | None,
         option("--since", "WHEN", "Summarize the period since an age such as 7d, or a time such as 2026-01-31T08:00."),
@@ -66,20 +66,20 @@ def status(
     return CommandResult(data, shown)
 
 
-def _archive(client: Client) -> JsonObject:
+def _archive(client: CliClient) -> JsonObject:
     with suppress(CliError):  # an earlier release has no archive
         return client.get("/admin/archive")
     return {}
 
 
-def _recent_jobs(client: Client) -> list[AnyRecord]:
+def _recent_jobs(client: CliClient) -> list[AnyRecord]:
     with suppress(CliError):
         return row_notes.with_array_warnings(client.get, records_in(client.get(f"/job_list?limit={JOBS_CHECKED}")))
     return []
 
 
 @command(app, "leader")
-def leader(call: Call) -> CommandResult:
+def leader(call: Invocation) -> CommandResult:
     """Show the current leader, its term (election number) and when it was elected.
 
     Exits with 1 if there is no leader, and with 3 if the node does not respond.
@@ -90,7 +90,7 @@ def leader(call: Call) -> CommandResult:
 
 @command(app, "transfer")
 def transfer(
-    call: Call,
+    call: Invocation,
     to: Annotated[
         str | None,
         option(
@@ -107,7 +107,7 @@ def transfer(
 
 @command(app, "recover", remote=False)
 def recover(
-    call: Call,
+    call: Invocation,
     data_dir: Annotated[Path, option("--data-dir", "DIR", "Data directory of the stopped node, data/<node-id>.")],
     node_id: Annotated[
         str | None, option("--node-id", "ID", "Expected node id, checked against the data directory.")

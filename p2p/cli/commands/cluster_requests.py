@@ -7,26 +7,26 @@ from collections.abc import Callable
 
 from coordination.http.endpoint import JsonObject
 from coordination.removal import is_down, is_released, is_removed
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output.cluster import gone_for
 from p2p.cli.parallel import prefetching
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 OWN_STATUS = "/status?consistency=stale"
 
 Ask = Callable[[str], JsonObject]
 
 
-def leader(node: Client) -> JsonObject:
+def leader(node: CliClient) -> JsonObject:
     """``{"leader", "term", "since", "seconds"}``. Raises Failed, with the node's reason, if there is no leader."""
     try:
         voters_page = node.get("/admin/voters")
-    except Failed as error:
+    except CommandFailed as error:
         if error.status != 503:
             raise
         own_status = node.get(OWN_STATUS)
         why = cut_off(own_status) or own_status.get("not_ready") or str(error)
-        raise Failed(
+        raise CommandFailed(
             f"there is no leader now: {own_status['node_id']} is in term {own_status['term']} ({why})", error.hint
         ) from None
     since = voters_page.get("leader_since")

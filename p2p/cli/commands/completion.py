@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, argument, command
+from p2p.cli.call import CommandResult, Invocation, argument, command
 from p2p.cli.output import terminal
 from p2p.system.errors import Usage
 
@@ -19,7 +19,7 @@ ZSH_BEGINS = "(( $+functions[compdef] )) || { autoload -Uz compinit && compinit 
 
 @command(app, "completion", remote=False)
 def completion(
-    call: Call,
+    call: Invocation,
     shell: Annotated[str, argument("SHELL", "Shell name: bash, zsh, fish, powershell or pwsh.")] = "bash",
 ) -> CommandResult:
     """Print a shell completion script. No file is changed.

@@ -15,9 +15,9 @@ import typer
 from coordination.errors import CoordinationError
 from coordination.http.connection import is_transient
 from coordination.http.endpoint import NETWORK_ERRORS
-from coordination.http.events import Event, EventStream
-from p2p.cli.call import Call, JsonObject, command, flag, option
-from p2p.cli.client import READ_SECONDS, Client, cli_error, cli_errors
+from coordination.http.events import EventStream, StreamedEvent
+from p2p.cli.call import Invocation, JsonObject, command, flag, option
+from p2p.cli.client import READ_SECONDS, CliClient, cli_error, cli_errors
 from p2p.cli.complete import a_job
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
@@ -36,7 +36,7 @@ OF_A_MEMBER = ("job", "attempt", "worker", "exit_code", "ran_ms", "started_ms", 
 
 @command(app, "events")
 def events(
-    call: Call,
+    call: Invocation,
     follow: Annotated[bool, flag("--follow -f", "Keep printing new events as they occur.")] = False,
     last: Annotated[int, option("--last", "N", "Number of recent events to print.")] = 20,
     after: Annotated[int | None, option("--after", "N", "Print the retained events after event number N.")] = None,
@@ -94,14 +94,14 @@ class EventFilter:
     def __init__(self, types: list[str], job: str | None, of: str | None) -> None:
         self._types, self._job, self._of = {event_type.upper() for event_type in types}, job, of
 
-    def __call__(self, event: Event) -> bool:
+    def __call__(self, event: StreamedEvent) -> bool:
         body = event.body
         if self._of is not None and is_of_jobs(body) != (self._of == "jobs"):
             return False
         return (not self._types or body.get("event") in self._types) and self._job in (None, body.get("job"))
 
 
-def _print(event: Event, numbered: Callable[[str], str], *, as_json: bool) -> None:
+def _print(event: StreamedEvent, numbered: Callable[[str], str], *, as_json: bool) -> None:
     number, body = event
     if as_json:
         terminal.out(json.dumps({"number": number, **body}))
@@ -111,9 +111,9 @@ def _print(event: Event, numbered: Callable[[str], str], *, as_json: bool) -> No
         terminal.out(show_events.log_line(body))
 
 
-def _history(client: Client, stream: EventStream) -> tuple[list[Event], TargetUnreachable | None]:
+def _history(client: CliClient, stream: EventStream) -> tuple[list[StreamedEvent], TargetUnreachable | None]:
     """The node's recent events, and an error if they are incomplete. Raises CliError."""
-    found: list[Event] = []
+    found: list[StreamedEvent] = []
     try:
         with cli_errors():
             for event in stream.history(silence=READ_SECONDS, total=REMEMBERED_SECONDS):
@@ -126,7 +126,7 @@ def _history(client: Client, stream: EventStream) -> tuple[list[Event], TargetUn
     return found, None
 
 
-def _new_events(client: Client, stream: EventStream) -> Iterator[Event]:
+def _new_events(client: CliClient, stream: EventStream) -> Iterator[StreamedEvent]:
     """New events, forever. Raises CliError, also if no node has responded for too long (see `Contact`)."""
     contact = Contact(say)
     while True:

@@ -14,8 +14,8 @@ from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
 from coordination.wording import files_of, size_of
 from p2p.cli import transfers
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, listing, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, listing, option
+from p2p.cli.client import CliClient
 from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
 from p2p.cli.output.cluster import age
@@ -35,14 +35,14 @@ _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
 
 
 @listing(app)
-def files(call: Call) -> CommandResult:
+def files(call: Invocation) -> CommandResult:
     """List named files with their newest version, size and the nodes that store them."""
     return list_them(call)
 
 
 @command(app, "list")
 def list_them(
-    call: Call,
+    call: Invocation,
     prefix: Annotated[str, argument("PREFIX", "List only names with this prefix.", a_file)] = "",
 ) -> CommandResult:
     """List named files with their newest version, size and the nodes that store them."""
@@ -90,7 +90,7 @@ def _nodes(version: JsonObject) -> str:
 
 
 @command(app, "missing")
-def missing(call: Call) -> CommandResult:
+def missing(call: Invocation) -> CommandResult:
     """List outputs, logs, inputs and named files that are lost or whose nodes are down.
 
     Exits with 1 while the list may be incomplete, which is the case shortly after an election.
@@ -112,7 +112,7 @@ command(app, "usage")(usage)
 
 
 @command(app, "show")
-def show(call: Call, name: Name) -> CommandResult:
+def show(call: Invocation, name: Name) -> CommandResult:
     """Show the versions of a named file, with their sizes, tags and nodes, and the job and versions that made each."""
     response = _versions(call.client(), name)
     rows = [
@@ -147,7 +147,7 @@ def _made_from(version: JsonObject) -> str:
     return ", ".join(shown) or "-"
 
 
-def _versions(client: Client, text: str) -> JsonObject:
+def _versions(client: CliClient, text: str) -> JsonObject:
     """The versions of NAME, or only the one that NAME@VERSION selects. Raises Usage."""
     name, version, wants_newest = read_name(text)
     response = client.read(f"/files/{quote(f'{name}@{version}' if version else name)}")
@@ -156,7 +156,7 @@ def _versions(client: Client, text: str) -> JsonObject:
 
 @command(app, "put")
 def put(
-    call: Call,
+    call: Invocation,
     path: Annotated[Path, argument("PATH", "Local file or folder to upload.")],
     name: Name,
     kind: Annotated[str, option("--kind", "KIND", "Category of the content, such as model.")] = "data",
@@ -189,7 +189,7 @@ def put(
 
 @command(app, "get")
 def get(
-    call: Call,
+    call: Invocation,
     name: Annotated[
         str,
         argument("NAME", "Name in the cluster, such as models/best, models/best@3 or models/best@TAG.", a_file),
@@ -217,7 +217,7 @@ def get(
     return CommandResult(data, lines, int(bool(landed.differing)))
 
 
-def _one_version(client: Client, text: str) -> JsonObject:
+def _one_version(client: CliClient, text: str) -> JsonObject:
     """The version that NAME, NAME@VERSION or NAME@TAG selects. Raises Usage."""
     name, at, form = text.partition("@")
     try:
@@ -232,7 +232,7 @@ def _one_version(client: Client, text: str) -> JsonObject:
 
 
 @command(app, "drop")
-def drop(call: Call, name: Name) -> CommandResult:
+def drop(call: Invocation, name: Name) -> CommandResult:
     """Drop a name, or one version of it, and free its space unless a job or another name needs the content."""
     client = call.client()
     base, version, wants_newest = read_name(name)

@@ -10,8 +10,8 @@ from typing import Annotated, Literal
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.output import gpu_timeline as draw_gpus
 from p2p.cli.output import gpus as show_gpus
 from p2p.system.errors import Usage
@@ -32,7 +32,12 @@ SumBy = Annotated[
 
 @command(app, "gpus")
 def gpus(
-    call: Call, by: Order = "held", timeline: Timeline = False, hours: Hours = 24, usage: SumBy = None, days: Days = 7
+    call: Invocation,
+    by: Order = "held",
+    timeline: Timeline = False,
+    hours: Hours = 24,
+    usage: SumBy = None,
+    days: Days = 7,
 ) -> CommandResult:
     """Show which jobs hold the GPUs, and since when.
 
@@ -43,7 +48,7 @@ def gpus(
 
 
 def report(
-    call: Call, by: str, timeline: bool, hours: int, usage: Callable[[Client], CommandResult] | None
+    call: Invocation, by: str, timeline: bool, hours: int, usage: Callable[[CliClient], CommandResult] | None
 ) -> CommandResult:
     """The command after its options are parsed. A feature that adds to ``--usage`` passes its own `usage`."""
     client = call.client()
@@ -58,6 +63,6 @@ def report(
     return CommandResult(response, show_gpus.held(response, time.time(), by_node=by == "node"))
 
 
-def gpu_hours(client: Client, by: str, days: int) -> CommandResult:
+def gpu_hours(client: CliClient, by: str, days: int) -> CommandResult:
     response = client.get(f"/gpus/hours?by={by}&days={days}")
     return CommandResult(response, show_gpus.hours(response))

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, command, flag, option
+from p2p.cli.call import CommandResult, Invocation, command, flag, option
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import Mine, User, as_query
 from p2p.system.errors import Usage
@@ -18,7 +18,7 @@ app = typer.Typer()
 
 @command(app, "doctor")
 def doctor(
-    call: Call,
+    call: Invocation,
     gpus: Annotated[
         bool, flag("--gpus", "Instead, check with a short job on each free GPU that CUDA sees it.")
     ] = False,
@@ -47,7 +47,7 @@ def doctor(
 
 @command(app, "top")
 def top(
-    call: Call,
+    call: Invocation,
     once: Annotated[bool, flag("--once", "Print the current state once and exit.")] = False,
     interval: Annotated[
         float, option("--interval", "SECONDS", "Seconds between refreshes; longer if a refresh is slow.")

@@ -9,18 +9,18 @@ import typer
 
 from coordination import removal
 from coordination.wording import clock
-from p2p.cli.call import Call, CommandResult, command, flag, listing
+from p2p.cli.call import CommandResult, Invocation, command, flag, listing
 from p2p.cli.client import ask_until
 from p2p.cli.commands.nodes import Node, drain
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output.terminal import Table, plain
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 app = typer.Typer(help="List, remove and readmit nodes.")
 
 
 @listing(app)
-def nodes(call: Call) -> CommandResult:
+def nodes(call: Invocation) -> CommandResult:
     """List nodes with their resources, running jobs, availability and number of active alerts."""
     response = call.client().get("/nodes")
     return CommandResult(response, show_queue.nodes(response))
@@ -28,7 +28,7 @@ def nodes(call: Call) -> CommandResult:
 
 @command(app, "remove")
 def remove(
-    call: Call,
+    call: Invocation,
     node: Node,
     now: Annotated[
         bool, flag("--now", "Do not wait for a running node to hand over its jobs and files. May lose data.")
@@ -50,9 +50,11 @@ def remove(
             return drained
     try:
         response = ask_until(lambda: client.post(f"/nodes/{quote(node, safe='')}/remove", {}), bool)
-    except Failed as error:
+    except CommandFailed as error:
         if error.status == 404 and not error.field:
-            raise Failed("the leader runs an older release, which cannot lock a node out", "upgrade it first") from None
+            raise CommandFailed(
+                "the leader runs an older release, which cannot lock a node out", "upgrade it first"
+            ) from None
         raise
     unsafe = ["warning: it handed nothing over; for the files that only it had: p2pctl files missing"] if now else []
     done = [
@@ -65,7 +67,7 @@ def remove(
 
 
 @command(app, "removed")
-def removed(call: Call) -> CommandResult:
+def removed(call: Invocation) -> CommandResult:
     """List the nodes that are locked out.
 
     CERTIFICATE is `locked` if the node's latest certificate is rejected too, whatever id it claims. Otherwise only the
@@ -83,7 +85,7 @@ def removed(call: Call) -> CommandResult:
 
 @command(app, "readmit")
 def readmit(
-    call: Call,
+    call: Invocation,
     node: Node,
     new_certificate: Annotated[
         bool, flag("--new-certificate", "Keep the old certificate locked out. Use it for another machine.")

@@ -20,7 +20,7 @@ from config.access import SettingsError
 from config.settings import Settings, default_node_id, load, log_file, parser
 from coordination.http.endpoint import Endpoint
 from p2p.cli import local_node
-from p2p.cli.call import Call, CommandResult, argument, command, flag, option
+from p2p.cli.call import CommandResult, Invocation, argument, command, flag, option
 from p2p.deploy.onhost.processes import lock_holder
 from p2p.startup import start_folder, stored_node
 from p2p.startup.import_path import isolated_command
@@ -42,7 +42,7 @@ class NotHere(CliError):
 
 
 @command(app, "start", remote=False, context_settings=PASSED_ON)
-def start(call: Call, flags: Flags = None) -> CommandResult:
+def start(call: Invocation, flags: Flags = None) -> CommandResult:
     """Start a node in the background, and wait until it responds.
 
     Without flags, this starts a one-node cluster on 127.0.0.1:8770 with its data and logs in the current directory. The
@@ -56,7 +56,7 @@ def start(call: Call, flags: Flags = None) -> CommandResult:
 
 
 @command(app, "stop", remote=False, context_settings=PASSED_ON)
-def stop(call: Call, flags: Flags = None) -> CommandResult:
+def stop(call: Invocation, flags: Flags = None) -> CommandResult:
     """Stop the local node gracefully, and wait for it to exit. Its jobs keep running."""
     flags = flags or _implied_flags()
     settings = _settings(flags)
@@ -81,7 +81,7 @@ def stop(call: Call, flags: Flags = None) -> CommandResult:
 
 
 @command(app, "status", remote=False, context_settings=PASSED_ON)
-def status(call: Call, flags: Flags = None) -> CommandResult:
+def status(call: Invocation, flags: Flags = None) -> CommandResult:
     """Show the local node's process, URL, data directory and log. Exits with 1 if it is not running or responding."""
     flags = flags or _implied_flags()
     settings = _settings(flags)
@@ -103,7 +103,7 @@ def status(call: Call, flags: Flags = None) -> CommandResult:
 
 @command(app, "logs", remote=False, context_settings=PASSED_ON)
 def logs(
-    call: Call,
+    call: Invocation,
     flags: Flags = None,
     lines: Annotated[int, option("--lines -n", "N", "Number of lines to print.", min=0)] = 50,
     follow: Annotated[bool, flag("--follow -f", "Keep printing new log lines.")] = False,

@@ -10,15 +10,15 @@ import typer
 
 from coordination import removal
 from coordination.wording import count, size_of
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
-from p2p.cli.client import Client, ignoring
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
+from p2p.cli.client import CliClient, ignoring
 from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
 from p2p.cli.units import time_of
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 
 app = typer.Typer()
 LOOK_SECONDS = 0.5
@@ -31,7 +31,7 @@ Reason = Annotated[str, option("--reason", "TEXT", "Reason to show with the node
 
 @command(app, "drain")
 def drain(
-    call: Call,
+    call: Invocation,
     node: Node,
     deadline: Annotated[
         str | None, option("--deadline", "TIME", "Time after which jobs that still run are stopped and requeued.")
@@ -75,9 +75,11 @@ def drain(
         _remove_dead_voter(client, node)
     try:
         response = client.post_state(f"/nodes/{quote(node, safe='')}/drain", body)
-    except Failed as error:
+    except CommandFailed as error:
         if error.field == "remove":
-            raise Failed("the leader runs an older release without --remove", "finish the upgrade first") from None
+            raise CommandFailed(
+                "the leader runs an older release without --remove", "finish the upgrade first"
+            ) from None
         raise
     if gone:
         lost = _lost_with(client, node, until)
@@ -96,11 +98,11 @@ def drain(
     )
 
 
-def _remove_dead_voter(client: Client, node: str) -> None:
+def _remove_dead_voter(client: CliClient, node: str) -> None:
     """Remove the node from the voters or learners. Raises Failed if the node is running."""
     row = client.get("/nodes")["nodes"].get(node)
     if row is not None and not removal.is_down(row):
-        raise Failed(f"{node} is {row['state']}; nothing was changed", "to remove a running node, omit --gone")
+        raise CommandFailed(f"{node} is {row['state']}; nothing was changed", "to remove a running node, omit --gone")
     table = client.get("/admin/voters")
     if any(member["node"] == node for member in (*table["voters"], *table["learners"])):
         say(plain(f"removing {node} from the voters"))
@@ -108,7 +110,7 @@ def _remove_dead_voter(client: Client, node: str) -> None:
             client.post("/admin/voters/remove", {"node": node})
 
 
-def _lost_with(client: Client, node: str, until: float | None) -> list[JsonObject] | None:
+def _lost_with(client: CliClient, node: str, until: float | None) -> list[JsonObject] | None:
     """The files that only this node had, or None if the leader does not find that out in time."""
     say(removal.checking_line([node]))
     until = time.monotonic() + removal.LOSS_SECONDS if until is None else until
@@ -119,7 +121,7 @@ def _lost_with(client: Client, node: str, until: float | None) -> list[JsonObjec
         time.sleep(LOOK_SECONDS)
 
 
-def _until_safe(client: Client, node: str, response: JsonObject, until: float | None) -> CommandResult:
+def _until_safe(client: CliClient, node: str, response: JsonObject, until: float | None) -> CommandResult:
     contact, reported_at = Contact(say), time.monotonic()
     with terminal.progress(f"removing {terminal.plain(node)}", total=None) as bar:
         while True:
@@ -150,7 +152,7 @@ def _until_safe(client: Client, node: str, response: JsonObject, until: float | 
                 response = {"node": node, **row}
 
 
-def _until_drained(client: Client, node: str, response: JsonObject, until: float | None) -> JsonObject:
+def _until_drained(client: CliClient, node: str, response: JsonObject, until: float | None) -> JsonObject:
     contact = Contact(say)
     with terminal.progress(f"draining {terminal.plain(node)}", total=None) as bar:
         while not response.get("drained") and response.get("draining"):
@@ -168,14 +170,14 @@ def _until_drained(client: Client, node: str, response: JsonObject, until: float
 
 
 @command(app, "undrain")
-def undrain(call: Call, node: Node, reason: Reason = "operator") -> CommandResult:
+def undrain(call: Invocation, node: Node, reason: Reason = "operator") -> CommandResult:
     """Let a drained node accept jobs again. This also cancels a drain for removal, and readmits a removed node."""
     return _mark(call, node, "undrain", reason)
 
 
 @command(app, "clean")
 def clean(
-    call: Call,
+    call: Invocation,
     node: Annotated[str | None, argument("NODE", "Node to clean (default: the node at --url).")] = None,
     caches: Annotated[
         bool, flag("--caches", "Delete all caches that are not in use, even if enough space is free.")
@@ -200,17 +202,17 @@ def clean(
 
 
 @command(app, "cordon")
-def cordon(call: Call, node: Node, reason: Reason = "operator") -> CommandResult:
+def cordon(call: Invocation, node: Node, reason: Reason = "operator") -> CommandResult:
     """Stop scheduling new jobs on a node. Running jobs continue."""
     return _mark(call, node, "cordon", reason)
 
 
 @command(app, "uncordon")
-def uncordon(call: Call, node: Node, reason: Reason = "operator") -> CommandResult:
+def uncordon(call: Invocation, node: Node, reason: Reason = "operator") -> CommandResult:
     """Let a node accept jobs again after `p2pctl nodes cordon`."""
     return _mark(call, node, "uncordon", reason)
 
 
-def _mark(call: Call, node: str, verb: str, reason: str) -> CommandResult:
+def _mark(call: Invocation, node: str, verb: str, reason: str) -> CommandResult:
     response = call.client().post_state(f"/nodes/{quote(node, safe='')}/{verb}", {"reason": reason})
     return CommandResult(response, [show_queue.marked(response)])

@@ -23,7 +23,7 @@ from p2p.raft.storage import StorageError, lock
 from p2p.raft.storage.disk import DiskLog
 from p2p.raft.storage.identity import new_cluster_id
 from p2p.raft.storage.inspect_store import StoreSummary, inspect_store
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 from p2p.system.ids import Index, NodeId, node_of
 from p2p.system.locks import CannotLock
 
@@ -40,9 +40,9 @@ def recover(folder: Path, *, node: str | None, accepted: bool) -> JsonObject:
     try:
         held = lock.take(folder)
     except CannotLock as error:
-        raise Failed(str(error), "nothing was changed") from None
+        raise CommandFailed(str(error), "nothing was changed") from None
     if held is None:
-        raise Failed(
+        raise CommandFailed(
             f"a node runs on {folder} (process {lock.holder(folder)}): a running node is not recovered",
             "stop it first: pkill -f '[p]2p_orchestrator'",
         )
@@ -53,7 +53,7 @@ def recover(folder: Path, *, node: str | None, accepted: bool) -> JsonObject:
             report = _describe(summary, folder)
             return report | _carry_out(summary, folder, report["applied"]) if accepted else report
         except (StorageError, snapshot.SnapshotError) as error:
-            raise Failed(str(error), "nothing was changed") from None
+            raise CommandFailed(str(error), "nothing was changed") from None
 
 
 def _check(summary: StoreSummary, folder: Path, node: str | None) -> None:
@@ -61,14 +61,16 @@ def _check(summary: StoreSummary, folder: Path, node: str | None) -> None:
     if node is not None and node != owner.node:
         raise Usage(f"--node-id: {folder} belongs to node {owner.node}, not to {node}")
     if not owner.cluster or not summary.last:
-        raise Failed(
+        raise CommandFailed(
             f"{owner.node} holds no copy of the queue: there is nothing to recover here",
             "use the data directory of a node that was a voter",
         )
     if summary.config.voters == (owner.voter,):
-        raise Failed(f"{owner.node} is the only voter of cluster {owner.cluster}: it needs no recovery", "start it")
+        raise CommandFailed(
+            f"{owner.node} is the only voter of cluster {owner.cluster}: it needs no recovery", "start it"
+        )
     if snapshot.pending_install(folder / "snapshots") is not None:
-        raise Failed(
+        raise CommandFailed(
             f"{owner.node} was stopped while installing a snapshot",
             "start the node once, stop it, and do this again",
         )

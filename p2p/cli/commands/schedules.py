@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, argument, command, flag, listing, option, warn
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, argument, command, flag, listing, option, warn
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
@@ -23,7 +23,7 @@ Name = Annotated[str, argument("NAME", "Name of the schedule.", a_schedule)]
 
 @listing(app)
 @command(app, "list")
-def schedules(call: Call) -> CommandResult:
+def schedules(call: Invocation) -> CommandResult:
     """List schedules with their next run, their last job, and the reason if a run was skipped."""
     response = call.client().read("/schedules")
     return CommandResult(response, show_queue.schedules(response))
@@ -31,7 +31,7 @@ def schedules(call: Call) -> CommandResult:
 
 @command(app, "put")
 def put(
-    call: Call,
+    call: Invocation,
     name: Name,
     command: Annotated[list[str] | None, argument("-- COMMAND…", "Command to run.")] = None,
     cron: Annotated[
@@ -69,7 +69,7 @@ def put(
 
 
 def _job(
-    client: Client, command: list[str], kind: str | None, secret: list[str] | None, file: Path | None, *, yes: bool
+    client: CliClient, command: list[str], kind: str | None, secret: list[str] | None, file: Path | None, *, yes: bool
 ) -> dict[str, Any]:
     if file is None:
         if not command and kind is None:
@@ -88,7 +88,7 @@ def _job(
 
 
 @command(app, "drop")
-def drop(call: Call, name: Name) -> CommandResult:
+def drop(call: Invocation, name: Name) -> CommandResult:
     """Delete a schedule. The jobs that it submitted are kept."""
     response = call.client().delete(f"/schedules/{quote(name, safe='')}")
     return CommandResult(response, [f"{response['dropped']} is dropped"])

@@ -9,12 +9,12 @@ import typer
 
 from coordination.jobs.received import as_record
 from coordination.wording import size_of
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import Table
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 from p2p.transfer.fetching.results import named
 
 app = typer.Typer()
@@ -24,7 +24,7 @@ WHEN_FREED = "after files.keep_unused_hours without use, or after an hour if a n
 
 @command(app, "rm")
 def rm(
-    call: Call,
+    call: Invocation,
     ids: Annotated[list[str], argument("ID…", "Finished jobs, arrays or runs (ARRAY.INDEX).", a_job)],
     force: Annotated[bool, flag("--force", "Delete the files of pinned jobs too.")] = False,
     inputs: Annotated[
@@ -41,9 +41,11 @@ def rm(
     is_repeat = all(_is_deleted(client, id, inputs=inputs) for id in ids)
     try:
         response = client.post("/delete-job-files", {"ids": ids, "force": force, "inputs": inputs})
-    except Failed as error:
+    except CommandFailed as error:
         if error.field == "force":
-            raise Failed(error.sentence, "to delete its files anyway, add --force", status=error.status) from None
+            raise CommandFailed(
+                error.sentence, "to delete its files anyway, add --force", status=error.status
+            ) from None
         raise
     count = response["jobs"]
     files = f"the files of {count:,} job{'s' * (count != 1)}"
@@ -53,11 +55,11 @@ def rm(
     return CommandResult(response, lines, int(bool(response["skipped"])))
 
 
-def _is_deleted(client: Client, id: str, *, inputs: bool) -> bool:
+def _is_deleted(client: CliClient, id: str, *, inputs: bool) -> bool:
     """Whether everything that ``rm`` would delete of this job is gone already."""
     try:
         deleted = as_record(client.get(f"/jobs/{id}")).get("files_deleted")
-    except Failed:  # the deletion itself reports it
+    except CommandFailed:  # the deletion itself reports it
         return False
     return bool(deleted and deleted["logs"] and (deleted["inputs"] or not inputs))
 
@@ -73,7 +75,7 @@ def freed_lines(action: str, response: JsonObject) -> list[str]:
 
 
 def usage(
-    call: Call,
+    call: Invocation,
     limit: Annotated[int, option("--limit", "N", "Number of rows in each table.", min=1, max=1_000)] = 10,
 ) -> CommandResult:
     """Show storage usage by job, user, name and node."""

@@ -8,19 +8,21 @@ from urllib.parse import urlencode
 from config import units
 from coordination.reads.summary import screen
 from coordination.reads.summary.response import Summary
-from p2p.cli.call import Call, CommandResult
-from p2p.system.errors import Failed, Usage
+from p2p.cli.call import CommandResult, Invocation
+from p2p.system.errors import CommandFailed, Usage
 
 
-def summarize(call: Call, since: str, *, whole: bool) -> CommandResult:
+def summarize(call: Invocation, since: str, *, whole: bool) -> CommandResult:
     """Raises Usage or Failed."""
     value = _for_node(since)
     try:
         summary = cast(Summary, call.client().get(f"/summary?{urlencode({'since': value})}"))
-    except Failed as error:
+    except CommandFailed as error:
         if error.status == 404:
             older = "--since: this node or the leader runs an older release, which keeps no history"
-            raise Failed(older, "upgrade the cluster, or run p2pctl status without --since", status=404) from None
+            raise CommandFailed(
+                older, "upgrade the cluster, or run p2pctl status without --since", status=404
+            ) from None
         if error.field == "since":
             raise Usage(f"--since: {error.sentence.replace(value, since)}") from None
         raise

@@ -22,8 +22,8 @@ from coordination.findings.finding import Finding, Level
 from coordination.http.endpoint import Endpoint
 from coordination.http.target import Target
 from coordination.troubles import place
-from p2p.cli.call import Call, JsonObject
-from p2p.cli.client import Client
+from p2p.cli.call import Invocation, JsonObject
+from p2p.cli.client import CliClient
 from p2p.cli.doctor import asking, gpu_jobs, judge_cluster, judge_machine, judge_work
 from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Visit
@@ -36,7 +36,7 @@ from p2p.system.errors import Usage
 MACHINE_SECONDS = 5.0
 
 
-def examine(call: Call, env: Mapping[str, str], *, say: Progress) -> JsonObject:
+def examine(call: Invocation, env: Mapping[str, str], *, say: Progress) -> JsonObject:
     """``{"asked", "well", "seconds", "findings": [{check, level, node, says, fix}], "skipped": {check: reason}}``.
     Raises Usage for a bad URL."""
     begun = time.monotonic()
@@ -64,9 +64,9 @@ def examine(call: Call, env: Mapping[str, str], *, say: Progress) -> JsonObject:
     return _result(address, findings, begun) | {"skipped": skipped_checks(machine, cluster)}
 
 
-def examine_gpus(call: Call, say: Progress) -> JsonObject:
+def examine_gpus(call: Invocation, say: Progress) -> JsonObject:
     """Like `examine`, for the check of the GPUs. Raises CliError."""
-    begun, client = time.monotonic(), Client(call.target(os.environ), seconds=call.timeout)
+    begun, client = time.monotonic(), CliClient(call.target(os.environ), seconds=call.timeout)
     findings = gpu_jobs.check(client, say)
     return _result(client.connection.node.address, findings, begun)
 
@@ -125,7 +125,7 @@ def _timed_out(what: str) -> Finding:
 
 def _first_live(target: Target) -> tuple[Endpoint, Sequence[Endpoint]]:
     """The first of these nodes that responds, and those before it. If none responds, the first is examined."""
-    nodes = Client(target).connection.nodes
+    nodes = CliClient(target).connection.nodes
     if len(nodes) > 1:
         probes = [partial(node.probe, "/health", asking.ANSWER_SECONDS) for node in nodes]
         for at, response in enumerate(at_once(probes, time.monotonic() + asking.ANSWER_SECONDS)):
@@ -134,7 +134,7 @@ def _first_live(target: Target) -> tuple[Endpoint, Sequence[Endpoint]]:
     return nodes[0], []
 
 
-def _target(call: Call, env: Mapping[str, str], folder: Path) -> Target:
+def _target(call: Invocation, env: Mapping[str, str], folder: Path) -> Target:
     """An invalid token file is reported as a finding, and the checks continue without a token. Without any token or
     context, the token file of the nodes in `folder` is used."""
     try:

@@ -15,14 +15,14 @@ from typing import Any
 
 from coordination.errors import CoordinationError, InvalidInput
 from coordination.findings import older_nodes
-from coordination.http.connection import Connection, Policy
+from coordination.http.connection import Connection, ConnectionPolicy
 from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange, reason
-from coordination.http.events import Event, EventStream
+from coordination.http.events import EventStream, StreamedEvent
 from coordination.http.target import NeedsTls, Target
 from coordination.http.target import is_this_machine as is_local_host
 from coordination.links import FAR_SECONDS
 from p2p.cli.doctor import reading
-from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
+from p2p.cli.doctor.facts import ClockOffset, ClusterFacts, ContactOutcome, ExaminedMember, Visit
 from p2p.cli.output.shapes import number, plain, table, whole_or_none
 from p2p.cli.parallel import at_once
 
@@ -39,11 +39,11 @@ Progress = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Reply:
+class NodeReply:
     """The result of one request. `status` is the HTTP status, 0 without a response; `began` and `ended` are unix
     seconds of this machine's clock."""
 
-    outcome: Outcome
+    outcome: ContactOutcome
     why: str = ""
     status: int = 0
     body: dict[str, Any] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class Reply:
 
     @property
     def well(self) -> bool:
-        return self.outcome is Outcome.ANSWERED and 200 <= self.status < 300
+        return self.outcome is ContactOutcome.ANSWERED and 200 <= self.status < 300
 
 
 @dataclass(slots=True)
@@ -73,48 +73,48 @@ class Asker:
         """Raises InvalidInput."""
         return self.target.at(f"{self.scheme}://{address}")
 
-    def get(self, address: str, path: str) -> Reply:
+    def get(self, address: str, path: str) -> NodeReply:
         """Returns network errors as the reply's `outcome`; never raises them. `address` is HOST:PORT."""
         left = self.deadline - time.monotonic()
         if left <= 0:
-            return Reply(Outcome.SILENT, "no time was left for the request")
+            return NodeReply(ContactOutcome.SILENT, "no time was left for the request")
         try:
             target = self.at(address)
             # /health needs no token, so it shows what listens at the address before a token is sent there.
             target = replace(target, token=None) if path == "/health" else target
             connection = target.connect(target.nodes[0], min(self.factor * CONNECT_SECONDS, left))
         except InvalidInput as error:
-            return Reply(Outcome.NO_ROUTE, plain(error.detail))
+            return NodeReply(ContactOutcome.NO_ROUTE, plain(error.detail))
         except NeedsTls:
-            return Reply(Outcome.TLS, SPEAKS_TLS)
+            return NodeReply(ContactOutcome.TLS, SPEAKS_TLS)
         except NETWORK_ERRORS as error:
-            return Reply(*_connection_failure(error, self.factor * CONNECT_SECONDS))
+            return NodeReply(*_connection_failure(error, self.factor * CONNECT_SECONDS))
         try:
             connection.sock.settimeout(max(0.05, min(self.factor * ANSWER_SECONDS, self.deadline - time.monotonic())))
             began = time.time()
             status, body = exchange(connection, "GET", path, bearer(target.token))
         except TimeoutError:
-            return Reply(Outcome.HANGS, "it accepts connections but does not respond")
+            return NodeReply(ContactOutcome.HANGS, "it accepts connections but does not respond")
         except (*NETWORK_ERRORS, ValueError) as error:
-            return Reply(Outcome.NOT_A_NODE, plain(error) or type(error).__name__)
+            return NodeReply(ContactOutcome.NOT_A_NODE, plain(error) or type(error).__name__)
         finally:
             connection.close()
         if body is None:
-            return Reply(Outcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
+            return NodeReply(ContactOutcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
         if status == 400 and (body.get("code") == "speaks_tls" or older_nodes.speaks_tls(str(body.get("detail")))):
-            return Reply(Outcome.TLS, SPEAKS_TLS)
-        return Reply(Outcome.ANSWERED, "", status, body, began, time.time())
+            return NodeReply(ContactOutcome.TLS, SPEAKS_TLS)
+        return NodeReply(ContactOutcome.ANSWERED, "", status, body, began, time.time())
 
 
-def _connection_failure(error: Exception, seconds: float) -> tuple[Outcome, str]:
+def _connection_failure(error: Exception, seconds: float) -> tuple[ContactOutcome, str]:
     if isinstance(error, ssl.SSLError):
-        return Outcome.TLS, plain(reason(error))
+        return ContactOutcome.TLS, plain(reason(error))
     if isinstance(error, TimeoutError):
-        return Outcome.SILENT, f"no connection within {seconds:g} s"
+        return ContactOutcome.SILENT, f"no connection within {seconds:g} s"
     why = plain(getattr(error, "strerror", None) or error)
     if isinstance(error, ConnectionRefusedError):
-        return Outcome.REFUSED, why
-    return Outcome.NO_ROUTE, why
+        return ContactOutcome.REFUSED, why
+    return ContactOutcome.NO_ROUTE, why
 
 
 def ask_cluster(
@@ -149,7 +149,7 @@ def ask_cluster(
     calls.append(lambda: elections(asker, address))
     *replies, changes = at_once(calls, asker.deadline)
     by_page = {
-        path.partition("?")[0]: reply if reply is not None else Reply(Outcome.SILENT)
+        path.partition("?")[0]: reply if reply is not None else NodeReply(ContactOutcome.SILENT)
         for path, reply in zip(pages, replies, strict=True)
     }
     facts = reading.cluster(visit.report, first, {path: reply.body for path, reply in by_page.items() if reply.well})
@@ -171,8 +171,10 @@ def ask_cluster(
     return replace(facts, members=members, not_visited=left_out, term_later=term)
 
 
-def _visited(asker: Asker, members: tuple[Member, ...], say: Progress) -> tuple[tuple[Member, ...], int]:
-    def urgency(member: Member) -> tuple[bool, bool, str]:
+def _visited(
+    asker: Asker, members: tuple[ExaminedMember, ...], say: Progress
+) -> tuple[tuple[ExaminedMember, ...], int]:
+    def urgency(member: ExaminedMember) -> tuple[bool, bool, str]:
         return member.role == "worker", member.state == "alive", member.node
 
     dialable = sorted((m for m in members if m.address and m.state != "left"), key=urgency)
@@ -185,7 +187,7 @@ def _visited(asker: Asker, members: tuple[Member, ...], say: Progress) -> tuple[
         say(f"querying the nodes: {count} of {len(chosen)}")
 
     calls: list[Callable[[], Any]] = [partial(visit_node, asker, str(m.address)) for m in chosen]
-    timed_out = Visit(outcome=Outcome.SILENT, why="no response before the deadline")
+    timed_out = Visit(outcome=ContactOutcome.SILENT, why="no response before the deadline")
     answers = at_once(calls, asker.deadline, count_visit)
     visits = {m.node: answer[0] if answer is not None else timed_out for m, answer in zip(chosen, answers, strict=True)}
     return tuple(replace(m, visit=visits.get(m.node)) for m in members), len(dialable) - len(chosen)
@@ -194,10 +196,12 @@ def _visited(asker: Asker, members: tuple[Member, ...], say: Progress) -> tuple[
 def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
     """Request ``/health``, which needs no token, and then the node's status. Also returns the body of ``/status``."""
     health = asker.get(address, "/health")
-    if health.outcome is not Outcome.ANSWERED:
+    if health.outcome is not ContactOutcome.ANSWERED:
         return Visit(outcome=health.outcome, why=health.why), {}
     if not health.well or health.body.get("status") != "ok":
-        return Visit(outcome=Outcome.NOT_A_NODE, why=f"HTTP {health.status}, and the response is not from a node"), {}
+        return Visit(
+            outcome=ContactOutcome.NOT_A_NODE, why=f"HTTP {health.status}, and the response is not from a node"
+        ), {}
     # Requests between nodes always need the token; other reads from the same machine do not.
     hello = asker.get(address, "/peer/hello")
     status = asker.get(address, "/status?consistency=stale")
@@ -214,18 +218,18 @@ def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
     daemons = asker.get(address, "/daemons")
     report = reading.self_report(status.body, daemons.body if daemons.well else {})
     return Visit(
-        outcome=Outcome.ANSWERED, report=replace(report, clock=_clock(status, hello)), token=token
+        outcome=ContactOutcome.ANSWERED, report=replace(report, clock=_clock(status, hello)), token=token
     ), status.body
 
 
-def _clock(status: Reply, hello: Reply) -> Clock | None:
+def _clock(status: NodeReply, hello: NodeReply) -> ClockOffset | None:
     """Estimate the node's clock from the fastest response. The node read its clock between request and response."""
     found = []
     for reply, at in ((status, number(status.body.get("time"))), (hello, number(table(hello.body).get("time_ms")))):
         if reply.well and at is not None:
             seconds = at if reply is status else at / 1000
             middle, half = (reply.began + reply.ended) / 2, (reply.ended - reply.began) / 2
-            found.append(Clock(ahead=seconds - middle, doubt=max(half, 0.0)))
+            found.append(ClockOffset(ahead=seconds - middle, doubt=max(half, 0.0)))
     return min(found, key=lambda clock: clock.doubt, default=None)
 
 
@@ -234,9 +238,9 @@ def elections(asker: Asker, address: str) -> int | None:
     seconds = min(asker.factor * ANSWER_SECONDS, asker.deadline - time.monotonic())
     if seconds <= 0:
         return None
-    events: list[Event] = []
+    events: list[StreamedEvent] = []
     try:
-        connection = Connection(asker.at(address), policy=Policy(connect=seconds, read=seconds))
+        connection = Connection(asker.at(address), policy=ConnectionPolicy(connect=seconds, read=seconds))
         for event in EventStream(connection).history(silence=0.3 * asker.factor, total=seconds):
             events.append(event)
     except CoordinationError:

@@ -22,7 +22,7 @@ HOLD_SECONDS = 60  # the job is cancelled long before, unless the doctor was kil
 ALLOCATED_BYTES = 1 << 20
 
 
-class Report(TypedDict, total=False):
+class CudaReport(TypedDict, total=False):
     variable: str  # CUDA_VISIBLE_DEVICES
     seen: list[str]  # UUIDs, without a prefix
     failed: str  # the function that returned `code`
@@ -35,7 +35,7 @@ class _CallFailed(Exception):
     """Its arguments are the function's name and its CUresult."""
 
 
-def _probe(report: Report) -> None:
+def _probe(report: CudaReport) -> None:
     cuda = ctypes.CDLL(LIBRARY)
 
     def call(name: str, *arguments: object) -> None:
@@ -60,7 +60,7 @@ def _probe(report: Report) -> None:
         call("cuMemAlloc_v2", ctypes.byref(memory), ctypes.c_size_t(ALLOCATED_BYTES))
 
 
-def _print(report: Report) -> None:
+def _print(report: CudaReport) -> None:
     sys.stdout.write(f"{json.dumps(report)}\n")
     sys.stdout.flush()
 
@@ -68,7 +68,7 @@ def _print(report: Report) -> None:
 def main() -> None:
     """A child makes the calls, because a broken driver may crash or block it. The job itself always succeeds, so that
     the check cannot get a node cordoned."""
-    report: Report = {"variable": os.environ.get("CUDA_VISIBLE_DEVICES", "")}
+    report: CudaReport = {"variable": os.environ.get("CUDA_VISIBLE_DEVICES", "")}
     if (child := os.fork()) == 0:
         signal.alarm(PROBE_SECONDS)
         try:

@@ -10,7 +10,7 @@ from coordination.findings.finding import Finding
 from p2p.cli.output.status_rows import AlertRow, GpuRow
 
 
-class Outcome(StrEnum):
+class ContactOutcome(StrEnum):
     """The outcome of a request to a node."""
 
     ANSWERED = "answered"
@@ -23,7 +23,7 @@ class Outcome(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Clock:
+class ClockOffset:
     """How many seconds a node's clock is ahead of this machine's, and the uncertainty of that."""
 
     ahead: float
@@ -58,7 +58,7 @@ class SelfReport:
     version: str | None = None
     uptime: float = 0.0
     not_ready: Finding | None = None
-    clock: Clock | None = None
+    clock: ClockOffset | None = None
     disk_free_mb: int | None = None
     loops: dict[str, LoopFacts] = field(default_factory=dict)
     daemons: dict[str, DaemonFacts] = field(default_factory=dict)
@@ -68,14 +68,14 @@ class SelfReport:
 class Visit:
     """The result of querying a member's advertised address. `token`: whether it accepted our token, None if unknown."""
 
-    outcome: Outcome
+    outcome: ContactOutcome
     why: str = ""
     report: SelfReport | None = None
     token: bool | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Member:
+class ExaminedMember:
     """A node as the queried node sees it, and the result of contacting it directly."""
 
     node: str
@@ -165,7 +165,7 @@ class PopulatorFacts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Difference:
+class ReportedDifference:
     says: str
     fix: str
     alert: str | None = None  # None: it is only for information
@@ -173,7 +173,7 @@ class Difference:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DriftFacts:
-    differences: tuple[Difference, ...] = ()
+    differences: tuple[ReportedDifference, ...] = ()
     not_compared: tuple[str, ...] = ()
 
 
@@ -183,7 +183,7 @@ class ClusterFacts:
 
     on_member: bool  # doctor runs on a member's machine
     asked: SelfReport
-    members: tuple[Member, ...] = ()
+    members: tuple[ExaminedMember, ...] = ()
     not_visited: int = 0
     tls: bool | None = None  # whether the queried node uses TLS
     token_given: bool = False

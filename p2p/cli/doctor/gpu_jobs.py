@@ -23,12 +23,12 @@ from coordination.http.connection import new_key
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.call import JsonObject
-from p2p.cli.client import Client, ignoring
+from p2p.cli.client import CliClient, ignoring
 from p2p.cli.doctor import cuda_probe, judge_gpus
 from p2p.cli.doctor.asking import Progress
-from p2p.cli.doctor.judge_gpus import Probe
+from p2p.cli.doctor.judge_gpus import GpuProbe
 from p2p.cli.output.terminal import say
-from p2p.system.errors import CliError, Failed, Unknown
+from p2p.system.errors import CliError, CommandFailed, UnknownResult
 
 NAME = "doctor-gpus"
 START_SECONDS = 10.0  # without any progress, after which jobs that have not started are given up
@@ -37,12 +37,12 @@ MAX_OUTPUT_BYTES = 64 << 10
 _STOP_SIGNALS = [getattr(signal, name) for name in ("SIGTERM", "SIGHUP") if hasattr(signal, name)]
 
 
-def check(client: Client, progress: Progress) -> list[Finding]:
+def check(client: CliClient, progress: Progress) -> list[Finding]:
     """Checks each free GPU under both kinds of names. Raises CliError."""
     listed = client.get("/gpus")
     counts = Counter(gpu["node"] for gpu in listed["gpus"] if gpu["state"] == "free")
     confined, skipped = _check_confined(client, counts, progress) if counts else ([], [])
-    probes: list[Probe] = []
+    probes: list[GpuProbe] = []
     for naming in ("uuid", "index"):
         if counts:
             progress(f"running a job on each of {counts.total()} GPUs, named by {naming}")
@@ -52,7 +52,9 @@ def check(client: Client, progress: Progress) -> list[Finding]:
     return judge_gpus.findings(listed["gpus"], listed["unreachable"], probes, confined, skipped)
 
 
-def _check_confined(client: Client, counts: Mapping[str, int], progress: Progress) -> tuple[list[Probe], list[Finding]]:
+def _check_confined(
+    client: CliClient, counts: Mapping[str, int], progress: Progress
+) -> tuple[list[GpuProbe], list[Finding]]:
     """Also returns the reasons for which nodes were left out. Both are empty while confinement is off."""
     try:
         state = client.get("/confinement")
@@ -67,7 +69,7 @@ def _check_confined(client: Client, counts: Mapping[str, int], progress: Progres
         progress(f"running a confined job on each of {sum(counts.values())} GPUs")
         with _signals_as_interrupts(), _submitted(client, counts, "uuid", confine=True) as jobs:
             return _collect(client, jobs, "uuid"), skipped
-    except Failed as error:
+    except CommandFailed as error:
         if error.status not in (404, 409, 422):
             raise
         return [], [judge_gpus.not_confined(f"the cluster may run an older release ({error})")]
@@ -89,14 +91,14 @@ def _array(node: str, count: int, naming: str) -> JsonObject:
 
 
 @contextmanager
-def _submitted(client: Client, counts: Mapping[str, int], naming: str, **fields: object) -> Iterator[dict[str, str]]:
+def _submitted(client: CliClient, counts: Mapping[str, int], naming: str, **fields: object) -> Iterator[dict[str, str]]:
     """The node of each job, by its id. The jobs are cancelled at the end."""
     body, key = {"jobs": [_array(node, count, naming) | fields for node, count in counts.items()]}, new_key()
     arrays: list[str] = []
     try:
         try:
             arrays = client.post_once("/jobs", body, key=key)["ids"]
-        except (KeyboardInterrupt, Unknown):  # the jobs may exist, and the same key returns their ids
+        except (KeyboardInterrupt, UnknownResult):  # the jobs may exist, and the same key returns their ids
             with suppress(CliError):
                 arrays = client.post_once("/jobs", body, key=key)["ids"]
             raise
@@ -109,7 +111,7 @@ def _submitted(client: Client, counts: Mapping[str, int], naming: str, **fields:
             raise
 
 
-def _cancel(client: Client, arrays: list[str]) -> None:
+def _cancel(client: CliClient, arrays: list[str]) -> None:
     for at, id in enumerate(arrays):
         try:
             with ignoring(404, 409):
@@ -129,9 +131,9 @@ def _signals_as_interrupts() -> Iterator[None]:
             signal.signal(number, handler)
 
 
-def _collect(client: Client, jobs: Mapping[str, str], naming: str) -> list[Probe]:
+def _collect(client: CliClient, jobs: Mapping[str, str], naming: str) -> list[GpuProbe]:
     """Waits until each job has reported, has finished, or has made no progress for too long."""
-    probes: dict[str, Probe] = {}
+    probes: dict[str, GpuProbe] = {}
     states: dict[str, str] = {}
     progressed = time.monotonic()
     while True:
@@ -142,7 +144,7 @@ def _collect(client: Client, jobs: Mapping[str, str], naming: str) -> list[Probe
                 states[id], progressed = record["state"], time.monotonic()
             patience = START_SECONDS + cuda_probe.PROBE_SECONDS * (record["state"] in ("claimed", "running"))
             if report is not None:
-                probes[id] = Probe(
+                probes[id] = GpuProbe(
                     jobs[id], naming, record["gpus"][0], report, was_unconfined=bool(record.get("unconfined_on"))
                 )
             elif outcome.is_over(record) or time.monotonic() - progressed > patience:
@@ -152,19 +154,19 @@ def _collect(client: Client, jobs: Mapping[str, str], naming: str) -> list[Probe
         time.sleep(POLL_SECONDS)
 
 
-def _without_report(node: str, naming: str, record: AnyRecord) -> Probe:
+def _without_report(node: str, naming: str, record: AnyRecord) -> GpuProbe:
     id, state = record["id"], record["state"]
     if state in ("pending", "waiting"):
-        return Probe(node, naming, why=f"its job did not start: {record.get('why_pending') or state}")
+        return GpuProbe(node, naming, why=f"its job did not start: {record.get('why_pending') or state}")
     why = outcome.sentence(record) if outcome.is_over(record) else f"{id} is {state}, but printed nothing"
-    return Probe(node, naming, why=f"job {why}", has_failed=state != "cancelled")
+    return GpuProbe(node, naming, why=f"job {why}", has_failed=state != "cancelled")
 
 
-def _report(client: Client, id: str) -> cuda_probe.Report | None:
+def _report(client: CliClient, id: str) -> cuda_probe.CudaReport | None:
     """None until the job has printed it."""
-    with suppress(Failed, OSError), client.stream(f"/jobs/{id}/logs", silence=START_SECONDS) as response:
+    with suppress(CommandFailed, OSError), client.stream(f"/jobs/{id}/logs", silence=START_SECONDS) as response:
         for line in response.read(MAX_OUTPUT_BYTES).splitlines():
             with suppress(ValueError):
                 if isinstance(report := json.loads(line), dict) and "variable" in report:
-                    return cast(cuda_probe.Report, report)
+                    return cast(cuda_probe.CudaReport, report)
     return None

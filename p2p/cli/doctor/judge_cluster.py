@@ -12,7 +12,7 @@ from coordination.alert_catalogue import NODE_REFUSED
 from coordination.findings import checks, readiness
 from coordination.findings.finding import Finding, Level
 from coordination.wording import few, span
-from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, SelfReport
+from p2p.cli.doctor.facts import ClockOffset, ClusterFacts, ContactOutcome, ExaminedMember, SelfReport
 from p2p.cli.doctor.findings import DAEMONS, FAILOVER, OPERATIONS, problem, see, warning
 from p2p.cli.output.links import link_notes
 
@@ -33,7 +33,7 @@ _CANNOT_JOIN = {
 }
 
 
-def reports_by_member(c: ClusterFacts) -> list[tuple[Member, SelfReport]]:
+def reports_by_member(c: ClusterFacts) -> list[tuple[ExaminedMember, SelfReport]]:
     return [(m, m.visit.report) for m in c.members if m.visit is not None and m.visit.report is not None]
 
 
@@ -80,7 +80,7 @@ def alive(c: ClusterFacts) -> list[Finding]:
     return found
 
 
-def _expected_to_vanish(m: Member) -> bool:
+def _expected_to_vanish(m: ExaminedMember) -> bool:
     """Whether this is a spot or drained machine without a vote. Gossip lists it for a day after it is gone."""
     answers = m.visit is not None and m.visit.report is not None
     return (m.spot or m.draining) and m.role == "worker" and not answers
@@ -89,7 +89,7 @@ def _expected_to_vanish(m: Member) -> bool:
 def address(c: ClusterFacts) -> list[Finding]:
     """Whether the advertised addresses are reachable from here. Dead members are left to the check `alive`."""
     visited = [m for m in c.members if m.visit is not None and m.state in ("alive", "suspect")]
-    unreachable = [m for m in visited if m.visit is not None and m.visit.outcome is not Outcome.ANSWERED]
+    unreachable = [m for m in visited if m.visit is not None and m.visit.outcome is not ContactOutcome.ANSWERED]
     others = [m for m in visited if m.node != c.asked.node]
     if not c.on_member and others and all(m in unreachable for m in others) and len(others) > 1:
         says = f"none of the {len(others)} other nodes is reachable from this machine"
@@ -107,29 +107,29 @@ def address(c: ClusterFacts) -> list[Finding]:
     return found
 
 
-def _why_unreachable(m: Member) -> str:
+def _why_unreachable(m: ExaminedMember) -> str:
     assert m.visit is not None
     meaning = {
-        Outcome.REFUSED: "nothing is listening",
-        Outcome.SILENT: "the connection times out",
-        Outcome.NO_ROUTE: "there is no route from here",
-        Outcome.HANGS: "it accepts connections but does not respond",
-        Outcome.NOT_A_NODE: "another program responds",
-        Outcome.TLS: "the TLS connection fails",
-        Outcome.ANSWERED: "",
+        ContactOutcome.REFUSED: "nothing is listening",
+        ContactOutcome.SILENT: "the connection times out",
+        ContactOutcome.NO_ROUTE: "there is no route from here",
+        ContactOutcome.HANGS: "it accepts connections but does not respond",
+        ContactOutcome.NOT_A_NODE: "another program responds",
+        ContactOutcome.TLS: "the TLS connection fails",
+        ContactOutcome.ANSWERED: "",
     }[m.visit.outcome]
     return (
         f"the cluster lists it as {m.state}, but at the address it advertises ({m.address}) {meaning} ({m.visit.why})"
     )
 
 
-def _address_fix(m: Member) -> str:
+def _address_fix(m: ExaminedMember) -> str:
     assert m.visit is not None
-    if m.visit.outcome is Outcome.HANGS:
+    if m.visit.outcome is ContactOutcome.HANGS:
         return see(DAEMONS, "The node hangs")
-    if m.visit.outcome is Outcome.TLS:
+    if m.visit.outcome is ContactOutcome.TLS:
         return "give all nodes a valid certificate from the same CA: docs/operating/tls.md"
-    if m.visit.outcome in (Outcome.SILENT, Outcome.NO_ROUTE):
+    if m.visit.outcome in (ContactOutcome.SILENT, ContactOutcome.NO_ROUTE):
         gone = m.state == "suspect"
         return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_PORTS}"
     # Also for a suspect: a node that advertises a closed port is suspected again and again.
@@ -151,7 +151,7 @@ def clock(c: ClusterFacts) -> list[Finding] | None:
         clocks.setdefault(c.asked.node, c.asked.clock)
     if not clocks:
         return None
-    clocks[THIS_MACHINE] = Clock(ahead=0.0, doubt=0.0)
+    clocks[THIS_MACHINE] = ClockOffset(ahead=0.0, doubt=0.0)
     aheads = sorted(found.ahead for found in clocks.values())
     middle = min(aheads[(len(aheads) - 1) // 2], aheads[len(aheads) // 2], key=abs)
     found = []
@@ -277,14 +277,14 @@ def _two_nodes(c: ClusterFacts, voters: list[str]) -> list[Finding]:
     return [warning("quorum", says, f"add a third node; {see(OPERATIONS, 'Two-node clusters')}")]
 
 
-def _absence(c: ClusterFacts, voter: Member | None) -> str:
+def _absence(c: ClusterFacts, voter: ExaminedMember | None) -> str:
     """Why this voter does not count towards a majority; empty if it does. A closed port is noticed here before gossip
     reports the node."""
     if voter is None:
         return "not heard of"
     if voter.state not in ("alive", "suspect"):
         return voter.state
-    silent = c.on_member and voter.visit is not None and voter.visit.outcome is not Outcome.ANSWERED
+    silent = c.on_member and voter.visit is not None and voter.visit.outcome is not ContactOutcome.ANSWERED
     return "does not respond" if silent else ""
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from coordination.findings.finding import Finding, Level
 from coordination.http.endpoint import JsonObject
 from coordination.wording import plain
-from p2p.cli.doctor.cuda_probe import LIBRARY, PROBE_SECONDS, Report
+from p2p.cli.doctor.cuda_probe import LIBRARY, PROBE_SECONDS, CudaReport
 from p2p.cli.doctor.findings import GPUS, problem, see, warning
 
 CHECK = "cuda"
@@ -41,13 +41,13 @@ ERRORS = {  # by CUresult: its name in cuda.h, and the remedy
 }
 
 
-class Probe(NamedTuple):
+class GpuProbe(NamedTuple):
     """One job of the check. It has the `report` about the GPU `uuid`, or else says `why` it has none."""
 
     node: str
     naming: str  # its `cuda_devices`
     uuid: str = ""
-    report: Report | None = None
+    report: CudaReport | None = None
     why: str = ""
     has_failed: bool = False
     was_unconfined: bool = False  # although it should have been confined
@@ -56,8 +56,8 @@ class Probe(NamedTuple):
 def findings(
     gpus: Sequence[JsonObject],
     unreachable: Sequence[str],
-    probes: Sequence[Probe],
-    confined: Sequence[Probe] = (),
+    probes: Sequence[GpuProbe],
+    confined: Sequence[GpuProbe] = (),
     skipped: Sequence[Finding] = (),
 ) -> list[Finding]:
     """`gpus` and `unreachable` are from ``GET /gpus`` before the check. The worst finding is first."""
@@ -77,7 +77,7 @@ def not_confined(why: str, node: str | None = None) -> Finding:
     return warning(CHECK, f"not checked for members' jobs, because {why}", "run `p2pctl cluster confinement`", node)
 
 
-def _without_confined_report(confined: Sequence[Probe]) -> Iterator[Finding]:
+def _without_confined_report(confined: Sequence[GpuProbe]) -> Iterator[Finding]:
     """One finding for each node."""
     for node, job in {one.node: one for one in confined if one.report is None or one.was_unconfined}.items():
         if job.has_failed:
@@ -86,7 +86,7 @@ def _without_confined_report(confined: Sequence[Probe]) -> Iterator[Finding]:
             yield not_confined(job.why or "it ran the job unconfined", node)
 
 
-def _with_confined(found: Finding, gpu: JsonObject, confined: Sequence[Probe]) -> Finding:
+def _with_confined(found: Finding, gpu: JsonObject, confined: Sequence[GpuProbe]) -> Finding:
     """Adds the result of the confined job to that of the others."""
     own = (one for one in confined if (one.node, one.uuid) == (gpu["node"], gpu["uuid"]) and not one.was_unconfined)
     if (report := next((one.report for one in own), None)) is None:
@@ -103,7 +103,7 @@ def _name(gpu: JsonObject) -> str:
     return f"GPU {gpu['index']} ({gpu['uuid']})"
 
 
-def _of_gpu(gpu: JsonObject, of_node: Sequence[Probe]) -> Finding:
+def _of_gpu(gpu: JsonObject, of_node: Sequence[GpuProbe]) -> Finding:
     node, name = gpu["node"], _name(gpu)
     reports = {one.naming: one.report for one in of_node if one.uuid == gpu["uuid"] and one.report is not None}
     for naming, report in reports.items():
@@ -136,7 +136,7 @@ def _why_not_free(gpu: JsonObject) -> str:
     return reasons.get(gpu["state"], f"it is {gpu['state']}")
 
 
-def _fault(uuid: str, report: Report) -> tuple[str, str] | None:
+def _fault(uuid: str, report: CudaReport) -> tuple[str, str] | None:
     """What is wrong, and the remedy."""
     if "unloadable" in report:
         fix = f"install the driver's {LIBRARY}; in a container, add `compute` to NVIDIA_DRIVER_CAPABILITIES"

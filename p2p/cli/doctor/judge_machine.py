@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 
 from coordination.findings.finding import Finding
-from p2p.cli.doctor.facts import Outcome, Visit
+from p2p.cli.doctor.facts import ContactOutcome, Visit
 from p2p.cli.doctor.findings import DAEMONS, GPUS, OPERATIONS, problem, see, warning
 from p2p.cli.doctor.machine import DataDir, MachineFacts
 
@@ -52,9 +52,9 @@ def port(m: MachineFacts, visit: Visit | None) -> list[Finding]:
     """Explain why no node responds on the port. `visit` is the failed visit, or None if a node responded."""
     if visit is None:
         return []
-    if visit.outcome is Outcome.ANSWERED:
+    if visit.outcome is ContactOutcome.ANSWERED:
         return [_refuses(visit)]
-    if visit.outcome is Outcome.TLS:
+    if visit.outcome is ContactOutcome.TLS:
         fix = "run `p2pctl login` with the cluster's current URLs and CA fingerprint: docs/operating/tls.md"
         return [problem("tls", f"a server responds, but the connection fails: {visit.why}", fix)]
     if not m.local:
@@ -63,7 +63,7 @@ def port(m: MachineFacts, visit: Visit | None) -> list[Finding]:
     if listener is None:
         return _nobody_listens(m)
     who = f"{listener.process} (process {listener.pid})" if listener.process else "a process of another user"
-    if visit.outcome is Outcome.HANGS:
+    if visit.outcome is ContactOutcome.HANGS:
         says = f"port {m.port} is open, but {who} does not respond on it"
         return [problem("port", says, see(DAEMONS, "The node hangs"))]
     if listener.is_node:
@@ -88,14 +88,14 @@ def _refuses(visit: Visit) -> Finding:
 
 def _nothing_there(visit: Visit) -> Finding:
     meaning = {
-        Outcome.REFUSED: "nothing is listening: no node runs there, or it uses another port",
-        Outcome.SILENT: "the connection times out: the machine is down, or a firewall blocks the port",
-        Outcome.NO_ROUTE: "there is no route to it",
-        Outcome.HANGS: "the port is open, but requests time out",
-        Outcome.NOT_A_NODE: "another program responds",
+        ContactOutcome.REFUSED: "nothing is listening: no node runs there, or it uses another port",
+        ContactOutcome.SILENT: "the connection times out: the machine is down, or a firewall blocks the port",
+        ContactOutcome.NO_ROUTE: "there is no route to it",
+        ContactOutcome.HANGS: "the port is open, but requests time out",
+        ContactOutcome.NOT_A_NODE: "another program responds",
     }[visit.outcome]
-    fix = see(DAEMONS, "The node hangs" if visit.outcome is Outcome.HANGS else "The node is down")
-    if visit.outcome in (Outcome.SILENT, Outcome.NO_ROUTE):
+    fix = see(DAEMONS, "The node hangs" if visit.outcome is ContactOutcome.HANGS else "The node is down")
+    if visit.outcome in (ContactOutcome.SILENT, ContactOutcome.NO_ROUTE):
         fix = f"open the port in the firewall, or try another node with --url: {see(OPERATIONS, 'Ports')}"
     return problem("port", f"no node responds: {meaning} ({visit.why})", fix)
 

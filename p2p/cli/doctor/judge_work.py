@@ -17,7 +17,7 @@ from coordination.findings import checks, older_nodes
 from coordination.findings.finding import Finding, Level
 from coordination.wording import few, span
 from p2p.cli.doctor import judge_drift
-from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
+from p2p.cli.doctor.facts import ClusterFacts, ExaminedMember, LoopFacts, SelfReport
 from p2p.cli.doctor.findings import DAEMONS, FAILOVER, GPUS, OPERATIONS, STALLS, problem, see, warning
 from p2p.cli.doctor.judge_cluster import Judge, has_leader, reports_by_member
 from p2p.cli.doctor.judge_populator import populator
@@ -133,7 +133,7 @@ def _nobody_asks(c: ClusterFacts) -> bool:
     return known and c.queue is not None and not c.queue.active_workers
 
 
-def _unmark(m: Member) -> str:
+def _unmark(m: ExaminedMember) -> str:
     return f"p2pctl nodes {'undrain' if m.draining else 'uncordon'} {m.node}, when it is ready for jobs"
 
 

@@ -58,7 +58,7 @@ class NodeProcess:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Listener:
+class PortListener:
     """The process that listens on the port. The kernel shows neither pid nor name of another user's process."""
 
     pid: int | None
@@ -75,14 +75,14 @@ class TokenFile:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Volume:
+class DiskVolume:
     path: str
     free_mb: int
     free_inodes: int | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Driver:
+class NvidiaDriver:
     """The NVIDIA driver. `on_bus`: the number of GPUs on the PCI bus; `loaded`: the kernel module is loaded; `nvml`:
     NVML's error, "" if it works and None if it was not called; `tool`: nvidia-smi is installed."""
 
@@ -101,14 +101,14 @@ class MachineFacts:
     python: tuple[int, int]
     settings_trouble: str | None = None
     token: TokenFile | None = None
-    listener: Listener | None = None
+    listener: PortListener | None = None
     data_dirs: tuple[DataDir, ...] = ()
     processes: tuple[NodeProcess, ...] = ()
-    volumes: tuple[Volume, ...] = ()
+    volumes: tuple[DiskVolume, ...] = ()
     min_free_mb: int = 256
     log: tuple[str, ...] = ()
     log_path: str | None = None
-    driver: Driver = Driver()
+    driver: NvidiaDriver = NvidiaDriver()
     open_files: int = 0
     clock_synchronised: bool | None = None
     ptrace_scope: int = 0
@@ -179,7 +179,7 @@ def token_source(token_file: Path | None, env: Mapping[str, str], folder: Path) 
     return TokenFile(path=named, from_=from_, trouble=None)
 
 
-def listener(port: int) -> Listener | None:
+def listener(port: int) -> PortListener | None:
     """The process that listens on this port of this machine; None if there is none."""
     try:
         listening = [c for c in psutil.net_connections("tcp") if c.status == psutil.CONN_LISTEN]
@@ -194,7 +194,7 @@ def listener(port: int) -> Listener | None:
         with contextlib.suppress(psutil.Error):
             theirs = psutil.Process(pid)
             process, is_node = plain(theirs.name(), 60), _is_node(theirs.cmdline())
-    return Listener(pid=pid, process=process, is_node=is_node)
+    return PortListener(pid=pid, process=process, is_node=is_node)
 
 
 def _is_node(command: list[str]) -> bool:
@@ -259,15 +259,15 @@ def _data_dir(path: Path) -> DataDir:
     return DataDir(path=str(path), node=path.name, held=held, pid=pid)
 
 
-def _volumes(paths: list[Path]) -> tuple[Volume, ...]:
+def _volumes(paths: list[Path]) -> tuple[DiskVolume, ...]:
     """The file systems of these paths, each once."""
-    found: dict[int, Volume] = {}
+    found: dict[int, DiskVolume] = {}
     for path in paths:
         with contextlib.suppress(OSError):
             usage, inner = shutil.disk_usage(path), os.statvfs(path)
             found.setdefault(
                 path.stat().st_dev,
-                Volume(
+                DiskVolume(
                     path=str(path),
                     free_mb=usage.free >> 20,
                     free_inodes=disk_space.free_inodes(inner),
@@ -299,7 +299,7 @@ def _short(path: Path, folder: Path) -> str:
 
 def look_at_driver(
     proc: Path = Path("/proc/driver/nvidia/version"), bus: Path = Path("/sys/bus/pci/devices")
-) -> Driver:
+) -> NvidiaDriver:
     """The state of the NVIDIA driver. NVML is called only if there is a sign of a driver or a GPU."""
     on_bus = 0
     with contextlib.suppress(OSError):
@@ -311,7 +311,7 @@ def look_at_driver(
     loaded = proc.exists()
     tool = shutil.which("nvidia-smi") is not None
     asked = _ask_nvml() if loaded or tool or on_bus else None
-    return Driver(on_bus=on_bus, loaded=loaded, tool=tool, nvml=asked)
+    return NvidiaDriver(on_bus=on_bus, loaded=loaded, tool=tool, nvml=asked)
 
 
 def _ask_nvml() -> str:

@@ -14,13 +14,13 @@ from p2p.cli.doctor.facts import (
     ClusterFacts,
     ConfinementFacts,
     DaemonFacts,
-    Difference,
     DriftFacts,
+    ExaminedMember,
     LoopFacts,
-    Member,
     PendingJob,
     PopulatorFacts,
     QueueFacts,
+    ReportedDifference,
     SelfReport,
     VoterFacts,
     VotersFacts,
@@ -102,7 +102,9 @@ def _archive(page: dict[str, Any]) -> ArchiveFacts | None:
 
 def _drift(page: dict[str, Any]) -> DriftFacts:
     differences = (
-        Difference(says=plain(row.get("says"), 1_000), fix=plain(row.get("fix"), 400), alert=name(row.get("alert")))
+        ReportedDifference(
+            says=plain(row.get("says"), 1_000), fix=plain(row.get("fix"), 400), alert=name(row.get("alert"))
+        )
         for row in rows(page.get("differences"))
     )
     return DriftFacts(differences=tuple(differences), not_compared=names(page.get("not_compared")))
@@ -141,10 +143,10 @@ def _why_pending(row: dict[str, Any]) -> Finding:
     return replace(found, details=_sentences(list(found.details)))
 
 
-def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> Member:
+def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> ExaminedMember:
     resources = table(row.get("resources"))
     confines = table(resources.get("confinement"))
-    return Member(
+    return ExaminedMember(
         node=node,
         state=plain(row.get("state"), 20),
         role=plain(row.get("role"), 20),

@@ -12,12 +12,12 @@ from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.jobs.received import as_record
 from coordination.wording import count
 from p2p.cli.call import JsonObject, warn
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.ids import LISTING
 from p2p.cli.job_numbers import numbering, short_id
 from p2p.cli.output import terminal
 from p2p.cli.output.results import winner
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 LEADING_METRICS = 2
 
@@ -38,7 +38,7 @@ def objective(text: str, *, desc: bool) -> Notation:
     return written._replace(direction="max") if desc else written
 
 
-def choose(client: Client, ids: Sequence[str], objective: Notation, *, as_json: bool) -> JsonObject:
+def choose(client: CliClient, ids: Sequence[str], objective: Notation, *, as_json: bool) -> JsonObject:
     """Print and return the best completed run, with a warning if that may still change. Raises CliError."""
     goal = f"{objective.stem}:{objective.direction or 'min'}"
     found = read(client, ids, sort=goal, limit=0, most=1)
@@ -49,7 +49,7 @@ def choose(client: Client, ids: Sequence[str], objective: Notation, *, as_json: 
         why = f"no completed run has a finite value of {sort['name'][:80]!r}"
         if not left and not found["counts"].get("completed"):
             why, hint = "no run has completed", f"{hint}; any run's files can be fetched without --best"
-        raise Failed(why, numbering(client.get)(hint))
+        raise CommandFailed(why, numbering(client.get)(hint))
     if not as_json:
         terminal.show(
             [terminal.plain(line) for line in (winner(with_short_ids(client, found)), found.get("best_note")) if line]
@@ -66,7 +66,7 @@ def choose(client: Client, ids: Sequence[str], objective: Notation, *, as_json: 
 
 
 def read(
-    client: Client,
+    client: CliClient,
     ids: Sequence[str],
     *,
     sort: str | None,
@@ -82,18 +82,18 @@ def read(
         raise Usage(f"ID: {error.detail}") from None
     try:
         return client.read(path)
-    except Failed as error:
+    except CommandFailed as error:
         if error.field in ("sort", "metrics"):
-            raise Failed(error.sentence.removeprefix(f"{error.field}: "), status=error.status) from None
+            raise CommandFailed(error.sentence.removeprefix(f"{error.field}: "), status=error.status) from None
         if error.status == 404 and error.field == "jobs":
-            raise Failed(error.sentence, LISTING, status=404) from None
+            raise CommandFailed(error.sentence, LISTING, status=404) from None
         if error.status == 404:
-            raise Failed("the cluster's leader runs a release without results", "upgrade the cluster") from None
+            raise CommandFailed("the cluster's leader runs a release without results", "upgrade the cluster") from None
         raise
 
 
 def read_for_table(
-    client: Client, ids: Sequence[str], *, sort: str | None, desc: bool = False, limit: int | None, most: int
+    client: CliClient, ids: Sequence[str], *, sort: str | None, desc: bool = False, limit: int | None, most: int
 ) -> JsonObject:
     """Request the results with `most` metrics. If the leader omits one that leads the table, request them by name."""
     found = read(client, ids, sort=sort, desc=desc, limit=limit, most=most)
@@ -105,7 +105,7 @@ def read_for_table(
     return found
 
 
-def with_short_ids(client: Client, found: JsonObject) -> JsonObject:
+def with_short_ids(client: CliClient, found: JsonObject) -> JsonObject:
     """On a terminal, the results with ``12`` and ``12.3`` in place of ids."""
     if not terminal.is_terminal(sys.stdout):
         return found

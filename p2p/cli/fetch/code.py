@@ -8,26 +8,28 @@ from coordination.jobs import provenance
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
 from p2p.cli.call import CommandResult
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 from p2p.transfer.fetching.landing import WantedTrees
 from p2p.transfer.fetching.results import differing
 from p2p.transfer.fetching.selection import PathSelection
 
 
 def fetch_code(
-    client: Client, id: str, folder: Path | None, selection: PathSelection, *, overwrite: bool
+    client: CliClient, id: str, folder: Path | None, selection: PathSelection, *, overwrite: bool
 ) -> CommandResult:
     """Raises CliError."""
     spec = job_specs.read(client, id)
     root, git = spec.body.get("working_dir"), spec.body.get("git")
     if root is None:
         hint = f"it was submitted from {provenance.in_words(git)}" if git else ""
-        raise Failed(f"the cluster does not have the code of {id}, which was submitted without --working-dir", hint)
+        raise CommandFailed(
+            f"the cluster does not have the code of {id}, which was submitted without --working-dir", hint
+        )
     if "working_dir" in spec.deleted:
-        raise Failed(f"{id}: {spec.deleted['working_dir']}")
+        raise CommandFailed(f"{id}: {spec.deleted['working_dir']}")
     wanted = WantedTrees(
         {0: root}, folder or Path(f"{id}-code"), selection=selection, overwrite=overwrite, keeps_modes=True
     )

@@ -16,8 +16,8 @@ import typer
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import transfers
-from p2p.cli.call import Call, CommandResult, argument, command, flag, option
-from p2p.cli.client import Client, add_other_nodes
+from p2p.cli.call import CommandResult, Invocation, argument, command, flag, option
+from p2p.cli.client import CliClient, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.fetch import best_run
 from p2p.cli.fetch.report import FetchReport
@@ -27,9 +27,9 @@ from p2p.cli.job_numbers import split_number
 from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
-from p2p.transfer.fetching.job_changes import Ask, JobChanges
+from p2p.transfer.fetching.job_changes import Ask, JobRecordWatch
 from p2p.transfer.fetching.landing import Landed, WantedTrees
 from p2p.transfer.fetching.results import (
     TRIES,
@@ -53,7 +53,7 @@ MOST_COMPARED = 3  # jobs whose checkpoint files are looked for among their outp
 
 @command(app, "fetch")
 def fetch(
-    call: Call,
+    call: Invocation,
     words: Annotated[
         list[str],
         argument(
@@ -176,7 +176,7 @@ def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str]
     *others, last = words
     job, _, component = last.rpartition("/")
     if job and job in {word.partition("/")[0] for word in others}:
-        with suppress(Failed, Usage):  # by its id, so that a job named like this folder does not count
+        with suppress(CommandFailed, Usage):  # by its id, so that a job named like this folder does not count
             return [*map(find, others), find(f"{find(job)}/{component}")], None
     if others and not is_whole(last) and ("/" in last or last in (".", "..") or Path(last).is_dir()):
         return [find(word) for word in others], Path(last)
@@ -187,7 +187,7 @@ def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str]
         return ids, Path(last)  # a folder that is named after its job
     try:
         return [*ids, find(last)], None
-    except Failed as error:
+    except CommandFailed as error:
         if not others or error.status != NOT_FOUND or is_whole(last):
             raise
     except Usage:
@@ -201,7 +201,7 @@ class _Fetching:
 
     def __init__(
         self,
-        client: Client,
+        client: CliClient,
         ask: Ask,
         report: FetchReport,
         choice: AttemptChoice,
@@ -220,7 +220,7 @@ class _Fetching:
         self.had_files = False
 
     def run(self, where: list[FetchDestination]) -> None:
-        followed = [(JobChanges(self._ask, id), folder) for id, folder in where]
+        followed = [(JobRecordWatch(self._ask, id), folder) for id, folder in where]
         self._bring(self._look(followed))
         while self._watch and not all(changes.is_over for changes, _ in followed):
             if self.had_files:
@@ -232,7 +232,7 @@ class _Fetching:
         self._best_folder = folder
         self.run(places([id], None))
 
-    def _wait(self, followed: list[tuple[JobChanges, Path]]) -> list[AttemptDownload]:
+    def _wait(self, followed: list[tuple[JobRecordWatch, Path]]) -> list[AttemptDownload]:
         """Returns when there are new files, or all jobs have finished."""
         pause = LOOK_SECONDS
         with terminal.progress("waiting", None) as bar:
@@ -244,7 +244,7 @@ class _Fetching:
                     return found
                 pause = min(max(LOOK_SECONDS, IDLE_FACTOR * (time.monotonic() - began)), BRIEF_SECONDS)
 
-    def _look(self, followed: list[tuple[JobChanges, Path]]) -> list[AttemptDownload]:
+    def _look(self, followed: list[tuple[JobRecordWatch, Path]]) -> list[AttemptDownload]:
         found: dict[str, AttemptDownload | None] = {}
         for changes, folder in followed:
             members = {}

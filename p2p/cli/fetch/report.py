@@ -18,7 +18,7 @@ from coordination.wording import files_of, size_of
 from p2p.cli.call import CommandResult, JsonObject
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 from p2p.transfer.fetching.landing import Landed
 from p2p.transfer.fetching.results import (
     AttemptChoice,
@@ -113,7 +113,7 @@ class FetchReport:
             if had_files:
                 reasons.insert(0, ("--include and --exclude select no file", "quote patterns, as in --include '*.csv'"))
             sentence, hint = reasons[0] if reasons else ("there is nothing to fetch", "")
-            raise Failed("; ".join([sentence, *(more for more, _ in reasons[1:])]), hint)
+            raise CommandFailed("; ".join([sentence, *(more for more, _ in reasons[1:])]), hint)
         partial = [left.job for left, _ in self._fetched.values() if left.is_partial]
         has_no_result = len(partial) == len(self._fetched)
         differs = any(landed.differing for _, landed in self._fetched.values())

@@ -21,7 +21,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination import removal
-from p2p.cli.call import Call, CommandResult, argument, command, flag, option
+from p2p.cli.call import CommandResult, Invocation, argument, command, flag, option
 from p2p.cli.fleet import invites, output
 from p2p.cli.output import cluster as show
 from p2p.cli.output import terminal
@@ -57,7 +57,7 @@ WAIT_SECONDS = 120.0
 class Hosts:
     """The hosts that a command acts on. Each field after `call` is an option that `fleet_command` adds."""
 
-    call: Call
+    call: Invocation
     file: Annotated[
         Path | None,
         option(
@@ -114,7 +114,7 @@ def fleet_command(
 
     def add(function: Callable[..., CommandResult | None]) -> Any:
         @wraps(function)
-        def run(call: Call, **values: Any) -> CommandResult | None:
+        def run(call: Invocation, **values: Any) -> CommandResult | None:
             return function(Hosts(call, **{p.name: values.pop(p.name) for p in shared}), **values)
 
         _, *own = inspect.signature(function, eval_str=True).parameters.values()

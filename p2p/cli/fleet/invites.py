@@ -14,7 +14,7 @@ import yaml
 
 from coordination.wording import clock
 from p2p.cli import transfers, units
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
 from p2p.cli.client import ignoring
 from p2p.cli.fleet.output import KEPT, linked_folders, remaining_profile
 from p2p.cli.output import terminal
@@ -23,7 +23,7 @@ from p2p.deploy import inventory as inventories
 from p2p.deploy import invite as invitation
 from p2p.deploy import join, package
 from p2p.deploy.onhost.protocol import OrderError
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 app = typer.Typer(help="List and revoke the invites for new machines.")
 
@@ -32,7 +32,7 @@ Name = Annotated[str, argument("NAME", "Name of the node.")]
 
 
 def invite(
-    call: Call,
+    call: Invocation,
     name: Name,
     expires: Annotated[str, option("--expires", "TIME", "Lifetime of the invite, up to 7d.")] = "1h",
     keys: Annotated[
@@ -86,7 +86,7 @@ def invite(
 
 
 def leave(
-    call: Call,
+    call: Invocation,
     force: Annotated[bool, flag("--force", "Proceed even if the node has not left. May lose files.")] = False,
 ) -> CommandResult:
     """Stop this machine's node and jobs, and delete its credentials and its copy of the queue.
@@ -98,7 +98,7 @@ def leave(
     try:
         left = join.leave(folder, force=force)
     except OrderError as error:
-        raise Failed(error.sentence, error.hint) from None
+        raise CommandFailed(error.sentence, error.hint) from None
     lines = [f"{left['node']}: stopped; deleted the token, the key and the queue"]
     lines += remaining_profile(left["node"], left)
     if left["command"]:
@@ -110,7 +110,7 @@ def leave(
 
 
 @listing(app)
-def invites(call: Call) -> CommandResult:
+def invites(call: Invocation) -> CommandResult:
     """List and revoke the invites for new machines."""
     response = _invites(call)
     rows = [
@@ -131,7 +131,7 @@ def invites(call: Call) -> CommandResult:
 
 
 @command(app, "revoke")
-def revoke(call: Call, name: Name) -> CommandResult:
+def revoke(call: Invocation, name: Name) -> CommandResult:
     """Revoke a node's unused invite."""
     if not name:
         raise Usage("NAME is empty")
@@ -139,17 +139,17 @@ def revoke(call: Call, name: Name) -> CommandResult:
     return CommandResult(response, [f"the invite for {name} is revoked"])
 
 
-def _invites(call: Call) -> JsonObject:
+def _invites(call: Invocation) -> JsonObject:
     with ignoring(404):
         return call.client().get("/invites")
-    raise Failed("the cluster runs a release without invites", "first: p2pctl fleet upgrade")
+    raise CommandFailed("the cluster runs a release without invites", "first: p2pctl fleet upgrade")
 
 
-def _is_trusted(call: Call, node: str, chosen: bool | None, listed: JsonObject, nodes: JsonObject) -> bool:
+def _is_trusted(call: Invocation, node: str, chosen: bool | None, listed: JsonObject, nodes: JsonObject) -> bool:
     """A member keeps its kind, so that an upgrade neither demotes a voter nor hands out the cluster token."""
     if "untrusted_nodes" not in listed:
         if chosen is False:
-            raise Failed("the cluster runs a release without untrusted nodes", "first: p2pctl fleet upgrade")
+            raise CommandFailed("the cluster runs a release without untrusted nodes", "first: p2pctl fleet upgrade")
         return True
     if chosen is not None or node in listed["untrusted_nodes"]:
         return bool(chosen)

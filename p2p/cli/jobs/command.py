@@ -16,8 +16,8 @@ from coordination.jobs.received import AnyRecord, as_record, get_record, job_pat
 from coordination.jobs.values import stop_signals
 from p2p.cli import follow, owner_options
 from p2p.cli.access import confinement
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids, id_to_read
 from p2p.cli.job_numbers import numbering, shown_id
@@ -30,7 +30,7 @@ from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table, plain, say
 from p2p.cli.owner_options import Mine, User
 from p2p.system.background import Background
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 
 app = typer.Typer()
 FAILED_SHOWN = 20  # attempts, below the jobs of a node
@@ -47,7 +47,7 @@ Ids = Annotated[
 
 @command(app, "jobs")
 def jobs(
-    call: Call,
+    call: Invocation,
     state: Annotated[
         str | None,
         option(
@@ -104,18 +104,18 @@ def jobs(
             terminal.show(_failed_there(client, node))
 
 
-def _failed_there(client: Client, node: str) -> list[str | Table]:
+def _failed_there(client: CliClient, node: str) -> list[str | Table]:
     """The attempts that failed on a node, including those of jobs that have moved to another node."""
     try:
         found = client.read(f"/work_queue/failed_attempts?{urlencode({'node': node, 'limit': FAILED_SHOWN})}")
-    except Failed:
+    except CommandFailed:
         return []  # the leader runs an earlier release
     return ["", *show_failures.of_node(node, found, time.time())] if found["attempts"] else []
 
 
 @command(app, "job")
 def job(
-    call: Call,
+    call: Invocation,
     id: Id,
     spec: Annotated[bool, flag("--spec", "Print the job as a file for `p2pctl submit --file`.")] = False,
 ) -> CommandResult:
@@ -134,7 +134,7 @@ def job(
     return CommandResult(record, show_jobs.job(shown, time.time(), trouble, numbered))
 
 
-def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
+def _slow_nodes(client: CliClient, record: AnyRecord) -> list[str]:
     """Warnings about the slow nodes among those on which a job with GPUs has run."""
     if "timeline" not in record or not record["requires"].get("gpus"):
         return []
@@ -142,7 +142,7 @@ def _slow_nodes(client: Client, record: AnyRecord) -> list[str]:
     return [node["says"] for node in client.read("/work_queue/slow_nodes")["nodes"] if node["node"] in nodes]
 
 
-def _as_file(client: Client, id: str) -> CommandResult:
+def _as_file(client: CliClient, id: str) -> CommandResult:
     from p2p.cli import job_specs
 
     specs = job_specs.with_components(client, job_specs.read(client, id))
@@ -152,7 +152,7 @@ def _as_file(client: Client, id: str) -> CommandResult:
     return CommandResult(body, [*(f"# {terminal.plain(warning)}" for warning in warnings), *job_specs.as_yaml(body)])
 
 
-def _member_errors(client: Client, record: AnyRecord) -> str:
+def _member_errors(client: CliClient, record: AnyRecord) -> str:
     """The most common errors of a failed array's members. Empty for any other job."""
     if record["state"] != "failed" or "counts" not in record:
         return ""
@@ -168,7 +168,7 @@ def _member_errors(client: Client, record: AnyRecord) -> str:
 
 
 @command(app, "why")
-def why(call: Call, id: Id) -> CommandResult:
+def why(call: Invocation, id: Id) -> CommandResult:
     """Explain a job's state: why it is queued, where it runs or why it failed.
 
     For a pending job, this shows how many nodes fail each requirement and which comes closest. For a running job, it
@@ -217,7 +217,7 @@ def why(call: Call, id: Id) -> CommandResult:
 class _Details:
     """The concurrent requests for what ``why`` adds to a job's record. Those that do not apply to the job are None."""
 
-    def __init__(self, client: Client, record: AnyRecord) -> None:
+    def __init__(self, client: CliClient, record: AnyRecord) -> None:
         self.processes: Background[list[JsonObject]] | None = None
         self.last_lines: Background[dict[str, str]] | None = None
         self.gaps: Background[list[str]] | None = None
@@ -233,7 +233,7 @@ class _Details:
 
 @command(app, "stack")
 def stack(
-    call: Call,
+    call: Invocation,
     id: Id,
     member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
 ) -> CommandResult:
@@ -246,14 +246,14 @@ def stack(
     path = processes.stack_path(full_id(client, id, ask=client.read), rank=member)
     try:
         found = client.post(path, {})
-    except Failed as error:
+    except CommandFailed as error:
         if error.status != processes.RUNS_NOT:
             raise
         found = client.get(path)
     return CommandResult(found, processes.stack(found))
 
 
-def _node_trouble(client: Client, record: AnyRecord) -> str:
+def _node_trouble(client: CliClient, record: AnyRecord) -> str:
     return row_notes.node_troubles(client.get, [record]).get(record["id"], "")
 
 
@@ -263,7 +263,7 @@ Reason = Annotated[str | None, option("--reason", "TEXT", "Reason to record in t
 
 @command(app, "cancel")
 def cancel(
-    call: Call,
+    call: Invocation,
     ids: IdsUnlessBulk = None,
     reason: Reason = None,
     signal: Annotated[
@@ -320,7 +320,7 @@ class _Retry(typer.core.TyperCommand):
 
 @command(app, "retry", cls=_Retry)
 def retry(
-    call: Call,
+    call: Invocation,
     ids: IdsUnlessBulk = None,
     failed: Annotated[bool, flag("--failed", "Requeue all failed jobs, and print how many.")] = False,
     kind: queue.Kind = None,
@@ -348,7 +348,7 @@ def retry(
 
 @command(app, "release")
 def release(
-    call: Call,
+    call: Invocation,
     ids: IdsUnlessBulk = None,
     reason: Reason = None,
     stuck: Annotated[bool, flag("--stuck", "Requeue all jobs in progress that show no activity.")] = False,
@@ -369,7 +369,7 @@ def release(
     return queue.release_stuck(call, queue.HOUR if threshold is None else threshold)
 
 
-def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> CommandResult:
+def _for_each(call: Invocation, ids: list[str], verb: str, body: JsonObject) -> CommandResult:
     """Resolve all ids, then send the request for each job in turn. Stop at the first error, and add to its message the
     jobs that were already changed."""
     client = call.client()

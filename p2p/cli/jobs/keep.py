@@ -7,18 +7,20 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.received import as_record
-from p2p.cli.call import Call, CommandResult, command, flag
+from p2p.cli.call import CommandResult, Invocation, command, flag
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output.terminal import plain
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 from p2p.transfer.fetching.results import deletion, record_batches
 
 app = typer.Typer()
 
 
 @command(app, "keep")
-def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the pins.")] = False) -> CommandResult:
+def keep(
+    call: Invocation, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the pins.")] = False
+) -> CommandResult:
     """Pin jobs, so that their records, files and logs are never deleted automatically.
 
     The pin of an array covers all its runs. A job can be pinned before it finishes.
@@ -31,7 +33,7 @@ def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the 
     verb = "unpinned" if undo else "pinned"
     if unknown:
         hint = "pin the array if a run has no record yet"
-        raise Failed(f"there is no job {', '.join(unknown)}", f"{verb}: {', '.join(done)}" if done else hint)
+        raise CommandFailed(f"there is no job {', '.join(unknown)}", f"{verb}: {', '.join(done)}" if done else hint)
     lines = []
     for id in done:
         record = as_record(client.get(f"/jobs/{id}")) if not undo or "." in id else {}

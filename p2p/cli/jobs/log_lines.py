@@ -10,7 +10,7 @@ from contextlib import suppress
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.wording import count, few, last_line
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.follow import Contact, JobLogStream, JobOutput, LogSelection, Say, Sink, get_with_retries, job_record
 from p2p.cli.jobs.pages import pages
 from p2p.system.errors import CliError
@@ -22,7 +22,7 @@ SinksOf = Callable[
 ]  # (the index of a member, the width of the longest) -> its sinks
 
 
-def show(client: Client, array: AnyRecord, part: LogSelection, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
+def show(client: CliClient, array: AnyRecord, part: LogSelection, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
     """Write each member's output in index order, or with `follow`, as each member finishes. If a log is unavailable,
     write the others, without retrying, before raising an error."""
     contact, shown = Contact(say), set[int]()
@@ -50,7 +50,7 @@ def show(client: Client, array: AnyRecord, part: LogSelection, sinks_of: SinksOf
         raise first
 
 
-def last_lines(client: Client, job: str, say: Say) -> dict[str, str]:
+def last_lines(client: CliClient, job: str, say: Say) -> dict[str, str]:
     """The last line of a job's stdout and stderr, where immediately available."""
     found = {name: bytearray() for name in ("stdout", "stderr")}
     with suppress(CliError):
@@ -64,7 +64,7 @@ def last_frame(line: str) -> str:
     return last_line(_CONTROL_SEQUENCE.sub("", line).replace("\r", "\n"))
 
 
-def _begun(client: Client, array: str, contact: Contact, *, only_over: bool) -> dict[int, str]:
+def _begun(client: CliClient, array: str, contact: Contact, *, only_over: bool) -> dict[int, str]:
     """The ids of the members that have had an attempt, by index."""
     found = {}
     for jobs, _ in pages(lambda path: get_with_retries(client, path, contact), {"array": array}, 0):

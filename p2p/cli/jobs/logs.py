@@ -16,8 +16,8 @@ from coordination import causes
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
-from p2p.cli.call import Call, CommandResult, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.follow import (
     Closed,
     Contact,
@@ -41,7 +41,7 @@ from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
 from p2p.cli.units import time_of
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 
 app = typer.Typer()
 STREAMS = ("stdout", "stderr", "both")
@@ -56,7 +56,7 @@ class WaitInterrupted(CliError):
 
 @command(app, "logs")
 def logs(
-    call: Call,
+    call: Invocation,
     id: Id,
     follow: Annotated[bool, flag("--follow -f", "Stream the output, across retries, until the job finishes.")] = False,
     stream: Annotated[str, option("--stream", "STREAM", "Stream to print: stdout, stderr or both.")] = "both",
@@ -157,11 +157,11 @@ def _pattern(text: str | None) -> re.Pattern[bytes] | None:
         raise Usage(f"--grep: {text!r} is not a valid regular expression: {error}") from None
 
 
-def _record(client: Client, id: str, *, follow: bool) -> AnyRecord:
+def _record(client: CliClient, id: str, *, follow: bool) -> AnyRecord:
     """The job's record, or an empty dict if it is unavailable. Logs can be read without a leader."""
     try:
         return job_record(client, id, Contact(say)) if follow else get_record(client.get, id)
-    except Failed as error:
+    except CommandFailed as error:
         if error.status not in TRANSIENT:
             raise
         return {}
@@ -181,7 +181,7 @@ def _ranks(record: AnyRecord, part: LogSelection, *, follow: bool) -> list[int]:
 
 @command(app, "wait")
 def wait_for(
-    call: Call,
+    call: Invocation,
     ids: Ids,
     within: Annotated[
         str | None, option("--within", "TIME", "Maximum time to wait (5m, 1h30m) before exiting with 124.")
@@ -203,7 +203,7 @@ def wait_for(
     return until_over(client, known, given)
 
 
-def until_over(client: Client, ids: Sequence[str], within: float | None = None) -> CommandResult:
+def until_over(client: CliClient, ids: Sequence[str], within: float | None = None) -> CommandResult:
     """Wait at most `within` seconds for all jobs to finish. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
     contact, resumed = Contact(say), WarningNotice(say)
@@ -264,7 +264,7 @@ def sinks_of(record: AnyRecord) -> dict[JobLogStream, Sink]:
     return both(ignore_closed=True) if count == 1 else of_members(ranks, ignore_closed=True)
 
 
-def show_to_the_end(client: Client, id: str, within: float | None = None) -> CommandResult:
+def show_to_the_end(client: CliClient, id: str, within: float | None = None) -> CommandResult:
     """Stream a job's output for at most `within` seconds, then report its result. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
     try:

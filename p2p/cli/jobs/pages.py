@@ -16,14 +16,14 @@ from urllib.parse import urlencode
 
 from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, records_in
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import numbering
 from p2p.cli.jobs import row_notes
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import login_name, names_others
 from p2p.system.background import Background
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 PAGE = 1_000
 JOBS, FOR_PEOPLE = "/jobs", "/job_list"
@@ -37,7 +37,7 @@ class Printer(Protocol):
     def fail(self, error: CliError) -> None: ...
 
 
-def show(client: Client, filters: dict[str, str], limit: int, printer: Printer, *, path: str = JOBS) -> None:
+def show(client: CliClient, filters: dict[str, str], limit: int, printer: Printer, *, path: str = JOBS) -> None:
     """Print at most `limit` jobs, or all if it is 0."""
     more = False
     try:
@@ -64,7 +64,7 @@ def pages(
         query = {**filters, "limit": str(size)} | ({"cursor": cursor} if cursor else {})
         try:
             response = ask(f"{path}?{urlencode(query)}")
-        except Failed as error:
+        except CommandFailed as error:
             if path == JOBS or error.status != 404:
                 raise
             path = JOBS
@@ -84,7 +84,7 @@ def of_user(
     try:
         for jobs, _ in pages(ask, filters | owner, 0, path=path):
             yield from jobs
-    except Failed as error:
+    except CommandFailed as error:
         if error.field not in owner:
             raise
         name = user or login_name()
@@ -95,7 +95,7 @@ def of_user(
 class AsTable:
     """Prints the jobs as a table. With `users`, it gains a column for them once a page has another user's job."""
 
-    def __init__(self, client: Client, *, users: bool = True) -> None:
+    def __init__(self, client: CliClient, *, users: bool = True) -> None:
         self._client, self._table = client, terminal.StreamedTable()
         self._may_show_users, self._shows_users = users, False
         self._shown, self._has_arrays = 0, False

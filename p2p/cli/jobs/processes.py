@@ -11,7 +11,7 @@ from coordination.causes import hang_in
 from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord
 from coordination.wording import size_of, span
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import shown_id
 from p2p.cli.output.terminal import Table, plain
 from p2p.cli.parallel import at_once
@@ -23,7 +23,7 @@ MOST_ROWS = 15
 RUNS_NOT = 409  # HTTP status if the job is not running
 
 
-def ask(client: Client, record: AnyRecord) -> list[JsonObject]:
+def ask(client: CliClient, record: AnyRecord) -> list[JsonObject]:
     """The response or error of each node that runs the job. Gang members are queried concurrently."""
     path = f"/jobs/{quote(record['id'], safe='')}/processes"
     members = [member for member in record.get("members") or () if member["state"] != "ended"][:MOST_MEMBERS]
@@ -35,7 +35,7 @@ def ask(client: Client, record: AnyRecord) -> list[JsonObject]:
     return [{"rank": member["rank"], **(response or _nothing(member["worker"]))} for member, response in answers]
 
 
-def _ask(client: Client, path: str, node: str) -> JsonObject:
+def _ask(client: CliClient, path: str, node: str) -> JsonObject:
     try:
         return client.get(path)
     except CliError as error:
@@ -73,7 +73,7 @@ def stack_path(id: str, *, rank: int | None = None, attempt: int | None = None) 
     return f"/jobs/{quote(id, safe='')}/stack{'?' * bool(query)}{query}"
 
 
-def stack_hint(client: Client, record: AnyRecord) -> list[str | Table]:
+def stack_hint(client: CliClient, record: AnyRecord) -> list[str | Table]:
     """A hint about the trace saved for an inactive or hung job. A timeout's error has its own hint."""
     reasons = [str(row["reason"]) for row in record.get("history") or ()]
     if not any("no_sign_of_life" in reason or hang_in(reason) for reason in reasons):

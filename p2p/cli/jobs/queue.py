@@ -13,14 +13,14 @@ import typer
 
 from coordination.wording import count
 from p2p.cli import owner_options
-from p2p.cli.call import Call, CommandResult, JsonObject, command, flag, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
 from p2p.cli.complete import a_group, a_job, a_kind, a_node
 from p2p.cli.ids import full_id
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import Mine, User
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 
 app = typer.Typer()
 HOUR = 3_600.0
@@ -50,7 +50,7 @@ def is_bulk(flag: str, given: bool, ids: list[str] | None, **options: object) ->
 
 
 @command(app, "stats")
-def stats(call: Call) -> CommandResult:
+def stats(call: Invocation) -> CommandResult:
     """Show the number of queued, running and finished jobs by kind (job template), and the health of the queue."""
     response = call.client().get("/work_queue_status")
     return CommandResult(response, show_queue.stats(response))
@@ -58,7 +58,7 @@ def stats(call: Call) -> CommandResult:
 
 @command(app, "stuck")
 def stuck(
-    call: Call,
+    call: Invocation,
     threshold: Annotated[
         float | None, option("--threshold", "SECONDS", "Only jobs in progress for at least this many seconds.")
     ] = None,
@@ -76,7 +76,7 @@ def stuck(
 
 @command(app, "failures")
 def failures(
-    call: Call,
+    call: Invocation,
     node: Annotated[
         str | None, option("--node", "NODE", "List the attempts that failed on this node in the last day.", a_node)
     ] = None,
@@ -93,7 +93,7 @@ def failures(
     response = client.read(f"/work_queue/failures?limit={limit}")
     try:
         attempts = client.read("/work_queue/failed_attempts?limit=1")
-    except Failed:  # the leader runs an earlier release
+    except CommandFailed:  # the leader runs an earlier release
         attempts = {"nodes": [], "whole": True}
     shown = [*show_queue.failures(response, time.time()), *show_failures.by_node(attempts)]
     return CommandResult({**response, "nodes": attempts["nodes"]}, shown)
@@ -101,7 +101,7 @@ def failures(
 
 @command(app, "retry-failed")
 def retry_failed(
-    call: Call,
+    call: Invocation,
     kind: Kind = None,
     group: Group = None,
     array: Array = None,
@@ -121,7 +121,7 @@ def retry_failed(
 
 @command(app, "release-stuck")
 def release_stuck(
-    call: Call,
+    call: Invocation,
     threshold: Annotated[
         float, option("--threshold", "SECONDS", "Only jobs in progress for at least this many seconds.")
     ] = HOUR,
@@ -136,7 +136,7 @@ def release_stuck(
 
 @command(app, "purge-failed")
 def purge_failed(
-    call: Call,
+    call: Invocation,
     max_age: Annotated[
         float, option("--max-age", "HOURS", "Only jobs that failed more than this many hours ago.")
     ] = 24.0,
@@ -149,7 +149,7 @@ def purge_failed(
 
 @command(app, "clear-inactive-workers")
 def clear_inactive_workers(
-    call: Call,
+    call: Invocation,
     threshold: Annotated[float, option("--threshold", "SECONDS", "Seconds without a heartbeat.")] = 300.0,
 ) -> CommandResult:
     """Remove workers that have stopped sending heartbeats, and requeue their jobs."""
@@ -159,7 +159,7 @@ def clear_inactive_workers(
 
 @command(app, "clear")
 def clear(
-    call: Call, include_running: IncludeRunning = False, user: User = None, mine: Mine = False, yes: Yes = False
+    call: Invocation, include_running: IncludeRunning = False, user: User = None, mine: Mine = False, yes: Yes = False
 ) -> CommandResult:
     """Cancel all jobs that have not started, after asking for confirmation."""
     client, owner = call.client(), owner_options.as_fields(user, mine)
@@ -192,7 +192,7 @@ def confirm(question: str) -> None:
 
 @command(app, "populate")
 def populate(
-    call: Call,
+    call: Invocation,
     force: Annotated[
         bool, flag("--force", "Run even if automatic filling of the queue is disabled or not due.")
     ] = False,
@@ -206,7 +206,7 @@ def populate(
 
 
 @command(app, "populator")
-def populator(call: Call) -> CommandResult:
+def populator(call: Invocation) -> CommandResult:
     """Show the status of the populator, which fills the queue: its last run, and why it skips any job template."""
     response = call.client().get("/populator")
     return CommandResult(
@@ -217,7 +217,7 @@ def populator(call: Call) -> CommandResult:
 
 
 @command(app, "workers")
-def workers(call: Call) -> CommandResult:
+def workers(call: Invocation) -> CommandResult:
     """List the nodes that have requested work, with their numbers of running and finished jobs."""
     response = call.client().get("/work_assignment_status")
     return CommandResult(response, show_queue.workers(response, time.time()))

@@ -19,7 +19,7 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
@@ -44,12 +44,12 @@ WEIGHTS_SUFFIXES = (".safetensors", ".gguf", ".onnx", ".ckpt", ".keras")  # not 
 _PLAIN = re.compile(r"[\w./=+,@-]+")  # as a pattern, such a path matches only itself
 
 
-class Destination:
+class ProjectDestination:
     """The project at `top`, for the job or array with this record. With `verbose`, lists of files are complete."""
 
     def __init__(
         self,
-        client: Client,
+        client: CliClient,
         top: Path,
         job: AnyRecord,
         say: Callable[[str], None],

@@ -18,8 +18,8 @@ import typer
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli import follow, ledger, local_node, short_help
-from p2p.cli.call import Call, CommandResult, Shown, command, flag, option, with_options
-from p2p.cli.client import Client, add_other_nodes
+from p2p.cli.call import CommandResult, Invocation, Shown, command, flag, option, with_options
+from p2p.cli.client import CliClient, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
@@ -28,7 +28,7 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
 from p2p.cli.run import grid, offline, project, streams
-from p2p.cli.run.bring_back import Destination
+from p2p.cli.run.bring_back import ProjectDestination
 from p2p.cli.run.early_download import EarlyDownload
 from p2p.cli.run.opening import Opening, warnings_of
 from p2p.cli.run.start import CONNECTIONS, start
@@ -94,7 +94,7 @@ def _with_own_help(parameter: inspect.Parameter) -> inspect.Parameter:
 @command(app, "run", cls=_Command, context_settings={"allow_interspersed_args": False})
 @with_options(map(_with_own_help, submitting.parameters()))
 def run(
-    call: Call,
+    call: Invocation,
     detach: Detach = False,
     attach: Attach = None,
     continue_: Continue = None,
@@ -135,21 +135,27 @@ def run(
     return _attach(call, client, response["id"], top, opening, within, number)
 
 
-def _warn_if_it_fits_nowhere(client: Client, id: str) -> None:
+def _warn_if_it_fits_nowhere(client: CliClient, id: str) -> None:
     with suppress(CliError):
         if show_jobs.fits_nowhere(record := as_record(client.get(f"/jobs/{id}"))):
             say(f"warning: the job {record['why_pending']}")
 
 
 def _attach(
-    call: Call, client: Client, id: str, top: Path, opening: Opening, within: float | None, number: int | None = None
+    call: Invocation,
+    client: CliClient,
+    id: str,
+    top: Path,
+    opening: Opening,
+    within: float | None,
+    number: int | None = None,
 ) -> CommandResult:
     until, short = None if within is None else time.monotonic() + within, number or id
     shown: Shown = ()
     closing_lines: list[str] = []
     contact = offline.contact_for(client, until)
 
-    def bring_files(into: Destination, early: EarlyDownload, finished: AnyRecord) -> AnyRecord:
+    def bring_files(into: ProjectDestination, early: EarlyDownload, finished: AnyRecord) -> AnyRecord:
         early.close()
         stopped = follow.when_stopped(client, finished, say, until, contact)
         into.bring(stopped)
@@ -161,7 +167,9 @@ def _attach(
         other_nodes.result()
         short = id if "." in id else array_number_of(record)
         tell = _with_number(id.partition(".")[0], array_number_of(record))
-        into = contact.across_outages(partial(Destination, client, top, record, tell, contact, verbose=opening.verbose))
+        into = contact.across_outages(
+            partial(ProjectDestination, client, top, record, tell, contact, verbose=opening.verbose)
+        )
         if "counts" in record:
             record = grid.follow_grid(client, id, top, into, tell, contact, until)
             code = outcome.exit_code(record) if outcome.is_over(record) else outcome.TOO_LATE
@@ -205,19 +213,19 @@ def _attach(
     return CommandResult({"jobs": [record], "exit_code": code}, shown, code)
 
 
-def _name_other_files(call: Call, record: AnyRecord, job: int | str) -> None:
+def _name_other_files(call: Invocation, record: AnyRecord, job: int | str) -> None:
     others = [f"{job}/{row['name']}" for row in record.get("components", ())[1:]]
     if others and outcome.is_over(record):
         say(f"the other components' files stay on the cluster: {_p2pctl(call)} fetch {' '.join(others)} DIR")
 
 
-def _p2pctl(call: Call) -> str:
+def _p2pctl(call: Invocation) -> str:
     """The start of a suggested command for the same cluster."""
     cluster = ["--context", call.context] if call.context else ["--url", call.url] if call.url else []
     return shlex.join(["p2pctl", *cluster])
 
 
-def _how_to_attach(call: Call, job: int | str) -> str:
+def _how_to_attach(call: Invocation, job: int | str) -> str:
     p2pctl = _p2pctl(call)
     cancel = f"to cancel it: {p2pctl} cancel {job} (add --signal INT if it saves on Ctrl-C)"
     return f"to follow it and get its files: {p2pctl} run --attach {job}; {cancel}"

@@ -12,10 +12,10 @@ from typing import Any
 from coordination.jobs.limits import OWN_EXIT_CODES
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import units
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.run import packages
 from p2p.cli.submit.local_files import LocalFiles
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 OFF = "none"
 # The program's own exit codes. A program that is missing on a host has none, and is tried once on each host.
@@ -28,7 +28,7 @@ Flags = dict[str, Any]
 
 
 def of_any_job(
-    flags: Flags, client: Client, *, uploads: bool, is_first: bool = True, is_component: bool = False
+    flags: Flags, client: CliClient, *, uploads: bool, is_first: bool = True, is_component: bool = False
 ) -> list[str | None]:
     """The defaults that do not depend on the project's files. A component after the first gets a GPU only on request,
     and the usual retries, because one failure of one copy would otherwise end the job."""
@@ -74,7 +74,7 @@ def outputs(flags: Flags, where: str) -> str | None:
     return f"files that the program writes {where} are kept and brought back (--output PATH, or {OFF})"
 
 
-def resources(flags: Flags, client: Client, *, is_component: bool = False) -> str | None:
+def resources(flags: Flags, client: CliClient, *, is_component: bool = False) -> str | None:
     """A program that finds no GPU trains on the CPU without an error, so a job gets one if the cluster has any.
     Copies of a component get none, because clients would take the GPU that their server needs."""
     if flags["kind"]:
@@ -110,12 +110,12 @@ def _describes_gpu(flags: Flags) -> bool:
     return any(flags[name] for name in ("gpu-memory", "gpu-model", "gpu-share", "min-compute-capability"))
 
 
-def _wants_gpu(flags: Flags, client: Client) -> bool:
+def _wants_gpu(flags: Flags, client: CliClient) -> bool:
     if _describes_gpu(flags):
         return True
     try:
         gpus = client.get("/gpus")["gpus"]
-    except Failed:
+    except CommandFailed:
         return False
     nodes = {gpu["node"] for gpu in gpus if gpu["state"] != "unhealthy" and flags["node"] in (None, gpu["node"])}
     return len(nodes.difference(flags["not-node"] or ())) >= (flags["nodes"] or 1)

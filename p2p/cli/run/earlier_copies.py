@@ -17,7 +17,7 @@ from coordination.jobs.received import AnyRecord, get_record
 from coordination.jobs.values.components import MAX_CONTINUED
 from p2p.cli import follow, job_specs, transfers
 from p2p.cli.call import JsonObject
-from p2p.cli.client import Client, ignoring
+from p2p.cli.client import CliClient, ignoring
 from p2p.cli.ledger import ProjectLedger
 from p2p.cli.output.terminal import say
 from p2p.cli.run.job_changes import ProjectChanges
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 class EarlierCopies:
     """Of the newest run with components that still has files in the project at `top`. Raises CliError."""
 
-    def __init__(self, client: Client, top: Path) -> None:
+    def __init__(self, client: CliClient, top: Path) -> None:
         self._client = client
         self.top = top
         self._say = cache(say)

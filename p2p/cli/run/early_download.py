@@ -16,9 +16,9 @@ from coordination.http.link import Address
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.records import StoringMember
 from p2p.cli import transfers
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output.byte_bar import counting
-from p2p.cli.run.bring_back import Destination
+from p2p.cli.run.bring_back import ProjectDestination
 from p2p.cli.run.merge import Shortcut
 from p2p.system.errors import CliError
 
@@ -28,7 +28,7 @@ LEAST_BYTES = 1 << 20  # smaller outputs are not worth a second look at the proj
 class EarlyDownload:
     """Pass each new record of a job to `update`, and call `close` before its files are brought back."""
 
-    def __init__(self, client: Client, into: Destination) -> None:
+    def __init__(self, client: CliClient, into: ProjectDestination) -> None:
         self._client, self._into = client, into
         self._thread: threading.Thread | None = None
         self._sources: list[transfers.DownloadSource] = []

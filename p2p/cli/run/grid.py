@@ -15,13 +15,13 @@ from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import follow
 from p2p.cli.attempt_notice import RunAttemptNotices
 from p2p.cli.call import JsonObject, Shown
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.fetch import best_run
 from p2p.cli.output import components, results, terminal
-from p2p.cli.run.bring_back import Destination, shown
+from p2p.cli.run.bring_back import ProjectDestination, shown
 from p2p.cli.run.shared_rows import SharedRows
 from p2p.system.errors import CliError
-from p2p.transfer.fetching.job_changes import JobChanges
+from p2p.transfer.fetching.job_changes import JobRecordWatch
 
 LOOK_SECONDS = 1.0
 IDLE_FACTOR = 5  # the pause is at least this many times as long as the requests took
@@ -29,7 +29,13 @@ SPARE_LINES = 6  # of the terminal, beside the rows of the live table
 
 
 def follow_grid(
-    client: Client, id: str, top: Path, into: Destination, say: follow.Say, contact: follow.Contact, until: float | None
+    client: CliClient,
+    id: str,
+    top: Path,
+    into: ProjectDestination,
+    say: follow.Say,
+    contact: follow.Contact,
+    until: float | None,
 ) -> AnyRecord:
     """Brings back each run's files when it finishes. Returns the array's record at its end, or at `until`."""
     waits = follow.WaitNotice(say)
@@ -39,7 +45,7 @@ def follow_grid(
     def ask(path: str) -> JsonObject:
         return follow.get_with_retries(client, path, contact)
 
-    changes, seen = JobChanges(ask, id), dict[str, tuple[str, int]]()
+    changes, seen = JobRecordWatch(ask, id), dict[str, tuple[str, int]]()
     is_live, first_with = terminal.can_redraw(), dict[str, str]()
     steps: list[str] = []
     say_once = cache(say)
@@ -95,7 +101,7 @@ def _line(member: AnyRecord, first_with: dict[str, str]) -> str:
     return f"{member['id']} is running on {member['worker']}{again}" if member["state"] == "running" else ""
 
 
-def table(client: Client, id: str, limit: int | None = None) -> Shown:
+def table(client: CliClient, id: str, limit: int | None = None) -> Shown:
     """The table of ``p2pctl results``. Raises CliError."""
     room = shutil.get_terminal_size((results.PIPE_COLUMNS, 0)).columns
     found = best_run.read_for_table(client, [id], sort=None, limit=limit, most=results.most_metrics(room))
@@ -103,7 +109,7 @@ def table(client: Client, id: str, limit: int | None = None) -> Shown:
 
 
 @contextmanager
-def _live_table(client: Client, id: str, *, enabled: bool) -> Iterator[Callable[[AnyRecord], None]]:
+def _live_table(client: CliClient, id: str, *, enabled: bool) -> Iterator[Callable[[AnyRecord], None]]:
     if not enabled:
         yield lambda record: None
         return

@@ -14,9 +14,9 @@ from typing import TypeVar
 
 from coordination.leader.files.lost import reports_loss
 from p2p.cli import follow
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 
 NOTICE_SECONDS = 5.0  # a shorter interruption is not mentioned
 PAUSE_SECONDS = 1.0
@@ -25,7 +25,7 @@ NOTICE = "no node responds; waiting to reconnect (Ctrl-C leaves the job running)
 T = TypeVar("T")
 
 
-def contact_for(client: Client, until: float | None) -> follow.Contact:
+def contact_for(client: CliClient, until: float | None) -> follow.Contact:
     if terminal.is_terminal(sys.stdout) and terminal.is_terminal(sys.stderr):
         return PatientContact(client, terminal.say, until)
     return follow.Contact(terminal.say)
@@ -34,7 +34,7 @@ def contact_for(client: Client, until: float | None) -> follow.Contact:
 class PatientContact(follow.Contact):
     """Prints one line for each outage, and gives up only at `until` (monotonic seconds)."""
 
-    def __init__(self, client: Client, say: follow.Say, until: float | None) -> None:
+    def __init__(self, client: CliClient, say: follow.Say, until: float | None) -> None:
         super().__init__(say)
         self._client = client
         self._until = until
@@ -89,6 +89,6 @@ class PatientContact(follow.Contact):
             self._client.get("/health")
         except TargetUnreachable as error:
             return error
-        except Failed:
+        except CommandFailed:
             pass  # an unhealthy node is reachable
         return None

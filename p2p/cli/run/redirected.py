@@ -17,7 +17,7 @@ from coordination.causes import NEEDS_LOG_FILES, ended_before_start, key_of
 from coordination.errors import CoordinationError
 from coordination.http.logs import LogStream
 from coordination.jobs.received import AnyRecord
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.follow import BRIEF_SECONDS, Contact, JobLogStream, Say, Sink, Unwanted, job_record
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import terminal
@@ -51,7 +51,7 @@ class RedirectedOutput:
     """Provides the `sinks` for the stdout among `sources`. The lines of a gang's members are interleaved."""
 
     def __init__(
-        self, client: Client, record: AnyRecord, sources: Collection[JobLogStream], say: Say, p2pctl: str
+        self, client: CliClient, record: AnyRecord, sources: Collection[JobLogStream], say: Say, p2pctl: str
     ) -> None:
         self._client, self._say, self._p2pctl, self._job = client, say, p2pctl, short_id(record)
         self._lock = threading.Lock()

@@ -20,7 +20,7 @@ from pathlib import Path
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.start_paths import START
 from p2p.cli import job_specs, state_folder, transfers
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.ledger import memory_of
 from p2p.cli.run.earlier_runs import is_same_program
 from p2p.cli.run.job_changes import ProjectChanges, start_of
@@ -68,7 +68,7 @@ def _read(top: Path, name: str) -> dict[str, list[str]]:
 class SharedRows:
     """For the array with this `id`, which was started in the project at `top`."""
 
-    def __init__(self, client: Client, top: Path, id: str, say: Callable[[str], None]) -> None:
+    def __init__(self, client: CliClient, top: Path, id: str, say: Callable[[str], None]) -> None:
         self._client = client
         self._top = top
         self._say = cache(say)

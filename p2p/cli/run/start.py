@@ -19,8 +19,8 @@ from coordination.jobs.received import as_record
 from coordination.jobs.values import ignored_files, start_paths
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import ledger, local_node, units
-from p2p.cli.call import Call, JsonObject
-from p2p.cli.client import Client
+from p2p.cli.call import Invocation, JsonObject
+from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.output.terminal import say
 from p2p.cli.run import defaults, earlier_runs, missing_settings, project, shared_rows, streams
@@ -49,13 +49,13 @@ _JOBS_AND_FILES = re.compile(r"s? ?[\d:].*")  # the end of a line about earlier 
 
 
 class Started(NamedTuple):
-    client: Client
+    client: CliClient
     top: Path  # of the project
     response: Submitted
     opening: Opening
 
 
-def start(call: Call, options: Options, *, verbose: bool, p2pctl: str, prints_output: bool) -> Started:
+def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, prints_output: bool) -> Started:
     """`options` are those of ``submit``, and ``continue``. `p2pctl` is how suggested commands start."""
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
@@ -108,7 +108,7 @@ class _Job:
 
     def body(
         self,
-        client: Client,
+        client: CliClient,
         opening: Opening,
         p2pctl: str,
         earlier: EarlierCopies,
@@ -196,7 +196,7 @@ def _without_upload(opening: Opening, flags: Options, options: Options, *, keeps
 class _Upload:
     """The part of a job that depends on the project's files. It changes `flags`."""
 
-    def __init__(self, client: Client, opening: Opening, top: Path, flags: Options, options: Options) -> None:
+    def __init__(self, client: CliClient, opening: Opening, top: Path, flags: Options, options: Options) -> None:
         self._client, self._opening, self._top, self._flags, self._options = client, opening, top, flags, options
         self._starts_in_image = working_folder.in_image(top, flags["cwd"], flags["image-mode"]) is not None
         self._place = ""

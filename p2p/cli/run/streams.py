@@ -12,12 +12,12 @@ from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from p2p.cli import follow
 from p2p.cli.call import JsonObject
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import short_id
 from p2p.cli.jobs.logs import sinks_of
 from p2p.cli.run.redirected import RedirectedOutput, is_piped, is_redirected
 from p2p.system.background import Background
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 PREPARING_SECONDS = 1.5  # most jobs start sooner
 PHASES_SECONDS = 5.0  # a shorter preparation gets one line
@@ -45,7 +45,7 @@ def request_pipes(body: JsonObject) -> None:
 
 
 def follow_job(
-    client: Client,
+    client: CliClient,
     record: AnyRecord,
     say: follow.Say,
     until: float | None,
@@ -78,7 +78,7 @@ def follow_job(
     if review:
         warnings, errors = review.result()
         lines += warnings + errors
-        code = code or (Failed.code if errors else 0)
+        code = code or (CommandFailed.code if errors else 0)
     return FollowedJob(record, lines, code)
 
 

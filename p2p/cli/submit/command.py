@@ -17,8 +17,8 @@ from coordination.http.connection import new_key
 from coordination.jobs.received import as_submitted
 from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import short_help, units
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.ids import dependency
 from p2p.cli.job_numbers import numbering
@@ -28,7 +28,7 @@ from p2p.cli.submit import file_or_flag, grid_options, submission
 from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.submit.submission import Warn
 from p2p.cli.units import listed
-from p2p.system.errors import CliError, Failed, Unknown, Usage
+from p2p.system.errors import CliError, CommandFailed, UnknownResult, Usage
 from p2p.system.portable import with_slashes
 from p2p.transfer.sending import git_state
 
@@ -72,7 +72,7 @@ _Command = short_help.of(
 
 @command(app, "submit", cls=_Command, context_settings={"allow_interspersed_args": False})
 def submit(
-    call: Call,
+    call: Invocation,
     command: Annotated[list[str] | None, argument("-- COMMAND…", "Command and arguments, run without a shell.")] = None,
     wait: Annotated[bool, flag("--wait", "Stream the job's output and return its exit code.")] = False,
     file: Annotated[
@@ -576,7 +576,7 @@ def flags_of(options: Mapping[str, Any]) -> dict[str, Any]:
     return flags
 
 
-def resolve(client: Client, flags: dict[str, Any], options: Mapping[str, Any]) -> None:
+def resolve(client: CliClient, flags: dict[str, Any], options: Mapping[str, Any]) -> None:
     """Completes the flags whose values come from standard input or from the cluster. Raises CliError."""
     words = options["command"] or []
     flags["stdin"] = submission.standard_input(words, wanted=options["stdin"], source=sys.stdin.buffer)
@@ -619,7 +619,7 @@ def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path |
     return body
 
 
-def _in_flags(error: Failed, flags: Mapping[str, Any]) -> Failed:
+def _in_flags(error: CommandFailed, flags: Mapping[str, Any]) -> CommandFailed:
     """The same error, naming the flag instead of the field."""
     field = error.field
     for key in sorted(flags, key=lambda key: flags[key] in (None, [])):  # two flags may set the same field
@@ -627,12 +627,12 @@ def _in_flags(error: Failed, flags: Mapping[str, Any]) -> Failed:
         if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
             more = field[len(where) :].lstrip(".")
             name = f"--{key} {more}" if more and not more.startswith("[") else f"--{key}"
-            return Failed(f"{name}: {error.sentence}", error.hint, status=error.status)
+            return CommandFailed(f"{name}: {error.sentence}", error.hint, status=error.status)
     return error
 
 
 def with_folder(
-    client: Client,
+    client: CliClient,
     flags: dict[str, Any],
     command: list[str],
     given: str,
@@ -663,7 +663,7 @@ def with_folder(
         return {**body, **working.send(client, [whole], yes=yes)}
 
 
-def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
+def _full_ids(client: CliClient, depends_on: list[str] | None) -> list[str] | None:
     """Completes the ids of ``--depends-on``."""
     try:
         return depends_on and [dependency(client, given) for given in listed(depends_on)]
@@ -673,7 +673,7 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
 
 
 def submit_one(
-    client: Client, body: JsonObject, flags: Mapping[str, Any], key: str, *others: JsonObject, warn: Warn = say
+    client: CliClient, body: JsonObject, flags: Mapping[str, Any], key: str, *others: JsonObject, warn: Warn = say
 ) -> tuple[list[str], Submitted]:
     """`others` are the components after the first, if `body` is one."""
     submission.warn_about_outputs([body], warn)
@@ -682,10 +682,10 @@ def submit_one(
             response = as_submitted(submission.post_components(client, [body, *others], key))
         else:
             response = as_submitted(submission.post_jobs(client, body, key=key))
-    except Unknown as error:
+    except UnknownResult as error:
         error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
         raise
-    except Failed as error:
+    except CommandFailed as error:
         raise _in_flags(error, flags) from None
     submission.warn_about_missing_folder(client, [body], warn)
     submission.warn_about_open_ports([body], warn)
@@ -696,7 +696,7 @@ def submit_one(
 
 
 def _submit_file(
-    client: Client, file: Path, flags: dict[str, Any], options: Mapping[str, Any]
+    client: CliClient, file: Path, flags: dict[str, Any], options: Mapping[str, Any]
 ) -> tuple[list[str], SubmittedBatch, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
     from p2p.cli.submit import job_overrides, jobs_file, jobs_folders
@@ -723,8 +723,8 @@ def _submit_file(
 
 
 def wait_for(
-    call: Call,
-    client: Client,
+    call: Invocation,
+    client: CliClient,
     ids: list[str],
     response: Submitted | SubmittedBatch,
     within: float | None,

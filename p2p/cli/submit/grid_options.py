@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import say
 from p2p.cli.units import InvalidValue
 from p2p.system.errors import CliError
@@ -41,7 +41,7 @@ def rows(path: Path | list[dict[str, str]]) -> list[dict[str, str]]:
         raise InvalidValue(f"{path}: {error.strerror}") from None
 
 
-def print_seeds(client: Client, bodies: Iterable[Mapping[str, Any]], ids: Sequence[str]) -> None:
+def print_seeds(client: CliClient, bodies: Iterable[Mapping[str, Any]], ids: Sequence[str]) -> None:
     """Prints the seed that the leader chose for each job that draws samples without one."""
     for body, id in zip(bodies, ids, strict=True):
         if body.get("samples") and body.get("seed") is None:

@@ -24,13 +24,13 @@ from config import documents, json_text
 from config.documents import Document, Unreadable
 from coordination.jobs.received import as_batch
 from coordination.jobs.values.components import MAX_COMPONENTS
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import components, file_or_flag, job_keys, steps
 from p2p.cli.submit.job_keys import FREE, BadKey, JobSettings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
 from p2p.cli.submit.submission import folder_of, is_other_component, post_jobs, report_reuse
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.transfer.tree import ROOT
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def as_written(path: Path) -> list[FileJob]:
 
 
 def submit(
-    client: Client, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
+    client: CliClient, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
 ) -> SubmittedBatch:
     """Return ``{"ids", "created"}`` in the file's order. A CliError reports how many jobs were accepted before."""
     ids: list[str] = []
@@ -140,7 +140,7 @@ def _link(dep: str, ids: Sequence[str]) -> str:
 def _located(error: CliError, batch: Sequence[FileJob], before: int, of: int, path: Path) -> CliError:
     """The same error with the job's line, and how many jobs were accepted before."""
     sentence = error.sentence
-    field = error.field if isinstance(error, Failed) else ""
+    field = error.field if isinstance(error, CommandFailed) else ""
     if field.startswith("jobs["):
         number, _, rest = field[5:].partition("]")
         if number.isdigit() and int(number) < len(batch):

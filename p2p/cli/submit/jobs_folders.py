@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination.jobs.values.image_paths import own_cwd
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import followed_results
 from p2p.cli.submit.jobs_file import FileJob, problem_of
@@ -17,7 +17,7 @@ from p2p.system.errors import Usage
 from p2p.transfer.sending.omitted import JOB_FILE
 
 
-def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bool) -> list[FileJob]:
+def send_folders(client: CliClient, jobs: Sequence[FileJob], path: Path, *, yes: bool) -> list[FileJob]:
     """Upload the folders, and return the jobs with their tree roots. Raises CliError."""
     found: dict[Path, WorkingFolder] = {}
     sent: dict[Path, dict[str, Any]] = {}

@@ -13,7 +13,7 @@ from typing import Any
 
 from coordination.jobs.values.environment_files import EnvironmentFormat
 from coordination.jobs.values.project_tools import folders_up, tool_of
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.submit.local_files import LocalFiles
 from p2p.system.errors import CliError
 from p2p.system.packages import doubts, fingerprints, pip_config, requirement_files, uv_config
@@ -170,7 +170,7 @@ class PackageNotices:
         return "" if self._sent.has(path) else self._local.text(path)
 
 
-def of_jobs(client: Client, working: WorkingDir, jobs: Sequence[Mapping[str, Any]]) -> list[str]:
+def of_jobs(client: CliClient, working: WorkingDir, jobs: Sequence[Mapping[str, Any]]) -> list[str]:
     """Of the jobs with the same file and folder, one is examined."""
     distinct = {(job.get("environment"), job.get("cwd"), *(job.get("command") or ())[:1]): job for job in jobs}
 

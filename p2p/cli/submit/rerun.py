@@ -16,15 +16,15 @@ from coordination.jobs.received import as_record, as_submitted
 from coordination.jobs.values import choices, images
 from coordination.jobs.values.file_names import CALLS, temporary_name
 from p2p.cli import job_specs
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, with_options
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, with_options
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_job
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.job_specs import Spec
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import spec_changes, submission
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.transfer.sending import git_state
 
 app = typer.Typer()
@@ -44,7 +44,7 @@ class _Command(typer.core.TyperCommand):
 
 @command(app, "rerun", cls=_Command)
 @with_options(parameter for parameter in submitting.parameters() if parameter.name != "file")
-def rerun(call: Call, id: Id, **options: Any) -> CommandResult:
+def rerun(call: Invocation, id: Id, **options: Any) -> CommandResult:
     """Submit a job again with the same code and input versions, and print the new id. Options change the new job.
 
     An option that is not given keeps its value from the earlier job, so the defaults shown here do not apply.
@@ -73,7 +73,7 @@ def rerun(call: Call, id: Id, **options: Any) -> CommandResult:
         ids, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key(), *others)
     if not response["created"] and not options["idempotency_key"] and "unique_key" in body:
         message = f"nothing was submitted, because the unfinished job {ids[0]} has the same unique key"
-        raise Failed(message, "wait for that job, or give another --unique-key")
+        raise CommandFailed(message, "wait for that job, or give another --unique-key")
     for warning in _differences(earlier, body, changes):
         say(warning)
     if "working_dir" in body and body.get("outputs") == ["."]:  # as from `p2pctl run`
@@ -103,7 +103,7 @@ def _changed(earlier: Spec, changes: JsonObject, options: Mapping[str, Any]) -> 
     return body
 
 
-def changes_of(client: Client, old: JsonObject, flags: JsonObject, options: Mapping[str, Any]) -> JsonObject:
+def changes_of(client: CliClient, old: JsonObject, flags: JsonObject, options: Mapping[str, Any]) -> JsonObject:
     """The fields that the options set. Uploads a new working directory."""
     words, cwd, no_cwd = _command(old, options), options["cwd"], options["no_cwd"]
     was_uploaded = "working_dir" in old
@@ -149,10 +149,12 @@ def check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> None
         field, _, path = part.partition(".")
         if is_needed(part) and not earlier.body.get("inputs", {}).get(path, "").startswith(CALLS):
             flag = {"inputs": f"--input NAME:{path}", "from": f"--from JOB:{path}"}.get(field, "--working-dir DIR")
-            raise Failed(f"{earlier.id} cannot be run again, because {reason}", f"give a replacement with {flag}")
+            raise CommandFailed(
+                f"{earlier.id} cannot be run again, because {reason}", f"give a replacement with {flag}"
+            )
     if private := list(filter(is_needed, earlier.hidden)):
         hint = "give your own values, as in --env NAME=VALUE" if "slurm" not in private else ""
-        raise Failed(f"only the owner of {earlier.id} may read {', '.join(private)}", hint)
+        raise CommandFailed(f"only the owner of {earlier.id} may read {', '.join(private)}", hint)
 
 
 def _check_params(earlier: Spec, changes: JsonObject, *bodies: JsonObject) -> None:
@@ -166,7 +168,7 @@ def _check_params(earlier: Spec, changes: JsonObject, *bodies: JsonObject) -> No
 
 
 @contextmanager
-def _function_arguments(client: Client, earlier: Spec, body: JsonObject) -> Iterator[None]:
+def _function_arguments(client: CliClient, earlier: Spec, body: JsonObject) -> Iterator[None]:
     """Gives the stored arguments of a function call their temporary name again."""
     inputs = body.get("inputs", {})
     path = next(

@@ -19,11 +19,11 @@ from coordination.jobs.received import as_record, job_path
 from coordination.jobs.values import sources
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import contains
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
 from p2p.system import portable
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
 MOST_REUSED = 20  # jobs that are reported individually
@@ -47,15 +47,15 @@ Warn = Callable[[str], None]
 _say_once = functools.cache(say)
 
 
-def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str, Any]:
+def post_jobs(client: CliClient, body: dict[str, Any], **options: str) -> dict[str, Any]:
     """Submits a job or a batch, without those of `_OPTIONAL` that the leader is too old to know. `options` are those of
-    `Client.post_once`."""
+    `CliClient.post_once`."""
     try:
         return client.post_once("/jobs", body, **options)
-    except Failed as error:
+    except CommandFailed as error:
         field, jobs = re.sub(r"^jobs\[\d+\]\.", "", error.field), body.get("jobs", [body])
         if field == "component" and older_nodes.is_unknown_field(error.sentence):
-            raise Failed("the cluster runs an older release, which has no components", "upgrade it") from None
+            raise CommandFailed("the cluster runs an older release, which has no components", "upgrade it") from None
         if field not in _OPTIONAL or not any(field in job for job in jobs):
             raise
     if _OPTIONAL[field]:
@@ -64,11 +64,11 @@ def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str,
     return post_jobs(client, {"jobs": jobs} if "jobs" in body else jobs[0], **options)
 
 
-def post_components(client: Client, bodies: Sequence[dict[str, Any]], key: str) -> dict[str, Any]:
+def post_components(client: CliClient, bodies: Sequence[dict[str, Any]], key: str) -> dict[str, Any]:
     """Submits the components of one job, and responds as for that job alone."""
     try:
         response = post_jobs(client, {"jobs": with_component_names(bodies)}, key=key)
-    except Failed as error:
+    except CommandFailed as error:
         if place := re.match(r"jobs\[(\d+)\]\.?(.*)", error.field):
             error.sentence = f"component {bodies[int(place[1])]['component']['name']}: {place[2]}: {error.sentence}"
         raise
@@ -178,7 +178,7 @@ def warn_about_outputs(jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> N
                 warn(f"the followed folder {path} is not among the job's outputs; p2pctl fetch JOB/{source} gets it")
 
 
-def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
+def warn_about_missing_folder(client: CliClient, jobs: Iterable[Mapping[str, Any]], warn: Warn = say) -> None:
     """Checks the first job that starts in a directory of the host. A job that starts later is skipped, because its
     directory may exist by then."""
     folders = (job.get("cwd") for job in jobs if not any(map(job.get, ("depends_on", "from", "not_before", "image"))))
@@ -281,7 +281,7 @@ def note_on_inputs(body: Mapping[str, Any]) -> str | None:
     return None
 
 
-def sources_of(client: Client, words: Sequence[str] | None, best: str | None) -> dict[str, dict[str, Any]] | None:
+def sources_of(client: CliClient, words: Sequence[str] | None, best: str | None) -> dict[str, dict[str, Any]] | None:
     """The field `from`, for ``--from`` and ``--best``. `best` applies to each array. Raises CliError."""
     try:
         found = {path: {"job": full_id(client, job)} for path, job in sources.by_path(list(words or ())).items()}

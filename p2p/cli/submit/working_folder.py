@@ -15,7 +15,7 @@ import typer
 from coordination.jobs.values.image_paths import own_cwd
 from coordination.wording import size_of
 from p2p.cli import transfers
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import local_files
@@ -108,7 +108,7 @@ class WorkingFolder(WorkingDir):
             hint = f"did you mean {near[0]}?" if near else "give its path relative to --working-dir"
             raise Usage(f"--environment: there is no file {name} in {self.top}", hint)
 
-    def send(self, client: Client, jobs: Iterable[Mapping[str, Any]] = (), *, yes: bool) -> dict[str, Any]:
+    def send(self, client: CliClient, jobs: Iterable[Mapping[str, Any]] = (), *, yes: bool) -> dict[str, Any]:
         """Uploads the directory for these jobs, and returns the fields of a job that runs in it."""
         jobs = list(jobs)
         if warning := earlier_outputs.in_upload(self.chosen, jobs):

@@ -8,7 +8,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from coordination.wording import size_of
-from p2p.cli.call import Call, CommandResult, print_answer, print_error
+from p2p.cli.call import CommandResult, Invocation, print_answer, print_error
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.cli.sync_models import models
@@ -51,7 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command and return the exit code."""
     terminal.open_closed()
     asked = parser().parse_intermixed_args(arguments)
-    call = Call(url=asked.url, token_file=asked.token_file, context=asked.context, as_json=asked.json)
+    call = Invocation(url=asked.url, token_file=asked.token_file, context=asked.context, as_json=asked.json)
     try:
         return print_answer(call, _carry_out(call, asked))
     except CliError as error:
@@ -61,7 +61,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
 
 
-def _carry_out(call: Call, asked: argparse.Namespace) -> CommandResult:
+def _carry_out(call: Invocation, asked: argparse.Namespace) -> CommandResult:
     client = call.client()
     if asked.list:
         return _listed([version for versions in models.versions_of(client, asked.names) for version in versions])

@@ -17,7 +17,7 @@ from urllib.parse import quote
 from coordination.http.endpoint import JsonObject
 from coordination.jobs.values.choices import PROMOTED
 from coordination.wording import size_of
-from p2p.cli.client import Client, ask_until
+from p2p.cli.client import CliClient, ask_until
 from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output.terminal import Bar
 from p2p.system.errors import CliError, Usage
@@ -55,7 +55,7 @@ class NodeModels:
     seconds: float = 0.0
 
 
-def nodes_of(client: Client, named: Collection[str]) -> dict[str, str]:
+def nodes_of(client: CliClient, named: Collection[str]) -> dict[str, str]:
     """The states of the named nodes, or of all that have not left. Raises Usage for an unknown node."""
     states = {node: str(response["state"]) for node, response in client.get("/nodes")["nodes"].items()}
     if unknown := set(named) - states.keys():
@@ -63,7 +63,7 @@ def nodes_of(client: Client, named: Collection[str]) -> dict[str, str]:
     return {node: state for node, state in sorted(states.items()) if node in named or (not named and state != "left")}
 
 
-def versions_of(client: Client, names: Iterable[str]) -> Iterator[list[Model]]:
+def versions_of(client: CliClient, names: Iterable[str]) -> Iterator[list[Model]]:
     """All versions of each name, or of all models, newest first. Raises Failed for an unknown name."""
     for name in names or _all_names(client):
         found = client.read(f"/files/{quote(name)}")["versions"]
@@ -80,7 +80,7 @@ def versions_of(client: Client, names: Iterable[str]) -> Iterator[list[Model]]:
         ]
 
 
-def _all_names(client: Client) -> Iterator[str]:
+def _all_names(client: CliClient) -> Iterator[str]:
     after = ""
     while page := client.read(f"/files?limit=1000&after={quote(after, safe='')}")["files"]:
         yield from (row["name"] for row in page if row["kind"] == KIND)
@@ -92,7 +92,7 @@ def best(versions: Sequence[Model]) -> Model:
     return next((version for version in versions if PROMOTED in version.tags), versions[0])
 
 
-def promoted(client: Client, names: Sequence[str]) -> list[Model]:
+def promoted(client: CliClient, names: Sequence[str]) -> list[Model]:
     """The current version of each name. Without names, select the promoted models, or all if none is promoted."""
     found = [best(versions) for versions in versions_of(client, names)]
     chosen = found if names else [model for model in found if PROMOTED in model.tags] or found
@@ -103,14 +103,14 @@ def promoted(client: Client, names: Sequence[str]) -> list[Model]:
     return chosen
 
 
-def _again(client: Client, model: Model) -> Model:
+def _again(client: CliClient, model: Model) -> Model:
     """The same version, with the nodes that have it now."""
     (found,) = client.read(f"/files/{quote(model.label)}")["versions"]
     return model._replace(nodes=frozenset(found["nodes"]))
 
 
 def distribute(
-    client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar, *, dry: bool
+    client: CliClient, models: Sequence[Model], nodes: dict[str, str], bar: Bar, *, dry: bool
 ) -> dict[str, NodeModels]:
     """Make every node download every model, and return each node's result. With `dry`, send no requests."""
     shares, done = {node: NodeModels(state) for node, state in nodes.items()}, 0
@@ -126,7 +126,7 @@ def distribute(
 
 
 def _spread(
-    client: Client, model: Model, shares: dict[str, NodeModels], bar: Bar, *, dry: bool
+    client: CliClient, model: Model, shares: dict[str, NodeModels], bar: Bar, *, dry: bool
 ) -> Iterator[tuple[str, str]]:
     """Each node, and why it lacks the model, if it does."""
     having, left = set(model.nodes), []
@@ -154,7 +154,7 @@ def _spread(
                 yield node, why
 
 
-def _take(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
+def _take(client: CliClient, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
     """Make a node download a model. Return the error, or ""."""
     began, all_of_it = time.monotonic(), 0
 
@@ -174,12 +174,12 @@ def _take(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) 
     return "" if response["has"] else str(response["why"])
 
 
-def _until(client: Client, path: str, is_done: Callable[[JsonObject], bool]) -> JsonObject:
+def _until(client: CliClient, path: str, is_done: Callable[[JsonObject], bool]) -> JsonObject:
     """Repeat a request until `is_done` accepts the response. Raises CliError."""
     return ask_until(lambda: client.post(path, {}), is_done, patience=PATIENCE_SECONDS)
 
 
-def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: Bar) -> dict[str, NodeModels]:
+def verify(client: CliClient, models: Sequence[Model], nodes: dict[str, str], bar: Bar) -> dict[str, NodeModels]:
     """Make every node check its copies and download corrupt data again. `NodeModels.took` counts those bytes."""
     shares, done = {node: NodeModels(state) for node, state in nodes.items()}, 0
 
@@ -204,7 +204,7 @@ def verify(client: Client, models: Sequence[Model], nodes: dict[str, str], bar: 
     return shares
 
 
-def _read(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
+def _read(client: CliClient, model: Model, node: str, share: NodeModels, bar: Bar) -> str:
     """Make a node check and repair its copy. Return the error, or ""."""
     try:
         path = f"/trees/{model.root}/verify?node={quote(node, safe='')}"
@@ -214,7 +214,7 @@ def _read(client: Client, model: Model, node: str, share: NodeModels, bar: Bar) 
     return "" if sound else _take(client, model, node, share, bar)
 
 
-def old_versions(client: Client, names: Sequence[str]) -> list[Model]:
+def old_versions(client: CliClient, names: Sequence[str]) -> list[Model]:
     """The versions that are older than the current one."""
     return [
         version
@@ -224,5 +224,5 @@ def old_versions(client: Client, names: Sequence[str]) -> list[Model]:
     ]
 
 
-def drop(client: Client, model: Model) -> None:
+def drop(client: CliClient, model: Model) -> None:
     client.delete(f"/files/{quote(model.label)}")

@@ -18,7 +18,7 @@ from typing import Any
 from rich.console import Console
 
 from coordination.http.target import Target
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output import terminal
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import CONNECT_SECONDS, Fetcher
@@ -40,7 +40,7 @@ def run(target: Target, *, interval: float, single: bool, owner: dict[str, str] 
 
     if target.token and target.nodes[0].tls is None:  # the screen would hide the warning about an unencrypted token
         with suppress(CliError):
-            Client(target, connect_seconds=CONNECT_SECONDS).check_listens()
+            CliClient(target, connect_seconds=CONNECT_SECONDS).check_listens()
     screen = Screen(fetcher, console)
     fetcher.changed = screen.changed
     return screen.run()

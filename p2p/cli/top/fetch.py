@@ -21,7 +21,7 @@ from coordination.http.pool import ConnectionPool
 from coordination.http.target import Target
 from coordination.jobs.received import AnyRecord, as_record, get_record
 from p2p.cli.call import JsonObject, usage_errors
-from p2p.cli.client import OTHER_CONTEXT, Client
+from p2p.cli.client import OTHER_CONTEXT, CliClient
 from p2p.cli.jobs import row_notes
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import status_rows, terminal
@@ -29,8 +29,8 @@ from p2p.cli.output.shapes import plain, plain_lines, rows, table
 from p2p.cli.output.terminal import Table
 from p2p.cli.parallel import at_once
 from p2p.cli.top import picture
-from p2p.cli.top.picture import Picture, Sample
-from p2p.system.errors import CliError, Failed, TargetUnreachable, Unknown
+from p2p.cli.top.picture import NodeUsageSample, Picture
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable, UnknownResult
 
 CONNECT_SECONDS = 1.5
 ANSWER_SECONDS = 3.0
@@ -86,7 +86,7 @@ class Fetcher:
         self._owner = f"&{urlencode(owner)}" if owner else ""
         self._target, self._interval = Target.of(url, token), interval
         self.changed: Callable[[], None] = lambda: None
-        given = Client(self._target).connection.nodes
+        given = CliClient(self._target).connection.nodes
         self._addresses, self._scheme = [node.url for node in given], given[0].scheme
         self._pool = ConnectionPool()
         self._lock = threading.Lock()
@@ -94,7 +94,7 @@ class Fetcher:
         self._wake, self._wake_samples = threading.Event(), threading.Event()
         self._stopped = False
         self._to_cancel: list[str] = []
-        self._samples: dict[str, Sample] = {}
+        self._samples: dict[str, NodeUsageSample] = {}
         self._cache: dict[str, tuple[float, JsonObject]] = {}
         # What to fetch; written by the screen's thread, read by ours.
         self.paused = False
@@ -169,13 +169,13 @@ class Fetcher:
                 response = self._client(self.state.address).post(f"/jobs/{quote(job, safe='')}/cancel", {})
                 self._set(message=f"{job} is {plain(response.get('state'), 20) or 'cancelled'}")
             except CliError as error:
-                outcome = "may have been cancelled" if isinstance(error, Unknown) else "was not cancelled"
+                outcome = "may have been cancelled" if isinstance(error, UnknownResult) else "was not cancelled"
                 self._set(message=f"{job} {outcome}: {plain(error.sentence)}")
 
-    def _client(self, address: str) -> Client:
+    def _client(self, address: str) -> CliClient:
         with usage_errors():
             target = self._target.at(address)
-        return Client(
+        return CliClient(
             target, seconds=ANSWER_SECONDS, connect_seconds=CONNECT_SECONDS, slack_seconds=0.5, pool=self._pool
         )
 
@@ -194,7 +194,7 @@ class Fetcher:
         self._addresses = [*self._addresses[1:], self._addresses[0]]  # others come first next time
         self._set(trouble=trouble)
 
-    def _update(self, address: str, client: Client, status: JsonObject) -> None:
+    def _update(self, address: str, client: CliClient, status: JsonObject) -> None:
         jobs_state = self.jobs_state
         marks = table(self._cached(client, "/nodes").get("nodes"))
         found = picture.of_status(status, time.monotonic(), marks, dict(self._samples))
@@ -215,13 +215,13 @@ class Fetcher:
         detail = self._detail(client, found)
         self._set(picture=found, trouble="", address=address, detail=detail)
 
-    def _cached(self, client: Client, path: str, every: float = CACHE_SECONDS) -> JsonObject:
+    def _cached(self, client: CliClient, path: str, every: float = CACHE_SECONDS) -> JsonObject:
         """Cache the response of an endpoint for `every` seconds. Empty if an older node lacks the endpoint."""
         at, page = self._cache.get(path, (float("-inf"), {}))
         if time.monotonic() - at >= every:
             try:
                 page = client.get(path)
-            except Failed:
+            except CommandFailed:
                 page = {}
             except CliError:
                 pass  # keep the previous response
@@ -231,7 +231,7 @@ class Fetcher:
                 del self._cache[next(iter(self._cache))]
         return page
 
-    def _jobs(self, client: Client, which: str, counts: dict[str, int]) -> tuple[JsonObject, str]:
+    def _jobs(self, client: CliClient, which: str, counts: dict[str, int]) -> tuple[JsonObject, str]:
         """The requested number of rows, one per job or array, and a warning if they may be stale."""
         states = WHICH[which]
         query = f"&state={which}" if len(states) == 1 else ""
@@ -242,7 +242,7 @@ class Fetcher:
         wanted = found if query else [row for row in found if row.get("state") in states]
         return {"jobs": wanted, "cursor": page.get("cursor") if len(wanted) == len(found) else None}, trouble
 
-    def _single_jobs(self, client: Client, states: Sequence[str], counts: dict[str, int]) -> tuple[JsonObject, str]:
+    def _single_jobs(self, client: CliClient, states: Sequence[str], counts: dict[str, int]) -> tuple[JsonObject, str]:
         """Like `_jobs`, for an earlier release that lists each array member separately. Skips states without jobs."""
         if len(states) > 1 and counts:
             states = tuple(state for state in states if counts.get(state))
@@ -256,12 +256,12 @@ class Fetcher:
             more = more or (page or {}).get("cursor") is not None
         return {"jobs": found[: self.jobs_wanted], "cursor": more or None}, trouble
 
-    def _page(self, client: Client, path: str) -> tuple[JsonObject | None, str]:
+    def _page(self, client: CliClient, path: str) -> tuple[JsonObject | None, str]:
         """A page of jobs, or None if the node lacks this endpoint, and a warning if the page may be stale."""
         try:
             return client.get(path), ""
         except CliError as error:
-            if isinstance(error, Failed) and error.status == 404:
+            if isinstance(error, CommandFailed) and error.status == 404:
                 return None, ""
             why = plain(error.sentence)
         try:
@@ -277,7 +277,7 @@ class Fetcher:
 
     # -- one job or node ---------------------------------------------------------------------------------------------
 
-    def _detail(self, client: Client, found: Picture) -> Detail | None:
+    def _detail(self, client: CliClient, found: Picture) -> Detail | None:
         wanted = self.looked_at
         if wanted is None:
             return None
@@ -285,7 +285,7 @@ class Fetcher:
         lines = _node_lines(found, id) if kind == "node" else self._job_lines(client, id)
         return Detail(kind=kind, id=id, lines=tuple(lines))
 
-    def _job_lines(self, client: Client, id: str) -> list[str]:
+    def _job_lines(self, client: CliClient, id: str) -> list[str]:
         try:
             record = get_record(client.get, id)
             lines = _flat(show_jobs.job(record, time.time()))
@@ -299,7 +299,7 @@ class Fetcher:
             lines += ["", f"{stream}:", *(f"  {line}" for line in self._log(client, id, stream))]
         return lines
 
-    def _member_lines(self, client: Client, array: str) -> list[str]:
+    def _member_lines(self, client: CliClient, array: str) -> list[str]:
         """The members of an array, with failed and running ones first."""
         found: list[AnyRecord] = []
         for state in ("failed", "running", "claimed", "pending", "completed"):
@@ -310,7 +310,7 @@ class Fetcher:
         table = show_jobs.table(found, time.time()).without(("KIND", "AGE", "FILES", "COMMAND"))
         return ["", f"runs, {len(found)} of them:", *terminal.aligned(table)]
 
-    def _log(self, client: Client, id: str, stream: str) -> list[str]:
+    def _log(self, client: CliClient, id: str, stream: str) -> list[str]:
         path = f"/jobs/{quote(id, safe='')}/logs?stream={stream}&tail={LOG_LINES}"
         try:
             with client.stream(path, silence=ANSWER_SECONDS) as answer:
@@ -338,7 +338,7 @@ class Fetcher:
         chosen = [node for node in self.visible[:MAX_SAMPLED] if node in alive]
         client = self._client(self.state.address)
 
-        def ask(node: str) -> Sample | None:
+        def ask(node: str) -> NodeUsageSample | None:
             with contextlib.suppress(CliError):
                 return picture.sample(client.get(f"/nodes/{quote(node, safe='')}/history?minutes=1"))
             return None

@@ -26,7 +26,7 @@ UNHEARD = "unheard"  # a voter that the queried node has not heard from since it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sample:
+class NodeUsageSample:
     """A node's current usage, from its own history. Percent, MB."""
 
     cpu: float | None = None
@@ -52,7 +52,7 @@ class NodeRow:
     gpu_use: float | None = None
     mark: str = ""  # draining or cordoned
     alerts: int = 0
-    sample: Sample | None = None
+    sample: NodeUsageSample | None = None
 
     @property
     def gpu_memory_mb(self) -> int:
@@ -123,7 +123,7 @@ class Picture:
     alerts: tuple[AlertRow, ...] = ()
 
 
-def of_status(status: JsonObject, made: float, marks: JsonObject, samples: dict[str, Sample]) -> Picture:
+def of_status(status: JsonObject, made: float, marks: JsonObject, samples: dict[str, NodeUsageSample]) -> Picture:
     """Build the part of a snapshot that comes from ``/status``. `marks` are the rows of ``/nodes``."""
     queue = table(status.get("work_queue"))
     health, as_of = table(queue.get("health")), table(queue.get("as_of")) or table(status.get("as_of"))
@@ -158,7 +158,7 @@ def of_status(status: JsonObject, made: float, marks: JsonObject, samples: dict[
     )
 
 
-def _node(node: str, row: JsonObject, mark: JsonObject, sample: Sample | None) -> NodeRow:
+def _node(node: str, row: JsonObject, mark: JsonObject, sample: NodeUsageSample | None) -> NodeRow:
     resources = table(row.get("resources"))
     free = number(row.get("gpu_free_gb"))
     draining = row.get("draining") is True or mark.get("draining") is True
@@ -182,11 +182,11 @@ def _node(node: str, row: JsonObject, mark: JsonObject, sample: Sample | None) -
     )
 
 
-def sample(page: JsonObject) -> Sample | None:
+def sample(page: JsonObject) -> NodeUsageSample | None:
     """The newest sample of ``/nodes/{id}/history``; None if the node has none yet."""
     if number(_newest(page.get("at"))) is None:
         return None
-    return Sample(
+    return NodeUsageSample(
         cpu=number(_newest(page.get("cpu_percent"))),
         memory_used_mb=whole_or_none(_newest(page.get("memory_used_mb"))),
         memory_mb=whole_or_none(page.get("memory_mb")),

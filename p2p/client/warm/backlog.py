@@ -14,7 +14,7 @@ from p2p.client.pool_call import PoolCall
 BATCH_BYTES = 4 << 20
 
 
-class Backlog:
+class CallBacklog:
     """`changed` guards it. A future is never completed while that lock is held, because its callbacks may use the
     executor."""
 

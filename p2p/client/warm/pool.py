@@ -21,10 +21,10 @@ from p2p.client.call_jobs import CallJobs
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
 from p2p.client.futures import Call
-from p2p.client.pool_call import Options, PoolCall
+from p2p.client.pool_call import ExecutorOptions, PoolCall
 from p2p.client.protocol import JobClient
 from p2p.client.warm import wire
-from p2p.client.warm.backlog import Backlog
+from p2p.client.warm.backlog import CallBacklog
 from p2p.client.warm.worker import Worker
 from p2p.client.warm.worker_job import Unsupported
 
@@ -42,10 +42,10 @@ MOST_REASONS = 5  # that `is_contended` examines
 _NOT_GPUS = frozenset({pending.CPUS, pending.MEMORY, pending.DISK})
 
 
-class Pool(Backlog):
+class WarmPool(CallBacklog):
     """Thread-safe. Unless it `is_used`, it passes all calls to `jobs`."""
 
-    def __init__(self, client: JobClient, fields: Fields, options: Options, jobs: CallJobs) -> None:
+    def __init__(self, client: JobClient, fields: Fields, options: ExecutorOptions, jobs: CallJobs) -> None:
         super().__init__()
         self._client, self._fields, self._options, self._jobs = client, fields, options, jobs
         self._initializer = PackedCall.of(options.initializer, options.initargs, {}) if options.initializer else None

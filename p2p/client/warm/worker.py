@@ -19,11 +19,11 @@ from coordination.scheduling.gpu_uuids import is_unparsed_uuid
 from p2p.client.calls import CallBroken, PackedCall, RemoteTraceback
 from p2p.client.fields import Fields
 from p2p.client.futures import JobCrashed, JobFailed, value_in_job
-from p2p.client.pool_call import Options, PoolCall
+from p2p.client.pool_call import ExecutorOptions, PoolCall
 from p2p.client.protocol import JobClient, Record
 from p2p.client.run_calls import NO_MODULE, RAISED
 from p2p.client.warm import wire
-from p2p.client.warm.backlog import Backlog
+from p2p.client.warm.backlog import CallBacklog
 from p2p.client.warm.channel import Broken, NotSent
 from p2p.client.warm.session import PING_SECONDS, WorkerSession
 from p2p.client.warm.worker_job import EXIT_SECONDS, Unsupported, WorkerJob
@@ -40,7 +40,12 @@ class Worker:
     """`run` is the body of its thread. The pool reads the public attributes."""
 
     def __init__(
-        self, client: JobClient, fields: Fields, options: Options, initializer: PackedCall | None, backlog: Backlog
+        self,
+        client: JobClient,
+        fields: Fields,
+        options: ExecutorOptions,
+        initializer: PackedCall | None,
+        backlog: CallBacklog,
     ) -> None:
         self._client, self._fields, self._options = client, fields, options
         self._initializer, self._backlog = initializer, backlog

@@ -21,7 +21,7 @@ from coordination.jobs.received import AnyRecord, as_record
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import Function, PackedCall, dumps
 from p2p.client.fields import Fields
-from p2p.client.pool_call import Options
+from p2p.client.pool_call import ExecutorOptions
 from p2p.client.protocol import JobClient, Record
 from p2p.client.warm import wire
 from p2p.client.warm.channel import SILENCE_SECONDS, Broken, WorkerChannel
@@ -62,7 +62,9 @@ class WorkerJob:
     """Submits the job. `is_wanted` says whether to keep trying while the cluster is unreachable. Raises
     CoordinationError."""
 
-    def __init__(self, client: JobClient, fields: Fields, options: Options, is_wanted: Callable[[], bool]) -> None:
+    def __init__(
+        self, client: JobClient, fields: Fields, options: ExecutorOptions, is_wanted: Callable[[], bool]
+    ) -> None:
         self._client, self._is_wanted, self._secret = client, is_wanted, secrets.token_bytes(wire.SECRET_BYTES)
         given, folder = client.job_fields(fields), client.send_folder(fields, options.folder)
         timeout, lost = (_seconds(given, name) for name in ("timeout_seconds", "lost_after_seconds"))

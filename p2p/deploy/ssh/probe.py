@@ -12,7 +12,7 @@ from p2p.deploy.inventory import HostPlan
 from p2p.deploy.service import ProbedMachine
 from p2p.deploy.ssh.output import last_lines
 from p2p.deploy.ssh.remote import Remote, SshBroken
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.15", "python")
 PROBE_SECONDS = 20.0  # after login; a slower host is considered hung
@@ -39,7 +39,7 @@ for name in apt-get dnf; do if command -v $name >/dev/null 2>&1; then echo "pack
 Report = dict[str, str]  # the script's name=value lines
 
 
-class NoPython(Failed):
+class NoPython(CommandFailed):
     """The host has no suitable Python, and `up` may install one. `remedy` says how to do that by hand."""
 
     def __init__(self, name: str, reason: str, remedy: str) -> None:
@@ -73,17 +73,17 @@ async def machine_of(plan: HostPlan, remote: Remote) -> ProbedMachine:
     report = dict(line.partition("=")[::2] for line in done.out.splitlines() if "=" in line)
     if not done.started:
         output = f"{done.out}\n{done.err}"
-        raise Failed(
+        raise CommandFailed(
             f"{plan.name}: its shell does not run commands: {last_lines(output, 3)}",
             "check the login shell and its start-up files, and whether the server forces a command",
         )
     if "home" not in report or "uid" not in report:
-        raise Failed(
+        raise CommandFailed(
             f"{plan.name}: a start-up file of its shell reads standard input, on which fleet sends its commands",
             "in ~/.bashrc or its equivalent, run that command only in interactive shells, or add `< /dev/null` to it",
         )
     if not report["home"]:
-        raise Failed(f"{plan.name}: HOME is not set in its shell")
+        raise CommandFailed(f"{plan.name}: HOME is not set in its shell")
     if "python" not in report and "bare" not in report:
         raise _python_error(plan, report)
     systemd = report.get("systemd", "").partition("~")[0].split(".")[0]
@@ -105,7 +105,7 @@ def _python_error(plan: HostPlan, report: Report) -> CliError:
     if may_get_python(plan):
         reason = f"its Python is {report['seen'].split()[-1]}" if "seen" in report else "it has no Python"
         return NoPython(plan.name, reason, _install_hint(plan, report, package))
-    return Failed(
+    return CommandFailed(
         f"{plan.name}: Python 3.11 or newer is needed, and {wanted}{seen}",
         f"{_install_hint(plan, report, package)}; or set `python` to an installed interpreter",
     )

@@ -21,7 +21,7 @@ from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.ssh.openssh import USERS_KNOWN, SshTarget, asyncssh
 from p2p.deploy.ssh.output import CHUNK, OnLine, OutputMarkers, last_lines, read
 from p2p.deploy.ssh.program import REASON_LINES, SshFailed, SshProcess, SshProgram
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 from p2p.system.tasks import cancel_all
 
 CONNECT_SECONDS = 15.0
@@ -184,7 +184,9 @@ class Remote:
         command += f" && chmod {mode:o} {new} && mv -f {new} {target}"
         done = await self.run(command, stdin=content, seconds=seconds)
         if done.code:
-            raise Failed(f"{self.plan.name}: {path} cannot be written: {last_lines(done.err)}", _disk_hint(done.err))
+            raise CommandFailed(
+                f"{self.plan.name}: {path} cannot be written: {last_lines(done.err)}", _disk_hint(done.err)
+            )
 
     # -- Connecting and host keys --------------------------------------------------------------------------------------
 
@@ -328,13 +330,13 @@ class Remote:
                 shows = f" ({(await self._presented_key()).get_fingerprint()})"
         who = self.plan.name if self._at_host else self._jump_host
         if (path := await self._file_that_knows_it()) is not None:
-            return Failed(
+            return CommandFailed(
                 f"{who}: the host key of {there}{shows} is not the one in {path}, so this may be a different "
                 "machine; nothing was sent to it",
                 f"if it was reinstalled: ssh-keygen -f {path} -R '{_known_hosts_name(name, port)}', "
                 "and --accept-new-host-keys",
             )
-        return Failed(
+        return CommandFailed(
             f"{who}: the host key of {there}{shows} is not in {self._inventory.known_hosts}",
             "compare it with the key that your provider shows, or trust it on first use: --accept-new-host-keys",
         )
@@ -351,29 +353,31 @@ class Remote:
             who, user, own_key = self._jump_host, self._target.user, None
         match error:
             case asyncssh.DisconnectError() if "authentication failures" in str(error):
-                return Failed(
+                return CommandFailed(
                     f"{who}: too many keys were offered, and none was accepted",
                     "name the right one: `key` in the inventory, or IdentityFile and IdentitiesOnly for ssh",
                 )
             case asyncssh.PermissionDenied():
                 key = f"the key {own_key}" if own_key else "the keys of the agent and of ~/.ssh"
-                return Failed(
+                return CommandFailed(
                     f"{who}: rejects the login of {user or 'your user'} with {key}",
                     "check that `ssh` can log in, and check `user` and `key`; fleet never prompts, so use ssh-add "
                     "for a key with a passphrase, ssh-copy-id instead of a password, or an open ControlMaster "
                     "connection for a second factor",
                 )
             case asyncssh.KeyImportError() if "assphrase" in str(error):
-                return Failed(
+                return CommandFailed(
                     f"{who}: the key {plan.key} has a passphrase",
                     f"ssh-add {plan.key}, and leave `key` out: then the agent's keys are offered",
                 )
             case asyncssh.KeyImportError():
-                return Failed(f"{who}: {plan.key or 'a key'} is not a private key: {_text_of(error)}", "correct `key`")
+                return CommandFailed(
+                    f"{who}: {plan.key or 'a key'} is not a private key: {_text_of(error)}", "correct `key`"
+                )
             case asyncssh.ConfigParseError():
-                return Failed(f"{who}: {self._inventory.ssh_config}: {_text_of(error)}")
+                return CommandFailed(f"{who}: {self._inventory.ssh_config}: {_text_of(error)}")
             case FileNotFoundError() if self._lacks_key(error):
-                return Failed(f"{who}: there is no key {plan.key}", "correct `key`")
+                return CommandFailed(f"{who}: there is no key {plan.key}", "correct `key`")
             case TimeoutError():
                 return TargetUnreachable(
                     f"{who}: no response within {CONNECT_SECONDS:g} s", "is it on, and its ssh port open?"

@@ -17,7 +17,7 @@ from p2p.access.untrusted import is_untrusted
 from p2p.api.server import relay
 from p2p.api.server.bodies import check_query, read_object
 from p2p.api.server.context import Context, answer
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.features.containers.launch import Runtime
@@ -89,7 +89,7 @@ async def check_for_leader(request: web.Request) -> web.Response:
         seconds = min(float(body["seconds"]), MOST_SECONDS)
         query = TagQuery(images.checked(body["reference"]), Pin(*body["pin"]), login, seconds)
     except (KeyError, TypeError, ValueError, IndexError, AttributeError):
-        raise Problem(400, "is not a valid query for this version", field="(body)") from None
+        raise ProblemError(400, "is not a valid query for this version", field="(body)") from None
     if not query.pin.is_valid():
-        raise Problem(400, "must have SHA-256 digests and short texts", field="pin")
+        raise ProblemError(400, "must have SHA-256 digests and short texts", field="pin")
     return answer(request, (await request.app[CHECKER].check_here(query))._asdict())

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import typer
 
 from coordination.wording import clock, plain
-from p2p.cli.call import Call, CommandResult, command, flag, option
+from p2p.cli.call import CommandResult, Invocation, command, flag, option
 from p2p.cli.output.jobs import delivery
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -18,7 +18,7 @@ app = typer.Typer()
 
 @command(app, "notify")
 def notify(
-    call: Call,
+    call: Invocation,
     email: Annotated[str | None, option("--email", "ADDRESS", "Address to store for your notifications.")] = None,
     no_email: Annotated[bool, flag("--no-email", "Delete the stored address.")] = False,
     user: Annotated[str | None, option("--user", "NAME", "User to act for, as an admin (default: you).")] = None,

@@ -14,7 +14,7 @@ from typing_extensions import TypedDict
 
 from coordination.leader.dispatcher import Dispatcher
 from coordination.pools.costs import Amount, BilledAttempt, Costs, divide, paid_period, total
-from coordination.pools.records import HOUR_MS, Machine
+from coordination.pools.records import HOUR_MS, RentedMachine
 from coordination.reads.owners import USER
 from coordination.reads.reader import QueueReader
 from coordination.responses import AsOf, At, says
@@ -128,7 +128,7 @@ async def costs(request: web.Request) -> Json[CostReport]:
     return answer(request, report, as_of=as_of)
 
 
-async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tuple[dict[str, Machine], list[str]]:
+async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tuple[dict[str, RentedMachine], list[str]]:
     """The machines that cost money in the period, and a warning if some may be missing. Thousands of records are too
     many to parse on the event loop."""
     dispatcher.check_leads()
@@ -142,7 +142,9 @@ async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tup
     return {machine.name: machine for machine in machines if paid_period(machine, since_ms, until_ms)}, warnings
 
 
-async def _allocations(dispatcher: Dispatcher, machines: Mapping[str, Machine], since_ms: int, now_ms: int) -> Held:
+async def _allocations(
+    dispatcher: Dispatcher, machines: Mapping[str, RentedMachine], since_ms: int, now_ms: int
+) -> Held:
     def read(after: int, reader: QueueReader) -> tuple[list[BilledAttempt], int | None]:
         return read_slice(reader, machines, after=after, since_ms=since_ms, now_ms=now_ms)
 

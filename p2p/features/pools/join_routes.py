@@ -20,7 +20,7 @@ from coordination.errors import Refused
 from coordination.http import authority
 from coordination.http.link import BYTES
 from coordination.jobs.field_types import StrictModel
-from coordination.pools.records import Machine, Pool
+from coordination.pools.records import MachinePool, RentedMachine
 from coordination.responses import says
 from p2p.access import untrusted
 from p2p.access.cluster_token import digest
@@ -31,7 +31,7 @@ from p2p.api.server.operation import DeclaredAnswer, Json, operation, string
 from p2p.api.server.policy import OPEN, Policy, Routes
 from p2p.deploy import wheels
 from p2p.features.pools import joining, node_certificate, node_options
-from p2p.features.pools.store import PoolStore, Stored
+from p2p.features.pools.store import PoolStore, StoredPools
 
 routes = Routes(tag="pool_join")
 
@@ -136,7 +136,7 @@ def _credential(request: web.Request, key: str) -> str:
     return untrusted.PREFIX + digest(f"credential {request.headers.get(TOKEN.name, '')} {key}")
 
 
-async def _presented(request: web.Request, name: str, used: str | None = None) -> tuple[Stored, Machine]:
+async def _presented(request: web.Request, name: str, used: str | None = None) -> tuple[StoredPools, RentedMachine]:
     """The machine whose token the request has. Raises Problem (401), which reveals nothing about other machines."""
     await context(request).read_point(request)  # a deposed leader may not know that the machine was released
     stored = await PoolStore(context(request).access).read()
@@ -156,7 +156,7 @@ async def _presented(request: web.Request, name: str, used: str | None = None) -
     )
 
 
-async def _plan(node_context: Context, pool: Pool, machine: Machine) -> PoolJoinPlan:
+async def _plan(node_context: Context, pool: MachinePool, machine: RentedMachine) -> PoolJoinPlan:
     options, ca = node_options.options_of(pool), node_context.settings.tls_ca
     return {
         "node": machine.name,

@@ -15,7 +15,7 @@ from typing import Any
 
 from coordination.errors import InvalidInput
 from coordination.http import authority
-from coordination.pools.records import Machine, Pool
+from coordination.pools.records import MachinePool, RentedMachine
 from p2p.access import join_script
 from p2p.access.cluster_token import digest
 from p2p.cluster.cluster import Cluster
@@ -37,14 +37,14 @@ _INHERITED = {
 }
 
 
-def with_new_token(pool: Pool, machine: Machine) -> tuple[str, Machine]:
+def with_new_token(pool: MachinePool, machine: RentedMachine) -> tuple[str, RentedMachine]:
     """A join token, and the record that accepts it."""
     token = join_script.POOL_PREFIX + secrets.token_urlsafe(32)
     machine = replace(machine, trusted=pool.trusted)
     return token, replace(machine, token_digest=digest(token), report_digest=digest(join_script.report_key(token)))
 
 
-async def join_command(pool: Pool, name: str, token: str, cluster: JoinLeader) -> str:
+async def join_command(pool: MachinePool, name: str, token: str, cluster: JoinLeader) -> str:
     """The line that makes the machine `name` a node. It is one simple command, to which a provider may append options.
 
     `cluster` is the leader's `NodeParts` or `Context`: anything with their attributes `cluster` and `secrets`. Raises
@@ -80,7 +80,7 @@ def peers_of(cluster: Cluster) -> list[str]:
     return [member.address for member in members if member.address][:MAX_PEERS]
 
 
-def node_settings(pool: Pool, machine: Machine, cluster: Cluster) -> dict[str, Any]:
+def node_settings(pool: MachinePool, machine: RentedMachine, cluster: Cluster) -> dict[str, Any]:
     """The settings of a machine's node, without those that depend on the machine's folder and ports."""
     defaults: dict[str, Any] = {
         section: {name: getattr(getattr(cluster.settings, section), name) for name in names}

@@ -15,17 +15,17 @@ from coordination.jobs.records import JobRecord
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.pools import limits, names
-from coordination.pools.decision import Decider, Decision
-from coordination.pools.facts import Facts
-from coordination.pools.records import Machine, State
+from coordination.pools.decision import Decider, PoolDecision
+from coordination.pools.facts import PoolFacts
+from coordination.pools.records import MachineState, RentedMachine
 from coordination.pools.template import template
-from coordination.pools.troubles import Troubles
+from coordination.pools.troubles import PoolTroubles
 from coordination.pools.waiting import Outlook, explain
 from p2p.cluster.cluster import Cluster
 from p2p.features.pools import joining, report
-from p2p.features.pools.observer import Observer
+from p2p.features.pools.observer import PoolObserver
 from p2p.features.pools.provider_calls import ProviderCalls
-from p2p.features.pools.store import PoolStore, Stored
+from p2p.features.pools.store import PoolStore, StoredPools
 from p2p.loops.base import Loop
 
 log = logging.getLogger(__name__)
@@ -48,8 +48,8 @@ class PoolsLoop(Loop):
 
     def _begin_term(self) -> None:
         self._term = self._dispatcher.rounds  # it is replaced whenever leadership changes
-        self._decider, self._troubles = Decider(), Troubles()
-        self._observer = Observer(self._dispatcher, self._cluster)
+        self._decider, self._troubles = Decider(), PoolTroubles()
+        self._observer = PoolObserver(self._dispatcher, self._cluster)
         self._pruned_ms = 0
         self._calls.keep_only({}, {})
         self._outlooks: list[Outlook] = []
@@ -66,7 +66,7 @@ class PoolsLoop(Loop):
     def explain(self, reason: Finding, record: JobRecord) -> Finding:
         return explain(reason, record, self._outlooks, self._dispatcher.rounds.trust.of_job(record))
 
-    def describe(self, stored: Stored) -> report.PoolList:
+    def describe(self, stored: StoredPools) -> report.PoolList:
         return report.describe(stored, self._calls, self._observer, self._dispatcher.now_ms())
 
     def on_changed(self, pool: str) -> None:
@@ -98,17 +98,17 @@ class PoolsLoop(Loop):
             await self.store.prune(facts.now_ms)
             self._pruned_ms = facts.now_ms
 
-    def _facts(self, stored: Stored) -> Facts:
+    def _facts(self, stored: StoredPools) -> PoolFacts:
         calls, observer, label = self._calls, self._observer, self.label
         backlog, rooms = observer.demand(stored.pools) if stored.pools else ([], {})
         nodes = observer.nodes(stored.machines)
         for machine in stored.machines.values():
-            if machine.state is State.READY and not nodes[machine.name].is_present:
+            if machine.state is MachineState.READY and not nodes[machine.name].is_present:
                 calls.note_activity(machine.pool)
         for pool in stored.pools.values():
             if pool.label == label:
                 calls.list_if_due(pool)
-        return Facts(
+        return PoolFacts(
             now_ms=self._dispatcher.now_ms(),
             label=label,
             pools=stored.pools,
@@ -126,7 +126,7 @@ class PoolsLoop(Loop):
             explanations=calls.explanations,
         )
 
-    async def _carry_out(self, stored: Stored, decision: Decision) -> None:
+    async def _carry_out(self, stored: StoredPools, decision: PoolDecision) -> None:
         tokens, machines = {}, {machine.name: machine for machine in decision.machines}
         for name in decision.request:
             tokens[name], machines[name] = joining.with_new_token(stored.pools[machines[name].pool], machines[name])
@@ -155,13 +155,13 @@ class PoolsLoop(Loop):
         if machines:
             self.poke()
 
-    def _note(self, before: Machine | None, machine: Machine) -> None:
+    def _note(self, before: RentedMachine | None, machine: RentedMachine) -> None:
         if before is None or before.state is not machine.state:
             self._calls.note_activity(machine.pool)
             self.stats[machine.state] += 1
             log.info("machine %s is %s%s", machine.name, machine.state, machine.reason and f": {machine.reason}")
 
-    def _publish(self, stored: Stored, facts: Facts) -> None:
+    def _publish(self, stored: StoredPools, facts: PoolFacts) -> None:
         """Updates the report, the reasons of pending jobs, and the alerts."""
         calls, observer, outlooks = self._calls, self._observer, []
         self.report = self.describe(stored)

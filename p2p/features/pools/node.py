@@ -8,7 +8,7 @@ from functools import partial
 from aiohttp import web
 
 from coordination.daemon_types import DaemonType
-from coordination.pools.records import State
+from coordination.pools.records import MachineState
 from p2p.api.server.context import Context
 from p2p.features.pools import cost_routes, join_routes, joining, report_routes, routes
 from p2p.features.pools.loop import PoolsLoop
@@ -19,7 +19,7 @@ from p2p.monitoring.prometheus.renderer import Renderer
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
 
-STATES = tuple(state.value for state in State if state is not State.RELEASED)
+STATES = tuple(state.value for state in MachineState if state is not MachineState.RELEASED)
 
 
 def _register(node: NodeParts) -> None:

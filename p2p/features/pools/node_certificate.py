@@ -12,13 +12,14 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from coordination.errors import InvalidInput
-from coordination.pools.records import Pool
+from coordination.pools.records import MachinePool
 from p2p.access.secrets import UNREADABLE, Secrets
 from p2p.cluster.cluster import Cluster
 from p2p.system.disk import write_private
 from p2p.system.tls import POOL_SUBJECT, Tls, TlsError
 
-KEY = "certificate"  # in `Pool.node`: the PEM text of a key and its certificate in a request, and sealed in a record
+# In `MachinePool.node`: the PEM text of a key and its certificate in a request, and sealed in a record.
+KEY = "certificate"
 MAX_CHARS = 32 << 10
 _FIELD = f"node.{KEY}"
 
@@ -32,7 +33,7 @@ class JoinLeader(Protocol):
     def secrets(self) -> Secrets: ...
 
 
-async def usable(pool: Pool, leader: JoinLeader) -> str | None:
+async def usable(pool: MachinePool, leader: JoinLeader) -> str | None:
     """The key and the certificate, or None without TLS. Raises InvalidInput unless the cluster accepts them now."""
     settings, given = leader.cluster.settings, pool.node.get(KEY)
     if settings.tls_ca is None:
@@ -56,14 +57,14 @@ async def usable(pool: Pool, leader: JoinLeader) -> str | None:
     return pem
 
 
-async def sealed(pool: Pool, leader: JoinLeader) -> dict[str, Any]:
-    """`Pool.node`, with a new certificate encrypted."""
+async def sealed(pool: MachinePool, leader: JoinLeader) -> dict[str, Any]:
+    """`MachinePool.node`, with a new certificate encrypted."""
     if not isinstance(pem := pool.node.get(KEY), str):
         return pool.node
     return {**pool.node, KEY: await leader.secrets.seal(_label(pool), pem)}
 
 
-async def _in_clear(pool: Pool, given: object, leader: JoinLeader) -> str | None:
+async def _in_clear(pool: MachinePool, given: object, leader: JoinLeader) -> str | None:
     match given:
         case str() if len(given) <= MAX_CHARS and given.isascii():
             return given
@@ -72,7 +73,7 @@ async def _in_clear(pool: Pool, given: object, leader: JoinLeader) -> str | None
     raise InvalidInput(_FIELD, f"must be a key and its certificate in PEM format, of at most {MAX_CHARS >> 10} KiB")
 
 
-def _label(pool: Pool) -> str:
+def _label(pool: MachinePool) -> str:
     return f"certificate of the pool {pool.name}"
 
 

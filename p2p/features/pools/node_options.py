@@ -14,7 +14,7 @@ from config import settings, typed
 from config.access import SettingsError
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel, Text
-from coordination.pools.records import Pool
+from coordination.pools.records import MachinePool
 from p2p.features.pools import node_certificate
 from p2p.features.pools.node_certificate import JoinLeader
 from p2p.worker.machine.resources import ResourcesFile
@@ -63,7 +63,7 @@ class NodeOptions(StrictModel):
     )
 
 
-def options_of(pool: Pool) -> NodeOptions:
+def options_of(pool: MachinePool) -> NodeOptions:
     """Raises InvalidInput."""
     try:
         return typed.fit(NodeOptions, {key: value for key, value in pool.node.items() if key != node_certificate.KEY})
@@ -71,7 +71,7 @@ def options_of(pool: Pool) -> NodeOptions:
         raise InvalidInput("node", str(error)) from None
 
 
-async def check(pool: Pool, cluster: JoinLeader) -> Pool:
+async def check(pool: MachinePool, cluster: JoinLeader) -> MachinePool:
     """Returns the pool to store, in which the key of its nodes' certificate is encrypted.
 
     `cluster` is the leader's `Context` or `NodeParts`. Raises InvalidInput if the pool's nodes could not join.
@@ -89,7 +89,7 @@ def merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
     return {**base, **over, **{key: merged(base[key], over[key]) for key in both}}
 
 
-def _check_files(pool: Pool, options: NodeOptions) -> None:
+def _check_files(pool: MachinePool, options: NodeOptions) -> None:
     """Validates what becomes the node's settings and resources files. Blocks."""
     for key in sorted(options.settings.keys() & MANAGED.keys()):
         instead = f"; use the node option {MANAGED[key]}" if MANAGED[key] else ""

@@ -8,8 +8,8 @@ from coordination.jobs import features
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.departures import Remaining
 from coordination.pools.backlog import PoolBacklog, free_soon
-from coordination.pools.facts import NodeFacts, Room, Waiting
-from coordination.pools.records import Pool
+from coordination.pools.facts import NodeCapacity, NodeFacts, Waiting
+from coordination.pools.records import MachinePool
 from coordination.pools.template import template
 from p2p.cluster.cluster import Cluster
 from p2p.system.ids import NodeId
@@ -17,7 +17,7 @@ from p2p.system.ids import NodeId
 USUAL_START_SECONDS, LONGEST_START_SECONDS = 30.0, 600.0
 
 
-class Observer:
+class PoolObserver:
     """Belongs to one term."""
 
     def __init__(self, dispatcher: Dispatcher, cluster: Cluster) -> None:
@@ -31,7 +31,7 @@ class Observer:
             self._knows_workers = self._dispatcher.knows_all_workers(workers)
         return self._knows_workers
 
-    def demand(self, pools: Mapping[str, Pool]) -> tuple[list[Waiting], dict[str, Room]]:
+    def demand(self, pools: Mapping[str, MachinePool]) -> tuple[list[Waiting], dict[str, NodeCapacity]]:
         """The jobs that will still be pending when a new node could be ready, and the capacity that is free by then."""
         dispatcher, now_ms = self._dispatcher, self._dispatcher.mono_ms()
         planner = dispatcher.rounds.planner

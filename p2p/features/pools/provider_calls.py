@@ -10,7 +10,7 @@ from typing import Any
 
 from coordination.errors import CoordinationError, in_words
 from coordination.pools.facts import ProviderListing, UpResult
-from coordination.pools.records import CALL_SECONDS, Machine, Pool
+from coordination.pools.records import CALL_SECONDS, MachinePool, RentedMachine
 from coordination.wording import span
 from p2p.access.secrets import Secrets
 from p2p.features.pools.providers import PROVIDERS
@@ -25,11 +25,11 @@ DOWN_SECONDS = 600.0
 # A pool is listed after a tenth of the time since something last happened in it, within these limits.
 SHORTEST_PAUSE_MS, LONGEST_PAUSE_MS = 1_000, 60_000
 
-JoinCommand = Callable[[Pool, str, str], Awaitable[str]]  # (pool, name, token)
+JoinCommand = Callable[[MachinePool, str, str], Awaitable[str]]  # (pool, name, token)
 
 
 class ProviderCalls:
-    """The attributes are by pool or by machine; see `Facts`."""
+    """The attributes are by pool or by machine; see `PoolFacts`."""
 
     def __init__(self, secrets: Secrets, join_command: JoinCommand, now_ms: Callable[[], int]) -> None:
         self._secrets, self._join_command, self._now_ms = secrets, join_command, now_ms
@@ -49,7 +49,7 @@ class ProviderCalls:
     def note_activity(self, pool: str) -> None:
         self._active_ms[pool] = self._now_ms()
 
-    def list_if_due(self, pool: Pool) -> None:
+    def list_if_due(self, pool: MachinePool) -> None:
         now = self._now_ms()
         pause_ms = min(
             max((now - self._active_ms.setdefault(pool.name, now)) // 10, SHORTEST_PAUSE_MS), LONGEST_PAUSE_MS
@@ -57,10 +57,10 @@ class ProviderCalls:
         if pool.name not in self._listing and now - self._listed_ms.get(pool.name, 0) >= pause_ms:
             self._listing[pool.name] = spawn(self._tasks, self._list(pool))
 
-    def up(self, pool: Pool, machine: Machine, token: str) -> None:
+    def up(self, pool: MachinePool, machine: RentedMachine, token: str) -> None:
         self._start(machine, self._up(pool, machine, token))
 
-    def down(self, pool: Pool, machine: Machine) -> None:
+    def down(self, pool: MachinePool, machine: RentedMachine) -> None:
         self._start(machine, self._down(pool, machine))
 
     def forget_list(self, pool: str) -> None:
@@ -70,7 +70,7 @@ class ProviderCalls:
         for by_pool in (self.listings, self.list_errors, self._listed_ms, self._active_ms):
             by_pool.pop(pool, None)
 
-    def keep_only(self, pools: Mapping[str, Pool], machines: Mapping[str, Machine]) -> None:
+    def keep_only(self, pools: Mapping[str, MachinePool], machines: Mapping[str, RentedMachine]) -> None:
         for pool in self._active_ms.keys() - pools.keys():
             self.forget_list(pool)
         for by_machine in (self.ups, self.downs, self.down_errors, self.explanations):
@@ -81,7 +81,7 @@ class ProviderCalls:
         await cancel_all(self._tasks)
         self._listing.clear()
 
-    def _start(self, machine: Machine, call: Coroutine[Any, Any, None]) -> None:
+    def _start(self, machine: RentedMachine, call: Coroutine[Any, Any, None]) -> None:
         def on_done(_: object) -> None:
             self.calling.discard(machine.name)
             self.note_activity(machine.pool)
@@ -90,7 +90,7 @@ class ProviderCalls:
         self.calling.add(machine.name)
         spawn(self._tasks, call).add_done_callback(on_done)
 
-    async def _list(self, pool: Pool) -> None:
+    async def _list(self, pool: MachinePool) -> None:
         began_ms = self._now_ms()
         try:
             async with self._provider(pool, "listing its machines", CALL_SECONDS) as (provider, _):
@@ -104,8 +104,8 @@ class ProviderCalls:
         self._listed_ms[pool.name] = self._now_ms()
         del self._listing[pool.name]
 
-    async def _up(self, pool: Pool, machine: Machine, token: str) -> None:
-        """The time limit counts from the decision, because a later leader relies on it (`Machine.settled_ms`)."""
+    async def _up(self, pool: MachinePool, machine: RentedMachine, token: str) -> None:
+        """The time limit counts from the decision, because a later leader relies on it (`RentedMachine.settled_ms`)."""
         seconds, failure = pool.up_seconds - (self._now_ms() - machine.requested_ms) / 1000, ""
         try:
             if seconds <= 0:
@@ -116,7 +116,7 @@ class ProviderCalls:
             failure = str(error)
         self.ups[machine.name] = UpResult(self._now_ms(), failure)
 
-    async def _down(self, pool: Pool, machine: Machine) -> None:
+    async def _down(self, pool: MachinePool, machine: RentedMachine) -> None:
         """A machine that never joined is asked for its last output first, because that is deleted with it."""
         is_unexplained = machine.joined_ms is None and machine.started_ms is not None and not machine.failure
         if is_unexplained and machine.name not in self.downs:
@@ -133,7 +133,7 @@ class ProviderCalls:
 
     @asynccontextmanager
     async def _provider(
-        self, pool: Pool, what: str, seconds: float, *hidden: str
+        self, pool: MachinePool, what: str, seconds: float, *hidden: str
     ) -> AsyncIterator[tuple[Provider, Mask]]:
         """Turns every failure into a ProviderError whose message has no secrets."""
         mask = Mask(hidden)

@@ -9,12 +9,12 @@ from typing_extensions import TypedDict
 
 from config.settings import UNTRUSTED
 from coordination.pools import lifecycle, limits, losses, names
-from coordination.pools.records import Machine, Pool, State
+from coordination.pools.records import MachinePool, MachineState, RentedMachine
 from coordination.responses import AsOf, says
 from coordination.wording import span
-from p2p.features.pools.observer import Observer
+from p2p.features.pools.observer import PoolObserver
 from p2p.features.pools.provider_calls import ProviderCalls
-from p2p.features.pools.store import Stored
+from p2p.features.pools.store import StoredPools
 
 UnreleasedState = Literal["requested", "starting", "ready", "leaving", "releasing"]
 
@@ -76,7 +76,7 @@ class PoolList(TypedDict):
     as_of: NotRequired[AsOf]
 
 
-def describe(stored: Stored, calls: ProviderCalls, observer: Observer, now_ms: int) -> PoolList:
+def describe(stored: StoredPools, calls: ProviderCalls, observer: PoolObserver, now_ms: int) -> PoolList:
     machines = sorted(stored.machines.values(), key=lambda machine: names.number_of(machine.name))
     return {
         "pools": [
@@ -86,18 +86,20 @@ def describe(stored: Stored, calls: ProviderCalls, observer: Observer, now_ms: i
     }
 
 
-def progress(machine: Machine, calls: ProviderCalls) -> str:
+def progress(machine: RentedMachine, calls: ProviderCalls) -> str:
     """What the provider and the machine itself report before it has joined."""
     return "; ".join(filter(None, [_provider_message(machine, calls), machine.step]))
 
 
-def _provider_message(machine: Machine, calls: ProviderCalls) -> str:
+def _provider_message(machine: RentedMachine, calls: ProviderCalls) -> str:
     listing = calls.listings.get(machine.pool)
     listed = listing.machines.get(machine.name) if listing is not None else None
     return listed.message if listed is not None else ""
 
 
-def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: Observer, now_ms: int) -> PoolRecord:
+def _pool(
+    pool: MachinePool, machines: list[RentedMachine], calls: ProviderCalls, observer: PoolObserver, now_ms: int
+) -> PoolRecord:
     room = limits.headroom(pool, machines, now_ms, calls.list_errors.get(pool.name, ""))
     listing = calls.listings.get(pool.name)
     return {
@@ -132,12 +134,12 @@ def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: O
     }
 
 
-def _unused(pool: Pool) -> list[str]:
+def _unused(pool: MachinePool) -> list[str]:
     given = pool.node.get("settings", {})
     return [f"settings.{key}" for key in ("advertise", "host") if given.get(key, UNTRUSTED[key]) != UNTRUSTED[key]]
 
 
-def release_obstacle(machine: Machine, calls: ProviderCalls) -> str:
+def release_obstacle(machine: RentedMachine, calls: ProviderCalls) -> str:
     """Why a machine still exists after an attempt to delete it."""
     listing = calls.listings.get(machine.pool)
     if machine.name not in calls.downs or (listing is not None and machine.name not in listing.machines):
@@ -145,14 +147,14 @@ def release_obstacle(machine: Machine, calls: ProviderCalls) -> str:
     return calls.down_errors.get(machine.name, "deleting it gave no error, but the provider still lists it")
 
 
-def _message(machine: Machine, pool: Pool, calls: ProviderCalls, observer: Observer) -> str:
-    if machine.state is State.RELEASING:
+def _message(machine: RentedMachine, pool: MachinePool, calls: ProviderCalls, observer: PoolObserver) -> str:
+    if machine.state is MachineState.RELEASING:
         return "; ".join(filter(None, [machine.reason, release_obstacle(machine, calls)]))
     if machine.state.is_coming:
         return progress(machine, calls)
     if not observer.is_present(machine.name):
         return f"its node does not respond; it is released after {span(lifecycle.silent_seconds(pool))} of that"
-    if machine.state is State.LEAVING:
+    if machine.state is MachineState.LEAVING:
         left = observer.remaining(machine.name)
         return "; ".join([machine.reason, *(left.reasons if left is not None else ())])
     return _provider_message(machine, calls)

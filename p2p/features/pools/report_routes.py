@@ -17,7 +17,7 @@ from typing_extensions import TypedDict
 from config.settings import NODE_ID
 from coordination.errors import Refused
 from coordination.jobs.field_types import StrictModel
-from coordination.pools.records import Pool
+from coordination.pools.records import MachinePool
 from p2p.access import join_script
 from p2p.access.cluster_token import digest
 from p2p.api.routes.access.invites import TOKEN, reject_token
@@ -77,7 +77,7 @@ async def report(request: web.Request, body: JoinReport) -> Json[ReportReceipt]:
     raise Refused(503, f"the record of {body.name} keeps changing; nothing was done")
 
 
-async def _mask(node_context: Context, pool: Pool) -> Mask:
+async def _mask(node_context: Context, pool: MachinePool) -> Mask:
     """Every viewer reads the report. The node option `env` may have credentials, and a script may pass on secrets."""
     values = [value for value in pool.node.get("env", {}).values() if len(value) >= SHORTEST_PART]
     for variable, name in pool.secrets.items():

@@ -11,7 +11,7 @@ from coordination.access.callers import CALLER, Role
 from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
 from coordination.pools.names import POOL_NAME
-from coordination.pools.records import Losses, Pool, State
+from coordination.pools.records import Losses, MachinePool, MachineState
 from coordination.queue.commands import POOLS
 from coordination.retries import IMMEDIATE
 from p2p.access import untrusted
@@ -24,7 +24,7 @@ from p2p.features.pools import node_options, settings
 from p2p.features.pools.loop import PoolsLoop
 from p2p.features.pools.report import PoolList
 from p2p.features.pools.settings import NewPool, PoolChange
-from p2p.features.pools.store import Stored
+from p2p.features.pools.store import StoredPools
 
 routes = Routes(tag="pools")
 
@@ -70,7 +70,7 @@ async def add(request: web.Request, body: NewPool) -> Json[PoolList]:
     trusted = trusts_new_machines(context(request))
     pool = await _checked(request, settings.new_pool(body, label=loop.label, admin=CALLER.get().name, trusted=trusted))
 
-    async def write(stored: Stored) -> None:
+    async def write(stored: StoredPools) -> None:
         if pool.name in stored.pools:
             is_leaving = stored.pools[pool.name].removing
             remedy = "it is being removed" if is_leaving else "`p2pctl nodes pools set` changes it"
@@ -94,7 +94,7 @@ async def add(request: web.Request, body: NewPool) -> Json[PoolList]:
 async def change(request: web.Request, body: PoolChange) -> Json[PoolList]:
     """Changes settings of a pool, and returns all pools. Existing machines stay as they are."""
 
-    async def write(stored: Stored) -> None:
+    async def write(stored: StoredPools) -> None:
         before = _named(request, stored)
         has_machines = any(machine.pool == before.name for machine in stored.machines.values())
         pool = settings.changed(before, body, admin=CALLER.get().name, has_machines=has_machines)
@@ -119,7 +119,7 @@ async def change(request: web.Request, body: PoolChange) -> Json[PoolList]:
 async def pause_or_resume(request: web.Request, body: Nothing) -> Json[PoolList]:
     """Pauses or resumes a pool, and returns all pools."""
 
-    async def write(stored: Stored) -> None:
+    async def write(stored: StoredPools) -> None:
         pool = _named(request, stored)
         resumed = replace(pool, paused=False, removing=False, failures=0, error="", losses=Losses())
         paused = replace(pool, paused=True, losses=replace(pool.losses, has_paused=False))  # no success ends this pause
@@ -135,14 +135,14 @@ async def remove(request: web.Request, body: Nothing) -> Json[PoolList]:
     """Removes a pool once its nodes have finished their jobs and were released. Returns all pools."""
     store, abandoned = request.app[LOOP].store, list[str]()
 
-    async def write(stored: Stored) -> None:
+    async def write(stored: StoredPools) -> None:
         pool, now_ms = _named(request, stored), context(request).dispatcher.now_ms()
         machines = [machine for machine in stored.machines.values() if machine.pool == pool.name]
         if not FORCE.of(request):
             await store.write(stored, pools=[replace(pool, removing=True)])
             return
         ended = [
-            replace(machine, state=State.RELEASED, released_ms=now_ms, reason="it was abandoned")
+            replace(machine, state=MachineState.RELEASED, released_ms=now_ms, reason="it was abandoned")
             for machine in machines
         ]
         await store.write(stored, machines=ended, dropped_pools=[pool.name])
@@ -152,21 +152,21 @@ async def remove(request: web.Request, body: Nothing) -> Json[PoolList]:
     return answer(request, {**report, "abandoned": abandoned} if FORCE.of(request) else report)
 
 
-def _named(request: web.Request, stored: Stored) -> Pool:
+def _named(request: web.Request, stored: StoredPools) -> MachinePool:
     name = request.match_info["name"]
     if name not in stored.pools:
         raise Refused(404, f"there is no pool {name[:80]!r}", field="name")
     return stored.pools[name]
 
 
-async def _checked(request: web.Request, pool: Pool) -> Pool:
+async def _checked(request: web.Request, pool: MachinePool) -> MachinePool:
     if not pool.trusted:
         untrusted.check_cluster(context(request).cluster, context(request).dispatcher)
     await context(request).secrets.check({(pool.owner, name): f"secrets.{key}" for key, name in pool.secrets.items()})
     return await node_options.check(pool, context(request))
 
 
-async def _change(request: web.Request, name: str, write: Callable[[Stored], Awaitable[None]]) -> PoolList:
+async def _change(request: web.Request, name: str, write: Callable[[StoredPools], Awaitable[None]]) -> PoolList:
     """Repeats a write that was rejected because the loop had just changed the same record."""
     loop = request.app[LOOP]
 

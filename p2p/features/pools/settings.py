@@ -12,7 +12,7 @@ from coordination.errors import InvalidInput
 from coordination.jobs.field_types import Number, Seconds, SecretName, StrictModel, Whole
 from coordination.jobs.validation import first_problem
 from coordination.pools.names import POOL_NAME
-from coordination.pools.records import OfferedResources, Pool
+from coordination.pools.records import MachinePool, OfferedResources
 from coordination.pools.resources import PoolResources
 from p2p.features.pools.node_options import merged
 from p2p.features.pools.providers import PROVIDERS
@@ -22,7 +22,7 @@ YEAR_SECONDS = 365 * 86_400
 MaxNodes = Annotated[Whole, Field(ge=0, le=MOST_NODES, description="maximum number of machines at the same time")]
 Money = Annotated[Number, Field(ge=0, le=1e12)]
 Variable = Annotated[str, Field(pattern=f"^{secret_names.NAME.pattern}$")]
-_DEFAULTS = Pool(name="", provider="", resources=OfferedResources(cpus=1), max_nodes=0)
+_DEFAULTS = MachinePool(name="", provider="", resources=OfferedResources(cpus=1), max_nodes=0)
 
 
 class _Settings(StrictModel):
@@ -67,12 +67,12 @@ class PoolChange(_Settings):
     max_nodes: MaxNodes | None = Field(None, description="maximum number of machines at the same time")
 
 
-def new_pool(body: NewPool, *, label: str, admin: str | None, trusted: bool = True) -> Pool:
+def new_pool(body: NewPool, *, label: str, admin: str | None, trusted: bool = True) -> MachinePool:
     """`trusted` applies unless the body says otherwise. Raises InvalidInput."""
     return _with(replace(_DEFAULTS, label=label, trusted=trusted), body, admin)
 
 
-def changed(pool: Pool, body: PoolChange, *, admin: str | None, has_machines: bool) -> Pool:
+def changed(pool: MachinePool, body: PoolChange, *, admin: str | None, has_machines: bool) -> MachinePool:
     """Raises InvalidInput. The backoff ends, because the change may have removed its cause."""
     if not body.model_fields_set:
         raise InvalidInput("(body)", "must have a setting to change")
@@ -83,7 +83,7 @@ def changed(pool: Pool, body: PoolChange, *, admin: str | None, has_machines: bo
     return after
 
 
-def _with(pool: Pool, body: NewPool | PoolChange, admin: str | None) -> Pool:
+def _with(pool: MachinePool, body: NewPool | PoolChange, admin: str | None) -> MachinePool:
     given = {name: getattr(body, name) for name in body.model_fields_set}
     given = {name: value for name, value in given.items() if value is not None or name in ("budget", "wall_seconds")}
     provider = PROVIDERS[given.get("provider", pool.provider)]

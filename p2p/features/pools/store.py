@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, fields
 from typing import Any, NamedTuple
 
-from coordination.pools.records import Losses, Machine, OfferedResources, Pool, State
+from coordination.pools.records import Losses, MachinePool, MachineState, OfferedResources, RentedMachine
 from p2p.access import untrusted
 from p2p.access.records import AccessRecords, Record, RecordChange
 
@@ -18,11 +18,11 @@ KEPT_MS, MOST_PAST = 30 * 86_400_000, 9_000
 ENDED_MS = 3_600_000  # how long a worker's credential that has ended stays on record
 
 
-class Stored(NamedTuple):
+class StoredPools(NamedTuple):
     """The pools and the machines that are not released, by name. `records` has their JSON, by kind and name."""
 
-    pools: dict[str, Pool]
-    machines: dict[str, Machine]
+    pools: dict[str, MachinePool]
+    machines: dict[str, RentedMachine]
     last_number: int
     records: dict[str, dict[str, Record]]
 
@@ -33,9 +33,9 @@ class PoolStore:
     def __init__(self, access: AccessRecords) -> None:
         self._access = access
 
-    async def read(self) -> Stored:
+    async def read(self) -> StoredPools:
         records = await self._access.stored_kinds((POOL, MACHINE, COUNTER, untrusted.KIND))
-        return Stored(
+        return StoredPools(
             {name: pool_from(record) for name, record in records[POOL].items()},
             {name: machine_from(record) for name, record in records[MACHINE].items()},
             records[COUNTER].get("last", {}).get("number", 0),
@@ -44,10 +44,10 @@ class PoolStore:
 
     async def write(
         self,
-        before: Stored,
+        before: StoredPools,
         *,
-        pools: Iterable[Pool] = (),
-        machines: Iterable[Machine] = (),
+        pools: Iterable[MachinePool] = (),
+        machines: Iterable[RentedMachine] = (),
         dropped_pools: Iterable[str] = (),
         last_number: int | None = None,
         also: Iterable[RecordChange] = (),
@@ -62,9 +62,9 @@ class PoolStore:
         changes = [*also, *(change(POOL, pool.name, asdict(pool)) for pool in pools)]
         changes += [change(POOL, name, None) for name in dropped_pools]
         for machine in machines:
-            if machine.state in (State.RELEASING, State.RELEASED):
+            if machine.state in (MachineState.RELEASING, MachineState.RELEASED):
                 changes += untrusted.ending(machine.name, before.records[untrusted.KIND].get(machine.name))
-            if machine.state is State.RELEASED:
+            if machine.state is MachineState.RELEASED:
                 changes.append(change(MACHINE, machine.name, None))
                 if machine.started_ms is not None:
                     changes.append(RecordChange(PAST_MACHINE, machine.name, asdict(machine)))
@@ -76,7 +76,7 @@ class PoolStore:
             await self._access.change(*changes)
 
     async def prune(self, now_ms: int) -> None:
-        """Forgets the oldest released machines. Their cost stays in `Pool.spent`."""
+        """Forgets the oldest released machines. Their cost stays in `MachinePool.spent`."""
         released = map(machine_from, (await self._access.stored(PAST_MACHINE)).values())
         past = sorted(((machine.released_ms or 0, machine.name) for machine in released), reverse=True)
         old = [name for place, (at_ms, name) in enumerate(past) if place >= MOST_PAST or now_ms - at_ms > KEPT_MS]
@@ -88,13 +88,15 @@ class PoolStore:
             await self._access.change(*changes)
 
 
-def pool_from(record: Record) -> Pool:
+def pool_from(record: Record) -> MachinePool:
     resources, losses = _known(OfferedResources, record["resources"]), _known(Losses, record.get("losses", {}))
-    return Pool(**{**_known(Pool, record), "resources": OfferedResources(**resources), "losses": Losses(**losses)})
+    return MachinePool(
+        **{**_known(MachinePool, record), "resources": OfferedResources(**resources), "losses": Losses(**losses)}
+    )
 
 
-def machine_from(record: Record) -> Machine:
-    return Machine(**{**_known(Machine, record), "state": State(record["state"])})
+def machine_from(record: Record) -> RentedMachine:
+    return RentedMachine(**{**_known(RentedMachine, record), "state": MachineState(record["state"])})
 
 
 def _known(kind: type, record: Record) -> dict[str, Any]:

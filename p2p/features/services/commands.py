@@ -24,14 +24,14 @@ from coordination.http.ports import JobPort
 from coordination.jobs.received import AnyRecord, get_record
 from coordination.jobs.values import services
 from p2p.cli.access.verify_login import whoami
-from p2p.cli.call import Call, JsonObject, argument, command, option
-from p2p.cli.client import Client, cli_error, ignoring
+from p2p.cli.call import Invocation, JsonObject, argument, command, option
+from p2p.cli.client import CliClient, cli_error, ignoring
 from p2p.cli.complete import a_job
 from p2p.cli.ids import find_service, full_id, service_path
 from p2p.cli.output import terminal
 from p2p.cli.port_forward import HERE, listen, serve
 from p2p.features.services.forward import ServiceForward
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.system.exit_codes import as_shell
 
 app = typer.Typer()
@@ -62,7 +62,7 @@ class _Command(typer.core.TyperCommand):
 
 @command(app, "port-forward", cls=_Command)
 def port_forward(
-    call: Call,
+    call: Invocation,
     id: Annotated[str, argument("ID|NAME", "Job, or service (NAME or USER/NAME).", a_job)],
     port: Annotated[
         str | None, argument("[[HERE:]PORT]", "Port of the job, optionally preceded by a different local port.")
@@ -106,7 +106,7 @@ def port_forward(
         raise KeyboardInterrupt  # the command has not run
 
 
-def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tuple[JobPort, Callable[[], JobPort]]:
+def _of_job(client: CliClient, id: str, member: int | None, port: int | None) -> tuple[JobPort, Callable[[], JobPort]]:
     """Waits until the job listens. Returns the target, and a function that finds the current one."""
     port = _allowed_port(client, id, port)
     path = f"/jobs/{quote(id, safe='')}/ports{f'?rank={member}' if member is not None else ''}"
@@ -121,14 +121,14 @@ def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tu
     return found, now
 
 
-def _service(client: Client, name: str) -> AnyRecord | None:
+def _service(client: CliClient, name: str) -> AnyRecord | None:
     """The unfinished service with this name. Without one, the name may be that of a job."""
     with ignoring(404):
         return find_service(client, name)
     return None
 
 
-def _allowed_port(client: Client, id: str, port: int | None) -> int | None:
+def _allowed_port(client: CliClient, id: str, port: int | None) -> int | None:
     """`port`, or the one that the job shares with the caller. Raises CliError now if the node would reject every
     connection."""
     me = whoami(client)
@@ -147,13 +147,13 @@ def _allowed_port(client: Client, id: str, port: int | None) -> int | None:
     return shared
 
 
-def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> JobPort:
+def _when_it_listens(client: CliClient, id: str, path: str, port: int | None) -> JobPort:
     """Raises CliError, also if the job has finished."""
     is_said = False
     while True:
         try:
             return _target(client.get(path), port)
-        except (NotYet, Failed) as error:
+        except (NotYet, CommandFailed) as error:
             later = isinstance(error, NotYet) or error.status in NOT_YET
             if not later or get_record(client.get, id)["finished_at"] is not None:
                 raise

@@ -9,10 +9,10 @@ from collections.abc import Callable
 
 from coordination.http.ports import JobPort
 from coordination.jobs.received import AnyRecord, as_record
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output.jobs import why_not_ready
 from p2p.cli.port_forward import has_hung_up, relay
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 
 FRESH_SECONDS = 1.0  # how long the service's record is reused
 AGAIN_SECONDS = 0.25
@@ -24,7 +24,7 @@ NOT_ALLOWED = (401, 403)
 class ServiceForward:
     """`path` is that of the service's record. `port` replaces the service's own, and `say` prints a notice."""
 
-    def __init__(self, client: Client, path: str, port: int | None, say: Callable[[str], None]) -> None:
+    def __init__(self, client: CliClient, path: str, port: int | None, say: Callable[[str], None]) -> None:
         self._client, self._path, self._port, self._say = client, path, port, say
         self._lock = threading.Lock()
         self._read_at = float("-inf")
@@ -64,7 +64,7 @@ class ServiceForward:
             relay(self._client, ours, target, lambda abort: self._open.__setitem__(ours, (target, abort)))
         except CliError as error:
             self._report(error.sentence)
-            return isinstance(error, Failed) and error.status in NOT_ALLOWED
+            return isinstance(error, CommandFailed) and error.status in NOT_ALLOWED
         finally:
             self._open.pop(ours, None)
         self._problem = ""
@@ -87,7 +87,7 @@ class ServiceForward:
                 try:
                     self._note(as_record(self._client.get(self._path)))
                 except CliError as error:
-                    if isinstance(error, Failed) and error.status in (404, *NOT_ALLOWED):
+                    if isinstance(error, CommandFailed) and error.status in (404, *NOT_ALLOWED):
                         if must_exist:
                             raise
                         self._target = self._running = None

@@ -22,7 +22,7 @@ from p2p.api.routes.jobs.ports import local_ports
 from p2p.api.routes.jobs.processes import AttemptLocation, ask_its_node
 from p2p.api.server.bodies import check_query, query_int
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem, problem_of
+from p2p.api.server.errors import ProblemError, problem_of
 from p2p.api.server.operation import FRESHNESS, Json, fresh, operation, string
 from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.worker.inspection.ports import Port
@@ -71,7 +71,7 @@ async def probe(node_context: Context, lease: Lease) -> Readiness:
         running = AttemptLocation(lease.job, lease.attempt, lease.worker)
         found = await ask_its_node(node_context, running, "ready", f"?{query}", _Probed)
         return Readiness(found["port"], found["problem"])
-    except (CoordinationError, Problem) as error:
+    except (CoordinationError, ProblemError) as error:
         return Readiness(problem=problem_of(error).detail)
 
 
@@ -81,7 +81,7 @@ async def probe_for_leader(request: web.Request) -> web.Response:
     check_query(request, "port", "path")
     job, attempt, path = request.match_info["job"], int(request.match_info["attempt"]), request.query.get("path")
     if path is not None and not services.READY_PATH.fullmatch(path):
-        raise Problem(400, "is not the path of a URL", field="path")
+        raise ProblemError(400, "is not the path of a URL", field="path")
     wanted = ServiceProbe(query_int(request, "port", least=1, most=65_535), path)
     return answer(request, (await probe_here(context(request), job, attempt, wanted))._asdict())
 

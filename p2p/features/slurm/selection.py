@@ -15,12 +15,12 @@ from typing import cast
 
 from coordination.jobs.received import AnyRecord, as_record, get_record, records_in
 from coordination.jobs.values import indexes
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.ids import LISTING, full_id
 from p2p.cli.job_numbers import own_number_of
 from p2p.cli.jobs import pages
 from p2p.features.slurm.states import FINISHED, QUEUED
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 NOT_FOUND = 404
 MOST_SKIPPED = 10  # unwanted records between two wanted ones that cost less than another request
@@ -52,7 +52,9 @@ class SelectedJobs:
     def require_all(self) -> None:
         """Raises Failed if a named job does not exist. Scripts look for Slurm's wording."""
         if self.unknown:
-            raise Failed(f"Invalid job id specified: {self.unknown[0][:80]!r}", LISTING, status=NOT_FOUND, field="id")
+            raise CommandFailed(
+                f"Invalid job id specified: {self.unknown[0][:80]!r}", LISTING, status=NOT_FOUND, field="id"
+            )
 
     def rows(self, *, merged: bool = True) -> list[AnyRecord]:
         """The rows in order of submission. Without `merged`, every member has its own."""
@@ -66,7 +68,7 @@ class SelectedJobs:
         return sorted(rows, key=own_number_of)
 
 
-def named(client: Client, texts: Collection[str], *, changes: bool = False) -> SelectedJobs:
+def named(client: CliClient, texts: Collection[str], *, changes: bool = False) -> SelectedJobs:
     """The jobs, arrays and members with these numbers, ids or names, in any state. Raises CliError."""
     found = SelectedJobs()
     found.add(_numbered(client, {int(text) for text in texts if _NUMBER.fullmatch(text)}))
@@ -79,7 +81,7 @@ def named(client: Client, texts: Collection[str], *, changes: bool = False) -> S
         try:
             if not _add(client, found, resolve(name), some):
                 found.unknown.append(text)
-        except Failed as error:
+        except CommandFailed as error:
             if error.status != NOT_FOUND:
                 raise
             found.unknown.append(text)
@@ -88,7 +90,7 @@ def named(client: Client, texts: Collection[str], *, changes: bool = False) -> S
     return found
 
 
-def _add(client: Client, found: SelectedJobs, id: str, some: set[int] | None) -> bool:
+def _add(client: CliClient, found: SelectedJobs, id: str, some: set[int] | None) -> bool:
     """Adds a job, or selects members of an array. Returns False if there are no such members."""
     id, _, index = id.partition(".")
     some = {int(index[:20])} if index.isdecimal() else set() if index else some
@@ -103,7 +105,7 @@ def _add(client: Client, found: SelectedJobs, id: str, some: set[int] | None) ->
     return bool(chosen)
 
 
-def _members(client: Client, array: AnyRecord, chosen: set[int]) -> Iterator[AnyRecord]:
+def _members(client: CliClient, array: AnyRecord, chosen: set[int]) -> Iterator[AnyRecord]:
     """The records of an array's members with these indexes."""
     if "number" not in array:  # an older leader
         return (job for job in _of(client, {"array": array["id"]}, (), pages.JOBS) if job["array"]["index"] in chosen)
@@ -124,7 +126,7 @@ def _split(text: str) -> tuple[str, set[int] | None]:
         raise Usage(f"{text[:40]!r}: {error}") from None
 
 
-def _numbered(client: Client, numbers: set[int]) -> Iterator[AnyRecord]:
+def _numbered(client: CliClient, numbers: set[int]) -> Iterator[AnyRecord]:
     """The jobs with these numbers. The cursor of ``/jobs`` is a number, so neighbours share a request."""
     left = sorted(numbers)
     while left:
@@ -138,7 +140,7 @@ def _numbered(client: Client, numbers: set[int]) -> Iterator[AnyRecord]:
             cursor = int(page["cursor"] or 0)
 
 
-def listed(client: Client, states: Sequence[str], users: People, *, since: float = 0) -> SelectedJobs:
+def listed(client: CliClient, states: Sequence[str], users: People, *, since: float = 0) -> SelectedJobs:
     """The jobs in these states, without those that finished before `since`. The states are read in the given order, so
     a job that advances meanwhile is not missed. Raises CliError."""
     found = SelectedJobs()
@@ -160,7 +162,7 @@ def listed(client: Client, states: Sequence[str], users: People, *, since: float
     return found
 
 
-def _of(client: Client, filters: dict[str, str], users: People, path: str) -> Iterator[AnyRecord]:
+def _of(client: CliClient, filters: dict[str, str], users: People, path: str) -> Iterator[AnyRecord]:
     for user in users:
         yield from pages.of_user(client.read, filters, user, path=path)
     if not users:

@@ -10,7 +10,7 @@ from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import Verdict
+from coordination.leader.leases import LeaseVerdict
 from coordination.leader.monitoring import recurring_facts, recurring_work, takeover
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.operation_results import QueueFigures
@@ -104,7 +104,7 @@ class HealthMonitorLoop(Loop):
         maintenance = self._dispatcher.maintenance
         return {node: what for node, what in maintenance.lacking.items() if what and node not in maintenance.marks}
 
-    def _report(self, stalled: list[Verdict], now_ms: int) -> None:
+    def _report(self, stalled: list[LeaseVerdict], now_ms: int) -> None:
         """Publishes WORK_STALLED once per attempt, and again only if the attempt was active in between."""
         events = []
         for verdict in stalled:

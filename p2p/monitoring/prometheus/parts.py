@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from coordination.daemon_manager import Supervisor
+from coordination.daemon_manager import DaemonSupervisor
 from coordination.event_log import EventLog
 from coordination.events import Event
 from coordination.events import EventType as E
@@ -57,7 +57,7 @@ class MeasuredParts:
     read: ReadQueue
     store: DiskLog
     files: NodeFiles
-    supervisor: Supervisor
+    supervisor: DaemonSupervisor
     queue_stats: QueueStats
     event_log: EventLog
     notices: Callable[[], tuple[Mapping[str, int], int]]  # about alerts: their outcomes, and how many wait

@@ -28,7 +28,7 @@ def members_of(ask: Ask, array: str, **filters: str) -> Iterator[AnyRecord]:
         query["cursor"] = page["cursor"]
 
 
-class JobChanges:
+class JobRecordWatch:
     """Follows one job or array. `record` is its newest record."""
 
     def __init__(self, ask: Ask, id: str) -> None:

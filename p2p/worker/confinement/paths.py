@@ -36,7 +36,7 @@ _SEARCH_PATHS = ("PATH", "LD_LIBRARY_PATH", "PYTHONPATH")
 MOST_ENTRIES = 500  # of a folder that is replaced by them; each is a rule, and slows the start of a job
 
 
-class Paths(NamedTuple):
+class AllowedPaths(NamedTuple):
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     listed: tuple[str, ...] = ()  # folders whose names can be read, for Python's imports and to find devices
@@ -45,7 +45,7 @@ class Paths(NamedTuple):
     given: tuple[str | Path, ...] = ()  # the names by which jobs know these paths, which may pass through links
 
 
-def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
+def find(settings: Settings, storage: Path, own: Collection[Path]) -> AllowedPaths:
     """`own` are the node's files that jobs need, such as their commands."""
     sealed = _real([settings.data_dir, settings.log_dir, storage, settings.data_dir / "jobs", *KERNEL])
     private = [*sealed, *_real([job_environment.home(), f"/run/user/{os.getuid()}"]), *_credentials(settings)]
@@ -74,7 +74,7 @@ def find(settings: Settings, storage: Path, own: Collection[Path]) -> Paths:
     read += [one for path in software for one in _without(path, private)] + _real([*own, *_project()])
     listed = (os.path.realpath(ROOT), str(DEV))
     names = (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir)
-    return Paths(_outermost(read), _outermost(write), listed, devices(), tuple(problems), names)
+    return AllowedPaths(_outermost(read), _outermost(write), listed, devices(), tuple(problems), names)
 
 
 def devices() -> tuple[str, ...]:

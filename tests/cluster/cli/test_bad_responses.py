@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import pytest
 
 from p2p.cli import follow
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from tests.cluster.cli.test_errors import answering, http_answer
 from tests.support.cli import DONE, UNKNOWN, UNREACHABLE, USAGE, command, environment
 from tests.support.inside import p2pctl
@@ -137,7 +137,7 @@ def test_slow_reader_gets_the_whole_log(
         time.sleep(0.0 if got else silence + 1)  # the reader pauses for longer than the timeout for a silent node
         got.extend(chunk)
 
-    client = Client(node.url, None)
+    client = CliClient(node.url, None)
     record = follow.JobOutput(
         client, job, {follow.JobLogStream("stdout"): slow}, said.append, follow.LogSelection()
     ).follow(strict=False)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.doctor import gpu_jobs, judge_gpus
 from tests.support import cli
 from tests.support.inside import p2pctl
@@ -127,12 +127,12 @@ def test_terminated_check_leaves_no_jobs(host: Host) -> None:
 
 def test_check_interrupted_during_its_submission_leaves_no_jobs(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     def post_and_lose_the_response(*arguments: object, **keywords: object) -> None:
-        monkeypatch.setattr(Client, "post_once", post)
+        monkeypatch.setattr(CliClient, "post_once", post)
         post(*arguments, **keywords)
         raise KeyboardInterrupt
 
-    post = Client.post_once
-    monkeypatch.setattr(Client, "post_once", post_and_lose_the_response)
+    post = CliClient.post_once
+    monkeypatch.setattr(CliClient, "post_once", post_and_lose_the_response)
     assert p2pctl("cluster", "doctor", "--gpus", via=host).code == 130
     assert not host.unfinished()
 

@@ -14,10 +14,10 @@ import pytest
 
 from p2p.cli import job_names
 from p2p.cli.app import app
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.lazy import built
 from p2p.cli.main import main
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 from tests.support import inside
 from tests.support.cli import DONE, REFUSED, Said
 from tests.support.nodes import NodeProcess
@@ -134,14 +134,14 @@ def test_unknown_name_gets_a_suggestion(idle_node: NodeProcess, monkeypatch: pyt
     p2pctl("logs", "resent", via=idle_node).refused(REFUSED, "there is no job 'resent'", "did you mean resnet?")
     p2pctl("logs", "999999", via=idle_node).refused(REFUSED, "digits are always a number; did you mean")
     p2pctl("logs", "last.1", via=idle_node).refused(REFUSED, "is not an array")
-    get = Client.get
+    get = CliClient.get
 
-    def get_from_older_node(client: Client, path: str) -> dict[str, Any]:
+    def get_from_older_node(client: CliClient, path: str) -> dict[str, Any]:
         if path.startswith("/job_names"):
-            raise Failed("there is no such page", status=404)
+            raise CommandFailed("there is no such page", status=404)
         return get(client, path)
 
-    monkeypatch.setattr(Client, "get", get_from_older_node)
+    monkeypatch.setattr(CliClient, "get", get_from_older_node)
     p2pctl("logs", "resnet", via=idle_node).refused(REFUSED, "once the cluster is upgraded")
 
 

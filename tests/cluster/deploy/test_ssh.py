@@ -17,7 +17,7 @@ import pytest
 from p2p.deploy import inventory
 from p2p.deploy.host import FleetHost
 from p2p.deploy.ssh.remote import Remote
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 from tests.support.nodes import wait_until
 from tests.support.platforms.programs import needs
 from tests.support.ports import free_port
@@ -306,7 +306,7 @@ async def test_remote_helper_process_is_reused_and_replaced_if_killed(fleet: Fle
                 await waiting
         assert await host.order("pulse") == nothing, "must not be the response to the abandoned request"
         assert {process.pid for process in answering()} - {first.pid, second.pid}
-        with pytest.raises(Failed, match="its node is not running"):
+        with pytest.raises(CommandFailed, match="its node is not running"):
             await host.ask("GET", "/status")
 
 

@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from coordination.pools.records import OfferedResources, Pool
+from coordination.pools.records import MachinePool, OfferedResources
 from p2p.deploy import inventory
 from p2p.deploy.host import FleetHost
 from p2p.deploy.ssh.remote import Remote
@@ -154,7 +154,7 @@ async def test_slurm_pool_ignores_settings_for_interactive_sessions(
     (box.folder / "ssh").write_text(f'#!/bin/sh\nexec {needs("ssh")} -F {box.config} "$@"\n')
     (box.folder / "ssh").chmod(0o755)
     monkeypatch.setenv("PATH", str(box.folder), prepend=":")
-    pool = Pool(
+    pool = MachinePool(
         name="campus", provider="slurm", resources=OfferedResources(cpus=1), max_nodes=1, options={"ssh": "box"}
     )
     assert await SlurmProvider(pool, "label", {})._call("echo", "echo ok") == "ok"

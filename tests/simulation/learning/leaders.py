@@ -10,7 +10,7 @@ from config.settings import QueueSettings
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.definitions.applying import Applier
+from coordination.leader.definitions.applying import DefinitionApplier
 from coordination.leader.dispatcher import Dispatcher
 from coordination.unified_queue_populator import Populator
 from p2p.cluster.transient import TRANSIENT_ERRORS
@@ -44,7 +44,7 @@ class Node:
         )
         dispatcher.submitter.validator.run = access.validate
         self.scheduler, self.populator = Scheduler(dispatcher), Populator(dispatcher)
-        self.applier = Applier(dispatcher, self.scheduler, self.populator)
+        self.applier = DefinitionApplier(dispatcher, self.scheduler, self.populator)
         self._leads = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self.loops: list[Loop] = []

@@ -6,8 +6,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from coordination.pools.decision import Decider
-from coordination.pools.facts import Facts, ProviderListing, UpResult
-from coordination.pools.records import State
+from coordination.pools.facts import PoolFacts, ProviderListing, UpResult
+from coordination.pools.records import MachineState
 
 LABEL = "0a1b2c3d"
 
@@ -39,7 +39,7 @@ class Journal:
         self.pools |= {pool.name: pool for pool in decision.pools}
         self.machines |= {machine.name: machine for machine in decision.machines}
         self.machines = {
-            name: machine for name, machine in self.machines.items() if machine.state is not State.RELEASED
+            name: machine for name, machine in self.machines.items() if machine.state is not MachineState.RELEASED
         }
         for name in decision.dropped_pools:
             del self.pools[name]
@@ -99,7 +99,7 @@ class Leader:
         world = self._world
         knows_workers = world.agenda.now >= self._knows_workers_at
         backlog = world.backlog()
-        return Facts(
+        return PoolFacts(
             now_ms=world.agenda.now,
             label=LABEL,
             **records._asdict(),

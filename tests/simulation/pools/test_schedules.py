@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from coordination.pools import decision, lifecycle, limits, names
-from coordination.pools.records import State
+from coordination.pools.records import MachineState
 from tests.simulation.pools.cloud import Violation
 from tests.simulation.pools.leader import Leader
 from tests.simulation.pools.world import FAULTS, World
@@ -27,7 +27,7 @@ class CallsBeforeCommit(Leader):
 
 
 def forgets_releasing(pool, machines, now_ms, headroom=limits.headroom):
-    return headroom(pool, [machine for machine in machines if machine.state is not State.RELEASING], now_ms)
+    return headroom(pool, [machine for machine in machines if machine.state is not MachineState.RELEASING], now_ms)
 
 
 BUGS = {  # what is replaced, and the violation that follows

@@ -7,9 +7,9 @@ import random
 from collections import Counter
 from dataclasses import dataclass, replace
 
-from coordination.pools.facts import NodeFacts, Room, Waiting
-from coordination.pools.records import OfferedResources, Pool, Presence, State
-from coordination.scheduling.fit import Node, Offer, need_of
+from coordination.pools.facts import NodeCapacity, NodeFacts, Waiting
+from coordination.pools.records import MachinePool, MachineState, OfferedResources, Presence
+from coordination.scheduling.fit import Offer, PlannedNode, need_of
 from tests.simulation.pools.cloud import Agenda, Cloud, Host, Violation
 from tests.simulation.pools.leader import LABEL, Journal, Leader
 
@@ -76,7 +76,9 @@ class World:
     def rooms(self):
         rooms = {}
         for name, host in self._working().items():
-            rooms[name] = Room(Node.of(Offer(node=name, cpus=host.cpus, memory_mb=1 << 20, disk_mb=1 << 20)), 99)
+            rooms[name] = NodeCapacity(
+                PlannedNode.of(Offer(node=name, cpus=host.cpus, memory_mb=1 << 20, disk_mb=1 << 20)), 99
+            )
             rooms[name].take(Waiting(ONE_CORE, 0), len(host.jobs))
         return rooms
 
@@ -103,9 +105,9 @@ class World:
     def check(self, facts, decision):
         for after in decision.machines:
             before, host = facts.machines.get(after.name), self.cloud.hosts.get(after.name)
-            has_joined = before is not None and before.state in (State.READY, State.LEAVING)
+            has_joined = before is not None and before.state in (MachineState.READY, MachineState.LEAVING)
             is_needed = host is not None and host.in_contact and (host.jobs or host.has_only_copy)
-            if has_joined and after.state is State.RELEASING and is_needed:
+            if has_joined and after.state is MachineState.RELEASING and is_needed:
                 raise Violation(f"{after.name} is released with its jobs or files: {after.reason}")
 
     def between_read_and_commit(self):
@@ -121,7 +123,7 @@ class World:
     # -- the rest of the cluster -------------------------------------------------------------------------------------
 
     def _pool(self, name):
-        return Pool(
+        return MachinePool(
             name=name,
             label=LABEL,
             provider=self.rng.choice(("command", "slurm")),

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from coordination.daemon_manager import MAX_QUICK_DEATHS, Daemon, Supervisor, backoff_seconds
+from coordination.daemon_manager import MAX_QUICK_DEATHS, Daemon, DaemonSupervisor, backoff_seconds
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import Refused
 from coordination.events import Event, EventBus
@@ -73,7 +73,7 @@ class Bench:
         bus = EventBus()
         bus.subscribe(lambda batch: self.told.extend(event for _, event in batch))
         self.given_up: list[bool] = []
-        self.supervisor = Supervisor(
+        self.supervisor = DaemonSupervisor(
             self.clock, bus, backoff=self.backoff, on_failed=lambda daemon, failed: self.given_up.append(failed)
         )
         self.supervisor.add(REAPER, self.loop)
@@ -165,7 +165,7 @@ async def test_stop_is_immediate_even_during_backoff(bench: Bench) -> None:
         asked.set()
         return 3600.0
 
-    supervisor = Supervisor(bench.clock, EventBus(), backoff=an_hour)
+    supervisor = DaemonSupervisor(bench.clock, EventBus(), backoff=an_hour)
     loop = Loop()
     supervisor.add(REAPER, loop)
     supervisor.start_all()
@@ -240,7 +240,7 @@ async def test_start_and_stop_stress_leaves_no_duplicate_and_no_task(bench: Benc
 
 
 def test_unknown_name_error_lists_the_known_ones() -> None:
-    supervisor = Supervisor(FakeClock(), EventBus())
+    supervisor = DaemonSupervisor(FakeClock(), EventBus())
     supervisor.add(REAPER, Loop())
     with pytest.raises(Refused, match="no daemon 'reaper'; there are: job_reaper") as refused:
         supervisor.get("reaper")

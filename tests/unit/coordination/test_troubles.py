@@ -8,7 +8,7 @@ from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.findings import pending
 from coordination.findings.checks import PendingJobs
-from coordination.leader.leases import Lease, Verdict
+from coordination.leader.leases import Lease, LeaseVerdict
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.troubles import lasting, worst_first
 
@@ -66,7 +66,7 @@ def test_job_alerts_include_the_command_to_run() -> None:
     lease = Lease(
         job="j2", attempt=1, worker="n1", kind="k", timeout_ms=0, claimed_ms=0, started_ms=0, renewed_at=0, alive_at=0
     )
-    assert work_alerts([], [Verdict(lease, "no_sign_of_life", "no output for 3 h")], workers=3) == {
+    assert work_alerts([], [LeaseVerdict(lease, "no_sign_of_life", "no output for 3 h")], workers=3) == {
         "silent_jobs": "job j2 on n1 is inactive: no output for 3 h. Look with p2pctl why j2; "
         "to stop it: p2pctl cancel j2"
     }

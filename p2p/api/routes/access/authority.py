@@ -8,7 +8,7 @@ from aiohttp import web
 
 from coordination.http import authority
 from p2p.api.server.context import context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import TEXT, DeclaredAnswer, operation
 from p2p.api.server.policy import OPEN, Policy, Routes
 
@@ -22,9 +22,9 @@ async def ca(request: web.Request) -> web.Response:
     fingerprint with one from a trusted source before you use it."""
     path = context(request).settings.tls_ca
     if path is None:
-        raise Problem(404, "this cluster does not use TLS, so it has no CA")
+        raise ProblemError(404, "this cluster does not use TLS, so it has no CA")
     try:
         pem = await asyncio.to_thread(path.read_bytes)
     except OSError as error:
-        raise Problem(503, f"the node cannot read its tls_ca file: {error.strerror}") from None
+        raise ProblemError(503, f"the node cannot read its tls_ca file: {error.strerror}") from None
     return web.Response(text="".join(authority.certificates(pem).values()), content_type="text/plain")

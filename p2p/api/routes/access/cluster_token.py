@@ -13,7 +13,7 @@ from p2p.access import token_delivery, untrusted, users
 from p2p.access.rotation import ActivatedToken, PreparedToken, Rotation
 from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import ADMIN, LOCAL, NODE, Policy, Routes
 from p2p.api.server.security import certificate_of
@@ -85,9 +85,9 @@ async def fetch(request: web.Request) -> web.Response:
     token, access = node_context.token, node_context.access
     if not certificate or not token_delivery.may_fetch(node, certificate, access.all(lock_out.KIND)):
         node_context.cluster.refused.note(node, NEEDS_NEW)
-        raise Problem(403, "this needs a certificate that no removed node has", field="(connection)")
+        raise ProblemError(403, "this needs a certificate that no removed node has", field="(connection)")
     if token.digests is None or token.is_outdated:
-        raise Problem(503, "this node has no newer token")
+        raise ProblemError(503, "this node has no newer token")
     return answer(request, {"token": token.current, "access": access.copy._asdict()})
 
 

@@ -28,7 +28,7 @@ from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import PLAIN, TEXT, DeclaredAnswer, Header, Json, fresh, operation
 from p2p.api.server.policy import ADMIN, OPEN, Policy, Routes
 from p2p.api.server.security import bearer_token
@@ -194,11 +194,11 @@ async def release(request: web.Request) -> web.StreamResponse:
     invite = await _presented(request)
     try:
         return await download(request, invite.record["root"], str(invite.content["install"].get("wheel")).encode())
-    except Problem as problem:
+    except ProblemError as problem:
         if problem.status != 404:
             raise
         advice = AGAIN.format(node=invite.record["node"])
-        raise Problem(404, f"no live node has the release of this invite; {advice}") from None
+        raise ProblemError(404, f"no live node has the release of this invite; {advice}") from None
 
 
 @routes.post("/join", Policy(OPEN, audit="response"))  # it checks a join token itself
@@ -236,10 +236,10 @@ async def _presented(request: web.Request) -> Invite:
         raise await reject_token(request, str(error)) from None
 
 
-async def reject_token(request: web.Request, why: str) -> Problem:
+async def reject_token(request: web.Request, why: str) -> ProblemError:
     """The response to an invalid join token, which is delayed after repeated failures."""
     await request.app[BAD_TOKENS].delay(_address(request), from_peer=False)
-    return Problem(401, why, field=TOKEN.name, headers={"WWW-Authenticate": TOKEN.name})
+    return ProblemError(401, why, field=TOKEN.name, headers={"WWW-Authenticate": TOKEN.name})
 
 
 def _address(request: web.Request) -> str:

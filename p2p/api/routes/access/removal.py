@@ -18,7 +18,7 @@ from p2p.access import untrusted
 from p2p.access.removal import CertificateOutcome, LockOut, Removals
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.cluster.lock_out import KIND
@@ -68,7 +68,7 @@ async def remove(request: web.Request, body: Nothing) -> Json[NodeRemoved]:
         if node_context.cluster.is_sole_voter():
             raise Refused(409, f"{node} is the only voter; nothing was done", field="id")
         await node_context.cluster.transfer(None)
-        raise Problem(503, f"{node} has handed its leadership over")  # the request is retried with the next leader
+        raise ProblemError(503, f"{node} has handed its leadership over")  # the request is retried with the next leader
     lock_out = await removals(node_context).lock_out(node)
     await node_context.operations.mark_node(node, "drain", f"{FOR_REMOVAL}operator{DONE}", 0)
     return answer(request, {"node": node, "lock_out": lock_out})
@@ -122,7 +122,7 @@ def check_known(node_context: Context, node: str) -> None:
         node_context.access.all(untrusted.KIND),
     )
     if not any(node in names for names in known):
-        raise Problem(404, f"there is no node {node[:80]!r}", field="id")
+        raise ProblemError(404, f"there is no node {node[:80]!r}", field="id")
 
 
 async def lock_out_if_gone(node_context: Context, node: str) -> LockOut:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.filestore.backup.archive import BackupArchive, BadObject, in_parallel
 from p2p.filestore.backup.bucket import BucketError
 from p2p.system.tasks import in_thread
@@ -33,9 +33,9 @@ def errors() -> Iterator[None]:
     try:
         yield
     except BadObject as error:
-        raise Problem(404, f"no node has these files, and in the archive {error}", field="root") from None
+        raise ProblemError(404, f"no node has these files, and in the archive {error}", field="root") from None
     except BucketError as error:
-        raise Problem(503, f"no node has these files, and the archive cannot be read: {error}") from None
+        raise ProblemError(503, f"no node has these files, and the archive cannot be read: {error}") from None
 
 
 def slices_of(entry: Entry, begin: int, end: int) -> list[Slice]:

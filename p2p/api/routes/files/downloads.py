@@ -22,7 +22,7 @@ from p2p.api.routes.files.trees import from_elsewhere
 from p2p.api.routes.jobs.logs import range_of
 from p2p.api.server.bodies import check_query
 from p2p.api.server.context import context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.file_body import ObjectRange, send
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import NO_HEADERS
@@ -136,7 +136,7 @@ def _span(request: web.Request, size: int, etag: str) -> ByteSpan:
     begin = max(0, size - (last or 0)) if first is None else first
     end = size if first is None or last is None else min(size, last + 1)
     if begin >= end:
-        raise Problem(416, f"it has {size} bytes", field="Range", headers={"Content-Range": f"bytes */{size}"})
+        raise ProblemError(416, f"it has {size} bytes", field="Range", headers={"Content-Range": f"bytes */{size}"})
     return ByteSpan(begin, end, is_part=True)
 
 

@@ -21,7 +21,7 @@ from coordination.reads.files.names import FileVersion
 from p2p.api.routes.files.downloads import ByteSpan, describe, find
 from p2p.api.routes.files.outputs import IF_RANGE, RANGE
 from p2p.api.server.context import Context, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.file_body import send_stream
 from p2p.api.server.operation import DeclaredAnswer, Header, operation, string
 from p2p.api.server.other_nodes import from_leader
@@ -103,7 +103,7 @@ async def download(request: web.Request) -> web.StreamResponse:
     except Unavailable as error:
         absence = await node_context.files.absence(version["root"])
         detail = f"{label} cannot be read: {absence.about(version['root']) if absence else error}"
-        raise Problem(404, detail, field="name") from None
+        raise ProblemError(404, detail, field="name") from None
     response = web.StreamResponse(status=206 if span.is_part else 200, headers=headers)
     response.headers[VERSION] = str(version["version"])
     await response.prepare(request)

@@ -16,7 +16,7 @@ from aiohttp import web
 from coordination.errors import Refused
 from p2p.api.server.bodies import query_int, query_text
 from p2p.api.server.context import context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.filestore.storing.store import BadPart
 from p2p.raft.storage.room import is_full
 from p2p.system import disk_space
@@ -62,7 +62,7 @@ async def _read_list(request: web.Request) -> bytes:
             if size > MAX_BYTES:
                 break
     if size > MAX_BYTES:
-        raise Problem(413, f"the list of a tree is at most {MAX_BYTES >> 20} MiB", field="(body)")
+        raise ProblemError(413, f"the list of a tree is at most {MAX_BYTES >> 20} MiB", field="(body)")
     return b"".join(pieces)
 
 
@@ -74,7 +74,7 @@ async def read_parts(request: web.Request, parts: Parts, write: Callable[[Sequen
         groups, size = await files.run(_grouped, parts, query_text(request, "parts") or "")
     is_sparse = query_int(request, "sparse", least=0, most=1)
     if not is_sparse and request.content_length not in (None, size):
-        raise Problem(400, f"these parts have {size} bytes, and it has {request.content_length}", field="(body)")
+        raise ProblemError(400, f"these parts have {size} bytes, and it has {request.content_length}", field="(body)")
     with _body(request), disk_errors():
         if is_sparse:
             await _read_sparse(request, groups, size, write)
@@ -82,7 +82,7 @@ async def read_parts(request: web.Request, parts: Parts, write: Callable[[Sequen
             for numbers, length in groups:
                 await files.run(write, numbers, await request.content.readexactly(length))
         if await request.content.readany():
-            raise Problem(400, f"is longer than the {size} bytes of these parts", field="(body)")
+            raise ProblemError(400, f"is longer than the {size} bytes of these parts", field="(body)")
 
 
 async def _read_sparse(
@@ -122,7 +122,7 @@ def _grouped(parts: Parts, text: str) -> tuple[list[tuple[list[int], int]], int]
 
 def checked_size(size: int) -> int:
     if size > MOST_BYTES:
-        raise Problem(413, f"these parts have {size} bytes; one request moves at most {MOST_BYTES}", field="parts")
+        raise ProblemError(413, f"these parts have {size} bytes; one request moves at most {MOST_BYTES}", field="parts")
     return size
 
 
@@ -132,11 +132,11 @@ def _body(request: web.Request) -> Iterator[None]:
     try:
         yield
     except asyncio.IncompleteReadError:
-        raise Problem(400, "ends before the last of these parts", field="(body)") from None
+        raise ProblemError(400, "ends before the last of these parts", field="(body)") from None
     except (BadPart, BadTree, BadExtents) as error:
-        raise Problem(400, str(error), field="(body)") from None
+        raise ProblemError(400, str(error), field="(body)") from None
     except (web.RequestPayloadError, web.PayloadAccessError) as error:
-        raise Problem(400, f"cannot be read: {' '.join(str(error).split())}", field="(body)") from None
+        raise ProblemError(400, f"cannot be read: {' '.join(str(error).split())}", field="(body)") from None
 
 
 @contextmanager
@@ -149,7 +149,7 @@ def disk_errors() -> Iterator[None]:
             raise
         if error.errno == errno.EDQUOT:
             disk_space.suspect_quota()
-        raise Problem(507, f"there is no room for these files here: {error.strerror}") from None
+        raise ProblemError(507, f"there is no room for these files here: {error.strerror}") from None
 
 
 @contextmanager
@@ -158,4 +158,4 @@ def parts_errors() -> Iterator[None]:
     try:
         yield
     except BadParts as error:
-        raise Problem(400, str(error), field="parts") from None
+        raise ProblemError(400, str(error), field="parts") from None

@@ -33,7 +33,7 @@ from p2p.api.routes.files.untrusted import check_deposited, check_reads
 from p2p.api.server import older_releases
 from p2p.api.server.bodies import check_query, query_int, query_text, read_raw
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.file_body import ObjectRange, send
 from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
@@ -63,7 +63,7 @@ def _roots_of(request: web.Request) -> list[str]:
     check_query(request, "roots")
     roots = (query_text(request, "roots") or "").split(",")
     if len(roots) > bundles.MOST_TREES or not all(map(ROOT.fullmatch, roots)):
-        raise Problem(400, f"must be 1 to {bundles.MOST_TREES} roots, separated by commas", field="roots")
+        raise ProblemError(400, f"must be 1 to {bundles.MOST_TREES} roots, separated by commas", field="roots")
     return roots
 
 
@@ -229,7 +229,7 @@ async def take_cached(request: web.Request) -> web.Response:
     except (ValueError, TypeError, KeyError):
         is_valid = False
     if not is_valid:
-        raise Problem(400, "must be a cache entry", field="(body)")
+        raise ProblemError(400, "must be a cache entry", field="(body)")
     return answer(request, await handover.take(context(request).files, entry, query_text(request, "source")))
 
 
@@ -242,7 +242,7 @@ async def download(request: web.Request) -> web.Response:
         node, key, url = map(str, json.loads(await read_raw(request)))
         urlsplit(url)
     except (ValueError, TypeError):
-        raise Problem(400, "must be a JSON list of a node, a key and a URL", field="(body)") from None
+        raise ProblemError(400, "must be a JSON list of a node, a key and a URL", field="(body)") from None
     return answer(request, await context(request).errands.poll(node, key, url))
 
 
@@ -400,7 +400,7 @@ async def from_elsewhere(
             if node != node_context.settings.node_id and node_context.cluster.knows(node):
                 try:
                     return await relay(request, node, path, added=added)
-                except Problem:
+                except ProblemError:
                     continue  # unreachable, or it has deleted the tree
         if (archive := node_context.files.archive) is not None:
             with archived.errors():
@@ -409,7 +409,7 @@ async def from_elsewhere(
                 return await from_archive(archive, tree)
     absence = None if DIRECT in request.headers else await node_context.files.absence(root)
     detail = absence.about(root) if absence else f"no node that can be reached has the files {root[:12]}"
-    raise Problem(404, detail, field="root", headers={NOT_HERE: "1"})
+    raise ProblemError(404, detail, field="root", headers={NOT_HERE: "1"})
 
 
 @routes.post("/trees/{root}/drop", Policy(ADMIN, LOCAL, check=check_deposited, for_workers=True))

@@ -15,7 +15,7 @@ from p2p.api.routes.files import tree_requests
 from p2p.api.routes.files.tree_requests import root_of
 from p2p.api.server.bodies import check_query, query_int, query_text
 from p2p.api.server.context import answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.filestore.node_files import HOLD_SECONDS, NodeFiles
 from p2p.filestore.storing.store import Missing
@@ -105,7 +105,7 @@ async def _keep(files: NodeFiles, node: str, root: str, deposit: Deposit, copies
         with tree_requests.disk_errors():
             await files.run(deposit.finish)
     except Missing as error:
-        raise Problem(409, str(error), field="root") from None
+        raise ProblemError(409, str(error), field="root") from None
     files.on_change()
     await files.leader.note_deposit(node, root, files.node)
     return await files.spread(root, copies)

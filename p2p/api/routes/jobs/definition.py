@@ -25,7 +25,7 @@ from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.bodies import read_model, read_raw
 from p2p.api.server.context import Context, answer, context, idempotency_key
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import KEY, TEXT, DeclaredAnswer, Header, Json, flag, integer, operation
 from p2p.api.server.policy import ADMIN, Policy, Routes
 from p2p.cluster.releases import voters_below
@@ -199,9 +199,9 @@ async def _from_bytes(request: web.Request) -> tuple[Kinds, list[str]]:
 async def _from_json(request: web.Request) -> Kinds:
     try:
         body = await read_model(request, NewDefinition)
-    except Problem as problem:
+    except ProblemError as problem:
         hint = f"a file or an archive needs Content-Type: {BYTES}"
-        raise Problem(problem.status, f"{problem.detail}; {hint}", field=problem.field) from None
+        raise ProblemError(problem.status, f"{problem.detail}; {hint}", field=problem.field) from None
     try:
         kinds = await asyncio.to_thread(Kinds.parse, body.text)
     except InvalidInput as error:

@@ -27,7 +27,7 @@ from coordination.queue.tables import deleted_files
 from coordination.queue.tables.logs import StoredLog
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.server.context import Context, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, flag, integer, operation, string
 from p2p.api.server.other_nodes import from_leader
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
@@ -241,7 +241,7 @@ async def _send_remote(
     path = f"/jobs/{quote(log.job, safe='')}/logs?{urlencode({**request.query, 'attempt': log.attempt})}"
     try:
         return await relay(request, log.node, path, direct=LIVE if log.live else "1", added=log.headers)
-    except Problem as problem:
+    except ProblemError as problem:
         if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
             return await _send_copy(request, wanted, log, copy)
         problem.detail += f"; {why}"
@@ -256,7 +256,9 @@ async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> we
     if attempt > 0 and runs is not True:
         if not await asyncio.to_thread(folder.is_dir):
             if runs is None:
-                raise Problem(503, f"node {node} has just started and does not know yet what it runs", field="node")
+                raise ProblemError(
+                    503, f"node {node} has just started and does not know yet what it runs", field="node"
+                )
             if not live:
                 if copy := await stored_logs.find(node_context, job, attempt, node):
                     return await _send_copy(request, wanted, log, copy)
@@ -283,7 +285,7 @@ async def _send_copy(request: web.Request, wanted: LogRequest, log: _Log, copy: 
     kept, goes_on = stream.look(), wanted.follow and log.live and not copy.final
     if wanted.offset is not None and wanted.offset >= kept.size and not copy.final:
         if goes_on:
-            raise Problem(503, f"node {log.node} is unreachable, and the stored copy has no more", field="node")
+            raise ProblemError(503, f"node {log.node} is unreachable, and the stored copy has no more", field="node")
         part = LogByteRange(wanted.offset, wanted.offset, kept)  # the client already read further from the node
     else:
         part = await stored_logs.reading(lambda: _part_of(wanted, stream))
@@ -366,13 +368,13 @@ def _part_of(wanted: LogRequest, stream: Stream, recent_bytes: int = MAX_OFFSET)
     return LogByteRange(begin, end, kept)
 
 
-def _out_of_range(kept: KeptRange, field: str) -> Problem:
+def _out_of_range(kept: KeptRange, field: str) -> ProblemError:
     headers = {
         "Content-Range": f"bytes */{kept.size}",
         "X-P2P-Log-Start": str(kept.start),
         "X-P2P-Log-Size": str(kept.size),
     }
-    return Problem(
+    return ProblemError(
         416, f"{kept.size} bytes were written so far, of which those from {kept.start} on are kept", field=field,
         headers=headers,
     )  # fmt: skip

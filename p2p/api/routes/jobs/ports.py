@@ -34,7 +34,7 @@ from p2p.api.routes.jobs.processes import ONE_OF_THEM, ask_its_node, running_att
 from p2p.api.server import audit, ownership
 from p2p.api.server.bodies import query_int, query_text, read_raw, refuse_others
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, next_chunk, relay
@@ -109,7 +109,7 @@ async def connect(request: web.Request) -> web.StreamResponse:
     if not _NAME.fullmatch(name) or name in connections:
         raise Refused(409, "a connection needs a new name of 16 to 64 letters and digits", field="connection")
     if len(connections) >= MOST_CONNECTIONS:
-        raise Problem(503, f"this node has reached its limit of {MOST_CONNECTIONS} connections to job ports")
+        raise ProblemError(503, f"this node has reached its limit of {MOST_CONNECTIONS} connections to job ports")
     reader, writer = await _open(request)
     connections[name] = PortConnection(writer)
     try:
@@ -170,7 +170,7 @@ async def _open(request: web.Request) -> tuple[asyncio.StreamReader, asyncio.Str
         except (OSError, TimeoutError) as failure:
             error = failure
     if error is not None:
-        raise Problem(502, f"cannot connect to port {port} of job {job}: {error or 'timed out'}", field="port")
+        raise ProblemError(502, f"cannot connect to port {port} of job {job}: {error or 'timed out'}", field="port")
     raise Refused(404, f"job {job[:80]} does not listen on port {port[:8]} here", field="port")
 
 
@@ -201,7 +201,7 @@ async def send(request: web.Request) -> web.StreamResponse:
         if query_text(request, "end", ("0", "1")) == "1" and connection.writer.can_write_eof():
             connection.writer.write_eof()
     except TimeoutError:
-        raise Problem(503, "the job is not reading; nothing was sent") from None
+        raise ProblemError(503, "the job is not reading; nothing was sent") from None
     except (OSError, RuntimeError) as error:
         raise Refused(404, f"this connection is closed: {error}", field="connection") from None
     return answer(request, {"sent": len(body)})

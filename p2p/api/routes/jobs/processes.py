@@ -13,7 +13,7 @@ from coordination.responses import says
 from p2p.api.routes.jobs.logs import JOB, NODE, RANK, attempt_worker, find_job, find_one, id_in_path
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
@@ -116,9 +116,9 @@ async def ask_its_node(
             raise Refused(
                 404, f"{running.node} runs an earlier release, which does not support this", field="id"
             ) from None
-        raise Problem(error.status, error.detail, field="id") from None
+        raise ProblemError(error.status, error.detail, field="id") from None
     except PeerUnreachable as error:
-        raise Problem(503, f"the job's node {running.node} is unreachable: {error}", field="id") from None
+        raise ProblemError(503, f"the job's node {running.node} is unreachable: {error}", field="id") from None
 
 
 async def look(node_context: Context, job: str, attempt: int) -> JobProcesses:

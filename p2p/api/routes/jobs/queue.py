@@ -15,7 +15,7 @@ from coordination.health import from_a_copy
 from coordination.jobs.field_types import KindName, Number, ShortWord, StrictModel, Text, Whole
 from coordination.leader.auto_submit.health import PopulatorHealth
 from coordination.leader.monitoring.flow_graph import Flows
-from coordination.leader.monitoring.queue_stats import MINUTES, History
+from coordination.leader.monitoring.queue_stats import MINUTES, QueueStatsHistory
 from coordination.operations import DEFAULT_STUCK_SECONDS
 from coordination.responses import AsOf
 from p2p.api.server import owner_filter, ownership
@@ -109,7 +109,7 @@ class Nothing(StrictModel):
     """A body with no fields."""
 
 
-class QueueHistory(History):
+class QueueHistory(QueueStatsHistory):
     """The queue minute by minute."""
 
     as_of: AsOf
@@ -119,7 +119,7 @@ class StuckJobs(results.Stuck):
     as_of: AsOf
 
 
-class FailureList(results.Failures):
+class FailureList(results.FailedJobList):
     as_of: AsOf
 
 

@@ -16,7 +16,7 @@ from coordination.jobs.records import (
     Found,
     JobList,
     JobPage,
-    Jobs,
+    JobRecords,
     KnownIds,
     NamedJobs,
     Submitted,
@@ -240,7 +240,7 @@ async def _ended(request: web.Request) -> Json[JobPage]:
     except ValueError as error:
         raise InvalidInput("ended_after", str(error)) from None
 
-    async def look() -> tuple[Jobs, AsOf]:
+    async def look() -> tuple[JobRecords, AsOf]:
         nonlocal after
         as_of = await node_context.read_point(request)
         while True:

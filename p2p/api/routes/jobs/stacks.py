@@ -20,7 +20,7 @@ from p2p.api.routes.jobs.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_w
 from p2p.api.routes.jobs.processes import ONE_OF_THEM, AttemptLocation, ask_its_node, check_job_owner, running_attempt
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.worker.inspection import python_stack
@@ -60,15 +60,15 @@ async def kept(request: web.Request) -> Json[Stack]:
     job = await find_one(node_context, job_id, "stack")
     newest, named = job["attempt"], ATTEMPT.of(request)
     numbers = [named] if named is not None else range(newest, max(newest - MOST_ATTEMPTS, 0), -1)
-    failure: Refused | Problem = Refused(404, f"no stack of job {job_id} is kept", field="attempt")
+    failure: Refused | ProblemError = Refused(404, f"no stack of job {job_id} is kept", field="attempt")
     for number in numbers:
         node = attempt_worker(job, number, RANK.of(request))
         if node is not None:
             try:
                 return answer(request, await _ask(node_context, AttemptLocation(job["id"], number, node)))
-            except (Refused, Problem) as error:
+            except (Refused, ProblemError) as error:
                 failure = error if error.status != 404 else failure
-            with suppress(Refused, Problem):
+            with suppress(Refused, ProblemError):
                 if text := await _stored_stack(node_context, job["id"], number, node):
                     return answer(request, {"job": job["id"], "attempt": number, "node": node, "text": text})
     raise failure
@@ -108,5 +108,5 @@ async def stack_here(node_context: Context, job: str, attempt: int, why: str = "
 
 async def take_last(node_context: Context, job: str, attempt: int, node: str) -> None:
     """Saves an attempt's stacks on its node before it is reaped. Failures are ignored."""
-    with suppress(Refused, Problem):
+    with suppress(Refused, ProblemError):
         await _ask(node_context, AttemptLocation(job, attempt, node), "before it was terminated for inactivity")

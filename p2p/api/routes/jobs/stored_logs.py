@@ -15,7 +15,7 @@ from coordination.errors import Refused
 from coordination.queue.commands import KEEPING
 from coordination.queue.tables.logs import EMPTY, StoredLog
 from p2p.api.server.context import Context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.other_nodes import from_leader
 from p2p.cluster.peer_client import PeerRefused
 from p2p.cluster.releases import is_below, voters_below
@@ -66,7 +66,7 @@ async def longer_copy(node_context: Context, job: str, attempt: int, names: tupl
     written = await asyncio.to_thread(written_in, str(folder))
     if any(file.mtime_ns / 1e9 >= node_context.started_at for file in written):
         return None
-    with suppress(Refused, Problem):
+    with suppress(Refused, ProblemError):
         if copy := await find(node_context, job, attempt, node_context.settings.node_id):
             stored = await open_copy(node_context, job, copy)
             local = await asyncio.to_thread(lambda: {name: Stream(str(folder / name)).look().size for name in names})
@@ -108,7 +108,7 @@ async def reading(read: Callable[[], T]) -> T:
     try:
         return await asyncio.to_thread(read)
     except (Unavailable, Missing) as error:
-        raise Problem(503, f"the stored copy cannot be read now: {error}", field="attempt") from None
+        raise ProblemError(503, f"the stored copy cannot be read now: {error}", field="attempt") from None
 
 
 async def read_restored(

@@ -19,7 +19,7 @@ from coordination.jobs.limits import MAX_BATCH_JOBS
 from coordination.jobs.validation import MAX_DEPTH, join
 from p2p.api.server import bodies
 from p2p.api.server.bodies import DECODER, MAX_VALUES, SMALL_BYTES, check_depth, parsing
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.system.parsing import JsonReader, PackedReader
 
 _BATCH_HEAD = re.compile(r'\s*\{\s*"jobs"\s*:\s*\[\s*')
@@ -100,16 +100,16 @@ def _json_jobs(text: str, position: int) -> Iterator[Any]:
                 break
             position, n = comma.end(), n + 1
     if (closed := _CLOSE.match(text, position)) is None:
-        raise Problem(400, f"is not JSON: expected ',' or ']' at character {position}", field="(body)")
+        raise ProblemError(400, f"is not JSON: expected ',' or ']' at character {position}", field="(body)")
     if not _END.match(text, closed.end()):
-        raise Problem(400, 'a batch has the one field "jobs"', field="(body)")
+        raise ProblemError(400, 'a batch has the one field "jobs"', field="(body)")
 
 
 def _split(body: Any) -> tuple[bool, Any]:
     if isinstance(body, list):
-        raise Problem(400, 'must be an object; a batch is {"jobs": […]}', field="(body)")
+        raise ProblemError(400, 'must be an object; a batch is {"jobs": […]}', field="(body)")
     if not isinstance(body, dict):
-        raise Problem(400, "must be an object: a job", field="(body)")
+        raise ProblemError(400, "must be an object: a job", field="(body)")
     if "jobs" not in body:
         return False, body
     if len(body) > 1:

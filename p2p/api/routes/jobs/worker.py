@@ -23,7 +23,7 @@ from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.api.routes.jobs.worker_responses import Claimed, ClaimedJob, Finished, FinishedMany, FinishedOne, Heard, Order
 from p2p.api.server.bodies import as_object, read_as
 from p2p.api.server.context import answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import Json, Link, operation
 from p2p.api.server.policy import NODE, Policy, Routes
 from p2p.api.server.relay import listens
@@ -317,7 +317,7 @@ async def _finish(
         results = [_shown_result(item, refused) for item, refused in zip(items, answers, strict=True)]
         return answer(request, FinishedMany(results=results))
     if answers[0] is not None:
-        raise Problem(answers[0].status, answers[0].detail, field=answers[0].field)
+        raise ProblemError(answers[0].status, answers[0].detail, field=answers[0].field)
     return answer(request, Finished(id=items[0].id, attempt=items[0].attempt, status=200))
 
 

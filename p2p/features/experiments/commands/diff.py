@@ -12,8 +12,8 @@ import typer
 
 from coordination.jobs.grids import param_text
 from p2p.cli import job_specs, transfers
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_job
 from p2p.cli.job_specs import Spec
 from p2p.cli.output import terminal
@@ -30,7 +30,7 @@ _HELP = "Job, array or run (ARRAY.INDEX)."
 
 @command(app, "diff")
 def diff(
-    call: Call,
+    call: Invocation,
     old: Annotated[str, argument("OLD", _HELP, a_job)],
     new: Annotated[str, argument("NEW", _HELP, a_job)],
 ) -> CommandResult:
@@ -107,7 +107,7 @@ def _leaves(mapping: JsonObject, prefix: str) -> Iterator[tuple[str, Any]]:
             yield prefix + name, value
 
 
-def _code(client: Client, first: Spec, second: Spec) -> tuple[list[code_diff.FileChange], list[str]]:
+def _code(client: CliClient, first: Spec, second: Spec) -> tuple[list[code_diff.FileChange], list[str]]:
     """The changed files, and the reasons why the code is not compared."""
     old, new = (job.body.get("working_dir") for job in (first, second))
     if old is None or new is None:

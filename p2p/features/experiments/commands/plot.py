@@ -13,13 +13,13 @@ import typer
 
 from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.wording import count, figure, span
-from p2p.cli.call import Call, CommandResult, JsonObject, command, option
+from p2p.cli.call import CommandResult, Invocation, JsonObject, command, option
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.features.experiments.chart import COLOURS, LETTERS, ChartStyle, draw
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 app = typer.Typer()
 
@@ -33,7 +33,7 @@ WORDS = {"time": "time", "index": "place in the list", "job": "the jobs in their
 
 @command(app, "plot")
 def plot(
-    call: Call,
+    call: Invocation,
     ids: Ids,
     metric: Annotated[
         list[str] | None, option("--metric -m", "NAME", "Metric to plot, such as loss. Repeatable.")
@@ -67,8 +67,10 @@ def plot(
         say(f"attempt {missing['attempt']} of {missing['job']} on {missing['node']}: {missing['why']}")
     if not answer["charts"]:
         if (state := client.read(f"/jobs/{ids[0]}")["state"]) not in ("completed", "running"):
-            raise Failed(f"nothing to draw: no numbers were reported, and the job is {state}", "p2pctl why explains it")
-        raise Failed(
+            raise CommandFailed(
+                f"nothing to draw: no numbers were reported, and the job is {state}", "p2pctl why explains it"
+            )
+        raise CommandFailed(
             "nothing to draw: no numbers were reported",
             "submit with --metric 'loss=loss ([0-9.]+)' to read the job's output, or with --working-dir . to read its "
             "TensorBoard, Lightning or Hugging Face files; a program can also write $P2P_JOB_DIR/progress.json",
@@ -89,7 +91,7 @@ def _named(charts: Sequence[JsonObject], wanted: Sequence[str]) -> list[JsonObje
         if not some:
             near = difflib.get_close_matches(name, names, 1)
             hint = f"did you mean {near[0]}?" if near else f"there are: {', '.join(names[:20]) or 'none'}"
-            raise Failed(f"no number {name[:80]!r} was reported", hint)
+            raise CommandFailed(f"no number {name[:80]!r} was reported", hint)
         found += [chart for chart in charts if chart["name"] in some and chart not in found]
     return found
 

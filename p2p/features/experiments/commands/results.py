@@ -11,7 +11,7 @@ import typer
 
 from config import json_text
 from coordination.jobs.experiments import result_rows
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, option, warn
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option, warn
 from p2p.cli.complete import a_job
 from p2p.cli.fetch.best_run import parse, read, read_for_table, with_short_ids
 from p2p.cli.ids import full_ids
@@ -24,7 +24,7 @@ app = typer.Typer()
 
 @command(app, "results")
 def results(
-    call: Call,
+    call: Invocation,
     ids: Annotated[list[str], argument("ID…", "Jobs, arrays or runs (ARRAY.INDEX).", a_job)],
     sort: Annotated[
         str | None,

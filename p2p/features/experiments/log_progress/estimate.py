@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from coordination.reads.progress import BarProgress, Report, seconds_left
+from coordination.reads.progress import BarProgress, ProgressReport, seconds_left
 from coordination.wording import span
 from p2p.features.experiments.log_progress import frames
 from p2p.features.experiments.log_progress.frames import Epoch, ProgressBarFrame
@@ -74,7 +74,7 @@ class _Bar:
         self._first_epoch = 1
         self._has_restarted = False
         self._spans_epochs = False  # its epoch has changed while its count continued
-        self._reports: deque[Report] = deque(maxlen=MOST_REPORTS)
+        self._reports: deque[ProgressReport] = deque(maxlen=MOST_REPORTS)
 
     def update(self, frame: ProgressBarFrame, at: int) -> None:
         previous = self.frame
@@ -110,7 +110,7 @@ class _Bar:
         if self._reports and self.share < self._reports[-1].share:
             self._reports.clear()
         if not self._reports or self.share > self._reports[-1].share:
-            self._reports.append(Report(at, self.share))
+            self._reports.append(ProgressReport(at, self.share))
 
     def progress(self, now: int) -> BarProgress:
         frame, epoch = self.frame, self._epoch

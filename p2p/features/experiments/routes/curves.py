@@ -35,7 +35,7 @@ from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.logs import JOB_ID, attempt_worker
 from p2p.api.server.bodies import check_query, ids_in, query_int, query_number
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import FRESHNESS, Json, fresh, operation, string
 from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
@@ -148,10 +148,10 @@ async def progress(request: web.Request) -> web.Response:
     wanted = None if "thinned" in request.query else SampleWindow.of(after, limit)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     if not JOB_ID.fullmatch(job):
-        raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # the id is used as a folder name
+        raise ProblemError(404, f"there is no job {job[:80]!r}", field="job")  # the id is used as a folder name
     found = await _reported_here(request, job, attempt, wanted)
     if found is None:
-        raise Problem(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
+        raise ProblemError(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
     return answer(request, found._asdict())
 
 
@@ -216,7 +216,7 @@ async def _from_copy(
         found = await stored_logs.read_restored(
             node_context, job, copy, CURVES, lambda folder: progress_log.read(folder, None, wanted)
         )
-    except (Refused, Problem) as error:
+    except (Refused, ProblemError) as error:
         return error.detail
     assert found is not None, "the folder exists"
     return found if copy.final else found._replace(gaps=(*found.gaps, stored_logs.reach(copy)))

@@ -15,8 +15,8 @@ import aiohttp
 
 from config import submitter
 from coordination.http.endpoint import bearer
-from p2p.cli.client import PATIENCE_SECONDS, PAUSE_SECONDS, Client
-from p2p.system.errors import CliError, Failed, TargetUnreachable
+from p2p.cli.client import PATIENCE_SECONDS, PAUSE_SECONDS, CliClient
+from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 from p2p.system.tasks import in_thread
 
 HANDSHAKE_SECONDS = 20.0
@@ -53,12 +53,12 @@ class InteractiveConnection:
             received += data
         line, _, self._unread = received.partition(b"\n")
         if problem := json.loads(line):
-            raise Failed(problem["detail"], status=problem["status"])
+            raise CommandFailed(problem["detail"], status=problem["status"])
 
 
 @asynccontextmanager
 async def connect(
-    client: Client, job: str, program: str, *, rank: int | None = None, patience: float = PATIENCE_SECONDS
+    client: CliClient, job: str, program: str, *, rank: int | None = None, patience: float = PATIENCE_SECONDS
 ) -> AsyncIterator[InteractiveConnection]:
     """Starts one of `p2p.features.interactive.protocol.PROGRAMS` in the job with this whole id. If a node responds, a
     temporary problem is retried for `patience` seconds. Raises CliError."""
@@ -77,11 +77,13 @@ async def connect(
 
 
 def is_temporary(error: CliError) -> bool:
-    return isinstance(error, TargetUnreachable) or (isinstance(error, Failed) and error.status in (502, 503, 504))
+    return isinstance(error, TargetUnreachable) or (
+        isinstance(error, CommandFailed) and error.status in (502, 503, 504)
+    )
 
 
 async def _connect(
-    stack: AsyncExitStack, client: Client, job: str, program: str, rank: int | None
+    stack: AsyncExitStack, client: CliClient, job: str, program: str, rank: int | None
 ) -> InteractiveConnection:
     query = "" if rank is None else f"?rank={rank}"
     found = await in_thread(client.get, f"/jobs/{quote(job, safe='')}/entrance{query}")
@@ -98,7 +100,9 @@ async def _connect(
             await connection.confirm()
     except aiohttp.WSServerHandshakeError as error:
         hint = "a proxy in front of the node must pass WebSockets on" if error.status <= HTTPStatus.BAD_REQUEST else ""
-        raise Failed(f"{node.url} rejected the connection (HTTP {error.status})", hint, status=error.status) from None
+        raise CommandFailed(
+            f"{node.url} rejected the connection (HTTP {error.status})", hint, status=error.status
+        ) from None
     except (TimeoutError, OSError, aiohttp.ClientError) as error:
         raise TargetUnreachable(f"the node at {node.url} does not respond: {str(error) or 'timed out'}") from None
     return connection

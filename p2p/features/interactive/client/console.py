@@ -11,7 +11,7 @@ from contextlib import ExitStack, aclosing, contextmanager, suppress
 from typing import NamedTuple
 
 from coordination.wording import plain
-from p2p.cli.client import PAUSE_SECONDS, Client, add_other_nodes
+from p2p.cli.client import PAUSE_SECONDS, CliClient, add_other_nodes
 from p2p.cli.output.open_line import STDERR_LINE
 from p2p.cli.output.terminal import log_writer, write_bytes
 from p2p.features.interactive import protocol
@@ -38,12 +38,12 @@ class Lost(CliError):
     code = protocol.CONNECTION_FAILED
 
 
-def run(client: Client, job: str, argv: Sequence[str], *, terminal: bool, rank: int | None = None) -> int:
+def run(client: CliClient, job: str, argv: Sequence[str], *, terminal: bool, rank: int | None = None) -> int:
     """Runs `argv`, or a shell if it is empty, in the job with this whole id. Returns the exit code. Raises CliError."""
     return asyncio.run(_Console(client, job, rank, terminal=terminal).run(argv)).code
 
 
-def attach(client: Client, job: str) -> ConsoleExit:
+def attach(client: CliClient, job: str) -> ConsoleExit:
     """Joins the terminal of an interactive job, and reconnects for as long as the job runs. Raises CliError, which is
     Failed with the status 409 if the job has finished meanwhile."""
     add_other_nodes(client)
@@ -51,7 +51,7 @@ def attach(client: Client, job: str) -> ConsoleExit:
 
 
 class _Console:
-    def __init__(self, client: Client, job: str, rank: int | None, *, terminal: bool) -> None:
+    def __init__(self, client: CliClient, job: str, rank: int | None, *, terminal: bool) -> None:
         self._client, self._job, self._rank, self._has_terminal = client, job, rank, terminal
         self._connection: InteractiveConnection | None = None  # while it accepts input
         self._offset: int | None = None  # in the terminal's output

@@ -7,7 +7,7 @@ import sys
 from contextlib import suppress
 from functools import partial
 
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import write_bytes
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client import keyboard
@@ -19,7 +19,7 @@ CHUNK_BYTES = 256 << 10
 INPUT, OUTPUT = 0, 1
 
 
-async def relay(client: Client, job: str, rank: int | None) -> None:
+async def relay(client: CliClient, job: str, rank: int | None) -> None:
     """Returns when either side closes. Raises CliError."""
     if sys.platform == "linux":
         from p2p.worker.steps.pipes import enlarge

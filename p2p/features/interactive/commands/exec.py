@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, argument, command, flag, option
+from p2p.cli.call import Invocation, argument, command, flag, option
 from p2p.cli.ids import full_id
 from p2p.cli.jobs.command import Id
 from p2p.features.interactive.client import console, keyboard
@@ -17,7 +17,7 @@ app = typer.Typer()
 
 @command(app, "exec")
 def exec_in_job(
-    call: Call,
+    call: Invocation,
     id: Id,
     argv: Annotated[list[str], argument("-- COMMAND...", "The program and its arguments.")],
     rank: Annotated[int | None, option("--rank", "N", "Rank, for a multi-node job.", min=0)] = None,

@@ -18,8 +18,8 @@ from coordination.http.ports import JobPort
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from p2p.cli import follow, port_forward
-from p2p.cli.call import Call, JsonObject, argument, command, option, with_options
-from p2p.cli.client import Client, add_other_nodes, ignoring
+from p2p.cli.call import Invocation, JsonObject, argument, command, option, with_options
+from p2p.cli.client import CliClient, add_other_nodes, ignoring
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.jobs.logs import WaitInterrupted
@@ -28,7 +28,7 @@ from p2p.cli.output.terminal import say
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client.connection import connect
 from p2p.features.interactive.commands import sessions
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 from p2p.worker.steps import wire
 
 app = typer.Typer()
@@ -39,7 +39,7 @@ _UV_PROJECT = re.compile(r"^\[(project|dependency-groups|tool\.(uv|poetry)[.\w]*
 @command(app, "notebook")
 @with_options(sessions.OPTIONS)
 def notebook(
-    call: Call,
+    call: Invocation,
     job: Annotated[str | None, argument("[JOB]", "Running notebook to reconnect to.", a_job)] = None,
     port: Annotated[
         int | None, option("--port", "PORT", "Local port (default: 8888, or any free one).", min=1, max=65_535)
@@ -100,18 +100,18 @@ def _with_defaults(given: Mapping[str, Any]) -> dict[str, Any]:
     return options
 
 
-def _existing(client: Client, text: str, options: Mapping[str, Any]) -> str:
+def _existing(client: CliClient, text: str, options: Mapping[str, Any]) -> str:
     record = sessions.record_of(client, full_id(client, text))
     id: str = record["id"]
     if sessions.mode_of(record) != "notebook":
-        raise Failed(f"{id} is not a notebook", f"to reach its ports: p2pctl jobs port-forward {id}")
+        raise CommandFailed(f"{id} is not a notebook", f"to reach its ports: p2pctl jobs port-forward {id}")
     if outcome.is_over(record):
-        raise Failed(outcome.sentence(record), f"to continue with its files: p2pctl jobs notebook --from {id}:.")
+        raise CommandFailed(outcome.sentence(record), f"to continue with its files: p2pctl jobs notebook --from {id}:.")
     sessions.reject_options(options, id)
     return id
 
 
-def _address(client: Client, id: str) -> JsonObject | None:
+def _address(client: CliClient, id: str) -> JsonObject | None:
     """Waits until the server responds, and returns its port and token. Returns None if the job finishes first."""
     while not outcome.is_over(sessions.record_of(client, id)):
         with (
@@ -123,7 +123,7 @@ def _address(client: Client, id: str) -> JsonObject | None:
     return None
 
 
-async def _output(client: Client, id: str, argv: list[str]) -> bytes:
+async def _output(client: CliClient, id: str, argv: list[str]) -> bytes:
     """The standard output of a command in the job."""
     output, decoder = b"", wire.StepDecoder()
     async with connect(client, id, protocol.COMMAND) as connection:
@@ -148,7 +148,7 @@ def _announce(record: AnyRecord, port: int, token: str, *, as_json: bool) -> Non
     terminal.out(json.dumps({"url": url, "job": record["id"]}) if as_json else url)
 
 
-def _show_log(client: Client, id: str, from_start: bool) -> None:
+def _show_log(client: CliClient, id: str, from_start: bool) -> None:
     """Prints the job's stderr, which has the server's problems and the idle warning, until the job finishes."""
 
     def show(chunk: bytes) -> None:

@@ -15,7 +15,7 @@ from coordination.jobs.values.sources import is_in_place
 from coordination.wording import files_of, size_of, span
 from p2p.cli import follow
 from p2p.cli.call import JsonObject
-from p2p.cli.client import Client, ignoring
+from p2p.cli.client import CliClient, ignoring
 from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output.terminal import say
@@ -39,7 +39,7 @@ def reject_options(options: Mapping[str, Any], id: str) -> None:
             raise Usage(f"--{flag}: applies to a new job, and {id} exists already")
 
 
-def flags_of(client: Client, options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+def flags_of(client: CliClient, options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """The flags that set fields, and all options of ``submit``. Raises CliError."""
     every = {name: parameter.default for name, parameter in _SUBMIT.items()} | {**options, "interactive": True}
     flags = submitting.flags_of(every)
@@ -47,7 +47,7 @@ def flags_of(client: Client, options: Mapping[str, Any]) -> tuple[dict[str, Any]
     return flags, every
 
 
-def submit_new(client: Client, options: Mapping[str, Any], command: Sequence[str]) -> str:
+def submit_new(client: CliClient, options: Mapping[str, Any], command: Sequence[str]) -> str:
     """Returns the id of a new job. Without a directory in the options, it gets an empty one whose files are kept."""
     flags, _ = flags_of(client, options)
     if options["best"] is None:  # the files of an earlier session are wanted however it ended
@@ -70,7 +70,7 @@ def submit_new(client: Client, options: Mapping[str, Any], command: Sequence[str
     return submit(client, body, flags)
 
 
-def empty_folder(client: Client) -> JsonObject:
+def empty_folder(client: CliClient) -> JsonObject:
     from p2p.cli.submit import working_folder
 
     with tempfile.TemporaryDirectory() as folder:
@@ -78,11 +78,11 @@ def empty_folder(client: Client) -> JsonObject:
     return {"working_dir": sent["working_dir"]}
 
 
-def submit(client: Client, body: JsonObject, flags: Mapping[str, Any]) -> str:
+def submit(client: CliClient, body: JsonObject, flags: Mapping[str, Any]) -> str:
     return submitting.submit_one(client, body, flags, new_key())[0][0]
 
 
-def record_of(client: Client, id: str) -> AnyRecord:
+def record_of(client: CliClient, id: str) -> AnyRecord:
     return follow.job_record(client, id, follow.Contact(say))
 
 
@@ -96,7 +96,7 @@ def mode_of(record: AnyRecord) -> str:
     return "".join(words[words.index(PROGRAM) + 1 :][:1]) if PROGRAM in words else ""
 
 
-def wait_for_start(client: Client, id: str, *, is_new: bool) -> AnyRecord:
+def wait_for_start(client: CliClient, id: str, *, is_new: bool) -> AnyRecord:
     """Returns the record once the job runs or has finished. Ctrl-C cancels a job that `is_new`."""
     began, shown = time.monotonic(), set[str]()
     try:
@@ -114,7 +114,7 @@ def wait_for_start(client: Client, id: str, *, is_new: bool) -> AnyRecord:
     return record
 
 
-def cancelled(client: Client, id: str) -> WaitInterrupted:
+def cancelled(client: CliClient, id: str) -> WaitInterrupted:
     """Cancels a job that was never used, and returns the error to raise."""
     try:
         client.post_once(f"/jobs/{id}/cancel", {"reason": "interrupted before it was used"})
@@ -140,7 +140,7 @@ def hint_at_gpu_indexes(record: AnyRecord) -> None:
         say("CUDA_VISIBLE_DEVICES has UUIDs; for DeepSpeed or older vLLM, start with --cuda-devices index")
 
 
-def attach(client: Client, id: str, *, is_new: bool) -> int:
+def attach(client: CliClient, id: str, *, is_new: bool) -> int:
     """Waits for a shell's job, and joins its terminal. Returns the exit code."""
     from p2p.features.interactive.client import console
 
@@ -158,7 +158,7 @@ def attach(client: Client, id: str, *, is_new: bool) -> int:
     return report_end(client, id)
 
 
-def report_end(client: Client, id: str) -> int:
+def report_end(client: CliClient, id: str) -> int:
     """Waits until the job's files are stored, prints how it ended and how to get them, and returns its exit code."""
     try:
         record = follow.wait(client, id, follow.Contact(say))

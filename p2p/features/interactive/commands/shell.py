@@ -11,14 +11,14 @@ import typer.core
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
-from p2p.cli.call import Call, CommandResult, argument, command, flag, option, with_options
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, argument, command, flag, option, with_options
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import shown_id
 from p2p.cli.output.terminal import say
 from p2p.features.interactive.commands import sessions
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 app = typer.Typer()
 SEPARATOR = "\0"  # stands for ``--``, which the parser removes; no argument can contain it
@@ -35,7 +35,7 @@ class _Command(typer.core.TyperCommand):
 @command(app, "shell", cls=_Command)
 @with_options(sessions.OPTIONS)
 def shell(
-    call: Call,
+    call: Invocation,
     words: Annotated[
         list[str] | None,
         argument("[JOB] [-- COMMAND…]", "Existing job, and a program to run instead of your shell.", a_job),
@@ -94,14 +94,14 @@ def _main(argv: Sequence[str]) -> list[str]:
     return [sessions.PROGRAM, "shell", *argv]
 
 
-def _find(client: Client, text: str) -> AnyRecord:
+def _find(client: CliClient, text: str) -> AnyRecord:
     record = as_record(client.read(f"/jobs/{full_id(client, text, ask=client.read, changes=True)}"))
     if "counts" in record:
-        raise Failed(f"{record['id']} is an array", f"name a run: p2pctl jobs shell {shown_id(record)}.INDEX")
+        raise CommandFailed(f"{record['id']} is an array", f"name a run: p2pctl jobs shell {shown_id(record)}.INDEX")
     return record
 
 
-def _enter(client: Client, record: AnyRecord, argv: Sequence[str], rank: int | None) -> int:
+def _enter(client: CliClient, record: AnyRecord, argv: Sequence[str], rank: int | None) -> int:
     from p2p.features.interactive.client import console, keyboard
 
     id = record["id"]
@@ -112,7 +112,7 @@ def _enter(client: Client, record: AnyRecord, argv: Sequence[str], rank: int | N
     return console.run(client, id, argv, terminal=keyboard.is_terminal(), rank=rank)
 
 
-def _reopen(client: Client, record: AnyRecord, options: Mapping[str, Any], argv: Sequence[str]) -> str:
+def _reopen(client: CliClient, record: AnyRecord, options: Mapping[str, Any], argv: Sequence[str]) -> str:
     """Submits a shell in place of a finished job, and returns its id."""
     from p2p.cli import job_specs
     from p2p.cli.submit import rerun, spec_changes

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, argument, command, option, warn
+from p2p.cli.call import CommandResult, Invocation, argument, command, option, warn
 from p2p.cli.ids import full_id
 from p2p.features.interactive.client import ssh_config
 from p2p.system.errors import Usage
@@ -21,7 +21,7 @@ TOKEN_FILE = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"  # noqa: S105 - the name of a va
 
 @command(app, "ssh-config")
 def print_ssh_config(
-    call: Call,
+    call: Invocation,
     domain: Annotated[str, option("--domain", "NAME", "Last part of the host names, to tell clusters apart.")] = "p2p",
 ) -> CommandResult:
     """Print the lines for ~/.ssh/config with which `ssh JOB.p2p` enters a running job.
@@ -54,7 +54,7 @@ def print_ssh_config(
 
 @command(app, ssh_config.PROXY)
 def ssh_proxy(
-    call: Call,
+    call: Invocation,
     host: Annotated[str, argument("HOST", "JOB.p2p, or JOB.rankN.p2p for a multi-node job.")],
     ca_file: Annotated[Path | None, option("--ca-file", "FILE", "The cluster's CA (default: P2P_TLS_CA).")] = None,
     config_home: Annotated[

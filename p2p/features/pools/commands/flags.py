@@ -17,7 +17,7 @@ from config.units import InvalidValue, seconds
 from coordination.pools.names import POOL_NAME
 from coordination.pools.resources import PoolResources
 from p2p.cli import units
-from p2p.cli.call import Call, flag, option
+from p2p.cli.call import Invocation, flag, option
 from p2p.system.errors import Usage
 
 T = TypeVar("T")
@@ -75,7 +75,7 @@ def check_name(name: str) -> None:
         raise Usage(f"{name[:80]!r} is not a valid name: a pool's name has {rule}")
 
 
-def body(call: Call, name: str, given: PoolFlags, *, is_new: bool) -> dict[str, Any]:
+def body(call: Invocation, name: str, given: PoolFlags, *, is_new: bool) -> dict[str, Any]:
     """Raises Usage."""
     conversions: list[tuple[str, str, Any, Callable[[Any], Any]]] = [
         ("resources", "--resources", given.resources, _resources),
@@ -147,7 +147,13 @@ def _options(words: Iterable[str]) -> dict[str, str | list[str] | None]:
 
 
 def _node_options(
-    call: Call, pool_name: str, pairs: Sequence[str], inventory: Path | None, *, is_new: bool, trusted: bool | None
+    call: Invocation,
+    pool_name: str,
+    pairs: Sequence[str],
+    inventory: Path | None,
+    *,
+    is_new: bool,
+    trusted: bool | None,
 ) -> dict[str, Any]:
     """Turns ``--node-option`` and ``--inventory`` of ``p2pctl nodes pools`` into the field `node` of a pool.
 

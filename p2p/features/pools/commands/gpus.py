@@ -7,12 +7,12 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, JsonObject, command, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, JsonObject, command, option
+from p2p.cli.client import CliClient
 from p2p.cli.commands import gpus as core
 from p2p.cli.output.gpus import Shown, period
 from p2p.cli.output.terminal import NOTHING, Table, plain
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 app = typer.Typer()
 
@@ -21,7 +21,7 @@ HEAD = ("COST", "NODE HOURS", "GPU HOURS")
 
 
 def gpus(
-    call: Call,
+    call: Invocation,
     by: core.Order = "held",
     timeline: core.Timeline = False,
     hours: core.Hours = 24,
@@ -45,7 +45,7 @@ gpus.__doc__ = core.gpus.__doc__
 command(app, "gpus")(gpus)
 
 
-def _usage(client: Client, by: str, days: int, limit: int) -> CommandResult:
+def _usage(client: CliClient, by: str, days: int, limit: int) -> CommandResult:
     """The nodes report GPU hours even without a leader, so a failure to get the costs does not hide them."""
     path = f"/costs?by={by}&days={days}&limit={limit}"
     if by in ("pool", "job"):
@@ -54,7 +54,7 @@ def _usage(client: Client, by: str, days: int, limit: int) -> CommandResult:
     hours = core.gpu_hours(client, by, days)
     try:
         costs = client.get(path)
-    except Failed as error:
+    except CommandFailed as error:
         if error.status not in (404, 503):
             raise
         # 404 is from a release without pools.

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination.wording import count, span
-from p2p.cli.call import Call, CommandResult, JsonObject, argument, command, flag, listing, option, with_options
+from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option, with_options
 from p2p.cli.output.shapes import plain
 from p2p.cli.output.terminal import Table
 from p2p.features.pools.commands import flags
@@ -27,7 +27,7 @@ Name = Annotated[str, argument("NAME", "Name of the pool.")]
 
 @listing(app)
 @command(app, "list")
-def pools(call: Call) -> CommandResult:
+def pools(call: Invocation) -> CommandResult:
     """List the pools with their machines and spending."""
     return _shown(call.client().get("/pools"))
 
@@ -35,7 +35,7 @@ def pools(call: Call) -> CommandResult:
 @command(app, "add")
 @with_options(flags.OPTIONS)
 def add(
-    call: Call,
+    call: Invocation,
     name: Name,
     provider: Annotated[str | None, option("--provider", "KIND", "slurm, kubernetes or command.")] = None,
     **options: Any,
@@ -59,7 +59,7 @@ def add(
 
 @command(app, "set")
 @with_options(flags.OPTIONS)
-def set_it(call: Call, name: Name, **options: Any) -> CommandResult:
+def set_it(call: Invocation, name: Name, **options: Any) -> CommandResult:
     """Change settings of a pool. The others stay as they are, except that --secret replaces all secrets."""
     if not (body := flags.body(call, name, PoolFlags(**options), is_new=False)):
         raise Usage("there is no setting to change", "see p2pctl nodes pools set --help")
@@ -68,20 +68,20 @@ def set_it(call: Call, name: Name, **options: Any) -> CommandResult:
 
 
 @command(app, "pause")
-def pause(call: Call, name: Name) -> CommandResult:
+def pause(call: Invocation, name: Name) -> CommandResult:
     """Stop requesting machines. The pool's nodes stay until they are idle."""
     return _shown(call.client().post(f"{_path(name)}/pause", {}))
 
 
 @command(app, "resume")
-def resume(call: Call, name: Name) -> CommandResult:
+def resume(call: Invocation, name: Name) -> CommandResult:
     """Request machines again. This also ends the wait after a failure, and cancels a removal."""
     return _shown(call.client().post(f"{_path(name)}/resume", {}))
 
 
 @command(app, "remove")
 def remove(
-    call: Call,
+    call: Invocation,
     name: Name,
     force: Annotated[bool, flag("--force", "Forget the pool now, without deleting its machines.")] = False,
 ) -> CommandResult:
@@ -105,7 +105,7 @@ def _path(name: str) -> str:
     return f"/pools/{name}"
 
 
-def _once_listed(call: Call, name: str) -> CommandResult:
+def _once_listed(call: Invocation, name: str) -> CommandResult:
     """Waits briefly for the provider's first response, so that a wrong option or script shows now."""
     client, deadline = call.client(), time.monotonic() + CHECK_SECONDS
     while True:

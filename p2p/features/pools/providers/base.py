@@ -12,7 +12,7 @@ from typing import IO, ClassVar
 
 from coordination.errors import InvalidInput
 from coordination.jobs.field_types import StrictModel
-from coordination.pools.records import Listed, Pool
+from coordination.pools.records import Listed, MachinePool
 from p2p.system.tasks import kill_group
 
 MAX_OUTPUT_BYTES = 16 << 20
@@ -30,21 +30,21 @@ class Provider(ABC):
     The caller limits the duration of each call by cancelling it, and masks secrets in error messages.
     """
 
-    Options: ClassVar[type[StrictModel]]  # validates `Pool.options`
+    Options: ClassVar[type[StrictModel]]  # validates `MachinePool.options`
     WHERE: ClassVar[tuple[str, ...]] = ()  # the options that decide which machines are listed
 
-    def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
+    def __init__(self, pool: MachinePool, label: str, secrets: Mapping[str, str]) -> None:
         """`label` identifies the cluster. `secrets` are the values of the pool's secrets, by variable."""
         self.pool, self.label, self.secrets = pool, label, secrets
 
     @classmethod
-    def check(cls, pool: Pool) -> None:
+    def check(cls, pool: MachinePool) -> None:
         """Raises InvalidInput if this provider cannot serve a pool whose options are valid."""
         if pool.wall_seconds is not None and pool.wall_seconds <= (grace := cls.notice_seconds(pool)):
             raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
 
     @classmethod
-    def notice_seconds(cls, pool: Pool) -> float:
+    def notice_seconds(cls, pool: MachinePool) -> float:
         """How long before the end of its wall time a node starts to leave."""
         options = cls.Options.model_validate(pool.options, strict=False)
         return float(getattr(options, "grace_seconds", 0))

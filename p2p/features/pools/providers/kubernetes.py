@@ -12,7 +12,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.pools.records import Listed, Pool, Presence
+from coordination.pools.records import Listed, MachinePool, Presence
 from p2p.features.pools.providers import kubernetes_pod
 from p2p.features.pools.providers.base import Provider, ProviderError, explanation, secret_file
 from p2p.features.pools.providers.kubernetes_pod import CONTAINER, KubernetesOptions, Object
@@ -26,7 +26,7 @@ class KubernetesProvider(Provider):
     Options = KubernetesOptions
     WHERE = ("context", "namespace")
 
-    def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
+    def __init__(self, pool: MachinePool, label: str, secrets: Mapping[str, str]) -> None:
         super().__init__(pool, label, secrets)
         self.options = KubernetesOptions.model_validate(pool.options, strict=False)
 

@@ -11,7 +11,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from config import documents
 from coordination.jobs.field_types import Seconds, StrictModel, Text
-from coordination.pools.records import OfferedResources, Pool
+from coordination.pools.records import MachinePool, OfferedResources
 
 Object = dict[str, Any]
 
@@ -110,11 +110,11 @@ class KubernetesOptions(StrictModel):
     )
 
 
-def pool_labels(pool: Pool, label: str) -> dict[str, str]:
+def pool_labels(pool: MachinePool, label: str) -> dict[str, str]:
     return {f"{LABEL_PREFIX}cluster": label, f"{LABEL_PREFIX}pool": pool.name}
 
 
-def pod(name: str, pool: Pool, *, label: str, options: KubernetesOptions) -> Object:
+def pod(name: str, pool: MachinePool, *, label: str, options: KubernetesOptions) -> Object:
     spec = {
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": math.ceil(options.grace_seconds),
@@ -145,7 +145,7 @@ def secret(owner: Object, uid: str, join_command: str) -> Object:
     }
 
 
-def _container(name: str, pool: Pool, options: KubernetesOptions) -> Object:
+def _container(name: str, pool: MachinePool, options: KubernetesOptions) -> Object:
     resources = pool.resources
     arguments = ["--foreground", "--folder", f"{FOLDER}/node", "--cpus", f"{resources.cpus:g}"]
     arguments += ["--memory-mb", str(resources.memory_mb)] if resources.memory_mb else []

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.pools import names
-from coordination.pools.records import Listed, Pool, Presence
+from coordination.pools.records import Listed, MachinePool, Presence
 from p2p.features.pools.providers import slurm_scripts
 from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError, explanation, secret_file
 from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
@@ -53,12 +53,12 @@ class SlurmProvider(Provider):
     Options = SlurmOptions
     WHERE = ("ssh",)
 
-    def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
+    def __init__(self, pool: MachinePool, label: str, secrets: Mapping[str, str]) -> None:
         super().__init__(pool, label, secrets)
         self.options = SlurmOptions.model_validate(pool.options, strict=False)
 
     @classmethod
-    def check(cls, pool: Pool) -> None:
+    def check(cls, pool: MachinePool) -> None:
         super().check(pool)
         options = SlurmOptions.model_validate(pool.options, strict=False)
         if not options.ssh and (options.ssh_option or SSH_KEY in pool.secrets):

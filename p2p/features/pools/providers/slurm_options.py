@@ -9,7 +9,7 @@ from typing import Annotated
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from coordination.jobs.field_types import Seconds, StrictModel, Text, one_or_many
-from coordination.pools.records import Pool
+from coordination.pools.records import MachinePool
 
 # The options of sbatch that a pool must not set, each with the alternative if there is one.
 _FIXED = {
@@ -88,7 +88,7 @@ class SlurmOptions(StrictModel):
     login_setup: Lines = Field(default_factory=list, description="Bash lines that run before each command of Slurm")
 
 
-def sbatch_arguments(name: str, pool: Pool, options: SlurmOptions) -> list[str]:
+def sbatch_arguments(name: str, pool: MachinePool, options: SlurmOptions) -> list[str]:
     """A requeued job would start a second node of the same name, and an exported environment would be the leader's."""
     resources, extra = pool.resources, tuple(argument.partition("=")[0] for argument in options.sbatch)
     sets_memory = any(argument in ("--mem", "--mem-per-cpu", "--mem-per-gpu") for argument in extra)

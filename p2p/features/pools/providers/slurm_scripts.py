@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shlex
 
-from coordination.pools.records import Pool
+from coordination.pools.records import MachinePool
 from p2p.features.pools.providers.slurm_options import SlurmOptions
 
 START, END = "--- p2p output ---", "--- p2p end ---"
@@ -56,7 +56,7 @@ esac"""
 _FORGET_ALLOCATION = "unset ${!SLURM_@} ${!SLURMD_@} ${!SBATCH_@} ${!SRUN_@} ${!SALLOC_@}"
 
 
-def batch_script(name: str, pool: Pool, options: SlurmOptions, join_command: str) -> str:
+def batch_script(name: str, pool: MachinePool, options: SlurmOptions, join_command: str) -> str:
     """It is a login shell, which defines ``module``. Only its owner and Slurm's administrators can read it."""
     wall_seconds = math.floor(pool.wall_seconds) if pool.wall_seconds else ""
     lines = [

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.values.slurm import PROGRAMS
-from p2p.cli.call import Call, CommandResult, argument, command
+from p2p.cli.call import CommandResult, Invocation, argument, command
 from p2p.startup.import_path import isolated_command
 from p2p.system import portable
 from p2p.system.errors import CliError
@@ -23,7 +23,7 @@ HEADER = b"#!/bin/sh\n# Written by `p2pctl slurm install`, which may replace thi
 
 @command(app, "install", remote=False)
 def install(
-    call: Call,
+    call: Invocation,
     folder: Annotated[Path, argument("DIR", "Directory for the programs, created if missing.")],
 ) -> CommandResult:
     """Write sbatch, srun, squeue, scancel, sinfo, sacct, sacctmgr, scontrol and sshare into a directory.

@@ -18,8 +18,8 @@ from coordination.findings import older_nodes
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
-from p2p.cli.call import Call, CommandResult, argument, command
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, argument, command
+from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
@@ -28,7 +28,7 @@ from p2p.features.slurm.commands import options, script
 from p2p.features.slurm.commands.options import GivenOptions, JobOptions
 from p2p.features.slurm.commands.request import request_of
 from p2p.features.slurm.commands.submit import ScriptSource, body_of, machines_of, submit, unknown_nodes
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
@@ -38,7 +38,7 @@ AS_WRITTEN = {"ignore_unknown_options": True, "allow_interspersed_args": False, 
 
 @command(app, "sbatch", context_settings=AS_WRITTEN)
 def sbatch(
-    call: Call,
+    call: Invocation,
     words: Annotated[
         list[str] | None,
         argument("SCRIPT ARGUMENTS…", "Options, script and arguments, as for sbatch (default script: stdin)."),
@@ -82,7 +82,7 @@ def sbatch(
 
 @command(app, "srun", context_settings=AS_WRITTEN)
 def srun(
-    call: Call,
+    call: Invocation,
     words: Annotated[list[str] | None, argument("COMMAND…", "Options followed by the command, as for srun.")] = None,
 ) -> CommandResult:
     """Run a command as a job, stream its output and return its exit code, like srun outside an allocation.
@@ -121,7 +121,7 @@ def srun(
     return show_to_the_end(client, _submit(client, JobOptions([line]), source)["id"])
 
 
-def _in_terminal(client: Client, line: GivenOptions, command: Sequence[str]) -> int:
+def _in_terminal(client: CliClient, line: GivenOptions, command: Sequence[str]) -> int:
     """``srun --pty``. Returns the exit code."""
     from p2p.features.interactive.commands import sessions
     from p2p.features.slurm.commands.srun import enter, take_pty_options
@@ -135,7 +135,7 @@ def _in_terminal(client: Client, line: GivenOptions, command: Sequence[str]) -> 
 
 
 def _submit(
-    client: Client,
+    client: CliClient,
     job: JobOptions,
     source: ScriptSource,
     arguments: Sequence[str] = (),
@@ -157,11 +157,11 @@ def _submit(
     return response
 
 
-def _submit_with_mail(client: Client, body: dict[str, Any]) -> Submitted:
+def _submit_with_mail(client: CliClient, body: dict[str, Any]) -> Submitted:
     """Submit a job that has `notify`. A cluster that cannot send e-mail still runs it. Raises CliError."""
     try:
         response = submit(client, body)
-    except Failed as error:
+    except CommandFailed as error:
         if error.field != "notify" and not older_nodes.lacks_notifications(error.sentence):
             raise
         say("--mail-type is ignored until the cluster is upgraded")
@@ -182,7 +182,7 @@ def _multi_node_notes(found: script.ParsedScript) -> list[str]:
     return notes
 
 
-def _share(call: Call, line: GivenOptions) -> None:
+def _share(call: Invocation, line: GivenOptions) -> None:
     """Apply the global options, which may be mixed with Slurm's."""
     token_file, timeout = line.values.get("token-file"), line.values.get("timeout")
     try:
@@ -239,7 +239,7 @@ def _without_meaning(given: Sequence[GivenOptions], source: ScriptSource) -> lis
     return notes
 
 
-def _answer(call: Call, client: Client, job: JobOptions, response: Submitted) -> CommandResult:
+def _answer(call: Invocation, client: CliClient, job: JobOptions, response: Submitted) -> CommandResult:
     number = number_of(as_record(response))
     data = {**response, "number": int(number)}
     line = number if job.text("parsable") is not None else f"Submitted batch job {number}"
@@ -255,7 +255,7 @@ def _answer(call: Call, client: Client, job: JobOptions, response: Submitted) ->
     return CommandResult({**data, **answer.data, "exit_code": code}, (), code)
 
 
-def _highest_code(client: Client, array: str) -> int:
+def _highest_code(client: CliClient, array: str) -> int:
     """The highest exit code of an array's failed members, which Slurm reports for the array. 0 if none has failed."""
     from coordination.jobs import outcome
     from p2p.features.slurm import selection

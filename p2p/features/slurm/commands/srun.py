@@ -12,7 +12,7 @@ from typing import Any
 from config.documents import Unreadable, decode
 from coordination.jobs.values.slurm import NOWHERE
 from p2p.cli import units
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
@@ -99,7 +99,7 @@ def take_pty_options(line: GivenOptions) -> dict[str, Any]:
     return {"interactive": True} | ({} if idle is None else {"idle_seconds": idle})
 
 
-def enter(client: Client, line: GivenOptions, command: Sequence[str]) -> int:
+def enter(client: CliClient, line: GivenOptions, command: Sequence[str]) -> int:
     """Runs the command in the job of ``--jobid``, with all its resources. Returns the exit code."""
     from p2p.features.interactive.client import console
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from coordination.jobs.received import as_submitted
 from coordination.jobs.values.slurm import NOWHERE, PROGRAM, SubmittedScript
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import submission
@@ -25,7 +25,7 @@ from p2p.features.slurm.commands.options import JobOptions
 from p2p.features.slurm.commands.request import SlurmJobRequest, labels_of
 from p2p.features.slurm.commands.script import ParsedScript
 from p2p.features.slurm.in_job import file_names, lists, values
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, CommandFailed
 from p2p.transfer.sending import git_state
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class ScriptSource(NamedTuple):
     stdin: str | None = None
 
 
-def machines_of(client: Client, job: JobOptions) -> list[NodeSize]:
+def machines_of(client: CliClient, job: JobOptions) -> list[NodeSize]:
     """The nodes that the job's options allow. Raises CliError."""
     named, excluded = job.read("nodelist", lists.hosts), job.read("exclude", lists.hosts) or []
     labels, found = labels_of(job), []
@@ -64,7 +64,7 @@ def machines_of(client: Client, job: JobOptions) -> list[NodeSize]:
     return found
 
 
-def unknown_nodes(client: Client, excluded: Sequence[str]) -> list[str]:
+def unknown_nodes(client: CliClient, excluded: Sequence[str]) -> list[str]:
     """A warning about excluded nodes that the cluster does not have. They may join later, so this is no error."""
     known = client.get("/nodes")["nodes"] if excluded else {}
     unknown = [name for name in excluded if name not in known]
@@ -72,7 +72,7 @@ def unknown_nodes(client: Client, excluded: Sequence[str]) -> list[str]:
 
 
 def body_of(
-    client: Client, job: JobOptions, request: SlurmJobRequest, source: ScriptSource, arguments: Sequence[str] = ()
+    client: CliClient, job: JobOptions, request: SlurmJobRequest, source: ScriptSource, arguments: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Upload the working directory, if any, and return the body of the job. Raises CliError."""
     flags = request.flags
@@ -145,7 +145,7 @@ def _assignments(name: str) -> list[str]:
     return words
 
 
-def _placed(client: Client, job: JobOptions, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
+def _placed(client: CliClient, job: JobOptions, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
     """The body of the job, with the directory in which it starts."""
     if (upload := job.text("working-dir")) is not None:
         flags["cwd"] = job.text("chdir")
@@ -187,7 +187,7 @@ def _warning(job: JobOptions) -> dict[str, Any]:
     return {"time_limit": limit, "signal": number, "signal_seconds": signal.seconds, "signal_script": signal.to_script}
 
 
-def _dependencies(client: Client, job: JobOptions, name: str) -> list[str]:
+def _dependencies(client: CliClient, job: JobOptions, name: str) -> list[str]:
     """The ids for which the job waits."""
     found: list[str] = []
     for dependency in job.read("dependency", values.dependencies) or ():
@@ -203,7 +203,7 @@ def _dependencies(client: Client, job: JobOptions, name: str) -> list[str]:
     return found
 
 
-def _unfinished(client: Client, name: str) -> list[str]:
+def _unfinished(client: CliClient, name: str) -> list[str]:
     """Dependencies on the submitter's unfinished jobs of this name."""
     from p2p.cli.jobs import pages
 
@@ -214,12 +214,12 @@ def _unfinished(client: Client, name: str) -> list[str]:
     return [f"{id}:ended" for id in dict.fromkeys(found)][:MOST_NAMED]
 
 
-def submit(client: Client, body: dict[str, Any]) -> Submitted:
+def submit(client: CliClient, body: dict[str, Any]) -> Submitted:
     """Submit the job. An error about a field names the corresponding option. Raises CliError."""
     try:
         return as_submitted(submission.post_jobs(client, body))
-    except Failed as error:
+    except CommandFailed as error:
         for field, option in OPTIONS_OF_FIELDS.items():
             if re.match(rf"{re.escape(field)}(?:[.\[]|$)", error.field):
-                raise Failed(f"--{option}: {error.sentence}", error.hint, status=error.status) from None
+                raise CommandFailed(f"--{option}: {error.sentence}", error.hint, status=error.status) from None
         raise

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, argument, flag, option
+from p2p.cli.call import CommandResult, Invocation, argument, flag, option
 from p2p.features.slurm.queries import querying
 from p2p.system.errors import Usage
 
@@ -18,7 +18,7 @@ Parsable = Annotated[bool, flag("--parsable2 -P", "Separate the headings with |.
 
 @querying.query(app, "sacctmgr")
 def sacctmgr(
-    call: Call,
+    call: Invocation,
     arguments: Annotated[list[str] | None, argument("COMMAND…", "The command: list user NAME format=account.")] = None,
     *,
     noheader: NoHeader = False,
@@ -42,7 +42,7 @@ def sacctmgr(
 
 @querying.query(app, "sshare")
 def sshare(
-    call: Call,
+    call: Invocation,
     *,
     format: Annotated[str, option("--format -o", "FIELDS", "Headings of the columns.")] = "",
     noheader: NoHeader = False,

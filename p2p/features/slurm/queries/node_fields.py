@@ -6,7 +6,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from p2p.cli.call import JsonObject
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.features.slurm import selection
 from p2p.features.slurm.notation import natural
 from p2p.features.slurm.queries.job_fields import jobs_of
@@ -73,7 +73,7 @@ class SlurmNodeRow:
         return self.record.get("resources") or {}
 
 
-def read(client: Client) -> tuple[JsonObject, list[SlurmNodeRow]]:
+def read(client: CliClient) -> tuple[JsonObject, list[SlurmNodeRow]]:
     """The response of ``/nodes``, and its nodes sorted by name. Raises CliError."""
     response = client.get("/nodes")
     used: dict[str, Counter[str]] = {name: Counter() for name in response["nodes"]}

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 import typer.core
 
-from p2p.cli.call import Call, CommandResult, command, flag, option
+from p2p.cli.call import CommandResult, Invocation, command, flag, option
 from p2p.cli.complete import a_group
 from p2p.cli.output import terminal
 from p2p.features.slurm.notation import VERSION
@@ -73,7 +73,7 @@ def unknown(option: str, name: str, names: Iterable[str]) -> Usage:
     return Usage(f"{option}: the field {name[:40]!r} is not supported{guess}", f"use {' '.join(known.values())}")
 
 
-def printed(call: Call, data: Any, lines: Sequence[str]) -> CommandResult:
+def printed(call: Invocation, data: Any, lines: Sequence[str]) -> CommandResult:
     """Prints lines whose values are already escaped. `CommandResult.shown` would also escape a tab in the user's
     format."""
     if lines and not call.as_json:

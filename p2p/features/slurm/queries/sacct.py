@@ -12,7 +12,7 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, flag, option
+from p2p.cli.call import CommandResult, Invocation, flag, option
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
@@ -66,7 +66,7 @@ _TIMES = ("%H:%M", "%H:%M:%S")
 
 @querying.query(app, "sacct")
 def sacct(
-    call: Call,
+    call: Invocation,
     *,
     jobs: Annotated[Several, option("--jobs --job -j", "JOBS", "Only these jobs and arrays.", a_job)] = None,
     user: Annotated[Several, option("--user --users -u", "USERS", "Only jobs of these users (default: you).")] = None,

@@ -12,14 +12,14 @@ import typer
 from coordination.jobs.received import AnyRecord, job_path
 from coordination.jobs.values.indexes import parse
 from coordination.wording import count
-from p2p.cli.call import Call, CommandResult, argument, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, argument, command, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import LISTING, full_id
 from p2p.cli.jobs import pages
 from p2p.cli.output import terminal
 from p2p.features.slurm.in_job.values import MAX_SIGNAL, SIGNALS
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 app = typer.Typer()
 FORBIDDEN, NOT_FOUND, CONFLICT = 403, 404, 409
@@ -39,7 +39,7 @@ _STEP = re.compile(r"[0-9]{1,13}(_[0-9]+)?\..*")
 
 @command(app, "scancel", context_settings={"help_option_names": ["--help"]})
 def scancel(
-    call: Call,
+    call: Invocation,
     jobs: Annotated[list[str] | None, argument("JOB…", "Job numbers or ids; 12_3 is a run of an array.", a_job)] = None,
     user: Annotated[str | None, option("--user -u", "USERS", "Only jobs of these users, separated by commas.")] = None,
     me: Annotated[bool, flag("--me", "Only your own jobs.")] = False,
@@ -101,7 +101,7 @@ class CancelFilters:
     names: set[str]
     groups: set[str]
 
-    def ids(self, client: Client, *, running: bool, by_member: bool) -> list[str]:
+    def ids(self, client: CliClient, *, running: bool, by_member: bool) -> list[str]:
         """The matching jobs, oldest first. An array stands for its members if all of them match, unless `by_member`."""
         states = [state for state in self.states if not running or state == "running"]
         if len(states) == len(UNFINISHED) and not by_member:
@@ -114,7 +114,7 @@ class CancelFilters:
                     found |= {f"{row['id']}.{indexes.at(at)}" for at in range(row["made"], indexes.size)}
         return sorted(found, key=lambda id: (id.partition(".")[0], int(id.partition(".")[2] or -1)))
 
-    def _rows(self, client: Client, states: Collection[str], path: str) -> Iterator[AnyRecord]:
+    def _rows(self, client: CliClient, states: Collection[str], path: str) -> Iterator[AnyRecord]:
         for state in states:
             query = {"state": state}
             rows = (row for page, _ in pages.pages(client.read, query, 0, path=path) for row in page)
@@ -130,7 +130,7 @@ class CancelFilters:
 class _Run:
     """Acts on one job after another, and collects the errors. With `is_strict`, a finished job is an error too."""
 
-    def __init__(self, client: Client, *, is_strict: bool) -> None:
+    def __init__(self, client: CliClient, *, is_strict: bool) -> None:
         self.client, self._is_strict = client, is_strict
         self._done: list[str] = []
         self._denied: list[str] = []
@@ -142,7 +142,7 @@ class _Run:
         for text in texts:
             try:
                 found[full_id(self.client, text, changes=True, suggest=False)] = text
-            except Failed as error:
+            except CommandFailed as error:
                 if error.status != NOT_FOUND:
                     raise
                 self._errors.append((text, INVALID_ID))
@@ -151,7 +151,7 @@ class _Run:
     def cancel(self, id: str, label: str) -> None:
         try:
             self.client.post_once(f"{job_path(id)}/cancel", {"reason": "scancel"})
-        except Failed as error:
+        except CommandFailed as error:
             if error.status == NOT_FOUND and "." in id:  # the message explains a member that has no row yet
                 self._errors.append((label, error.sentence))
             elif error.status != CONFLICT:
@@ -176,10 +176,10 @@ class _Run:
             else:
                 self.client.post(f"{job_path(id)}/signal", {"signal": number, "target": target})
                 self._done.append(id)
-        except Failed as error:
+        except CommandFailed as error:
             self._note(label, error)
 
-    def _note(self, label: str, error: Failed) -> None:
+    def _note(self, label: str, error: CommandFailed) -> None:
         if error.field != "id":
             raise error
         if error.status == FORBIDDEN:
@@ -197,8 +197,12 @@ class _Run:
             terminal.err(terminal.plain(f"scancel: error: {message}"))
         data = {"cancelled": [], verb: self._done}
         if shown or (self._errors and self._is_strict) or (self._denied and must_own):
-            failure = {"error": messages[0] if messages else INVALID_ID, "hint": LISTING, "exit_code": Failed.code}
-            return CommandResult(data | failure, code=Failed.code)
+            failure = {
+                "error": messages[0] if messages else INVALID_ID,
+                "hint": LISTING,
+                "exit_code": CommandFailed.code,
+            }
+            return CommandResult(data | failure, code=CommandFailed.code)
         return CommandResult(data)
 
 
@@ -207,7 +211,7 @@ def _signal_number(text: str) -> int:
     number = int(text) if re.fullmatch("[0-9]{1,2}", text) else 0
     number = SIGNALS.get(text.upper().removeprefix("SIG"), number)
     if not 0 < number <= MAX_SIGNAL:
-        raise Failed(f"Unknown job signal: {text[:40]}", "give a name such as USR1, or a number")
+        raise CommandFailed(f"Unknown job signal: {text[:40]}", "give a name such as USR1, or a number")
     return number
 
 

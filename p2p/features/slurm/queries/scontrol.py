@@ -14,7 +14,7 @@ from urllib.parse import quote
 import typer
 
 from coordination.jobs.values.indexes import MAX_MEMBERS
-from p2p.cli.call import Call, CommandResult, argument, flag
+from p2p.cli.call import CommandResult, Invocation, argument, flag
 from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
 from p2p.features.slurm.notation import CLUSTER, PARTITION, VERSION, date, host_list, natural
@@ -59,7 +59,7 @@ _FIELD = re.compile(r"\{(\w+)\|?([^}]*)\}")
 
 @querying.query(app, "scontrol")
 def scontrol(
-    call: Call,
+    call: Invocation,
     arguments: Annotated[list[str] | None, argument("COMMAND…", "The command and its arguments: show job 12.")] = None,
     *,
     oneliner: Annotated[bool, flag("--oneliner -o", "Print each record on one line.")] = False,
@@ -89,7 +89,7 @@ def scontrol(
     raise Usage(f"scontrol {given[:60]} is not supported" if verb else "scontrol needs a command", SUPPORTED)
 
 
-def _requeue(call: Call, names: list[str]) -> CommandResult:
+def _requeue(call: Invocation, names: list[str]) -> CommandResult:
     if not names:
         raise Usage("there is no job to requeue", "p2pctl slurm scontrol requeue 12")
     client = call.client()
@@ -129,7 +129,7 @@ def _config(names: list[str]) -> list[str]:
     ]
 
 
-def _jobs(call: Call, names: list[str]) -> Iterable[Record]:
+def _jobs(call: Invocation, names: list[str]) -> Iterable[Record]:
     if names:
         found = selection.named(call.client(), words(names))
         found.require_all()
@@ -145,7 +145,7 @@ def _job(job: SlurmJobRow) -> Record:
     return [f"JobId={job.number}{array} JobName={job.name}", *(line for line in lines if line.partition("=")[2])]
 
 
-def _nodes(call: Call, names: list[str]) -> Iterable[Record]:
+def _nodes(call: Invocation, names: list[str]) -> Iterable[Record]:
     nodes = node_fields.read(call.client())[1]
     # SLURM_JOB_NODELIST may hold addresses in place of node ids.
     known = {node.address: node for node in reversed(nodes)} | {node.name: node for node in nodes}
@@ -174,7 +174,7 @@ def _node(node: SlurmNodeRow) -> Record:
     ]
 
 
-def _partitions(call: Call, names: list[str]) -> Iterable[Record]:
+def _partitions(call: Invocation, names: list[str]) -> Iterable[Record]:
     nodes = node_fields.read(call.client())[1]
     cpus, memory_mb = (sum(node.total(resource) for node in nodes) for resource in ("cpus", "memory_mb"))
     for name in words(names) or [PARTITION]:
@@ -199,7 +199,7 @@ _LISTS: dict[str, Callable[[list[str]], list[str]]] = {  # these contact no node
     "hostlist": lambda lists: [host_list(_host_names(lists))],
     "hostlistsorted": lambda lists: [host_list(sorted(_host_names(lists), key=natural))],
 }
-_RECORDS: dict[str, Callable[[Call, list[str]], Iterable[Record]]] = {
+_RECORDS: dict[str, Callable[[Invocation, list[str]], Iterable[Record]]] = {
     "job": _jobs,
     "jobid": _jobs,
     "node": _nodes,

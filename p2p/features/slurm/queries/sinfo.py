@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, CommandResult, flag, option
+from p2p.cli.call import CommandResult, Invocation, flag, option
 from p2p.features.slurm.notation import PARTITION, date
 from p2p.features.slurm.queries import columns, node_fields, querying
 from p2p.features.slurm.queries.columns import Field
@@ -66,7 +66,7 @@ _GROUPS = {"drain": ("drain", "drng"), "alloc": ("alloc", "mix"), "down": ("down
 
 @querying.query(app, "sinfo")
 def sinfo(
-    call: Call,
+    call: Invocation,
     *,
     per_node: Annotated[bool, flag("--Node -N", "Print one row per node.")] = False,
     names: Annotated[Several, option("--nodes -n", "NODES", "Only these nodes.")] = None,

@@ -10,8 +10,8 @@ from typing import Annotated, Any
 import typer
 
 from coordination.jobs.received import AnyRecord
-from p2p.cli.call import Call, CommandResult, flag, option
-from p2p.cli.client import Client
+from p2p.cli.call import CommandResult, Invocation, flag, option
+from p2p.cli.client import CliClient
 from p2p.cli.complete import a_job
 from p2p.cli.jobs import pages
 from p2p.features.slurm import selection, states
@@ -80,7 +80,7 @@ FIELDS = (
 
 @querying.query(app, "squeue")
 def squeue(
-    call: Call,
+    call: Invocation,
     *,
     jobs: Annotated[Several, option("--jobs --job -j", "JOBS", "Only these jobs and arrays.", a_job)] = None,
     user: Annotated[Several, option("--user --users -u", "USERS", "Only jobs of these users.")] = None,
@@ -132,7 +132,7 @@ def squeue(
     return querying.printed(call, data, dated + columns.lines(layout, shown, SlurmJobRow.text, headed=not noheader))
 
 
-def _names(client: Client, users: selection.People) -> list[str]:
+def _names(client: CliClient, users: selection.People) -> list[str]:
     """The users' names. Only the node knows the caller's, so it is taken from one of the caller's jobs."""
     own = next(pages.of_user(client.read, {}, None), AnyRecord()) if None in users else AnyRecord()
     return [user or own.get("user") or "" for user in users]

@@ -9,7 +9,7 @@ import pytest
 from config import contexts
 from coordination.errors import NodeUnreachable
 from coordination.http import observations
-from coordination.http.connection import Connection, Policy
+from coordination.http.connection import Connection, ConnectionPolicy
 from coordination.http.endpoint import Endpoint
 from coordination.http.observations import NEARER_SECONDS, SILENT_SECONDS, Observations
 from coordination.http.target import resolve
@@ -22,7 +22,7 @@ B = Endpoint("b", 1)
 C = Endpoint("c", 1)
 NODES = [A, B, C]
 MB = 1_000_000
-PATIENT = Policy(connect=100 * HUNG)
+PATIENT = ConnectionPolicy(connect=100 * HUNG)
 
 
 @pytest.fixture
@@ -76,13 +76,13 @@ def test_stopped_node_is_reported_and_tried_again_by_the_next_command(log_in, mo
 def test_node_that_never_completes_its_handshake_is_skipped_by_the_next_command(log_in):
     with socket.create_server(("127.0.0.1", 0)) as frozen, kept_node() as second:
         target = log_in(f"https://127.0.0.1:{frozen.getsockname()[1]}", second.url)
-        Connection(target, policy=Policy(connect=0.5)).get("/x")
+        Connection(target, policy=ConnectionPolicy(connect=0.5)).get("/x")
     assert Connection(target).url == second.url
 
 
 def test_error_names_each_address_and_each_reason_once(log_in):
     with silent_url() as first, silent_url() as second, pytest.raises(NodeUnreachable) as caught:
-        Connection(log_in(first, second, first), policy=Policy(connect=0.01, advice="")).get("/x")
+        Connection(log_in(first, second, first), policy=ConnectionPolicy(connect=0.01, advice="")).get("/x")
     assert str(caught.value).endswith(f"'team': no node responds at {first}, {second}: no response in time")
 
 

@@ -16,10 +16,10 @@ import pytest
 
 from coordination.errors import OutcomeUnknown
 from coordination.http import pool
-from coordination.http.connection import Connection, Policy
+from coordination.http.connection import Connection, ConnectionPolicy
 from coordination.http.link import Link, LinkBroken
 from coordination.http.target import Target
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from tests.support.certificates import Authority
 from tests.support.patience import HUNG
 from tests.support.servers.kept_node import kept_node
@@ -40,7 +40,7 @@ def node(authority):
 
 @pytest.fixture
 def connection(node, authority):
-    return Connection(Target((node.url,), "token", authority.ca), policy=Policy(retry=0, resend=0))
+    return Connection(Target((node.url,), "token", authority.ca), policy=ConnectionPolicy(retry=0, resend=0))
 
 
 def read(connection):
@@ -70,7 +70,7 @@ REPEATABLE = [read, keyed_write, stream, transfer, notification]
 
 
 def test_all_requests_of_a_command_use_one_connection(node, connection):
-    client = Client(connection.target)
+    client = CliClient(connection.target)
     client.check_listens()
     for request in REPEATABLE * 2:
         with ThreadPoolExecutor(1) as thread:

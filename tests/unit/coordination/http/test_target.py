@@ -16,8 +16,7 @@ from coordination.http import target
 from coordination.http.target import LOCAL_URL, Target, UnencryptedTokenWarning, resolve
 from p2p import Client
 from p2p.api.server.tls_listener import ANSWER as TLS_NODE
-from p2p.cli.client import Client as CliClient
-from p2p.cli.client import add_other_nodes
+from p2p.cli.client import CliClient, add_other_nodes
 from p2p.cli.main import main
 from tests.support.certificates import Authority
 from tests.support.ports import free_port

@@ -14,7 +14,7 @@ from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.auto_submit.iterations import (
     IterationStep,
     LastJob,
-    Progress,
+    LoopProgress,
     jobs_of,
     next_step,
     tags_of,
@@ -73,11 +73,11 @@ def test_next_step_depends_on_the_state_and_the_last_job(
     tags: str | None, newest: LastJob | None, step: IterationStep
 ) -> None:
     made = loop(until={"iteration": 9, "accuracy": 0.9})
-    assert next_step(made, Progress.of(made, None if tags is None else state(tags)), newest) is step
+    assert next_step(made, LoopProgress.of(made, None if tags is None else state(tags)), newest) is step
 
 
 def test_dropped_first_state_is_not_stored_again() -> None:
-    assert next_step(loop(), Progress(), last("completed", iteration=1, root=""), kept="j") is IterationStep.START
+    assert next_step(loop(), LoopProgress(), last("completed", iteration=1, root=""), kept="j") is IterationStep.START
 
 
 @pytest.mark.parametrize(
@@ -96,27 +96,27 @@ def test_dropped_first_state_is_not_stored_again() -> None:
 def test_tags_record_the_progress(result: Any, tags: tuple[str, ...]) -> None:
     made = loop(until={"accuracy": 0.95})
     assert tags_of(made, last("completed", result=result)) == tags
-    progress = Progress.of(made, state(" ".join(tags)))
+    progress = LoopProgress.of(made, state(" ".join(tags)))
     assert (progress.iteration, progress.is_enough(made)) == (3, "done" in tags)
 
 
 def test_metric_names_with_a_common_prefix_are_distinguished() -> None:
     made = loop(until={"loss": 9, "loss-of-value": 9})
-    assert Progress.of(made, state("loss-of-value-2 loss-1")).numbers == {"loss": 1.0, "loss-of-value": 2.0}
+    assert LoopProgress.of(made, state("loss-of-value-2 loss-1")).numbers == {"loss": 1.0, "loss-of-value": 2.0}
 
 
 def test_iteration_jobs_get_the_state_input_and_the_iteration_number() -> None:
     play = {"command": ["play", "{iteration}"], "array": "1-4", "inputs": {"code": "code/mine"}}
     learn = {"command": ["learn"], "name": "after {iteration}", "depends_on": ["#0"], "env": {"N": "{iteration}"}}
     made = loop(play, learn)
-    one, two = jobs_of("x", made, "loops/x/13/j", Progress(7, A, 12, {}))
+    one, two = jobs_of("x", made, "loops/x/13/j", LoopProgress(7, A, 12, {}))
     assert one == {
         "name": "x 13", "command": ["play", "13"], "array": "1-4", "group": "loops/x",
         "unique_key": "loops/x/13/j/0", "inputs": {"code": "code/mine", "state": "loops/x@7"},
     }  # fmt: skip
     assert (two["name"], two["env"], two["depends_on"]) == ("after 13", {"N": "13"}, ["#0"])
     assert (two["unique_key"], two["inputs"]) == ("loops/x/13/j/last", {"state": "loops/x@7"})
-    assert [job["inputs"] for job in jobs_of("x", made, "b", Progress())] == [{"code": "code/mine"}, {}]
+    assert [job["inputs"] for job in jobs_of("x", made, "b", LoopProgress())] == [{"code": "code/mine"}, {}]
 
 
 @pytest.mark.parametrize(

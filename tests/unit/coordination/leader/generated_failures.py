@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from coordination.job_warnings import UNPARSED_UUID
 from coordination.jobs.error_text import NO_INDEXES
-from coordination.leader.leases import Verdict
+from coordination.leader.leases import LeaseVerdict
 from coordination.queue import commands as c
 from coordination.queue.retry import MAX_BACKOFF_MS
 from coordination.queue.tables.files import Outputs
@@ -139,7 +139,9 @@ def _run(leader: LeaderWithWorkers, id: str, ending: Ending) -> int:
 
 async def _fail(leader: LeaderWithWorkers, id: str, ending: Ending, started_ms: int) -> None:
     if ending.is_lapse:
-        assert await leader.dispatcher.attempts.expire([Verdict(leader.dispatcher.leases.by_job[id], ending.cause, "")])
+        assert await leader.dispatcher.attempts.expire(
+            [LeaseVerdict(leader.dispatcher.leases.by_job[id], ending.cause, "")]
+        )
         return
     attempt, retryable = leader.attempts[id], ending.cause != "secret_missing"
     done = c.AttemptDone(

@@ -12,10 +12,10 @@ from coordination.errors import InvalidInput, Refused
 from coordination.leader import attempt_ends
 from coordination.pools import demand
 from coordination.pools.backlog import PoolBacklog, free_soon
-from coordination.pools.facts import Room
+from coordination.pools.facts import NodeCapacity
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
-from coordination.scheduling.fit import Node
+from coordination.scheduling.fit import PlannedNode
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
@@ -336,7 +336,7 @@ async def test_pool_rents_machines_for_all_components_or_none(
     await cluster.run_for(3)
     planner, now = cluster.dispatcher.rounds.planner, cluster.clock.mono
     cluster.add_node("template", gpus=1)
-    template = Room(Node.of(cluster.workers["template"].total), 8)
+    template = NodeCapacity(PlannedNode.of(cluster.workers["template"].total), 8)
     backlog = PoolBacklog().look(planner, [template], now, 0)
     found = demand.plan(backlog, {"a": free_soon(planner, "a", now, 0)}, [demand.Supply("pool", template, allowed)])
     assert found.new["pool"] == rented

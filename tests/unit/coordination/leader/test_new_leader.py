@@ -11,7 +11,7 @@ from typing import Any, TypeVar, cast
 
 import pytest
 
-from coordination.daemon_manager import Supervisor
+from coordination.daemon_manager import DaemonSupervisor
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
 from coordination.leader.auto_submit.schedules import Scheduler
@@ -84,7 +84,7 @@ class LocalLeader:
     def operations(self) -> Operations:
         """Enough for queries about jobs and the populator."""
         dispatcher, unused = self.dispatcher, cast(Any, None)
-        populator, supervisor = Populator(dispatcher, enabled=False), Supervisor(self.clock, self.bus)
+        populator, supervisor = Populator(dispatcher, enabled=False), DaemonSupervisor(self.clock, self.bus)
         return Operations(dispatcher, populator, supervisor, *[unused] * 3, Scheduler(dispatcher), queue_stats=unused)
 
     def apply(self, command: c.Command) -> Any:

@@ -12,7 +12,7 @@ import pytest
 
 from config.settings import HealthSettings
 from coordination.errors import InvalidInput
-from coordination.health import QueueFigures, judge
+from coordination.health import QueueHealthInputs, judge
 from coordination.leader import quota_rules
 from coordination.queue import commands as c
 from tests.unit.coordination.leader.placing.test_rounds import Workers
@@ -105,5 +105,5 @@ async def test_lanes_name_no_user_while_a_voter_is_older(team: Team) -> None:
 @pytest.mark.parametrize(("over_quota", "is_healthy"), [(5_000, True), (4_999, False)])
 def test_jobs_over_quota_raise_no_alert_about_a_stalled_queue(over_quota: int, is_healthy: bool) -> None:
     times: dict[str, Any] = dict.fromkeys(("since_completion", "since_pending", "depth_over_for"), 1e6)
-    figures = QueueFigures(pending=5_000, over_quota=over_quota, stuck=0, completed_hour=0, failed_hour=0, **times)
+    figures = QueueHealthInputs(pending=5_000, over_quota=over_quota, stuck=0, completed_hour=0, failed_hour=0, **times)
     assert judge(figures, HealthSettings()).is_healthy == is_healthy

@@ -6,10 +6,10 @@ import json
 from dataclasses import replace
 
 from coordination.pools.decision import Decider
-from coordination.pools.facts import Facts, NodeFacts, ProviderListing, Room, Waiting
-from coordination.pools.records import Listed, OfferedResources, Pool, Presence, State
+from coordination.pools.facts import NodeCapacity, NodeFacts, PoolFacts, ProviderListing, Waiting
+from coordination.pools.records import Listed, MachinePool, MachineState, OfferedResources, Presence
 from coordination.pools.template import template
-from coordination.pools.troubles import Troubles
+from coordination.pools.troubles import PoolTroubles
 from coordination.scheduling.fit import need_of
 
 LABEL = "0a1b2c3d"
@@ -17,19 +17,21 @@ LABEL = "0a1b2c3d"
 
 def pool(name="a", *, cpus=4, gpus=0, **fields):
     resources = OfferedResources(cpus=cpus, gpus=gpus, gpu_memory_mb=24_000 if gpus else 0)
-    return Pool(**{"name": name, "provider": "slurm", "resources": resources, "max_nodes": 8, "label": LABEL, **fields})
+    return MachinePool(
+        **{"name": name, "provider": "slurm", "resources": resources, "max_nodes": 8, "label": LABEL, **fields}
+    )
 
 
 def jobs(count=1, bound_ms=0, **requires):
     return Waiting(need_of(json.dumps({"cpus": 1, **requires})), count, bound_ms)
 
 
-def room(cpus, *, can_confine=True) -> Room:
+def room(cpus, *, can_confine=True) -> NodeCapacity:
     return template(pool("own", cpus=cpus, cannot_confine=not can_confine))
 
 
 def alerts_now_and_later(leader, list_errors=(), obstacles=(), nodes=()):
-    troubles, found = Troubles(), []
+    troubles, found = PoolTroubles(), []
     for seconds in (0, 61):
         leader.turn(seconds)
         found.append(troubles.alerts(leader.facts, dict(list_errors), dict(obstacles), list(nodes)))
@@ -41,7 +43,7 @@ class Leader:
 
     def __init__(self, *pools):
         self.decider, self.listed = Decider(), {}
-        self.facts = Facts(
+        self.facts = PoolFacts(
             now_ms=10**9,
             label=LABEL,
             pools={known.name: known for known in pools},
@@ -58,7 +60,9 @@ class Leader:
         pools = {**facts.pools, **{known.name: known for known in decision.pools}}
         facts.pools = {name: known for name, known in pools.items() if name not in decision.dropped_pools}
         machines = {**facts.machines, **{machine.name: machine for machine in decision.machines}}
-        facts.machines = {name: machine for name, machine in machines.items() if machine.state is not State.RELEASED}
+        facts.machines = {
+            name: machine for name, machine in machines.items() if machine.state is not MachineState.RELEASED
+        }
         facts.last_number = decision.last_number
         for machine in decision.delete:
             self.listed.pop(machine.name, None)
@@ -79,7 +83,7 @@ class Leader:
         return name
 
     def state(self, name):
-        return self.facts.machines[name].state if name in self.facts.machines else State.RELEASED
+        return self.facts.machines[name].state if name in self.facts.machines else MachineState.RELEASED
 
     def change(self, name="a", **fields):
         self.facts.pools[name] = replace(self.facts.pools[name], **fields)

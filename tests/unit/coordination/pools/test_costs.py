@@ -11,12 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordination.pools.costs import BilledAttempt, divide, total
-from coordination.pools.records import HOUR_MS, Machine
+from coordination.pools.records import HOUR_MS, RentedMachine
 
 
-def machine(start: float | None, end: float | None, *, name: str = "m", pool: str = "p", gpus: int = 4) -> Machine:
+def machine(
+    start: float | None, end: float | None, *, name: str = "m", pool: str = "p", gpus: int = 4
+) -> RentedMachine:
     started, released = (None if hours is None else int(hours * HOUR_MS) for hours in (start, end))
-    return Machine(
+    return RentedMachine(
         name=name, pool=pool, requested_ms=0, started_ms=started, released_ms=released, price_per_hour=6, gpus=gpus
     )
 
@@ -25,7 +27,7 @@ def held(job: str, start: float, end: float, *, user: str | None = "ann", **requ
     return BilledAttempt("m", int(start * HOUR_MS), int(end * HOUR_MS), job, user, "g", "k", json.dumps(requires))
 
 
-def divided(rented: Machine, *allocations: BilledAttempt, by: str = "job", since: int = 0) -> dict:
+def divided(rented: RentedMachine, *allocations: BilledAttempt, by: str = "job", since: int = 0) -> dict:
     """(cost, node hours, GPU hours) by key, in the first ten hours."""
     costs = divide([rented], {"m": allocations}, by=by, since_ms=since * HOUR_MS, until_ms=10 * HOUR_MS)
     amounts = {**costs.used, "idle": total(costs.idle.values())}

@@ -9,7 +9,7 @@ import pytest
 
 from coordination.jobs.features import NO_WAY_OUT, TAKES_MEMBERS, TRUSTED
 from coordination.pools.facts import NodeFacts, UpResult
-from coordination.pools.records import Listed, State
+from coordination.pools.records import Listed, MachineState
 from coordination.scheduling.trust import Trust
 from tests.unit.coordination.pools.support import LABEL, Leader, jobs, pool, room
 
@@ -64,7 +64,7 @@ def test_a_request_that_stays_queued_lets_another_pool_help_and_is_cancelled_whe
     name = leader.queued_machine()
     assert not leader.turn(800).request
     assert leader.turn(200).request == [f"b-{LABEL}-2"]
-    assert leader.state(name) is State.STARTING, "the time in the queue is not a failure to join"
+    assert leader.state(name) is MachineState.STARTING, "the time in the queue is not a failure to join"
     leader.turn()
     assert [machine.name for machine in leader.turn(6).delete] == [name]
     assert (leader.facts.pools["a"].failures, leader.facts.pools["a"].spent) == (0, 0)
@@ -80,7 +80,7 @@ def test_an_idle_node_is_deleted_only_when_it_is_safe_to_stop():
     leader.facts.nodes[name] = NodeFacts(is_present=True, is_drained=True, is_safe_to_stop=True)
     assert leader.turn().delete
     leader.turn()
-    assert leader.state(name) is State.RELEASED
+    assert leader.state(name) is MachineState.RELEASED
     assert leader.facts.pools["a"].spent == pytest.approx(1_064)
 
 
@@ -89,7 +89,7 @@ def test_a_list_that_prints_too_little_does_not_end_a_node_that_is_in_contact():
     name = leader.ready_machine(jobs=1)
     leader.listed.clear()
     leader.turn(10_000)
-    assert leader.state(name) is State.READY
+    assert leader.state(name) is MachineState.READY
 
 
 def test_a_machine_that_never_joins_is_released_with_the_providers_words_and_a_backoff_that_doubles():
@@ -132,7 +132,7 @@ def test_a_pool_whose_machines_cannot_confine_is_not_rented_again_for_members_un
     assert not leader.turn(backlog=members, rooms={name: room(1, can_confine=False)}, trust=trust).request
     assert not leader.turn(6).drain and not leader.facts.pools["a"].failures, "it still serves admins"
     leader.turn(601)
-    assert not leader.turn(rooms={}).request and leader.state(name) is State.LEAVING
+    assert not leader.turn(rooms={}).request and leader.state(name) is MachineState.LEAVING
     assert leader.turn(trust=replace(trust, allowed=frozenset({"a"}))).request
 
 

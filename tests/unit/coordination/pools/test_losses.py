@@ -10,7 +10,7 @@ import pytest
 from coordination.pools.decision import Decider
 from coordination.pools.facts import NodeFacts, UpResult
 from coordination.pools.records import Listed, Presence
-from coordination.pools.troubles import Troubles
+from coordination.pools.troubles import PoolTroubles
 from p2p.features.pools.store import pool_from
 from tests.unit.coordination.pools.support import Leader, jobs, pool, room
 
@@ -105,7 +105,7 @@ def test_alert_has_the_reasons_the_cost_and_the_command_for_as_long_as_the_pause
         is_silent(leader, name)
     leader.turn(explanations={name: "Killed"})
     assert not leader.turn(7_200).request
-    alert = Troubles().alerts(leader.facts, {}, {}, [])["pool_paused:a"]
+    alert = PoolTroubles().alerts(leader.facts, {}, {}, [])["pool_paused:a"]
     assert "3 machines in a row failed, and cost 1,806.00" in alert and "p2pctl nodes pools resume a" in alert
     for reason in ("(its last step was starting its node): Killed", "never fetched the join script", "no disk"):
         assert reason in alert

@@ -6,14 +6,14 @@ import pytest
 
 from coordination.findings import pending
 from coordination.pools import limits
-from coordination.pools.records import Machine, State
+from coordination.pools.records import MachineState, RentedMachine
 from coordination.pools.template import template
 from coordination.pools.waiting import Outlook, explain
 from tests.unit.coordination.pools.support import LABEL, Leader, alerts_now_and_later, pool
 
 BUSY, NEVER = "waits for 1 CPU", "fits on no node, even when idle: needs 2 CPUs"
-MACHINE = Machine(name="a-1", pool="a", requested_ms=0)
-FAILED = Machine(name="a-1", pool="a", requested_ms=0, state=State.RELEASING)
+MACHINE = RentedMachine(name="a-1", pool="a", requested_ms=0)
+FAILED = RentedMachine(name="a-1", pool="a", requested_ms=0, state=MachineState.RELEASING)
 
 
 def why(reason, of_pool, *, machines=(), coming=(), list_error="", **record):

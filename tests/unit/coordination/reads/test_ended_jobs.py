@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coordination.reads import ended_jobs
-from coordination.reads.ended_jobs import Mark, mark_of
+from coordination.reads.ended_jobs import EndedJobCursor, mark_of
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import Queue, new_job
 
@@ -35,7 +35,7 @@ class Waiter:
 
     def __init__(self, reader: QueueReader, **filters: str) -> None:
         self._reader, self._filters = reader, filters
-        self.mark, self.came = str(Mark()), list[str]()
+        self.mark, self.came = str(EndedJobCursor()), list[str]()
 
     def read(self, limit: int = 100, ids: list[str] | None = None) -> list[str]:
         found, mark = self._reader.ended(mark_of(self.mark), limit, filters=self._filters, ids=ids)
@@ -131,5 +131,5 @@ def test_invalid_cursor_is_rejected(text: str) -> None:
 
 
 def test_cursor_may_be_a_timestamp() -> None:
-    assert mark_of("1700000000.5") == Mark(1_700_000_000_500)
-    assert mark_of(str(Mark(5, 6, 7))) == Mark(5, 6, 7)
+    assert mark_of("1700000000.5") == EndedJobCursor(1_700_000_000_500)
+    assert mark_of(str(EndedJobCursor(5, 6, 7))) == EndedJobCursor(5, 6, 7)

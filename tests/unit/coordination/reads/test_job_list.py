@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from coordination.reads import job_list
-from coordination.reads.ended_jobs import Mark
+from coordination.reads.ended_jobs import EndedJobCursor
 from coordination.reads.job_list import FIRST, place_of
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import MINUTE, Queue, new_job
@@ -143,7 +143,7 @@ def test_jobs_and_arrays_are_selected_by_their_owner(
         "b": "bob", "unowned": None, "as": "ann", "as.1": "ann", "as.9": "ann",
     }  # fmt: skip
     assert [job["id"] for job in reader.jobs(filters={"user": "ann"}, limit=9, before=None)[0]] == ["as.1", "a"]
-    assert [job["id"] for job in reader.ended(Mark(), 9, filters={"user": "bob"})[0]] == ["b"]
+    assert [job["id"] for job in reader.ended(EndedJobCursor(), 9, filters={"user": "bob"})[0]] == ["b"]
     assert [job["id"] for job in reader.ids("", 9, "bob")[0]] == ["bs", "b"]
     failed, _ = reader.failed(kind=None, group=None, array=None, since_ms=0, until=(1 << 60, 0), limit=9, user="ann")
     assert failed == ["a"]

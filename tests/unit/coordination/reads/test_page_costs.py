@@ -13,7 +13,7 @@ import pytest
 from config.settings import HealthSettings
 from coordination.alerts import AlertBook
 from coordination.clock import SystemClock
-from coordination.daemon_manager import Supervisor
+from coordination.daemon_manager import DaemonSupervisor
 from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
 from coordination.leader.auto_submit.schedules import Scheduler
@@ -43,7 +43,7 @@ def operations(leader: LocalLeader) -> Operations:
     return Operations(
         leader.dispatcher,
         Populator(leader.dispatcher, enabled=False, totals={}),
-        Supervisor(SystemClock(), leader.bus),
+        DaemonSupervisor(SystemClock(), leader.bus),
         AlertBook(leader.bus),
         HealthSettings(),
         status,

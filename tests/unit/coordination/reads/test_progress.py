@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coordination.reads.progress import Report, how_far, seconds_left
+from coordination.reads.progress import ProgressReport, how_far, seconds_left
 
 
 @pytest.mark.parametrize(
@@ -34,8 +34,8 @@ def test_other_reports_give_no_progress(reported: Any) -> None:
 
 
 def test_time_left_follows_from_the_pace_since_the_first_report() -> None:
-    resumed = Report(1_000, 0.5)
-    assert seconds_left(resumed, Report(11_000, 0.6), 11_000) == pytest.approx(40)
-    assert seconds_left(resumed, Report(11_000, 0.6), 21_000) == pytest.approx(30)
+    resumed = ProgressReport(1_000, 0.5)
+    assert seconds_left(resumed, ProgressReport(11_000, 0.6), 11_000) == pytest.approx(40)
+    assert seconds_left(resumed, ProgressReport(11_000, 0.6), 21_000) == pytest.approx(30)
     assert seconds_left(resumed, resumed, 9_000) is None, "no progress yet"
-    assert seconds_left(resumed, Report(11_000, 0.6), 99_000) is None, "the estimate has passed"
+    assert seconds_left(resumed, ProgressReport(11_000, 0.6), 99_000) is None, "the estimate has passed"

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 from coordination.jobs.features import FEATURES
 from coordination.jobs.lane import HINTS
 from coordination.scheduling.candidates import CandidateNode, Candidates
-from coordination.scheduling.fit import Gpu, GpuOffer, Need, Node, Offer, without_hints
+from coordination.scheduling.fit import GpuOffer, Need, Offer, PlannedGpu, PlannedNode, without_hints
 from coordination.scheduling.planner import Key, Lane, LaneTurn, Planner, TurnKind, _Round
-from coordination.scheduling.running_usage import NEVER, Running, RunningUsage
+from coordination.scheduling.running_usage import NEVER, RunningAttempt, RunningUsage
 
 NAMES = ("n0", "n1", "n2", "n3")
 A100, A100_80, RTX, T4 = "NVIDIA A100-SXM4-40GB", "NVIDIA A100 80GB PCIe", "NVIDIA GeForce RTX 4090", "Tesla T4"
@@ -35,8 +35,8 @@ class Field(NamedTuple):
     """Example values of a requirement, and whether a node, or one of its GPUs, meets it now."""
 
     values: Sequence[Any]
-    node: Callable[[Any, Node], bool] = lambda value, node: True
-    gpu: Callable[[Any, Gpu], bool] = lambda value, gpu: True
+    node: Callable[[Any, PlannedNode], bool] = lambda value, node: True
+    gpu: Callable[[Any, PlannedGpu], bool] = lambda value, gpu: True
 
 
 FIELDS = {
@@ -154,8 +154,8 @@ def requires_of(need: Need) -> dict[str, Any]:
     return {name: value for name, value in need.shape.items() if name not in HINTS or getattr(need, name)}
 
 
-def fitting(requires: Mapping[str, Any], node: Node) -> list[int] | None:
-    """What `Node.fitting` must return."""
+def fitting(requires: Mapping[str, Any], node: PlannedNode) -> list[int] | None:
+    """What `PlannedNode.fitting` must return."""
     if "part_of" in requires or "services" in requires.get("features", ()):  # its `avoid` only ranks the nodes
         requires = {name: value for name, value in requires.items() if name != "avoid"}
     if not all(FIELDS[name].node(value, node) for name, value in requires.items()):
@@ -166,7 +166,7 @@ def fitting(requires: Mapping[str, Any], node: Node) -> list[int] | None:
     return gpus if len(gpus) >= requires["gpus"] else None
 
 
-def idle(node: Node) -> Node:
+def idle(node: PlannedNode) -> PlannedNode:
     """The node with nothing running on it."""
     made = node.copy()
     made.cpu_milli, made.memory_mb, made.disk_mb = node.total_cpu_milli, node.total_memory_mb, node.total_disk_mb
@@ -181,23 +181,23 @@ class _NoCache(dict[Any, Any]):
         pass
 
 
-def _hardware(node: Node) -> list[Any]:
+def _hardware(node: PlannedNode) -> list[Any]:
     """All fields of a node except those that change while it runs."""
     made = idle(node)
     made.disk_mb = made.total_disk_mb = made.version = 0
-    return [getattr(made, field.name) for field in fields(Node) if not field.name.startswith("_")]
+    return [getattr(made, field.name) for field in fields(PlannedNode) if not field.name.startswith("_")]
 
 
 class BruteForceCandidates(Candidates):
     """Checks every node for every lookup."""
 
-    def put(self, node: Node) -> Node:
+    def put(self, node: PlannedNode) -> PlannedNode:
         node._admitted = _NoCache()
         known = self.nodes.get(node.name)
         if known is None or _hardware(known) != _hardware(node):
             self.nodes[node.name] = node
             return node
-        for field in fields(Node):
+        for field in fields(PlannedNode):
             setattr(known, field.name, getattr(node, field.name))
         return known
 
@@ -229,7 +229,7 @@ class BruteForceCandidates(Candidates):
 
 
 class _UncachedUsage(RunningUsage):
-    def ending(self, node: str) -> list[Running]:
+    def ending(self, node: str) -> list[RunningAttempt]:
         self._ending.clear()
         return super().ending(node)
 
@@ -237,7 +237,7 @@ class _UncachedUsage(RunningUsage):
         attempts = [attempt for node in self.running for attempt in self.attempts(node)]
         return min((attempt.priority for attempt in attempts if attempt.preemptible), default=NEVER)
 
-    def limit(self, node: Node, total: Offer | None) -> None:
+    def limit(self, node: PlannedNode, total: Offer | None) -> None:
         self._left.clear()
         super().limit(node, total)
 
@@ -262,7 +262,7 @@ class BruteForcePlanner(Planner):
     def _fill(self, lane: Lane, name: str, this: _Round) -> None:
         """Every job is decided separately."""
 
-    def _earlier_lanes(self, key: Key, nodes: list[Node], this: _Round) -> Iterator[int]:
+    def _earlier_lanes(self, key: Key, nodes: list[PlannedNode], this: _Round) -> Iterator[int]:
         turns: list[LaneTurn] = []
         self._add_all_turns(turns, this)
         return (turn.lane for turn in sorted(turns) if turn.key < key)

@@ -6,7 +6,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from coordination.scheduling.fit import GpuOffer, Need, Node, Offer, compile_need, with_defaults
+from coordination.scheduling.fit import GpuOffer, Need, Offer, PlannedNode, compile_need, with_defaults
 
 MODELS = {"T4": ("7.5", 16_000), "A100": ("8.0", 40_000), "A100-80GB": ("8.0", 80_000), "H100": ("9.0", 80_000)}
 WORDS = ("database", "web")
@@ -19,10 +19,10 @@ def gpu(uuid: str, model: str = "A100", **changes: Any) -> GpuOffer:
     return GpuOffer(**{"uuid": uuid, "compute_capability": capability, **plain, **changes})
 
 
-def node(name: str, *gpus: GpuOffer | str, cpus: float = 32, memory_mb: int = 256_000, **more: Any) -> Node:
+def node(name: str, *gpus: GpuOffer | str, cpus: float = 32, memory_mb: int = 256_000, **more: Any) -> PlannedNode:
     """An idle node. A GPU may be given by its model alone."""
     offers = tuple(gpu(f"{name}-{n}", device) if isinstance(device, str) else device for n, device in enumerate(gpus))
-    return Node.of(Offer(node=name, cpus=cpus, memory_mb=memory_mb, gpus=offers, **more))
+    return PlannedNode.of(Offer(node=name, cpus=cpus, memory_mb=memory_mb, gpus=offers, **more))
 
 
 def need(**requires: Any) -> Need:
@@ -46,7 +46,7 @@ def gpus(draw: st.DrawFn, uuid: str) -> tuple[GpuOffer, GpuOffer | None]:
 
 
 @st.composite
-def nodes(draw: st.DrawFn, name: str = "n1") -> Node:
+def nodes(draw: st.DrawFn, name: str = "n1") -> PlannedNode:
     """A partly used node. Its measured free capacity may exceed its declared total."""
     pairs = [draw(gpus(f"{name}-{n}")) for n in range(draw(st.integers(0, 4)))]
     amounts = [draw(st.sampled_from([(4, 0), (4, 3), (4, 4), (8, 2.5), (8, 8), (2, 4)])) for _ in range(3)]
@@ -68,7 +68,7 @@ def nodes(draw: st.DrawFn, name: str = "n1") -> Node:
         gpus=tuple(now for _, now in pairs if now is not None),
         labels=tags,
     )
-    made = Node.of(free, total)
+    made = PlannedNode.of(free, total)
     made.tags = dict.fromkeys(draw(st.sets(st.sampled_from(WORDS), max_size=1)), 1)
     return made
 

@@ -9,7 +9,7 @@ import pytest
 from coordination.pools import demand
 from coordination.pools.backlog import PATIENCE_MS, PoolBacklog, free_soon
 from coordination.pools.template import template
-from coordination.scheduling.fit import Node
+from coordination.scheduling.fit import PlannedNode
 from coordination.scheduling.reasons import tally
 from tests.unit.coordination.pools.support import pool
 from tests.unit.coordination.scheduling.test_gangs import Sites
@@ -31,11 +31,11 @@ def sites(names):
 
 
 def test_label_defaults_to_the_architecture():
-    node = Node.of(replace(box("n"), arch="aarch64"))
+    node = PlannedNode.of(replace(box("n"), arch="aarch64"))
     assert node.admits(need(labels={"arch": "aarch64"})) is not None
     assert node.admits(need(labels={"arch": "x86_64"})) is None
     assert node.admits(need(not_labels={"arch": "aarch64"})) is None
-    assert Node.of(replace(box("n", arch="hopper"), arch="aarch64")).labels == {"arch": "hopper"}
+    assert PlannedNode.of(replace(box("n", arch="hopper"), arch="aarch64")).labels == {"arch": "hopper"}
 
 
 def test_unknown_architecture_is_answered_with_the_known_ones():

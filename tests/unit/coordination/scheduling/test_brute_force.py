@@ -20,7 +20,7 @@ from coordination.jobs.lane import Head
 from coordination.jobs.requirements import Requires
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
-from coordination.scheduling.fit import Need, Node, need_of, take, with_defaults
+from coordination.scheduling.fit import Need, PlannedNode, need_of, take, with_defaults
 from coordination.scheduling.planner import Lane, PlannedAssignment, Planner, PlanPolicy
 from coordination.scheduling.reasons import misses
 from coordination.scheduling.running_usage import NEVER, StartedAttempt
@@ -260,7 +260,7 @@ def test_examples_vary_every_field_of_a_compiled_need() -> None:
 @pytest.mark.parametrize("name", sorted(FIELDS.keys() - {"nodes", "routes", "prefer", "last_resort", "files"}))
 def test_examples_of_each_requirement_fit_some_nodes_and_not_others(name: str) -> None:
     dice = random.Random(0)
-    nodes = [Node.of(random_offer(dice, node)) for node in NAMES * 10]
+    nodes = [PlannedNode.of(random_offer(dice, node)) for node in NAMES * 10]
     for node in nodes[::2]:  # half of them are busy
         busy = {"anti_affinity": "db", "part_of": ["b", "learner", [9000]], "gpus": 1, "gpu_share": 0.5}
         node.take(need_of(json.dumps(busy)), range(len(node.gpus)))

@@ -14,7 +14,7 @@ from typing import Any
 
 from coordination.jobs.requirements import Requires
 from coordination.queue import commands as c
-from coordination.scheduling.fit import Node, Offer, take, with_defaults
+from coordination.scheduling.fit import Offer, PlannedNode, take, with_defaults
 from coordination.scheduling.planner import PlanPolicy
 from tests.support.seeds import seeds
 from tests.unit.coordination.leader.placing.test_rounds import Workers
@@ -55,7 +55,7 @@ class Cluster(Workers):
         return free
 
     def fits(self, requires: dict[str, Any], name: str) -> bool:
-        node = Node.of(self.free(name), self.offers[name])
+        node = PlannedNode.of(self.free(name), self.offers[name])
         node.tags = {job["requires"].get("anti_affinity"): 1 for job in self.running[name].values()}
         has_place = name not in self.cordoned and len(self.running[name]) < PLACES
         return has_place and brute_force.fitting(with_defaults(requires), node) is not None

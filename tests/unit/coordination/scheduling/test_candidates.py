@@ -10,14 +10,14 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import Need, Node
+from coordination.scheduling.fit import Need, PlannedNode
 from tests.unit.coordination.scheduling.virtual_cluster import FirstGpus, Packed, box, need
 
 
 def fleet(*nodes: Any, scoring: Any = None) -> Candidates:
     made = Candidates(scoring or Packed())
     for offer in nodes:
-        made.put(Node.of(offer))
+        made.put(PlannedNode.of(offer))
         made.set_open(offer.node, True)
     return made
 
@@ -66,14 +66,14 @@ def test_removed_node_is_not_a_candidate() -> None:
 def test_node_object_is_reused_while_its_hardware_is_unchanged() -> None:
     made = fleet(box("a"))
     node = made.nodes["a"]
-    assert made.put(Node.of(box("a"))) is node
-    assert made.put(Node.of(box("a", cpus=4))) is not node
+    assert made.put(PlannedNode.of(box("a"))) is node
+    assert made.put(PlannedNode.of(box("a", cpus=4))) is not node
 
 
 def test_new_node_can_make_a_need_satisfiable() -> None:
     made, wanted = fleet(box("a")), need(gpus=1)
     assert made.could(wanted) is None
-    made.put(Node.of(box("b", gpus=1)))
+    made.put(PlannedNode.of(box("b", gpus=1)))
     assert made.could(wanted) is wanted
 
 
@@ -96,7 +96,7 @@ def test_hint_is_dropped_when_no_node_satisfies_it() -> None:
 def test_disk_that_comes_free_is_seen() -> None:
     made, wanted = fleet(box("a")), need(disk_mb=5_000)
     assert made.could(wanted) is None
-    roomy = Node.of(box("a"))
+    roomy = PlannedNode.of(box("a"))
     roomy.disk_mb = roomy.total_disk_mb = 9_000
     made.put(roomy)
     assert made.could(wanted) is wanted
@@ -107,7 +107,7 @@ def test_ties_are_broken_by_name() -> None:
     class Flat:
         epoch = 0
 
-        def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+        def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
             return 0.0, tuple(free[: need.gpus])
 
     made = fleet(box("b"), box("c"), box("a"), scoring=Flat())
@@ -118,7 +118,7 @@ def test_new_scoring_epoch_rescores_the_nodes() -> None:
     class Fickle(FirstGpus):
         epoch, sign = 0, 1
 
-        def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+        def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
             return float(self.sign * node.cpu_milli), ()
 
     scoring = Fickle()
@@ -132,7 +132,7 @@ def test_only_nodes_that_have_changed_are_scored() -> None:
     class Counting(Packed):
         asked = 0
 
-        def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+        def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
             self.asked += 1
             return super().cost(need, node, free)
 
@@ -166,7 +166,7 @@ class FleetMatchesFullScan(RuleBasedStateMachine):
 
     @rule(name=NAMES, gpus=st.sampled_from([0, 2, 2, 2]), cpus=st.sampled_from([2, 8]), opened=st.booleans())
     def speaks(self, name: str, gpus: int, cpus: int, opened: bool) -> None:
-        node = Node.of(box(name, cpus=cpus, gpus=gpus))
+        node = PlannedNode.of(box(name, cpus=cpus, gpus=gpus))
         self.taken = [item for item in self.taken if item[1] != name]
         self.candidates.put(node)
         self.candidates.set_open(name, opened)

@@ -13,8 +13,8 @@ from coordination.scheduling.fit import (
     WHOLE,
     GpuOffer,
     Need,
-    Node,
     Offer,
+    PlannedNode,
     closest,
     compile_need,
     need_of,
@@ -77,14 +77,14 @@ BOX = Offer(
     ids=str,
 )
 def test_node_fits_exactly_the_requirements_that_it_meets(requires: dict[str, Any], fits: bool) -> None:
-    node = Node.of(BOX)
+    node = PlannedNode.of(BOX)
     assert (node.fitting(need(**requires)) is not None) is fits
     assert (node.admits(need(**requires)) is not None) is fits
 
 
 def test_only_suitable_gpus_are_counted() -> None:
     gpus = (gpu("a", model="T4"), gpu("b", memory_mb=40_000, memory_free_mb=40_000), gpu("c"), gpu("d", healthy=False))
-    node = Node.of(Offer(node="n", cpus=8, gpus=gpus))
+    node = PlannedNode.of(Offer(node="n", cpus=8, gpus=gpus))
     assert node.fitting(need(gpus=1, gpu_model="A100")) == [1, 2]
     assert node.fitting(need(gpus=1, gpu_memory_mb=40_001)) == [0, 2]
     assert node.fitting(need(gpus=3)) == [0, 1, 2]
@@ -93,7 +93,7 @@ def test_only_suitable_gpus_are_counted() -> None:
 
 def test_busy_node_admits_needs_that_do_not_fit_now() -> None:
     busy = Offer(node="n", cpus=1, memory_mb=10, gpus=(gpu("G1", share_free=0.5, memory_free_mb=9_000), gpu("G2")))
-    node = Node.of(busy, Offer(node="n", cpus=8, memory_mb=16_000, gpus=(gpu("G1"), gpu("G2"))))
+    node = PlannedNode.of(busy, Offer(node="n", cpus=8, memory_mb=16_000, gpus=(gpu("G1"), gpu("G2"))))
     for wanted in (need(cpus=2), need(memory_mb=11), need(gpus=2), need(gpus=2, gpu_memory_mb=10_000)):
         assert node.fitting(wanted) is None
         assert node.admits(wanted) is not None
@@ -104,23 +104,23 @@ def test_busy_node_admits_needs_that_do_not_fit_now() -> None:
 
 def test_missing_or_unhealthy_gpu_is_not_offered() -> None:
     total = Offer(node="n", cpus=8, gpus=(gpu("G1"), gpu("G2"), gpu("G3")))
-    node = Node.of(Offer(node="n", cpus=8, gpus=(gpu("G1"), gpu("G3", healthy=False))), total)
+    node = PlannedNode.of(Offer(node="n", cpus=8, gpus=(gpu("G1"), gpu("G3", healthy=False))), total)
     assert node.fitting(need(gpus=1)) == [0]
     assert node.admits(need(gpus=3)) == (0, 1, 2), "they may come back"
 
 
 def test_change_in_disk_space_takes_effect_immediately() -> None:
     """A node's available disk space changes constantly, so earlier results must not be cached."""
-    node = Node.of(Offer(node="n", cpus=8, disk_mb=10))
+    node = PlannedNode.of(Offer(node="n", cpus=8, disk_mb=10))
     wanted = need(disk_mb=100)
     assert node.admits(wanted) is None
-    node.become(Node.of(Offer(node="n", cpus=8, disk_mb=100)))
+    node.become(PlannedNode.of(Offer(node="n", cpus=8, disk_mb=100)))
     assert node.admits(wanted) == ()
     assert node.fitting(wanted) == []
 
 
 def test_anti_affinity_allows_one_job_per_tag_on_a_node() -> None:
-    node = Node.of(BOX)
+    node = PlannedNode.of(BOX)
     database, other = need(anti_affinity="database"), need(anti_affinity="web")
     node.take(database, ())
     assert node.fitting(database) is None
@@ -133,7 +133,7 @@ def test_anti_affinity_allows_one_job_per_tag_on_a_node() -> None:
 @pytest.mark.parametrize("parts", range(2, 21))
 def test_equal_shares_make_a_whole(parts: int) -> None:
     """Shares are rounded up to thousandths, so that float errors never overcommit a GPU."""
-    node = Node.of(Offer(node="n1", cpus=64, gpus=(gpu("G1"),)))
+    node = PlannedNode.of(Offer(node="n1", cpus=64, gpus=(gpu("G1"),)))
     wanted, placed = need(gpus=1, gpu_share=1 / parts, gpu_memory_mb=80_000 // parts, cpus=0), 0
     while node.fitting(wanted) is not None:
         node.take(wanted, (0,))
@@ -157,7 +157,7 @@ SHAPES = st.fixed_dictionaries(
 
 @given(st.lists(st.tuples(SHAPES, st.permutations([0, 1])), max_size=12), st.randoms(use_true_random=False))
 def test_returning_capacity_in_any_order_restores_the_node(moves: list[Any], random: Any) -> None:
-    node, untouched = Node.of(BOX), Node.of(BOX)
+    node, untouched = PlannedNode.of(BOX), PlannedNode.of(BOX)
     taken = [(need(**shape), tuple(gpus[: shape.get("gpus", 0)])) for shape, gpus in moves]
     for wanted, gpus in taken:
         node.take(wanted, gpus)
@@ -169,22 +169,22 @@ def test_returning_capacity_in_any_order_restores_the_node(moves: list[Any], ran
 
 
 def test_copy_is_independent_of_the_original() -> None:
-    node = Node.of(BOX)
+    node = PlannedNode.of(BOX)
     copy = node.copy()
     copy.take(need(gpus=2, anti_affinity="x"), (0, 1))
     assert node.fitting(need(gpus=2, anti_affinity="x", cpus=8)) == [0, 1]
 
 
 def test_nodes_are_the_same_kind_if_only_their_free_capacity_differs() -> None:
-    first = Node.of(Offer(node="n1", cpus=1, gpus=(gpu("G1", share_free=0.2),), labels={"zone": "eu"}), BOX)
-    assert first.same_kind(Node.of(BOX))
-    assert not first.same_kind(Node.of(Offer(node="n", cpus=1)))
+    first = PlannedNode.of(Offer(node="n1", cpus=1, gpus=(gpu("G1", share_free=0.2),), labels={"zone": "eu"}), BOX)
+    assert first.same_kind(PlannedNode.of(BOX))
+    assert not first.same_kind(PlannedNode.of(Offer(node="n", cpus=1)))
     relabelled = Offer(node="n", cpus=8, memory_mb=16_000, disk_mb=1_000, gpus=BOX.gpus, labels={"zone": "us"})
-    assert not first.same_kind(Node.of(relabelled))
+    assert not first.same_kind(PlannedNode.of(relabelled))
 
 
 def test_numbers_of_gpus_are_those_of_their_uuids_in_any_order() -> None:
-    node = Node.of(Offer(node="n", gpus=(gpu("c"), gpu("a"), gpu("b"))))
+    node = PlannedNode.of(Offer(node="n", gpus=(gpu("c"), gpu("a"), gpu("b"))))
     assert node.uuids((0, 2)) == ("a", "c")
     assert node.numbers(["c", "gone", "a"]) == [2, 0]
 
@@ -228,12 +228,12 @@ def test_hints_are_dropped_one_at_a_time() -> None:
 # -- GPU topology ------------------------------------------------------------------------------------------------------
 
 
-def linked(*islands: str, numa: str = "") -> Node:
+def linked(*islands: str, numa: str = "") -> PlannedNode:
     """Build a node with one GPU per letter. NVLink connects each island, and `numa` lists each GPU's NUMA node."""
     links = {letter: tuple(other for other in island if other != letter) for island in islands for letter in island}
     letters = sorted(links)
     nodes = dict(zip(letters, numa or ["-1"] * len(letters), strict=True))
-    return Node.of(
+    return PlannedNode.of(
         Offer(
             node="n", gpus=tuple(gpu(letter, links=links[letter], numa_node=int(nodes[letter])) for letter in letters)
         )
@@ -259,18 +259,18 @@ def linked(*islands: str, numa: str = "") -> Node:
         pytest.param(linked("abc"), "abc", 3, "abc", id="all there are"),
     ],
 )
-def test_gpus_of_one_job_are_near_each_other(node: Node, free: str, wanted: int, chosen: str) -> None:
+def test_gpus_of_one_job_are_near_each_other(node: PlannedNode, free: str, wanted: int, chosen: str) -> None:
     assert node.uuids(closest(node, node.numbers(free), wanted)) == tuple(chosen)
 
 
 def test_partially_linked_gpus_are_chosen_along_their_links() -> None:
     """Links need not form a full mesh. In a ring of four, a is linked only to b and d."""
     ring = {"a": "bd", "b": "ac", "c": "bd", "d": "ac"}
-    node = Node.of(Offer(node="n", gpus=tuple(gpu(name, links=tuple(ring[name])) for name in ring)))
+    node = PlannedNode.of(Offer(node="n", gpus=tuple(gpu(name, links=tuple(ring[name])) for name in ring)))
     chosen = node.uuids(closest(node, node.numbers("acd"), 2))
     assert chosen[1] in ring[chosen[0]]
     star = {"a": "d", "b": "d", "c": "d", "d": "abc"}
-    node = Node.of(Offer(node="n", gpus=tuple(gpu(name, links=tuple(star[name])) for name in star)))
+    node = PlannedNode.of(Offer(node="n", gpus=tuple(gpu(name, links=tuple(star[name])) for name in star)))
     assert "d" in node.uuids(closest(node, node.numbers("abcd"), 3))
 
 
@@ -278,7 +278,9 @@ def test_partially_linked_gpus_are_chosen_along_their_links() -> None:
     st.lists(st.lists(st.integers(0, 7), max_size=3), min_size=8, max_size=8), st.sets(st.integers(0, 7), min_size=1)
 )
 def test_closest_returns_the_requested_number_of_free_gpus(links: list[list[int]], free: set[int]) -> None:
-    node = Node.of(Offer(node="n", gpus=tuple(gpu(str(n), links=tuple(map(str, to))) for n, to in enumerate(links))))
+    node = PlannedNode.of(
+        Offer(node="n", gpus=tuple(gpu(str(n), links=tuple(map(str, to))) for n, to in enumerate(links)))
+    )
     for wanted in range(1, len(free) + 1):
         chosen = closest(node, sorted(free), wanted)
         assert len(set(chosen)) == wanted

@@ -5,19 +5,19 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 
-from coordination.scheduling.fit import Need, Node
+from coordination.scheduling.fit import Need, PlannedNode
 from coordination.scheduling.reasons import misses, tally
 from tests.unit.coordination.scheduling.placing import gpu, need, needs, node, nodes
 
 
-def box(name: str = "n1", **changes: object) -> Node:
+def box(name: str = "n1", **changes: object) -> PlannedNode:
     """A node with two A100s, and half of its other resources in use."""
     made = node(name, gpu("G1"), gpu("G2"), cpus=8, memory_mb=16_000, disk_mb=4_000, labels={"zone": "eu"}, **changes)  # type: ignore[arg-type]
     made.take(need(cpus=4, memory_mb=8_000, disk_mb=2_000, anti_affinity="database"), ())
     return made
 
 
-def words(wanted: Need, *boxes: Node, idle: bool) -> str:
+def words(wanted: Need, *boxes: PlannedNode, idle: bool) -> str:
     return tally(wanted, boxes, idle=idle)[0]
 
 
@@ -139,7 +139,9 @@ def test_reason_names_the_closest_node_and_counts_the_failing_ones() -> None:
     ],
     ids=["count", "memory", "memory of several", "label"],
 )
-def test_reason_names_the_closest_of_many_nodes(requires: dict[str, object], boxes: list[Node], near: str) -> None:
+def test_reason_names_the_closest_of_many_nodes(
+    requires: dict[str, object], boxes: list[PlannedNode], near: str
+) -> None:
     text, failed, total = tally(need(**requires), boxes, idle=True)
     assert f"; {near}" in text and "3 of 3" not in text
     assert (failed, total) == (3, 3)
@@ -173,7 +175,7 @@ def test_negative_free_capacity_is_shown_as_zero() -> None:
 
 
 @given(nodes(), needs())
-def test_there_is_a_reason_exactly_when_a_node_does_not_fit(machine: Node, wanted: Need) -> None:
+def test_there_is_a_reason_exactly_when_a_node_does_not_fit(machine: PlannedNode, wanted: Need) -> None:
     idle, now = misses(wanted, machine, idle=True), misses(wanted, machine, idle=False)
     assert (not idle) is (machine.admits(wanted) is not None), idle
     assert (not now) is (machine.fitting(wanted) is not None), now

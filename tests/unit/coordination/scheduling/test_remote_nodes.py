@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import Node, need_of
+from coordination.scheduling.fit import PlannedNode, need_of
 from coordination.scheduling.scoring import RoomScoring
 
 NEED = need_of('{"cpus":1.0}')
@@ -12,7 +12,7 @@ NEED = need_of('{"cpus":1.0}')
 def two_nodes(remoteness=None):
     candidates = Candidates(RoomScoring(), (remoteness or {"far": 19, "near": 0}).get)
     for name in ("far", "near"):
-        candidates.put(Node(name, 1000, 8000, 8000, [], {}, 1000, 8000, 8000, {}))
+        candidates.put(PlannedNode(name, 1000, 8000, 8000, [], {}, 1000, 8000, 8000, {}))
         candidates.set_open(name, True)
     return candidates
 

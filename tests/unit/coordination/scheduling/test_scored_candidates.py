@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordination.scheduling.candidates import CandidateNode, Candidates
-from coordination.scheduling.fit import Need, Node
+from coordination.scheduling.fit import Need, PlannedNode
 from coordination.scheduling.scoring import RoomScoring
 from tests.unit.coordination.scheduling.placing import gpu, need, needs, node, nodes
 
@@ -21,12 +21,12 @@ class Costs:
     def __init__(self, **by_name: float) -> None:
         self.by_name, self.epoch, self.asked = by_name, 0, list[str]()
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         self.asked.append(node.name)
         return self.by_name[node.name], tuple(free[: need.gpus])
 
 
-def fleet_of(scoring: Any, *nodes: Node) -> Candidates:
+def fleet_of(scoring: Any, *nodes: PlannedNode) -> Candidates:
     """Return a candidate index in which all these nodes are open."""
     fleet = Candidates(scoring)
     for machine in nodes:
@@ -154,7 +154,9 @@ def test_ranking_of_a_need_does_not_grow_with_the_changes() -> None:
 NAMES = ("n1", "n2", "n3", "n4")
 
 
-def key(wanted: Need, box: Node, scoring: RoomScoring, free: Sequence[int]) -> tuple[int, float, str, tuple[int, ...]]:
+def key(
+    wanted: Need, box: PlannedNode, scoring: RoomScoring, free: Sequence[int]
+) -> tuple[int, float, str, tuple[int, ...]]:
     """Return the sort key of a node that fits, followed by the chosen GPUs."""
     cost, gpus = scoring.cost(wanted, box, free)
     if wanted.prefer == "memory":

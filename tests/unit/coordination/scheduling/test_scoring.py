@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.scheduling.fit import WHOLE, Need, Node
+from coordination.scheduling.fit import WHOLE, Need, PlannedNode
 from coordination.scheduling.scoring import (
     MEMORY,
     MOST_WAITING,
@@ -37,7 +37,7 @@ def share(milli: int) -> Need:
     return SHARES[milli // 10 - 1]
 
 
-def tables(counts: dict[Need, int], *cluster: Node) -> Tables:
+def tables(counts: dict[Need, int], *cluster: PlannedNode) -> Tables:
     demand = RecentDemand()
     for wanted, count in counts.items():
         demand.record(wanted, count)
@@ -169,7 +169,7 @@ def demand_class(wanted: Need, *models: str) -> DemandClass:
         (need(gpus=1, memory_mb=1_000), node("n", *["A100"] * 4, memory_mb=999), 0),
     ],
 )  # fmt: skip
-def test_room_for_counts_the_gpus_that_a_class_can_still_use(wanted: Need, box: Node, gpus: float) -> None:
+def test_room_for_counts_the_gpus_that_a_class_can_still_use(wanted: Need, box: PlannedNode, gpus: float) -> None:
     found = room_for(demand_class(wanted, "A100"), box.cpu_milli, box.memory_mb, inventory_of(box))
     assert found == pytest.approx(gpus)
 
@@ -210,13 +210,13 @@ def test_gpus_of_a_node_are_counted_by_kind() -> None:
 # -- cost ------------------------------------------------------------------------------------------------------------
 
 
-def cost(wanted: Need, box: Node, found: Tables) -> float:
+def cost(wanted: Need, box: PlannedNode, found: Tables) -> float:
     free = box.fitting(wanted)
     assert free is not None
     return least_cost(wanted, box, free, found)[0]
 
 
-def chosen(wanted: Need, box: Node, found: Tables) -> tuple[int, ...]:
+def chosen(wanted: Need, box: PlannedNode, found: Tables) -> tuple[int, ...]:
     free = box.fitting(wanted)
     assert free is not None
     return least_cost(wanted, box, free, found)[1]
@@ -281,7 +281,7 @@ def test_gpus_of_a_job_that_takes_several_are_near_each_other() -> None:
 
 
 @st.composite
-def clusters(draw: st.DrawFn) -> list[Node]:
+def clusters(draw: st.DrawFn) -> list[PlannedNode]:
     return [draw(nodes(f"n{n}")) for n in range(1, 1 + draw(st.integers(1, 4)))]
 
 
@@ -290,7 +290,7 @@ DEMANDS = st.dictionaries(needs(), st.integers(1, 1_000), max_size=8)
 
 @given(clusters(), DEMANDS, st.lists(needs(), min_size=1, max_size=8))
 def test_cost_is_finite_and_deterministic_and_uses_only_free_gpus(
-    cluster: list[Node], counts: dict[Need, int], asked: Sequence[Need]
+    cluster: list[PlannedNode], counts: dict[Need, int], asked: Sequence[Need]
 ) -> None:
     found, again = tables(counts, *cluster), tables(counts, *(box.copy() for box in cluster))
     for wanted in [*asked, *counts]:
@@ -309,7 +309,7 @@ def test_cost_is_finite_and_deterministic_and_uses_only_free_gpus(
 
 
 @given(clusters(), DEMANDS)
-def test_every_price_is_finite_and_positive(cluster: list[Node], counts: dict[Need, int]) -> None:
+def test_every_price_is_finite_and_positive(cluster: list[PlannedNode], counts: dict[Need, int]) -> None:
     found = tables(counts, *cluster)
     assert all(math.isfinite(gpu_class.price) and gpu_class.price > 0 for gpu_class in found.classes)
     assert all(profile.cpu_milli >= 1 and profile.memory_mb >= 0 for profile in found.profiles)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import Node, need_of
+from coordination.scheduling.fit import PlannedNode, need_of
 from coordination.scheduling.scoring import RoomScoring
 
 
@@ -12,7 +12,7 @@ def placed(free_mb: dict[str, int], jobs: int) -> list[str]:
     candidates, need, found = Candidates(RoomScoring()), need_of('{"cpus":1.0}'), []
     candidates.free_bytes = lambda node: free_mb[node] << 20
     for name in free_mb:
-        candidates.put(Node(name, 8000, 8000, 8000, [], {}, 8000, 8000, 8000, {}))
+        candidates.put(PlannedNode(name, 8000, 8000, 8000, [], {}, 8000, 8000, 8000, {}))
         candidates.open.add(name)
     for _ in range(jobs):
         found.append(min(candidates.candidates(need)).name)

@@ -17,9 +17,9 @@ from typing import Any
 from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
-from coordination.scheduling.fit import GpuOffer, Need, Node, Offer, compile_need, with_defaults
+from coordination.scheduling.fit import GpuOffer, Need, Offer, PlannedNode, compile_need, with_defaults
 from coordination.scheduling.planner import Lane, PlannedAssignment, Planner, PlanPolicy, Preemption, spared_until
-from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
+from coordination.scheduling.running_usage import NEVER, RunningAttempt, StartedAttempt
 
 SECOND = 1_000
 PLACES = 64
@@ -30,7 +30,7 @@ class FirstGpus:
 
     epoch = 0
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         return float(sum(gpu.share for gpu in node.gpus) + node.cpu_milli), tuple(free[: need.gpus])
 
 
@@ -39,7 +39,7 @@ class Packed(FirstGpus):
 
     epoch = 0
 
-    def cost(self, need: Need, node: Node, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
+    def cost(self, need: Need, node: PlannedNode, free: Sequence[int]) -> tuple[float, tuple[int, ...]]:
         fullest = sorted(free, key=lambda n: (node.gpus[n].share, node.gpus[n].memory_mb, n))
         return super().cost(need, node, sorted(fullest[: need.gpus]))
 
@@ -287,7 +287,7 @@ class Simulation:
             job.ended = self.now
             self.on_end(job)
 
-    def _stop(self, victim: Running) -> None:
+    def _stop(self, victim: RunningAttempt) -> None:
         job = self.jobs[int(victim.job)]
         if victim.attempt == len(job.starts) and job.seq in self._where:
             self._leave(job)

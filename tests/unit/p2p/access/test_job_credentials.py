@@ -12,7 +12,7 @@ from aiohttp.test_utils import make_mocked_request
 from coordination.errors import Refused
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import KEY_FILE, Claim, JobCredentials, load_key
-from p2p.api.server.errors import Problem
+from p2p.api.server.errors import ProblemError
 from p2p.api.server.policy import MEMBER
 from p2p.api.server.security import Gate
 
@@ -71,5 +71,5 @@ async def test_credential_from_a_log_is_useless_on_another_machine(peer: str, he
     gate = Gate(ClusterToken("a-token-of-the-cluster"), Mock(get=lambda *_: None), set(), jobs=jobs)
     transport = Mock(get_extra_info={"peername": (peer, 40_000), "sockname": ("203.0.113.11", 8770)}.get)
     sent = {"Host": "localhost", "Authorization": f"Bearer {jobs.issue(JOB)}", **headers}
-    with nullcontext() if is_valid else pytest.raises(Problem, match="own machine"):
+    with nullcontext() if is_valid else pytest.raises(ProblemError, match="own machine"):
         assert (await gate.check(make_mocked_request("POST", "/jobs", sent, transport=transport), MEMBER)).name == "ann"

@@ -22,7 +22,7 @@ from aiohttp import web
 from config.settings import HealthSettings, build
 from coordination.alerts import AlertBook
 from coordination.clock import SystemClock
-from coordination.daemon_manager import Supervisor
+from coordination.daemon_manager import DaemonSupervisor
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
@@ -197,7 +197,7 @@ class Box:
             untrusted_nodes=lambda: access.all(untrusted.KIND),
         )
         self.voters = tuple(voter_id(NodeId(voter), DiskId(voter)) for voter in voters.split())
-        supervisor = Supervisor(self.clock, self.bus)
+        supervisor = DaemonSupervisor(self.clock, self.bus)
         self.alerts = alerts = AlertBook(self.bus, node=name)
         self.leader_events = LeaderEvents(name, alerts)
         self.bus.subscribe(self.leader_events.on_events)

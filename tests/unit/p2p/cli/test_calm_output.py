@@ -11,8 +11,8 @@ import pytest
 
 from coordination.http.connection import Connection
 from p2p.cli import job_numbers
-from p2p.cli.call import Call
-from p2p.cli.client import Client
+from p2p.cli.call import Invocation
+from p2p.cli.client import CliClient
 from p2p.cli.jobs import command as job_commands
 from p2p.cli.jobs import logs, row_notes
 from p2p.cli.output import cluster as show_cluster
@@ -22,7 +22,7 @@ from p2p.cli.output import results, terminal
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import jobs_file, project_file
 from p2p.cli.top import picture
-from p2p.system.errors import Failed, TargetUnreachable
+from p2p.system.errors import CommandFailed, TargetUnreachable
 from tests.support.ports import free_port
 
 ID, OTHER = "1mb7dwenn7zc385fgn8b5", "1mb7e405c18s4gt87cgnq"
@@ -53,7 +53,7 @@ def test_unavailable_node_is_not_reported_by_later_commands(tmp_path: Path, monk
     with socket.create_server(("127.0.0.1", 0)) as alive:
         urls = f"127.0.0.1:{free_port()},127.0.0.1:{alive.getsockname()[1]}"
         for _ in range(3):
-            Client(urls, say=said.append).check_listens()
+            CliClient(urls, say=said.append).check_listens()
     assert len(said) == 1 and "p2pctl status" in said[0]
 
 
@@ -97,18 +97,18 @@ def test_id_stays_in_the_words_of_a_program() -> None:
 def test_wait_adds_no_advice_to_a_pipe(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     failed = JOB | {"state": "failed", "exit_code": 1, "error": "exit code 1", "next_step": "ask for more memory"}
     monkeypatch.setattr(logs, "wait", lambda client, id, *_, **__: failed | {"id": id})
-    assert len(logs.until_over(Client("127.0.0.1:1"), [ID, OTHER]).shown) == 2
+    assert len(logs.until_over(CliClient("127.0.0.1:1"), [ID, OTHER]).shown) == 2
     assert capsys.readouterr().err.count("ask for more memory") == 1
 
 
 def test_retry_of_an_array_names_the_option_for_its_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
-        raise Failed(f"{ID} is an array; it is its members that are retried", status=409, field="id")
+        raise CommandFailed(f"{ID} is an array; it is its members that are retried", status=409, field="id")
 
     monkeypatch.setattr(job_commands, "full_ids", lambda client, ids, **_: ids)
-    monkeypatch.setattr(Client, "post_once", refuse)
-    with pytest.raises(Failed) as refused:
-        job_commands._for_each(Call(url="127.0.0.1:1"), [ID], "retry", {})
+    monkeypatch.setattr(CliClient, "post_once", refuse)
+    with pytest.raises(CommandFailed) as refused:
+        job_commands._for_each(Invocation(url="127.0.0.1:1"), [ID], "retry", {})
     assert f"p2pctl retry --failed --array {ID}" in refused.value.hint and "member" not in refused.value.sentence
 
 
@@ -174,6 +174,6 @@ def test_file_job_that_starts_without_its_script_is_explained(
 @pytest.mark.parametrize("upload", ["65d03614", None])
 def test_retry_says_that_it_leaves_out_later_edits(monkeypatch, capsys, upload) -> None:
     monkeypatch.setattr(job_commands, "full_ids", lambda client, ids, **_: ids)
-    monkeypatch.setattr(Client, "post_once", lambda *_: JOB | {"state": "pending", "working_dir": upload})
-    job_commands._for_each(Call(url="127.0.0.1:1"), [ID, OTHER], "retry", {})
+    monkeypatch.setattr(CliClient, "post_once", lambda *_: JOB | {"state": "pending", "working_dir": upload})
+    job_commands._for_each(Invocation(url="127.0.0.1:1"), [ID, OTHER], "retry", {})
     assert capsys.readouterr().err.count("later edits") == bool(upload)

@@ -3,12 +3,12 @@
 import pytest
 
 from p2p.cli.client import ignoring
-from p2p.system.errors import Failed, TargetUnreachable
+from p2p.system.errors import CommandFailed, TargetUnreachable
 
 
 def test_only_the_named_statuses_are_ignored() -> None:
     with ignoring(404, 405):
-        raise Failed("there is no such route", status=405)
-    for error in (Failed("there is no leader", status=503), TargetUnreachable("no node responds")):
+        raise CommandFailed("there is no such route", status=405)
+    for error in (CommandFailed("there is no leader", status=503), TargetUnreachable("no node responds")):
         with pytest.raises(type(error)), ignoring(404, 405):
             raise error

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from p2p.cli import follow
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.commands import nodes
 from p2p.cli.jobs import logs
-from p2p.system.errors import Failed, TargetUnreachable
+from p2p.system.errors import CommandFailed, TargetUnreachable
 from tests.support.ports import free_port
 from tests.support.servers.scripted_node import reply, scripted
 
@@ -19,7 +19,7 @@ def test_wait_warns_then_gives_up_on_an_unreachable_node(
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 2.6)
     said: list[str] = []
     with pytest.raises(TargetUnreachable, match="no node responds"):
-        follow.wait(Client(f"http://127.0.0.1:{free_port()}", None), "x", follow.Contact(said.append))
+        follow.wait(CliClient(f"http://127.0.0.1:{free_port()}", None), "x", follow.Contact(said.append))
     assert len(said) == 1
     assert said[0] == "no node responds: Connection refused; retrying"
 
@@ -68,12 +68,12 @@ def test_array_shows_the_preparation_of_a_member_until_one_runs() -> None:
     assert follow.preparing_member(ask, {"id": "x", "counts": {"claimed": 1, "running": 1}}) is None
 
 
-class ElectingClient(Client):
+class ElectingClient(CliClient):
     """A client that reports no leader at first, then a completed job."""
 
     def __init__(self) -> None:
         super().__init__("http://127.0.0.1:1", None)
-        self._answers = iter([Failed("no leader", status=503)] * 3)
+        self._answers = iter([CommandFailed("no leader", status=503)] * 3)
 
     def get(self, path: str) -> dict[str, object]:
         for error in self._answers:
@@ -91,7 +91,7 @@ def test_waiting_for_a_gang_shows_the_output_of_all_members() -> None:
     assert {source.rank for source in logs.sinks_of({"id": "x"})} == {None}
 
 
-class BusyQueueClient(Client):
+class BusyQueueClient(CliClient):
     """A client whose job waits for capacity, then for a retry, and is then cancelled."""
 
     def __init__(self) -> None:
@@ -130,12 +130,12 @@ def test_reading_logs_without_follow_fails_quickly_if_they_are_unavailable(monke
     }
     sinks = {source: got.append for source, got in found.items()}
     unavailable = reply(503, detail="node n1 is unreachable")
-    with scripted(unavailable) as node, pytest.raises(Failed, match="node n1 is unreachable"):
-        follow.JobOutput(Client(node.url, None), "x", sinks, lambda text: None, follow.LogSelection()).copy()
+    with scripted(unavailable) as node, pytest.raises(CommandFailed, match="node n1 is unreachable"):
+        follow.JobOutput(CliClient(node.url, None), "x", sinks, lambda text: None, follow.LogSelection()).copy()
 
 
 def test_drain_wait_fails_if_the_node_is_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 0.5)
-    gone = Client(f"http://127.0.0.1:{free_port()}", None)
+    gone = CliClient(f"http://127.0.0.1:{free_port()}", None)
     with pytest.raises(TargetUnreachable, match="no node responds"):
         nodes._until_drained(gone, "n1", {"draining": True}, None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2p.cli.doctor import gpu_jobs
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 UUID = "00000000-0000-0000-0000-000000000001"
 WORKS, FAILS = {"variable": "0", "seen": [UUID]}, {"variable": "0", "failed": "cuInit", "code": 999}
@@ -23,7 +23,7 @@ class Cluster:
         if path == "/gpus":
             return {"gpus": [{"node": "n", "index": 0, "uuid": f"GPU-{UUID}", "state": "free"}], "unreachable": []}
         if path == "/confinement" and self.missing:
-            raise Failed("no such endpoint", status=self.missing)
+            raise CommandFailed("no such endpoint", status=self.missing)
         if path == "/confinement":
             return self.state
         return {"id": "j", "state": "running", "gpus": [f"GPU-{UUID}"], **(self.record if "confined" in path else {})}
@@ -33,7 +33,7 @@ class Cluster:
             return {}
         is_confined = body["jobs"][0].get("confine")
         if is_confined and self.rejects:
-            raise Failed("confine: rejected", status=self.rejects)
+            raise CommandFailed("confine: rejected", status=self.rejects)
         self.submitted.append("confined" if is_confined else "plain")
         return {"ids": self.submitted[-1:]}
 

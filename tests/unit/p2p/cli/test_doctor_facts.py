@@ -20,7 +20,7 @@ from coordination.http.events import Parser, events_in
 from coordination.http.target import Target
 from p2p.cli.doctor import machine, reading
 from p2p.cli.doctor.asking import Asker, ask_cluster, is_this_machine
-from p2p.cli.doctor.facts import ClusterFacts, Outcome, Visit
+from p2p.cli.doctor.facts import ClusterFacts, ContactOutcome, Visit
 from p2p.cli.parallel import at_once
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
@@ -127,34 +127,36 @@ def http(body: bytes, status: str = "200 OK") -> bytes:
 @pytest.mark.parametrize(
     ("answer", "outcome"),
     [
-        (http(b'{"status": "ok"}'), Outcome.ANSWERED),
-        (http(b'{"detail": "no"}', "401 Unauthorized"), Outcome.ANSWERED),
-        (http(b"[1]"), Outcome.NOT_A_NODE),
-        (http(b"<html>"), Outcome.NOT_A_NODE),
-        (http(b"[" * 100_000), Outcome.NOT_A_NODE),
-        (b"SSH-2.0-OpenSSH\r\n", Outcome.NOT_A_NODE),
-        (b"", Outcome.NOT_A_NODE),
-        (None, Outcome.HANGS),
+        (http(b'{"status": "ok"}'), ContactOutcome.ANSWERED),
+        (http(b'{"detail": "no"}', "401 Unauthorized"), ContactOutcome.ANSWERED),
+        (http(b"[1]"), ContactOutcome.NOT_A_NODE),
+        (http(b"<html>"), ContactOutcome.NOT_A_NODE),
+        (http(b"[" * 100_000), ContactOutcome.NOT_A_NODE),
+        (b"SSH-2.0-OpenSSH\r\n", ContactOutcome.NOT_A_NODE),
+        (b"", ContactOutcome.NOT_A_NODE),
+        (None, ContactOutcome.HANGS),
     ],
 )
-def test_response_is_classified(serving: Callable[[bytes | None], str], answer: bytes | None, outcome: Outcome) -> None:
+def test_response_is_classified(
+    serving: Callable[[bytes | None], str], answer: bytes | None, outcome: ContactOutcome
+) -> None:
     reply = Asker(Target.of(None), time.monotonic() + HUNG).get(serving(answer), "/health")
     assert reply.outcome is outcome
 
 
 def test_refused_connection_is_distinguished_from_an_unknown_host() -> None:
     asker = Asker(Target.of(None), time.monotonic() + 10)
-    assert asker.get(f"127.0.0.1:{free_port()}", "/").outcome is Outcome.REFUSED
-    assert asker.get("no-such-host.invalid:1", "/").outcome is Outcome.NO_ROUTE
-    assert asker.get("x" * 70 + ".invalid:1", "/").outcome is Outcome.NO_ROUTE
-    assert asker.get("[::1:1", "/").outcome is Outcome.NO_ROUTE
-    assert Asker(Target.of(None), time.monotonic()).get("127.0.0.1:1", "/").outcome is Outcome.SILENT
+    assert asker.get(f"127.0.0.1:{free_port()}", "/").outcome is ContactOutcome.REFUSED
+    assert asker.get("no-such-host.invalid:1", "/").outcome is ContactOutcome.NO_ROUTE
+    assert asker.get("x" * 70 + ".invalid:1", "/").outcome is ContactOutcome.NO_ROUTE
+    assert asker.get("[::1:1", "/").outcome is ContactOutcome.NO_ROUTE
+    assert Asker(Target.of(None), time.monotonic()).get("127.0.0.1:1", "/").outcome is ContactOutcome.SILENT
 
 
 def test_hung_server_times_out(serving: Callable[[bytes | None], str]) -> None:
     seen = ask_cluster(serving(None), Target.of(None, "a-token"))
     assert isinstance(seen, Visit)
-    assert seen.outcome is Outcome.HANGS
+    assert seen.outcome is ContactOutcome.HANGS
 
 
 def test_members_are_queried_directly_and_a_hung_one_hides_no_other(
@@ -170,7 +172,7 @@ def test_members_are_queried_directly_and_a_hung_one_hides_no_other(
     seen = ask_cluster(serving(http(json.dumps(here | {"peers": peers}).encode())), Target.of(None))
     assert isinstance(seen, ClusterFacts)
     visits = {member.node: member.visit for member in seen.members}
-    assert visits["n3"] is not None and visits["n3"].outcome is Outcome.HANGS
+    assert visits["n3"] is not None and visits["n3"].outcome is ContactOutcome.HANGS
     assert visits["n2"] is not None and visits["n2"].report is not None
     report = visits["n2"].report
     assert report.clock is not None

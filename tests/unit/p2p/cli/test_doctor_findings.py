@@ -15,14 +15,14 @@ from coordination.findings import older_nodes, received
 from coordination.findings.finding import Finding, Level
 from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged, reading, show, skipped_checks
 from p2p.cli.doctor.facts import (
-    Clock,
+    ClockOffset,
     ClusterFacts,
     ConfinementFacts,
+    ContactOutcome,
     DaemonFacts,
     DriftFacts,
+    ExaminedMember,
     LoopFacts,
-    Member,
-    Outcome,
     PendingJob,
     PopulatorFacts,
     QueueFacts,
@@ -31,7 +31,7 @@ from p2p.cli.doctor.facts import (
     VoterFacts,
     VotersFacts,
 )
-from p2p.cli.doctor.machine import DataDir, Driver, Listener, MachineFacts, NodeProcess, TokenFile, Volume
+from p2p.cli.doctor.machine import DataDir, DiskVolume, MachineFacts, NodeProcess, NvidiaDriver, PortListener, TokenFile
 from p2p.cli.output.status_rows import AlertRow, GpuRow
 
 OK, WARNING, PROBLEM = Level.OK, Level.WARNING, Level.PROBLEM
@@ -49,7 +49,7 @@ def report(node: str = "n1", **more: Any) -> SelfReport:
         "voters": NODES,
         "version": "1.0",
         "uptime": 3_600.0,
-        "clock": Clock(ahead=0.01, doubt=0.01),
+        "clock": ClockOffset(ahead=0.01, doubt=0.01),
         "disk_free_mb": 90_000,
         "loops": {"JobReaperLoop": LOOP},
         "daemons": {"job_reaper": DaemonFacts(state="running")},
@@ -57,7 +57,7 @@ def report(node: str = "n1", **more: Any) -> SelfReport:
     return SelfReport(**usual | more)
 
 
-def member(node: str, *, visit: Visit | None = None, says: dict[str, Any] | None = None, **more: Any) -> Member:
+def member(node: str, *, visit: Visit | None = None, says: dict[str, Any] | None = None, **more: Any) -> ExaminedMember:
     usual: dict[str, Any] = {
         "node": node,
         "state": "alive",
@@ -68,12 +68,13 @@ def member(node: str, *, visit: Visit | None = None, says: dict[str, Any] | None
         "works": True,
         "network": {"round_trip_seconds": 0.001},
         "gpus": (GpuRow(uuid="GPU-1", model="A100", healthy=True),),
-        "visit": visit or Visit(outcome=Outcome.ANSWERED, report=report(**{"node": node} | (says or {})), token=True),
+        "visit": visit
+        or Visit(outcome=ContactOutcome.ANSWERED, report=report(**{"node": node} | (says or {})), token=True),
     }
-    return Member(**usual | more)
+    return ExaminedMember(**usual | more)
 
 
-def cluster(*members: Member, **more: Any) -> ClusterFacts:
+def cluster(*members: ExaminedMember, **more: Any) -> ClusterFacts:
     """Three healthy voters. Each of `members` replaces the voter of the same name or is added."""
     there = {node: member(node) for node in NODES} | {m.node: m for m in members}
     usual: dict[str, Any] = {
@@ -104,7 +105,7 @@ def machine(**more: Any) -> MachineFacts:
         "local": True,
         "port": 8770,
         "python": (3, 11),
-        "volumes": (Volume(path="data/n1", free_mb=50_000, free_inodes=10**6),),
+        "volumes": (DiskVolume(path="data/n1", free_mb=50_000, free_inodes=10**6),),
         "open_files": 65_536,
         "clock_synchronised": True,
     }
@@ -118,7 +119,7 @@ def only(findings: list[Finding], *checks: str) -> list[Finding]:
     return wrong
 
 
-def gone(outcome: Outcome, why: str = "why") -> Visit:
+def gone(outcome: ContactOutcome, why: str = "why") -> Visit:
     return Visit(outcome=outcome, why=why)
 
 
@@ -164,7 +165,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "starts from files of an untrusted node",
     ),
     "dead": (
-        cluster(member("w4", state="dead", role="worker", last_seen_age=300.0, visit=gone(Outcome.REFUSED))),
+        cluster(member("w4", state="dead", role="worker", last_seen_age=300.0, visit=gone(ContactOutcome.REFUSED))),
         "alive",
         PROBLEM,
         "w4",
@@ -181,35 +182,35 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "still has a vote",
     ),
     "port closed": (
-        cluster(member("w4", role="worker", visit=gone(Outcome.REFUSED, "Connection refused"))),
+        cluster(member("w4", role="worker", visit=gone(ContactOutcome.REFUSED, "Connection refused"))),
         "address",
         PROBLEM,
         "w4",
         "nothing is listening (Connection refused)",
     ),
     "port dropped": (
-        cluster(member("w4", role="worker", visit=gone(Outcome.SILENT))),
+        cluster(member("w4", role="worker", visit=gone(ContactOutcome.SILENT))),
         "address",
         PROBLEM,
         "w4",
         "the connection times out",
     ),
     "port closed, from afar": (
-        cluster(member("w4", role="worker", visit=gone(Outcome.REFUSED)), on_member=False),
+        cluster(member("w4", role="worker", visit=gone(ContactOutcome.REFUSED)), on_member=False),
         "address",
         WARNING,
         "w4",
         "nothing is listening",
     ),
     "hangs": (
-        cluster(member("w4", role="worker", visit=gone(Outcome.HANGS))),
+        cluster(member("w4", role="worker", visit=gone(ContactOutcome.HANGS))),
         "address",
         PROBLEM,
         "w4",
         "does not respond",
     ),
     "another program": (
-        cluster(member("w4", role="worker", visit=gone(Outcome.NOT_A_NODE))),
+        cluster(member("w4", role="worker", visit=gone(ContactOutcome.NOT_A_NODE))),
         "address",
         PROBLEM,
         "w4",
@@ -224,21 +225,21 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     ),
     "too many to visit": (cluster(not_visited=750), "address", WARNING, None, "750 nodes were not checked"),
     "clock far ahead": (
-        cluster(member("n3", says={"clock": Clock(ahead=90.0, doubt=0.2)})),
+        cluster(member("n3", says={"clock": ClockOffset(ahead=90.0, doubt=0.2)})),
         "clock",
         PROBLEM,
         "n3",
         "its clock is 90.0 s ahead of the others'; beyond 30 s",
     ),
     "clock a little behind": (
-        cluster(member("n3", says={"clock": Clock(ahead=-5.0, doubt=0.1)})),
+        cluster(member("n3", says={"clock": ClockOffset(ahead=-5.0, doubt=0.1)})),
         "clock",
         WARNING,
         "n3",
         "its clock is 5.0 s behind the others'",
     ),
     "the clock here": (
-        cluster(*(member(n, says={"clock": Clock(ahead=-60.0, doubt=0.1)}) for n in NODES)),
+        cluster(*(member(n, says={"clock": ClockOffset(ahead=-60.0, doubt=0.1)}) for n in NODES)),
         "clock",
         WARNING,
         None,
@@ -261,7 +262,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     "wrong token": (cluster(token=False), "token", PROBLEM, "n1", "rejects the given token"),
     "no token": (cluster(token=False, token_given=False), "token", WARNING, "n1", "requires a token"),
     "one node with another token": (
-        cluster(member("n2", visit=Visit(outcome=Outcome.ANSWERED, report=report("n2"), token=False))),
+        cluster(member("n2", visit=Visit(outcome=ContactOutcome.ANSWERED, report=report("n2"), token=False))),
         "token",
         PROBLEM,
         "n2",
@@ -283,7 +284,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
     ),
     "two nodes are left after a spot node vanished": (
         cluster(
-            member("n3", state="dead", role="worker", spot=True, visit=gone(Outcome.REFUSED)),
+            member("n3", state="dead", role="worker", spot=True, visit=gone(ContactOutcome.REFUSED)),
             asked=report("n1", voters=("n2",)),
         ),
         "quorum",
@@ -549,7 +550,7 @@ def test_single_cluster_fault_gives_exactly_one_finding(case: str) -> None:
 
 
 def test_without_a_majority_the_voters_that_are_missing_are_named() -> None:
-    lost = [member(n, state="dead", visit=gone(Outcome.REFUSED)) for n in ("n2", "n3")]
+    lost = [member(n, state="dead", visit=gone(ContactOutcome.REFUSED)) for n in ("n2", "n3")]
     findings = only(
         judged(machine(), cluster(*lost, asked=report("n1", leader=None, not_ready=NO_LEADER), pending=None)),
         "alive", "quorum", "leader",
@@ -566,14 +567,14 @@ def test_dead_node_is_not_reported_again_as_a_problem_of_the_queue() -> None:
 
 
 def test_unreachable_voter_does_not_count_even_if_gossip_lists_it_alive() -> None:
-    facts = cluster(*(member(n, visit=gone(Outcome.REFUSED)) for n in ("n2", "n3")))
+    facts = cluster(*(member(n, visit=gone(ContactOutcome.REFUSED)) for n in ("n2", "n3")))
     assert [f.level for f in judge_cluster.quorum(facts) or []] == [PROBLEM]
     far = replace(facts, on_member=False)
     assert judge_cluster.quorum(far) == [], "a machine outside the cluster may be unable to reach the members"
 
 
 def test_lost_voter_is_a_warning_with_three_voters_but_not_with_five() -> None:
-    three = cluster(member("n3", state="dead", visit=gone(Outcome.REFUSED)))
+    three = cluster(member("n3", state="dead", visit=gone(ContactOutcome.REFUSED)))
     (finding,) = judge_cluster.quorum(three) or []
     assert (finding.level, "losing one more voter stops the queue" in finding.says) == (WARNING, True)
     five = cluster(*(member(n) for n in ("n4", "n5")), asked=report("n1", voters=(*NODES, "n4", "n5")))
@@ -591,7 +592,7 @@ def test_rejected_node_is_reported_with_the_reason_and_not_as_stopped() -> None:
 
 
 def test_laptop_that_reaches_no_other_member_gets_one_warning() -> None:
-    facts = cluster(*(member(n, visit=gone(Outcome.SILENT)) for n in ("n2", "n3")), on_member=False)
+    facts = cluster(*(member(n, visit=gone(ContactOutcome.SILENT)) for n in ("n2", "n3")), on_member=False)
     (finding,) = judge_cluster.address(facts)
     assert (finding.level, finding.node) == (WARNING, None)
     assert "none of the 2 other nodes" in finding.says
@@ -600,14 +601,18 @@ def test_laptop_that_reaches_no_other_member_gets_one_warning() -> None:
 @pytest.mark.parametrize(
     ("state", "outcome", "fix"),
     [
-        ("alive", Outcome.REFUSED, "advertise"),
-        ("suspect", Outcome.REFUSED, "advertise"),  # a node that advertises a closed port is suspected repeatedly
-        ("suspect", Outcome.SILENT, "The node is down"),
-        ("alive", Outcome.SILENT, "open the port"),
-        ("suspect", Outcome.HANGS, "The node hangs"),
+        ("alive", ContactOutcome.REFUSED, "advertise"),
+        (
+            "suspect",
+            ContactOutcome.REFUSED,
+            "advertise",
+        ),  # a node that advertises a closed port is suspected repeatedly
+        ("suspect", ContactOutcome.SILENT, "The node is down"),
+        ("alive", ContactOutcome.SILENT, "open the port"),
+        ("suspect", ContactOutcome.HANGS, "The node hangs"),
     ],
 )
-def test_fix_for_an_address_depends_on_the_connection_outcome(state: str, outcome: Outcome, fix: str) -> None:
+def test_fix_for_an_address_depends_on_the_connection_outcome(state: str, outcome: ContactOutcome, fix: str) -> None:
     (finding,) = judge_cluster.address(cluster(member("n2"), member("n3", state=state, visit=gone(outcome))))
     assert finding.fix is not None and fix in finding.fix
 
@@ -639,9 +644,11 @@ def test_check_without_data_is_not_reported_as_ok() -> None:
 
 
 def test_clock_skew_is_reported_only_beyond_the_measurement_error() -> None:
-    unsure = cluster(member("n3", says={"clock": Clock(ahead=3.0, doubt=1.5)}))
+    unsure = cluster(member("n3", says={"clock": ClockOffset(ahead=3.0, doubt=1.5)}))
     assert judge_cluster.clock(unsure) == []
-    assert judge_cluster.clock(replace(unsure, members=(member("n3", says={"clock": Clock(ahead=3.0, doubt=0.5)}),)))
+    assert judge_cluster.clock(
+        replace(unsure, members=(member("n3", says={"clock": ClockOffset(ahead=3.0, doubt=0.5)}),))
+    )
 
 
 TOKEN = TokenFile(
@@ -653,7 +660,7 @@ TOKEN = TokenFile(
 MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
     "nothing runs": (
         machine(),
-        gone(Outcome.REFUSED),
+        gone(ContactOutcome.REFUSED),
         "port",
         PROBLEM,
         "nothing listens on port 8770",
@@ -661,7 +668,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
     ),
     "another folder's node": (
         machine(processes=(NodeProcess(pid=7, command="python p2p_orchestrator.py --port 9000"),)),
-        gone(Outcome.REFUSED),
+        gone(ContactOutcome.REFUSED),
         "port",
         PROBLEM,
         "a node runs on this machine: process 7",
@@ -669,7 +676,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
     ),
     "a dead node beside a running one": (
         machine(processes=(NodeProcess(pid=7, command="python p2p_orchestrator.py --port 9000"),)),
-        gone(Outcome.REFUSED),
+        gone(ContactOutcome.REFUSED),
         "port",
         PROBLEM,
         "nothing listens",
@@ -677,39 +684,39 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
     ),
     "a node that does not listen there": (
         machine(data_dirs=(DataDir(path="data/n1", node="n1", held=True, pid=7),)),
-        gone(Outcome.REFUSED),
+        gone(ContactOutcome.REFUSED),
         "port",
         PROBLEM,
         "though a node runs here: n1 (process 7)",
         "--url",
     ),
     "a node at another address": (
-        machine(listener=Listener(pid=7, process="python", is_node=True)),
-        gone(Outcome.REFUSED),
+        machine(listener=PortListener(pid=7, process="python", is_node=True)),
+        gone(ContactOutcome.REFUSED),
         "port",
         PROBLEM,
         "not at the requested address",
         "--url",
     ),
     "taken": (
-        machine(listener=Listener(pid=8, process="nginx", is_node=False)),
-        gone(Outcome.NOT_A_NODE),
+        machine(listener=PortListener(pid=8, process="nginx", is_node=False)),
+        gone(ContactOutcome.NOT_A_NODE),
         "port",
         PROBLEM,
         "used by another program: nginx (process 8)",
         "--port",
     ),
     "taken by another user's": (
-        machine(listener=Listener(pid=None, process=None, is_node=False)),
-        gone(Outcome.NOT_A_NODE),
+        machine(listener=PortListener(pid=None, process=None, is_node=False)),
+        gone(ContactOutcome.NOT_A_NODE),
         "port",
         PROBLEM,
         "a process of another user",
         "--port",
     ),
     "hangs": (
-        machine(listener=Listener(pid=7, process="python", is_node=True)),
-        gone(Outcome.HANGS),
+        machine(listener=PortListener(pid=7, process="python", is_node=True)),
+        gone(ContactOutcome.HANGS),
         "port",
         PROBLEM,
         "does not respond on it",
@@ -717,7 +724,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
     ),
     "far away": (
         machine(local=False),
-        gone(Outcome.SILENT),
+        gone(ContactOutcome.SILENT),
         "port",
         PROBLEM,
         "the machine is down",
@@ -725,7 +732,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
     ),
     "token is missing or rejected": (
         machine(local=False),
-        Visit(outcome=Outcome.ANSWERED, token=False),
+        Visit(outcome=ContactOutcome.ANSWERED, token=False),
         "token",
         PROBLEM,
         "token is missing or rejected",
@@ -741,7 +748,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "chmod 600 config/token",
     ),
     "disk": (
-        machine(volumes=(Volume(path="data", free_mb=9, free_inodes=None),)),
+        machine(volumes=(DiskVolume(path="data", free_mb=9, free_inodes=None),)),
         None,
         "local_disk",
         PROBLEM,
@@ -749,7 +756,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "A full disk",
     ),
     "disk soon": (
-        machine(volumes=(Volume(path="data", free_mb=900, free_inodes=None),)),
+        machine(volumes=(DiskVolume(path="data", free_mb=900, free_inodes=None),)),
         None,
         "local_disk",
         WARNING,
@@ -757,7 +764,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "A full disk",
     ),
     "inodes": (
-        machine(volumes=(Volume(path="data", free_mb=90_000, free_inodes=12),)),
+        machine(volumes=(DiskVolume(path="data", free_mb=90_000, free_inodes=12),)),
         None,
         "local_disk",
         PROBLEM,
@@ -765,7 +772,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "A full disk",
     ),
     "NVML": (
-        machine(driver=Driver(on_bus=1, loaded=True, tool=True, nvml="Driver/library version mismatch")),
+        machine(driver=NvidiaDriver(on_bus=1, loaded=True, tool=True, nvml="Driver/library version mismatch")),
         None,
         "gpu_driver",
         PROBLEM,
@@ -773,7 +780,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "NVML does not respond",
     ),
     "no driver": (
-        machine(driver=Driver(on_bus=2, nvml="there is no NVIDIA driver on this machine")),
+        machine(driver=NvidiaDriver(on_bus=2, nvml="there is no NVIDIA driver on this machine")),
         None,
         "gpu_driver",
         WARNING,
@@ -781,7 +788,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "install or load",
     ),
     "nvidia-smi alone": (
-        machine(driver=Driver(tool=True, nvml="there is no NVIDIA driver on this machine")),
+        machine(driver=NvidiaDriver(tool=True, nvml="there is no NVIDIA driver on this machine")),
         None,
         "gpu_driver",
         WARNING,
@@ -841,7 +848,7 @@ def test_stopped_node_is_reported_with_the_end_of_its_log() -> None:
             "ended",
         ),
     )
-    findings = only(judged(facts, gone(Outcome.REFUSED)), "port", "process", "log")
+    findings = only(judged(facts, gone(ContactOutcome.REFUSED)), "port", "process", "log")
     said_of = {(finding.code, finding.node): finding for finding in findings}
     assert said_of["log", None].says == "logs/p2p.log ends with: OSError: disk on fire"
     assert said_of["process", "n1"].level is PROBLEM

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from coordination.http.events import messages
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.commands import events
 from p2p.cli.main import main
 
@@ -119,7 +119,7 @@ def test_trickling_response_header_times_out(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_oversized_line_is_rejected() -> None:
     with stopping(HEAD + b"data: " + b"x" * (2 << 20)) as (url, _):
-        client = Client(url, None)
+        client = CliClient(url, None)
         with client.stream("/events", silence=5.0) as answer, pytest.raises(Exception, match="is longer than"):
             list(messages(answer, each=20.0))
 

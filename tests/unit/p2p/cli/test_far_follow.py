@@ -10,16 +10,16 @@ import pytest
 
 from coordination.http.link import Address
 from p2p.cli import follow, transfers
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.run import offline
-from p2p.system.errors import Failed, TargetUnreachable
+from p2p.system.errors import CommandFailed, TargetUnreachable
 
 GONE = TargetUnreachable("no node responds")
 RUNNING = {"id": "x", "state": "running", "attempt": 1}
 COMPLETED = RUNNING | {"state": "completed"}
 
 
-class ScriptedClient(Client):
+class ScriptedClient(CliClient):
     def __init__(self, *responses, url="http://far.invalid"):
         """Opens no connection."""
         super().__init__(url)
@@ -51,7 +51,7 @@ def test_far_client_waits_at_the_node_instead_of_polling():
 
 
 def test_far_client_polls_a_node_that_cannot_wait():
-    client = ScriptedClient(RUNNING, Failed("no such parameter", status=400), RUNNING, COMPLETED)
+    client = ScriptedClient(RUNNING, CommandFailed("no such parameter", status=400), RUNNING, COMPLETED)
     assert follow.wait(client, "x", follow.Contact(print)) == COMPLETED
     assert client.paths == ["/jobs/x", "/jobs/x?wait=1", "/jobs/x", "/jobs/x"]
 
@@ -91,7 +91,7 @@ def test_unavailable_files_are_not_awaited_while_a_node_responds():
     def download():
         raise TargetUnreachable("no node has the files")
 
-    contact = offline.PatientContact(ScriptedClient(GONE, {}, Failed("unhealthy", status=503)), print, None)
+    contact = offline.PatientContact(ScriptedClient(GONE, {}, CommandFailed("unhealthy", status=503)), print, None)
     with pytest.raises(TargetUnreachable, match="no node has the files"):
         contact.across_outages(download)
 

@@ -13,7 +13,7 @@ import pytest
 
 from p2p import Client
 from p2p.cli.fetch import command as fetch_command
-from p2p.transfer.fetching.job_changes import JobChanges
+from p2p.transfer.fetching.job_changes import JobRecordWatch
 from tests.support.cli import Said
 from tests.support.inside import p2pctl
 from tests.unit.p2p.cli.cluster_files import FakeNode, Files, fake_node
@@ -186,7 +186,7 @@ def test_watching_an_array_reads_only_members_that_run_or_have_just_finished() -
             return {"jobs": [{"id": id} for id in states if query.get("state") in (None, states[id])], "cursor": None}
         return {"state": "running", "counts": {}} if path == "/jobs/a" else {"id": path.rpartition("/")[2]}
 
-    changes = JobChanges(ask, "a")
+    changes = JobRecordWatch(ask, "a")
     assert {record["id"] for record in changes.changed()} == set(states)
     states |= {"a.500": "completed", "a.501": "pending", "a.503": "running"}
     ended.append("a.500")

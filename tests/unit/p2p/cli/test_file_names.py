@@ -8,7 +8,7 @@ import pytest
 
 from p2p.cli.commands.files import new_name, read_name
 from p2p.cli.fetch.command import _sorted_out
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 WHOLE = "1mabgbqr846s6z2b31tf5"
 
@@ -77,11 +77,11 @@ def test_last_argument_is_a_folder_if_no_job_has_that_id(
 
 def find(text: str) -> str:
     if not text.startswith("1ma"):
-        raise Failed("there is no such job", status=404)
+        raise CommandFailed("there is no such job", status=404)
     return text + "+"
 
 
 @pytest.mark.parametrize("words", [["results"], ["results", "1mab"], ["1mab", "2mabgbqr846s6z2b31tf5"]])
 def test_unknown_job_id_is_not_treated_as_a_folder(words: list[str]) -> None:
-    with pytest.raises(Failed, match="no such job"):
+    with pytest.raises(CommandFailed, match="no such job"):
         _sorted_out(words, find)

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.fetch.command import _sorted_out
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 JOB, ARRAY = "1mad7476caqw2fxtjcvj6", "1mad74g3maqw2fxtjcvj6"
 IDS = {7: JOB, 8: ARRAY, 9: f"{ARRAY}.4"}
@@ -30,10 +30,10 @@ def resolve(text: str, *, older: bool = False) -> str:
         if "number" not in given:
             return {"ids": [row for row in rows[:2] if row["id"].startswith(given["prefix"])][:1], "more": False}
         if older:
-            raise Failed("there is no such parameter", status=422, field="number")
+            raise CommandFailed("there is no such parameter", status=422, field="number")
         return {"ids": [row for row in rows if row["number"] == int(given["number"])], "more": False}
 
-    return full_id(Client.__new__(Client), text, ask=ask)
+    return full_id(CliClient.__new__(CliClient), text, ask=ask)
 
 
 @pytest.mark.parametrize(("text", "id"), [("8", ARRAY), ("8_4", IDS[9]), ("8.04", IDS[9]), ("1mad747", JOB)])
@@ -55,7 +55,7 @@ def test_short_and_long_numbers_are_resolved_by_older_clusters_too(text: str, id
     "text", ["1", "1_4", "0", "10", "7_4x", "9_4", "9" * 13, "9" * 5000], ids=lambda text: text[:9]
 )
 def test_unknown_number_is_not_taken_as_a_prefix(text: str, older: bool) -> None:
-    with pytest.raises(Failed) as raised:
+    with pytest.raises(CommandFailed) as raised:
         resolve(text, older=older)
     assert raised.value.status == 404
 

@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 from p2p.cli import follow
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.jobs.log_lines import last_frame, last_lines
 from p2p.cli.output import terminal
 from p2p.cli.run import streams
@@ -51,7 +51,9 @@ def run(capfdbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPat
 
         with scripted(respond) as node:
             first = record | {"state": "running", "attempt": 1}
-            followed = streams.follow_job(Client([node.url]), first, lambda _: None, None, quiet=False, p2pctl="p2pctl")
+            followed = streams.follow_job(
+                CliClient([node.url]), first, lambda _: None, None, quiet=False, p2pctl="p2pctl"
+            )
         return followed.exit_code, capfdbinary.readouterr().out, "\n".join(followed.closing_lines)
 
     return run
@@ -144,7 +146,7 @@ def test_time_limit_ends_the_wait_for_the_log_on_a_dead_node(monkeypatch: pytest
 
     with scripted(respond) as node:
         sinks = {follow.JobLogStream("stdout"): bytearray().extend}
-        output = follow.JobOutput(Client([node.url]), "j", sinks, (said := []).append, follow.LogSelection())
+        output = follow.JobOutput(CliClient([node.url]), "j", sinks, (said := []).append, follow.LogSelection())
         output.follow(strict=False, until=0.0, record=record)
         has_returned.set()
     assert said == ["some of its output is unavailable: its node does not respond"]
@@ -152,5 +154,5 @@ def test_time_limit_ends_the_wait_for_the_log_on_a_dead_node(monkeypatch: pytest
 
 def test_progress_bar_is_whole_in_json_and_is_shown_by_its_last_frame() -> None:
     with scripted(lambda _: log({"offset": "0", "attempt": "1"}, b"\r 0%\r 90%\x1b[A\r")) as node:
-        line = last_lines(Client([node.url]), "j", print)["stderr"]
+        line = last_lines(CliClient([node.url]), "j", print)["stderr"]
     assert (line, last_frame(line)) == ("0%\r 90%\x1b[A", "90%")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from p2p.cli.app import COMMANDS, app
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.lazy import built, older_spellings
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
@@ -80,7 +80,7 @@ def test_released_name_and_listed_spelling_are_the_same_command() -> None:
 def test_bulk_flag_does_what_its_released_command_does(monkeypatch: pytest.MonkeyPatch, old: str, options: str) -> None:
     sent = []
     response = {"retried": 1, "released": 1, "cleared": 1, "ids": ["a"]}
-    monkeypatch.setattr(Client, "post", lambda _, *request: sent.append(request) or response)
+    monkeypatch.setattr(CliClient, "post", lambda _, *request: sent.append(request) or response)
     before, now = (p2pctl(*words.split(), *options.split()) for words in (old, OLDER[old]))
     assert (now.code, now.out) == (DONE, before.out) and sent[0] == sent[1]
     offered = p2pctl(*OLDER[old].split(), "--help").out

@@ -13,7 +13,7 @@ def test_staging_folder_stays_while_another_fetch_uses_it(tmp_path, monkeypatch)
     monkeypatch.setattr(bring_back, "left_by", lambda *arguments: None)
     (staging := tmp_path / "project" / STAGING).mkdir(parents=True)
     record = {"id": "a", "number": 1, "state": "cancelled", "output_paths": ["."]}
-    into = bring_back.Destination(None, staging.parent, record, print, Contact(print))
+    into = bring_back.ProjectDestination(None, staging.parent, record, print, Contact(print))
     with locked(staging.parent):
         into.bring(record)
     assert staging.exists()

@@ -13,7 +13,7 @@ from p2p.cli.output import status_rows
 from p2p.cli.output.status_rows import AlertRow, GpuRow
 from p2p.cli.top import draw, picture
 from p2p.cli.top.fetch import Detail, TopState
-from p2p.cli.top.picture import JobRow, NodeRow, Picture, Sample
+from p2p.cli.top.picture import JobRow, NodeRow, NodeUsageSample, Picture
 from p2p.cli.top.screen import keys
 from p2p.cli.top.view import JOBS, NODES, Action, TopView
 
@@ -29,7 +29,7 @@ def node(name: str, **more: Any) -> NodeRow:
         "last_seen": 0.4,
         "version": "1.0",
         "gpus": tuple(GpuRow(uuid=f"{name}-{n}", model="NVIDIA H100", memory_mb=80_000) for n in range(4)),
-        "sample": Sample(
+        "sample": NodeUsageSample(
             cpu=50.0, memory_used_mb=64, memory_mb=256, gpus={f"{name}-{n}": (75.0, 20_000) for n in range(4)}
         ),
     }

@@ -13,7 +13,7 @@ import pytest
 
 from coordination.http import link
 from p2p.cli import transfers
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.system.errors import CliError, TargetUnreachable
 from p2p.transfer.fetching import staging
 from p2p.transfer.fetching.landing import Landed, WantedTrees
@@ -36,7 +36,7 @@ def test_ctrl_c_stops_transfers_from_an_unresponsive_node(tmp_path: Path, monkey
         taken: list[socket.socket] = []
         thread = threading.Thread(target=interrupt)
         thread.start()
-        client = Client(f"http://127.0.0.1:{server.getsockname()[1]}", None, quiet=True)
+        client = CliClient(f"http://127.0.0.1:{server.getsockname()[1]}", None, quiet=True)
         with pytest.raises(KeyboardInterrupt):
             transfers.fetch_all(client, [WantedTrees({0: ROOT}, tmp_path / "a")], lambda wanted, landed: None)
         thread.join(HUNG)
@@ -52,7 +52,7 @@ def test_failed_transfers_are_reported_in_order_and_leave_nothing(tmp_path: Path
     wanted = [WantedTrees({0: ROOT}, tmp_path / str(n)) for n in range(9)]
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound but not listening
-        client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
+        client = CliClient(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
         transfers.fetch_all(
             client, wanted, lambda download, landed: told.append((download.into.name, landed)), patience=0.0
         )
@@ -101,7 +101,7 @@ def test_request_is_retried_if_the_node_restarts_during_replication(tmp_path: Pa
     with HTTPServer(("127.0.0.1", 0), Node) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
-            with transfers.sending(Client(f"http://127.0.0.1:{server.server_port}", None, quiet=True)) as sender:
+            with transfers.sending(CliClient(f"http://127.0.0.1:{server.server_port}", None, quiet=True)) as sender:
                 assert sender.send(tmp_path).uploaded == 0
         finally:
             server.shutdown()
@@ -111,7 +111,7 @@ def test_request_is_retried_if_the_node_restarts_during_replication(tmp_path: Pa
 def test_unreachable_node_is_reported_before_files_are_read(tmp_path: Path) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound but not listening
-        client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
+        client = CliClient(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
         with (
             pytest.raises(TargetUnreachable, match="no node responds at") as error,
             transfers.sending(client) as sender,

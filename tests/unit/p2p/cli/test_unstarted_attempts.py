@@ -8,9 +8,9 @@ import pytest
 
 from coordination import causes
 from p2p.cli import follow
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.run.redirected import RedirectedOutput
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 from tests.support.servers.scripted_node import reply, scripted
 
 CLAIMED = ("claimed", None)
@@ -26,12 +26,12 @@ def job(*steps: tuple[str, str | None], **fields: Any) -> Any:
     return {"id": "j", "number": 7, "state": "completed", "attempt": 2, "history": history, **fields}
 
 
-def failure_of_reading(record: Any, response: bytes) -> Failed | None:
+def failure_of_reading(record: Any, response: bytes) -> CommandFailed | None:
     with scripted(lambda request: response if "/logs" in request.path else reply(**record)) as node:
         sinks = {follow.JobLogStream("stdout"): bytearray().extend}
         try:
-            follow.JobOutput(Client([node.url]), "j", sinks, pytest.fail, follow.LogSelection(attempt=1)).copy()
-        except Failed as error:
+            follow.JobOutput(CliClient([node.url]), "j", sinks, pytest.fail, follow.LogSelection(attempt=1)).copy()
+        except CommandFailed as error:
             return error
     return None
 
@@ -39,7 +39,9 @@ def failure_of_reading(record: Any, response: bytes) -> Failed | None:
 def warnings_of_following(record: Any, response: bytes, stream: str = "stdout") -> list[str]:
     with scripted(lambda request: response if "/logs" in request.path else reply(**record)) as node:
         sinks = {follow.JobLogStream(stream): bytearray().extend}
-        output = follow.JobOutput(Client([node.url]), "j", sinks, (said := []).append, follow.LogSelection(attempt=1))
+        output = follow.JobOutput(
+            CliClient([node.url]), "j", sinks, (said := []).append, follow.LogSelection(attempt=1)
+        )
         output.follow(strict=True, record=record)
     return said
 

@@ -22,7 +22,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2p.cluster import bootstrap, bootstrapper
-from p2p.cluster.bootstrap import MAX_CLOSURE, Hello, Join, Refuse, Wait, confirms, decide
+from p2p.cluster.bootstrap import MAX_CLOSURE, BootstrapHello, JoinCluster, RefuseToForm, WaitForPeers, confirms, decide
 from p2p.cluster.bootstrapper import Bootstrapper
 from p2p.cluster.cluster import PROTOCOL
 from p2p.cluster.peer_client import PeerUnreachable
@@ -31,10 +31,10 @@ from p2p.system.ids import ClusterId, DiskId, NodeId
 from tests.support.patience import HUNG
 
 
-def hello(name: str, addresses: str = "", *, cluster: str = "", disk: str = "", **more: Any) -> Hello:
+def hello(name: str, addresses: str = "", *, cluster: str = "", disk: str = "", **more: Any) -> BootstrapHello:
     """Returns the hello of node `name`. Node names serve as addresses."""
     told: dict[str, Any] = {"priority": 0, "version": "1", "protocol": 1, "time_ms": 0} | more
-    return Hello(
+    return BootstrapHello(
         node=NodeId(name),
         disk=DiskId(disk or name),
         cluster=ClusterId(cluster),
@@ -48,65 +48,82 @@ def kind(decision: bootstrap.Decision) -> str:
 
 
 DECISIONS = [
-    pytest.param(hello("a", "a"), {"a": hello("a", "a")}, "Found", id="only itself was named"),
-    pytest.param(hello("a", "b"), {"b": "refused"}, "Wait", id="no peer responds"),
-    pytest.param(hello("a", "b"), {}, "Wait", id="no peer was queried"),
-    pytest.param(hello("a", "b"), {"b": hello("b", "a"), "a": hello("a", "b")}, "Wait", id="the other is higher"),
-    pytest.param(hello("b", "a"), {"a": hello("a", "b"), "b": hello("b", "a")}, "Found", id="this one is higher"),
+    pytest.param(hello("a", "a"), {"a": hello("a", "a")}, "FoundCluster", id="only itself was named"),
+    pytest.param(hello("a", "b"), {"b": "refused"}, "WaitForPeers", id="no peer responds"),
+    pytest.param(hello("a", "b"), {}, "WaitForPeers", id="no peer was queried"),
     pytest.param(
-        hello("a", "a b", priority=1), {"b": hello("b", "a b"), "a": hello("a")}, "Found", id="priority before name"
+        hello("a", "b"), {"b": hello("b", "a"), "a": hello("a", "b")}, "WaitForPeers", id="the other is higher"
     ),
     pytest.param(
-        hello("b", "a"), {"a": hello("a", "b c"), "b": hello("b")}, "Wait", id="a listed peer was not queried"
+        hello("b", "a"), {"a": hello("a", "b"), "b": hello("b", "a")}, "FoundCluster", id="this one is higher"
     ),
     pytest.param(
-        hello("b", "a"), {"a": hello("a", "b c"), "b": hello("b"), "c": "gone"}, "Wait", id="a listed peer is down"
+        hello("a", "a b", priority=1),
+        {"b": hello("b", "a b"), "a": hello("a")},
+        "FoundCluster",
+        id="priority before name",
     ),
-    pytest.param(hello("a", "b c"), {"b": hello("b", cluster="C"), "c": "down"}, "Join", id="a cluster, others down"),
     pytest.param(
-        hello("a", "b c"), {"b": hello("b", cluster="C"), "c": hello("c", cluster="D")}, "Refuse", id="two clusters"
+        hello("b", "a"), {"a": hello("a", "b c"), "b": hello("b")}, "WaitForPeers", id="a listed peer was not queried"
     ),
-    pytest.param(hello("a", "x"), {"x": hello("a", disk="other")}, "Refuse", id="another node of this name"),
     pytest.param(
-        hello("a", "x"), {"x": hello("a", disk="other", cluster="C")}, "Join", id="this name was a member's once"
+        hello("b", "a"),
+        {"a": hello("a", "b c"), "b": hello("b"), "c": "gone"},
+        "WaitForPeers",
+        id="a listed peer is down",
     ),
-    pytest.param(hello("b", "a", dialable=False), {"a": hello("a", "a")}, "Wait", id="this node is undialable"),
-    pytest.param(hello("a", "a", dialable=False), {"a": hello("a", "a")}, "Wait", id="alone and not dialled"),
-    pytest.param(hello("a", "b a"), {"b": hello("b", "a", dialable=False), "a": hello("a")}, "Found", id="the other"),
     pytest.param(
-        hello("b", "a b"), {"a": hello("a"), "b": hello("b", votes=False)}, "Found", id="the higher never votes"
+        hello("a", "b c"), {"b": hello("b", cluster="C"), "c": "down"}, "JoinCluster", id="a cluster, others down"
+    ),
+    pytest.param(
+        hello("a", "b c"),
+        {"b": hello("b", cluster="C"), "c": hello("c", cluster="D")},
+        "RefuseToForm",
+        id="two clusters",
+    ),
+    pytest.param(hello("a", "x"), {"x": hello("a", disk="other")}, "RefuseToForm", id="another node of this name"),
+    pytest.param(
+        hello("a", "x"), {"x": hello("a", disk="other", cluster="C")}, "JoinCluster", id="this name was a member's once"
+    ),
+    pytest.param(hello("b", "a", dialable=False), {"a": hello("a", "a")}, "WaitForPeers", id="this node is undialable"),
+    pytest.param(hello("a", "a", dialable=False), {"a": hello("a", "a")}, "WaitForPeers", id="alone and not dialled"),
+    pytest.param(
+        hello("a", "b a"), {"b": hello("b", "a", dialable=False), "a": hello("a")}, "FoundCluster", id="the other"
+    ),
+    pytest.param(
+        hello("b", "a b"), {"a": hello("a"), "b": hello("b", votes=False)}, "FoundCluster", id="the higher never votes"
     ),
 ]
 
 
 @pytest.mark.parametrize(("me", "asked", "expected"), DECISIONS)
-def test_decision_of_a_blank_node(me: Hello, asked: dict[str, Hello | str], expected: str) -> None:
+def test_decision_of_a_blank_node(me: BootstrapHello, asked: dict[str, BootstrapHello | str], expected: str) -> None:
     assert kind(decide(me, asked)) == expected
 
 
 def test_wait_reason_names_the_unreachable_peer_and_the_error() -> None:
     decision = decide(hello("a", "b c"), {"b": "no route to host", "c": "no route to host"})
-    assert isinstance(decision, Wait)
+    assert isinstance(decision, WaitForPeers)
     assert decision.why == "no peer belongs to a cluster yet, and b and 1 more cannot be reached (no route to host)"
 
 
 def test_rejection_names_both_clusters() -> None:
     decision = decide(hello("a", "b c"), {"b": hello("b", cluster="C1"), "c": hello("c", cluster="C2")})
-    assert isinstance(decision, Refuse)
+    assert isinstance(decision, RefuseToForm)
     assert "C1, C2" in decision.why
 
 
 def test_node_joins_only_through_members() -> None:
-    asked: dict[str, Hello | str] = {"b": hello("b", cluster="C"), "c": hello("c"), "d": "down"}
-    assert decide(hello("a", "b c d"), asked) == Join(ClusterId("C"), ("b",))
+    asked: dict[str, BootstrapHello | str] = {"b": hello("b", cluster="C"), "c": hello("c"), "d": "down"}
+    assert decide(hello("a", "b c d"), asked) == JoinCluster(ClusterId("C"), ("b",))
 
 
 def test_too_many_addresses_prevent_founding() -> None:
     many = " ".join(f"h{n}" for n in range(MAX_CLOSURE + 1))
-    asked: dict[str, Hello | str] = {"b": hello("b", many)}
-    assert isinstance(decide(hello("a", "b"), asked), Refuse)
+    asked: dict[str, BootstrapHello | str] = {"b": hello("b", many)}
+    assert isinstance(decide(hello("a", "b"), asked), RefuseToForm)
     assert "more than" in confirms(hello("b", many), {}, ((NodeId("b"), DiskId("b")),))
-    assert isinstance(decide(hello("a", "b"), {"b": hello("b", cluster="C")}), Join)
+    assert isinstance(decide(hello("a", "b"), {"b": hello("b", cluster="C")}), JoinCluster)
 
 
 A, B = (NodeId("a"), DiskId("a")), (NodeId("b"), DiskId("b"))
@@ -126,7 +143,7 @@ A, B = (NodeId("a"), DiskId("a")), (NodeId("b"), DiskId("b"))
     ],
 )
 def test_conditions_for_confirming_a_founding(
-    me: Hello, asked: dict[str, Hello | str], members: Any, words: str
+    me: BootstrapHello, asked: dict[str, BootstrapHello | str], members: Any, words: str
 ) -> None:
     why = confirms(me, asked, members)
     assert (why == "") if not words else words in why
@@ -176,8 +193,8 @@ class Node:
             objection=net.objections.get(name, ""),
         )
 
-    def describe(self) -> Hello:
-        return Hello(
+    def describe(self) -> BootstrapHello:
+        return BootstrapHello(
             node=NodeId(self.name),
             disk=DiskId(self.name),
             cluster=self.cluster,

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 import pytest
 
 from coordination.http import link
-from coordination.http.connection import Connection, Policy
+from coordination.http.connection import Connection, ConnectionPolicy
 from coordination.http.endpoint import tls_context
 from p2p.cluster import peer_client, slow_peers
 from p2p.cluster.peer_client import PeerClient, PeerUnreachable
@@ -119,7 +119,7 @@ async def test_blocking_client_waits_for_the_handshake_of_a_busy_node(peer, monk
     if client == "file transfer":
         connect = link.address("peer", peer.address, token=None, tls=tls_context(peer.authority.ca)).connect
     else:
-        connect = Connection(f"https://{peer.address}", policy=Policy(connect=SHORT)).connect
+        connect = Connection(f"https://{peer.address}", policy=ConnectionPolicy(connect=SHORT)).connect
     connecting = asyncio.ensure_future(asyncio.to_thread(connect))
     await asyncio.wait([connecting], timeout=4 * SHORT)
     async with await peer.serve():

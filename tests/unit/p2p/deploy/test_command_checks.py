@@ -10,7 +10,7 @@ import pytest
 from p2p.deploy import orders
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.rolling import RollingFacts
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 
 class Draining:
@@ -48,7 +48,7 @@ def test_down_must_keep_a_majority_or_stop_all_voters(stopped: str, dead: str, a
     if allowed:
         orders._check_majority(facts, set(stopped))
     else:
-        with pytest.raises(Failed, match="1 of 3 voters serving and 2 needed; nothing was stopped"):
+        with pytest.raises(CommandFailed, match="1 of 3 voters serving and 2 needed; nothing was stopped"):
             orders._check_majority(facts, set(stopped))
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from p2p.deploy.host_pool import HostPool, spread
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 
 class ExpiringHost:
@@ -23,7 +23,7 @@ class ExpiringHost:
     async def order(self, op: str, *, held: asyncio.Event, **_: Any) -> None:
         held.set()
         await self.silence.wait()
-        raise Failed(f"{self.name}: {op} ended with -14")
+        raise CommandFailed(f"{self.name}: {op} ended with -14")
 
 
 async def test_pool_detects_that_its_host_locks_expired() -> None:

@@ -11,7 +11,7 @@ import pytest
 from p2p.deploy import advertising, inventory, inventory_text, new_hosts
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.ssh.openssh import SshTarget
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 from tests.support.platforms.programs import needs
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet, FakeMachine
 
@@ -124,7 +124,7 @@ async def choose(interfaces, reaches, **more):
 
 async def test_listed_address_that_no_host_reaches_is_reported():
     pool = pool_of({"a": [], "b": [], "c": []}, lambda _, address: 4 if address == "192.0.2.1" else None)
-    with pytest.raises(Failed, match=r"changed: b: no other host reaches it at 192\.0\.2\.2:8770$"):
+    with pytest.raises(CommandFailed, match=r"changed: b: no other host reaches it at 192\.0\.2\.2:8770$"):
         await advertising.check_listed(pool, new=["c"])
 
 
@@ -144,7 +144,7 @@ async def test_first_address_that_all_other_hosts_reach_is_advertised():
 
 
 async def test_hosts_that_cannot_form_a_cluster_are_not_added():
-    with pytest.raises(Failed, match=r"none accepts connections .* \(a at 192.0.2.1; b at 192.0.2.2\)"):
+    with pytest.raises(CommandFailed, match=r"none accepts connections .* \(a at 192.0.2.1; b at 192.0.2.2\)"):
         await choose({"a": [], "b": []}, lambda *_: None)
-    with pytest.raises(Failed, match="b is the same machine as a"):
+    with pytest.raises(CommandFailed, match="b is the same machine as a"):
         await choose({"a": [], "b": []}, lambda *_: 4, machine=lambda _: "one")

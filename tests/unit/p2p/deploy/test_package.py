@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from p2p.deploy import package, wheels
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 
 @pytest.fixture
@@ -139,7 +139,7 @@ def test_rebuilt_wheel_omits_what_the_installer_added() -> None:
 @pytest.mark.parametrize("missing", ["p2porchestrator/app.py", "p2p_orchestrator-1.2.3.dist-info/RECORD"])
 def test_incomplete_installation_is_not_shipped(site_packages: Path, missing: str) -> None:
     (site_packages / missing).unlink()
-    with pytest.raises(Failed, match=Path(missing).name):
+    with pytest.raises(CommandFailed, match=Path(missing).name):
         package.find(None)
 
 

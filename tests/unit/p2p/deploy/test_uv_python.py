@@ -16,7 +16,7 @@ from p2p.deploy import host_pool, inventory
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.ssh.remote import Done
 from p2p.deploy.uv_python import VERSION
-from p2p.system.errors import Failed, TargetUnreachable
+from p2p.system.errors import CommandFailed, TargetUnreachable
 
 
 class OldHost:
@@ -96,7 +96,9 @@ async def test_python_is_installed_once(old, reason):
 
 
 async def test_failed_download_is_explained(old):
-    with pytest.raises(Failed, match=f"h1: its Python is 3.8, and installing Python {VERSION} with uv failed") as error:
+    with pytest.raises(
+        CommandFailed, match=f"h1: its Python is 3.8, and installing Python {VERSION} with uv failed"
+    ) as error:
         await provide()
     assert "needs internet access" in error.value.hint
 
@@ -106,7 +108,7 @@ async def test_host_of_another_system_gets_uv_from_its_installer(old, monkeypatc
 
     old.publish_python()
     monkeypatch.setattr(platform, "system", lambda: "Darwin")
-    with pytest.raises(Failed, match="it has none of uv, curl and wget"):
+    with pytest.raises(CommandFailed, match="it has none of uv, curl and wget"):
         await provide()
     installer = f'{shutil.which("ln")} -s {uv.find_uv_bin()} "$UV_UNMANAGED_INSTALL/uv"'
     old.program("curl", f"while [ $1 != -o ]; do shift; done; echo '{installer}' > $2")

@@ -6,7 +6,7 @@ import weakref
 from types import SimpleNamespace
 
 from config.settings import QueueSettings
-from coordination.leader.core import Hooks
+from coordination.leader.core import LeaderHooks
 from coordination.leader.job_secrets import NoSecrets
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
@@ -23,7 +23,7 @@ class FakeDispatcher:
     def __init__(self) -> None:
         self.looks = self.ticks = 0
         self.retention = self.waiting = self.placement = self.operator = self
-        self.hooks, self.secrets = Hooks(), NoSecrets
+        self.hooks, self.secrets = LeaderHooks(), NoSecrets
 
     async def wake_due(self) -> int:
         self.looks += 1

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.leases import Lease, LeaseTable, Verdict
+from coordination.leader.leases import Lease, LeaseTable, LeaseVerdict
 from p2p.loops import job_reaper as reaper_module
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 
@@ -30,7 +30,7 @@ class FakeDispatcher:
     async def note_saved_work(self) -> None:
         pass
 
-    async def expire(self, verdicts: list[Verdict]) -> int:
+    async def expire(self, verdicts: list[LeaseVerdict]) -> int:
         self.expired.extend(verdict.lease.job for verdict in verdicts)
         for verdict in verdicts:
             self.leases.drop(verdict.lease.job)

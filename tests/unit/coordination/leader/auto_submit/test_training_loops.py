@@ -305,7 +305,7 @@ async def test_changed_definition_repeats_a_failed_iteration_once(site: Site, is
 
 
 async def test_iteration_of_release_0_5_is_repeated_after_a_later_definition_is_applied(site: Site) -> None:
-    jobs = iterations.jobs_of("x", site.loops["x"], "loops/x/1/new", iterations.Progress())
+    jobs = iterations.jobs_of("x", site.loops["x"], "loops/x/1/new", iterations.LoopProgress())
     await site.dispatcher.submitter.submit(jobs, batch=True, key="", digest="", user="loop x")
     site.run_one(ok=False)
     for after_ms, added in ((-1_000, 0), (1_000, 2)):

@@ -7,7 +7,7 @@ import pytest
 from coordination.daemon_types import DaemonState
 from coordination.jobs.kinds import Kinds
 from coordination.leader.auto_submit.schedules import Scheduler
-from coordination.leader.definitions.applying import Applier, Revert
+from coordination.leader.definitions.applying import DefinitionApplier, Revert
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.keys import new_key
@@ -31,7 +31,7 @@ class Fleet(LocalLeader):
         )
         self.scheduler = Scheduler(self.dispatcher)
         self.populator = Populator(self.dispatcher, **populator)
-        self.applier = Applier(self.dispatcher, self.scheduler, self.populator)
+        self.applier = DefinitionApplier(self.dispatcher, self.scheduler, self.populator)
         await self.dispatcher.begin_term()
 
     async def define(self, text, *, dry_run=False, **roots):

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.leases import ActivityReport, Lease, LeaseTable, Verdict
+from coordination.leader.leases import ActivityReport, Lease, LeaseTable, LeaseVerdict
 from coordination.leader.monitoring.stalls import Stalls
 
 MINUTE, HOUR = 60_000, 3_600_000
@@ -26,7 +26,7 @@ class FakeDispatcher:
                         started_ms=CLAIMED, renewed_at=0, alive_at=0)  # fmt: skip
             self.leases.grant(held)
 
-    def stuck(self, threshold_ms: int) -> list[Verdict]:
+    def stuck(self, threshold_ms: int) -> list[LeaseVerdict]:
         return self.leases.stuck(self.now, CLAIMED + self.now, threshold_ms)
 
     async def ask(self, question: Callable[[Any], Any]) -> Any:

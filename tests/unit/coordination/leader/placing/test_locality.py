@@ -7,7 +7,7 @@ from coordination.leader.files.cached_trees import CacheReport, Listing
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.submitting.submission import MOST_TAGGED
 from coordination.scheduling.candidates import Candidates
-from coordination.scheduling.fit import Node, Offer, need_of
+from coordination.scheduling.fit import Offer, PlannedNode, need_of
 from coordination.scheduling.scoring import RoomScoring
 from tests.unit.coordination.leader.submitting.test_submission import one, submit
 
@@ -27,7 +27,7 @@ def test_sweep_fills_the_nodes_with_most_of_its_files_first_and_then_the_others(
         ),
     }.items():
         holders.cached.report(CacheReport(name, True, (Listing("id", tags),), ()))
-        candidates.put(Node.of(Offer(node=name, cpus=2)))
+        candidates.put(PlannedNode.of(Offer(node=name, cpus=2)))
         candidates.set_open(name, True)
     chosen = ""
     while (best := candidates.best(need)) is not None:

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from coordination.http.ports import JobPort
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.port_forward import carry
 from tests.unit.p2p.api.boxes import Boxes
 from tests.unit.p2p.api.routes.test_processes import led, running  # noqa: F401
@@ -38,7 +38,7 @@ async def test_bytes_go_both_ways_through_another_node(led: Boxes) -> None:  # n
         told = (await led.a.ask("GET", f"/jobs/{target.job}/ports")).body
         assert target.port in [listener["port"] for listener in told["ports"]]
         theirs, ours = socket.socketpair()
-        client = Client(f"http://{led.a.address}", None)
+        client = CliClient(f"http://{led.a.address}", None)
         carried = asyncio.create_task(asyncio.to_thread(carry, client, ours, lambda: target, said.append))
         reader, writer = await asyncio.open_connection(sock=theirs)
         writer.write(sent)

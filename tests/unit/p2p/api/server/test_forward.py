@@ -20,7 +20,7 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.api.server import forward
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cluster.leader_tracker import Leader
 from p2p.system.ids import NodeId, Term
 from tests.support.patience import patient
@@ -537,7 +537,7 @@ async def test_p2pctl_keeps_the_request_name_across_retries(led: Boxes) -> None:
             request.transport.abort()
 
     led.a.before = hang_up
-    client = Client(f"http://{led.a.address}", None)
+    client = CliClient(f"http://{led.a.address}", None)
     for _ in range(2):
         await asyncio.to_thread(client.post_once, "/jobs", JOB)
     names = [head.get("x-p2p-asked-as") for head in led.a.heads]

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.submit import jobs_file
 from p2p.cli.submit.jobs_folders import send_folders
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system.errors import Usage
 
-NOBODY = Client("http://nobody", None)  # never receives a request
+NOBODY = CliClient("http://nobody", None)  # never receives a request
 
 
 @pytest.fixture

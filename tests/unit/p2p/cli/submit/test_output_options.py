@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.submit import jobs_file
 from p2p.cli.submit.working_folder import WorkingFolder
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
 
@@ -23,7 +23,7 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
     """The submitted jobs, and ``{"upload": True}`` for each uploaded directory."""
     bodies: Posted = []
 
-    def post(client: Client, path: str, body: dict[str, Any], *, key: str | None = None) -> dict[str, Any]:
+    def post(client: CliClient, path: str, body: dict[str, Any], *, key: str | None = None) -> dict[str, Any]:
         bodies.append(body)
         return {"id": ID, "created": True}
 
@@ -31,7 +31,7 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
         bodies.append({"upload": True})
         return {"working_dir": ROOT}
 
-    monkeypatch.setattr(Client, "post_once", post)
+    monkeypatch.setattr(CliClient, "post_once", post)
     monkeypatch.setattr(WorkingFolder, "send", send)
     return bodies
 
@@ -116,9 +116,9 @@ def test_sbatch_names_the_line_of_an_invalid_output(posted: Posted, path: str, m
 
 def test_sbatch_names_its_option_in_an_error_from_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     def reject(*arguments: Any) -> None:
-        raise Failed("overlaps", status=422, field="outputs")
+        raise CommandFailed("overlaps", status=422, field="outputs")
 
-    monkeypatch.setattr(Client, "post_once", reject)
+    monkeypatch.setattr(CliClient, "post_once", reject)
     assert "--outputs: overlaps" in p2pctl("sbatch", "--outputs=out", "--wrap=true").err
 
 

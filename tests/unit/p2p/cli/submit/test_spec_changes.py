@@ -12,7 +12,7 @@ from p2p.cli.submit import command as submit
 from p2p.cli.submit import rerun
 from p2p.cli.submit.spec_changes import changed
 from p2p.cli.submit.submission import post_jobs
-from p2p.system.errors import Failed, Usage
+from p2p.system.errors import CommandFailed, Usage
 
 Body = dict[str, Any]
 ROWS = [{"lr": "1", "bs": "2"}, {"lr": "3", "bs": "2"}]
@@ -65,7 +65,7 @@ def test_slurm_script_keeps_its_layout_and_gets_new_arguments_and_limits() -> No
 def test_git_is_left_out_if_the_leader_rejects_it(is_batch: bool) -> None:
     def post_once(path: str, body: Body) -> Body:
         if "git" in body.get("jobs", [body])[0]:
-            raise Failed("unknown key `git`", status=422, field="jobs[0].git" if is_batch else "git")
+            raise CommandFailed("unknown key `git`", status=422, field="jobs[0].git" if is_batch else "git")
         return body
 
     job, client = {"command": ["true"]}, SimpleNamespace(post_once=post_once)

@@ -12,7 +12,7 @@ from config.settings import WorkerSettings
 from coordination.jobs import features
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values import images
-from coordination.scheduling.fit import Node, Offer, compile_need, with_defaults
+from coordination.scheduling.fit import Offer, PlannedNode, compile_need, with_defaults
 from coordination.scheduling.reasons import tally
 from p2p.features.containers import engines, node_python
 from p2p.features.containers.engines import Engine, GpuAccess, cdi_names
@@ -57,7 +57,7 @@ def test_short_names_refer_to_docker_hub() -> None:
 )
 def test_job_with_an_image_needs_a_node_with_an_engine(has: set[str], reason: str) -> None:
     need = compile_need(with_defaults({"features": features.needed_by({"image": "a"})}))
-    node = Node.of(Offer(node="n1", cpus=1, features=frozenset(has)))
+    node = PlannedNode.of(Offer(node="n1", cpus=1, features=frozenset(has)))
     assert (node.admits(need) is not None, tally(need, [node], idle=True)[0]) == (not reason, reason)
 
 

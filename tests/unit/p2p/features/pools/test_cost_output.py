@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.features.pools.commands.gpus import _usage, cost_table
-from p2p.system.errors import Failed
+from p2p.system.errors import CommandFailed
 
 
 def amount(cost: float) -> dict:
@@ -45,7 +45,7 @@ def test_omitted_rows_idle_time_and_warnings_are_shown() -> None:
 def test_gpu_hours_are_shown_by_an_older_release_and_without_a_leader(status: int, notes: list[str]) -> None:
     def get(path: str) -> dict:
         if path.startswith("/costs"):
-            raise Failed("why", status=status)
+            raise CommandFailed("why", status=status)
         return HOURS
 
     answer = _usage(SimpleNamespace(get=get), "user", 7, 50)

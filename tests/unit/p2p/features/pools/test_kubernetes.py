@@ -13,7 +13,7 @@ import pytest
 from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
-from coordination.pools.records import Listed, OfferedResources, Pool, Presence
+from coordination.pools.records import Listed, MachinePool, OfferedResources, Presence
 from p2p.features.pools.providers import kubernetes, kubernetes_pod
 from p2p.features.pools.providers.kubernetes import KubernetesProvider
 
@@ -23,7 +23,7 @@ SMALL = OfferedResources(cpus=1)
 
 def pool_of(resources=SMALL, wall_seconds=None, **options):
     options = {"namespace": "ml", "image": "python", **options}
-    return Pool(
+    return MachinePool(
         name="k8s", provider="kubernetes", resources=resources, max_nodes=2, options=options, wall_seconds=wall_seconds
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from coordination.errors import Refused
-from coordination.pools.records import Machine
+from coordination.pools.records import RentedMachine
 from p2p.features.pools.provider_calls import ProviderCalls
 from p2p.features.pools.providers import PROVIDERS
 from tests.unit.coordination.pools.support import pool
@@ -32,7 +32,7 @@ async def join_command(pool, name, token):
 async def error_of_up(script, *, age_ms=0, **fields):
     calls = ProviderCalls(Secrets(), join_command, now_ms)
     rented = pool(provider="command", options={"up": script}, **{"secrets": {"API_KEY": "key"}, **fields})
-    calls.up(rented, Machine(name="m", pool="a", requested_ms=now_ms() - age_ms), TOKEN)
+    calls.up(rented, RentedMachine(name="m", pool="a", requested_ms=now_ms() - age_ms), TOKEN)
     assert calls.calling == {"m"}
     await calls.responded.wait()
     assert not calls.calling

@@ -20,7 +20,7 @@ import pytest
 import uv
 import yaml
 
-from coordination.pools.records import OfferedResources, Pool
+from coordination.pools.records import MachinePool, OfferedResources
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.command import CommandProvider
 from tests.support.nodes import ROOT
@@ -51,7 +51,7 @@ class Cloud:
         self.change(offers=[OFFER | {"id": id} for id in (7, 8)])
         files = {file.stem: file.read_text() for file in (ROOT / "examples/pools" / recipe).iterdir()}
         resources = OfferedResources(**yaml.safe_load(files.pop("resources")))
-        pool = Pool(name="gpu", provider="command", resources=resources, max_nodes=2, options=files)
+        pool = MachinePool(name="gpu", provider="command", resources=resources, max_nodes=2, options=files)
         self.variables = {"PATH": f"{folder}:{os.environ['PATH']}", **cloud_mock.SECRETS}
         self.provider = CommandProvider(pool, "0123abcd", self.variables)
 

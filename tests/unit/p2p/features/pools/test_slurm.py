@@ -13,7 +13,7 @@ import pytest
 from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
-from coordination.pools.records import Listed, OfferedResources, Pool, Presence
+from coordination.pools.records import Listed, MachinePool, OfferedResources, Presence
 from p2p.features.pools.providers import slurm, slurm_scripts
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.slurm import SlurmProvider
@@ -27,7 +27,7 @@ JOIN = shlex.join(["sh", "-c", 'exec "$@"', "sh", sys.executable, "-c", "import 
 
 
 def pool_of(resources=SMALL, wall_seconds=None, **options):
-    return Pool(
+    return MachinePool(
         name="hpc", provider="slurm", resources=resources, max_nodes=2, options=options, wall_seconds=wall_seconds
     )
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from coordination.jobs.features import upgrade_first
-from p2p.cli.client import Client
-from p2p.system.errors import Failed
+from p2p.cli.client import CliClient
+from p2p.system.errors import CommandFailed
 from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.inside import p2pctl
 
@@ -60,22 +60,22 @@ class Queue:
             rows = [row for row in rows if row["id"] in NUMBERS] + [self.array] * (asked["state"] == "waiting")
         for name in {"user", "mine"} & asked.keys():
             if self.is_older:
-                raise Failed("there is no such parameter", status=422, field=name)
+                raise CommandFailed("there is no such parameter", status=422, field=name)
             rows = [row for row in rows if row["user"] == asked.get("user", self.caller)]
         return {"jobs": rows, "cursor": None}
 
     def post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
         self.posted.append((path, body))
         if path == f"/jobs/{TWO}/cancel":
-            raise Failed("has ended", status=409)
+            raise CommandFailed("has ended", status=409)
         return {"id": ONE, "created": True}
 
 
 @pytest.fixture
 def queue(monkeypatch: pytest.MonkeyPatch) -> Queue:
     queue = Queue()
-    monkeypatch.setattr(Client, "get", lambda _, path: queue.get(path))
-    monkeypatch.setattr(Client, "post_once", lambda _, path, body: queue.post(path, body))
+    monkeypatch.setattr(CliClient, "get", lambda _, path: queue.get(path))
+    monkeypatch.setattr(CliClient, "post_once", lambda _, path, body: queue.post(path, body))
     return queue
 
 
@@ -117,17 +117,18 @@ def test_mail_options_become_notify(
 
 
 @pytest.mark.parametrize(
-    "error", [Failed("unknown", status=422, field="notify"), Failed(upgrade_first("notify", ["n2"]), status=409)]
+    "error",
+    [CommandFailed("unknown", status=422, field="notify"), CommandFailed(upgrade_first("notify", ["n2"]), status=409)],
 )
 def test_script_with_mail_options_runs_on_an_older_cluster(
-    queue: Queue, monkeypatch: pytest.MonkeyPatch, error: Failed
+    queue: Queue, monkeypatch: pytest.MonkeyPatch, error: CommandFailed
 ) -> None:
-    def post(_: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    def post(_: CliClient, path: str, body: dict[str, Any]) -> dict[str, Any]:
         if "notify" in body:
             raise error
         return queue.post(path, body)
 
-    monkeypatch.setattr(Client, "post_once", post)
+    monkeypatch.setattr(CliClient, "post_once", post)
     said = p2pctl("sbatch", "--mail-type=END", "--wrap=true")
     assert (said.code, len(queue.posted)) == (DONE, 1) and "--mail-type is ignored" in said.err
 

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.features.slurm.in_job import lists
 from p2p.features.slurm.notation import host_list
 from p2p.features.slurm.queries import sacct, sinfo, squeue
@@ -92,8 +92,8 @@ class Queue:
 @pytest.fixture(autouse=True)
 def queue(monkeypatch: pytest.MonkeyPatch) -> Queue:
     queue = Queue()
-    monkeypatch.setattr(Client, "get", lambda _, path: queue.get(path))
-    monkeypatch.setattr(Client, "post_once", lambda _, path, body: queue.post(path))
+    monkeypatch.setattr(CliClient, "get", lambda _, path: queue.get(path))
+    monkeypatch.setattr(CliClient, "post_once", lambda _, path, body: queue.post(path))
     return queue
 
 

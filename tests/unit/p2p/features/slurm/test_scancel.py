@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.client import Client
-from p2p.system.errors import Failed
+from p2p.cli.client import CliClient
+from p2p.system.errors import CommandFailed
 from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.inside import p2pctl
 
@@ -30,7 +30,7 @@ Posted = list[tuple[str, dict[str, Any]]]
 def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
     sent: Posted = []
 
-    def get(_: Client, path: str) -> dict[str, Any]:
+    def get(_: CliClient, path: str) -> dict[str, Any]:
         where, _mark, query = path.partition("?")
         given = dict(urllib.parse.parse_qsl(query))
         if where == "/job_ids":
@@ -41,16 +41,16 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
         is_listed = (lambda job: "counts" not in job) if where == "/jobs" else (lambda job: "." not in job["id"])
         return {"jobs": list(filter(is_listed, rows)), "cursor": None}
 
-    def post(_: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    def post(_: CliClient, path: str, body: dict[str, Any]) -> dict[str, Any]:
         if DONE_JOB in path:
-            raise Failed("it is completed", status=409, field="state")
+            raise CommandFailed("it is completed", status=409, field="state")
         if path == f"/jobs/{ARRAY}.1/signal":
-            raise Failed("it is pending", status=409, field="id")
+            raise CommandFailed("it is pending", status=409, field="id")
         sent.append((path.removeprefix("/jobs/"), body))
         return {}
 
     for name, method in {"get": get, "post": post, "post_once": post}.items():
-        monkeypatch.setattr(Client, name, method)
+        monkeypatch.setattr(CliClient, name, method)
     return sent
 
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from p2p.cli.call import CommandResult
-from p2p.cli.client import Client
+from p2p.cli.client import CliClient
 from p2p.cli.jobs import logs
 from p2p.features.slurm.commands import srun
 from tests.support.cli import DONE, USAGE
@@ -26,12 +26,12 @@ def posted(monkeypatch: pytest.MonkeyPatch) -> Posted:
     def node(cpus: int) -> dict[str, Any]:
         return {"state": "alive", "resources": {"cpus": cpus, "memory_mb": 99, "gpus": [], "labels": {}}}
 
-    def post(_: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    def post(_: CliClient, path: str, body: dict[str, Any]) -> dict[str, Any]:
         bodies.append(body)
         return {"id": "1mad7476caqw2fxtjcvj6", "number": 7, "created": True}
 
-    monkeypatch.setattr(Client, "get", lambda *_: {"nodes": {"small": node(4), "large": node(16)}})
-    monkeypatch.setattr(Client, "post_once", post)
+    monkeypatch.setattr(CliClient, "get", lambda *_: {"nodes": {"small": node(4), "large": node(16)}})
+    monkeypatch.setattr(CliClient, "post_once", post)
     monkeypatch.setattr(logs, "show_to_the_end", lambda *_: CommandResult({}, ()))
     return bodies
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.confinement.paths import Paths
+from p2p.worker.confinement.paths import AllowedPaths
 from p2p.worker.confinement.site import Confinement
 from tests.support.repository import ROOT
 
@@ -24,7 +24,9 @@ class Host:
             path.mkdir(parents=True)
         (self.private / "token").write_bytes(TOKEN)
         read = tuple(map(os.path.realpath, (sys.prefix, sys.base_prefix, "/usr", ROOT / "p2p", self.readable)))
-        self._site = SimpleNamespace(paths=Paths(read, (str(self.shared),)), homes=folder / "node/homes", user=None)
+        self._site = SimpleNamespace(
+            paths=AllowedPaths(read, (str(self.shared),)), homes=folder / "node/homes", user=None
+        )
 
     def job(self, attempt: int = 1, user: str = "ann", **fields) -> LocalJob:
         spec = ClaimedSpec({"user": user, "confined": self.confines, **fields})
