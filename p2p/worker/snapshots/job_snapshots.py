@@ -332,7 +332,7 @@ class JobSnapshots:
             attempt.is_hurried.clear()
 
     def other_nodes(self) -> int:
-        """How many could keep a snapshot."""
+        """The number of other nodes that could keep a copy of a snapshot."""
         return len(self._files.others()) if self._files.settings.copies > 1 else 0
 
     async def _copy(self, attempt: _Attempt, taken: Taken) -> None:
