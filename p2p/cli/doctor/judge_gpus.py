@@ -62,7 +62,7 @@ def findings(
 ) -> list[Finding]:
     """`gpus` and `unreachable` are from ``GET /gpus`` before the check. The worst finding is first."""
     found = [_of_gpu(gpu, [probe for probe in probes if probe.node == gpu["node"]]) for gpu in gpus]
-    found = [_with_confined(one, gpu, confined) for one, gpu in zip(found, gpus, strict=True)]
+    found = [_with_confined(finding, gpu, confined) for finding, gpu in zip(found, gpus, strict=True)]
     found += [*skipped, *_without_confined_report(confined)]
     says, fix = "its GPUs were not checked, because it does not respond", "run `p2pctl cluster doctor`"
     found += [warning(CHECK, says, fix, node) for node in unreachable if all(gpu["node"] != node for gpu in gpus)]
@@ -70,7 +70,10 @@ def findings(
         says = "no GPU was checked" if found else "the cluster has no GPU"
         found.append(problem(CHECK, says, "compare `p2pctl nodes gpus` with nvidia-smi on each host"))
     order = (Level.PROBLEM, Level.WARNING, Level.OK)
-    return sorted((replace(one, says=plain(one.says)) for one in found), key=lambda one: order.index(one.level))
+    return sorted(
+        (replace(finding, says=plain(finding.says)) for finding in found),
+        key=lambda finding: order.index(finding.level),
+    )
 
 
 def not_confined(why: str, node: str | None = None) -> Finding:
@@ -79,7 +82,7 @@ def not_confined(why: str, node: str | None = None) -> Finding:
 
 def _without_confined_report(confined: Sequence[GpuProbe]) -> Iterator[Finding]:
     """One finding for each node."""
-    for node, job in {one.node: one for one in confined if one.report is None or one.was_unconfined}.items():
+    for node, job in {probe.node: probe for probe in confined if probe.report is None or probe.was_unconfined}.items():
         if job.has_failed:
             yield problem(CHECK, f"{_MEMBERS}: the confined {job.why}", _READ_LOGS, node)
         else:
@@ -88,8 +91,12 @@ def _without_confined_report(confined: Sequence[GpuProbe]) -> Iterator[Finding]:
 
 def _with_confined(found: Finding, gpu: JsonObject, confined: Sequence[GpuProbe]) -> Finding:
     """Adds the result of the confined job to that of the others."""
-    own = (one for one in confined if (one.node, one.uuid) == (gpu["node"], gpu["uuid"]) and not one.was_unconfined)
-    if (report := next((one.report for one in own), None)) is None:
+    own = (
+        probe
+        for probe in confined
+        if (probe.node, probe.uuid) == (gpu["node"], gpu["uuid"]) and not probe.was_unconfined
+    )
+    if (report := next((probe.report for probe in own), None)) is None:
         return found
     if (fault := _fault(gpu["uuid"], report)) is None:
         return replace(found, says=f"{found.says}; it works in a confined job")
@@ -105,7 +112,9 @@ def _name(gpu: JsonObject) -> str:
 
 def _of_gpu(gpu: JsonObject, of_node: Sequence[GpuProbe]) -> Finding:
     node, name = gpu["node"], _name(gpu)
-    reports = {one.naming: one.report for one in of_node if one.uuid == gpu["uuid"] and one.report is not None}
+    reports = {
+        probe.naming: probe.report for probe in of_node if probe.uuid == gpu["uuid"] and probe.report is not None
+    }
     for naming, report in reports.items():
         if fault := _fault(gpu["uuid"], report):
             return problem(CHECK, f"{name}, named by {naming}: {fault[0]}", fault[1], node)
@@ -114,7 +123,7 @@ def _of_gpu(gpu: JsonObject, of_node: Sequence[GpuProbe]) -> Finding:
         if not reports and gpu["state"] != "free":
             fix = _FIX_BY_STATE.get(gpu["state"], "run the check again when it is free")
             return warning(CHECK, f"{says}: {_why_not_free(gpu)}", fix, node)
-        job = next((one for one in of_node if one.naming == missing[0] and one.why), None)
+        job = next((probe for probe in of_node if probe.naming == missing[0] and probe.why), None)
         if job is not None and job.has_failed:
             return problem(CHECK, f"{says}: {job.why}", _READ_LOGS, node)
         why = job.why if job is not None else "no job of the check was placed on it"

@@ -111,7 +111,7 @@ def _drift(page: dict[str, Any]) -> DriftFacts:
 
 
 def _sentences(value: Any) -> tuple[str, ...]:
-    return tuple(plain(one, 500) for one in value[:20]) if isinstance(value, list) else ()
+    return tuple(plain(sentence, 500) for sentence in value[:20]) if isinstance(value, list) else ()
 
 
 def _populator(details: dict[str, Any]) -> PopulatorFacts:

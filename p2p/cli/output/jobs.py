@@ -70,7 +70,7 @@ def table(
             span(max(now - job["created_at"], 0)) if job.get("created_at") else "-",
             span(taken(job, now)) if has_run(job) else "-",
             _attempts(job),
-            size_of(sum(one["size"] for one in result_of(job))) if result_of(job) else "-",
+            size_of(sum(output["size"] for output in result_of(job))) if result_of(job) else "-",
             (title_of(job) if on_terminal else name_of(job)) or "-",
             command(job),
             notes(job) or "-",
@@ -108,7 +108,7 @@ def _attempt_details(job: AnyRecord) -> str:
 
 def details(record: AnyRecord) -> str:
     """The DETAILS column: progress, or why the job is queued or has failed."""
-    all_, warnings = members(record), [f"warning: {one}" for one in outcome.warnings(record)]
+    all_, warnings = members(record), [f"warning: {warning}" for warning in outcome.warnings(record)]
     if all_ is None:
         early = str(record["reason"]) if record.get("stopped_early") else ""
         own = [_held(record) or short_why(record)]
@@ -176,8 +176,8 @@ def _held(record: AnyRecord) -> str:
     """What the node of a job does before it starts, or what its result waits for. Otherwise empty."""
     progress = record.get("progress")
     if (members := record.get("storing")) and WAITS_FOR_UPGRADE not in str(progress):
-        nodes = few([one["worker"] for one in members], 3)
-        resources = "still reserved" if any(one["holds_resources"] for one in members) else "free for other jobs"
+        nodes = few([member["worker"] for member in members], 3)
+        resources = "still reserved" if any(member["holds_resources"] for member in members) else "free for other jobs"
         return f"its process has exited on {nodes}, and its files are being copied; its resources there are {resources}"
     if not isinstance(progress, dict):
         return ""
@@ -242,7 +242,10 @@ def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[st
     if hint := stderr_hint(record):
         lines.append(_fact("details", hint))
     lines += [_fact("warning", warning) for warning in outcome.warnings(record)]
-    lines += [_fact("notified", f"{one['event']}: {delivery(one)}") for one in record.get("notifications", ())[::-1]]
+    lines += [
+        _fact("notified", f"{notification['event']}: {delivery(notification)}")
+        for notification in record.get("notifications", ())[::-1]
+    ]
     if record.get("pinned"):
         lines.append(_fact("pinned", "never deleted automatically (p2pctl jobs keep --undo removes the pin)"))
     elif (expires := record.get("files_expire_at")) and "files_deleted" not in record:
@@ -326,7 +329,7 @@ def _facts(record: AnyRecord, now: float, numbered: Callable[[str], str]) -> lis
         ("environment", record.get("environment")),
         ("setup", record.get("setup")),
         ("inputs", _inputs(record.get("inputs") or {})),
-        *(("from", numbered(_source(path, one))) for path, one in record.get("from", {}).items()),
+        *(("from", numbered(_source(path, source))) for path, source in record.get("from", {}).items()),
         ("outputs", shlex.join(record.get("output_paths") or ())),
         ("published", f"{record['publish']}@{record['published']}") if "published" in record
         else ("publishes", record.get("publish")),
@@ -388,12 +391,12 @@ def _snapshot(record: AnyRecord, now: float) -> str:
 
 
 def _earlier_snapshots(record: AnyRecord) -> Iterator[str]:
-    for one in record.get("earlier_snapshots", ()):
-        if one["files"]:
-            size, attempt = f"{files_of(one['files'])}, {size_of(one['size'])}", one["attempt"]
+    for snapshot in record.get("earlier_snapshots", ()):
+        if snapshot["files"]:
+            size, attempt = f"{files_of(snapshot['files'])}, {size_of(snapshot['size'])}", snapshot["attempt"]
             yield f"{size}, last snapshot of attempt {attempt}: p2pctl fetch --attempt {attempt} {shown_id(record)}"
     for reason, dropped in groupby(record.get("dropped_snapshots", ()), itemgetter("reason")):
-        attempts = shortened_list([str(one["attempt"]) for one in dropped])
+        attempts = shortened_list([str(snapshot["attempt"]) for snapshot in dropped])
         yield f"the last snapshot of attempt {attempts} was dropped, because {reason}"
 
 
@@ -401,7 +404,7 @@ def result_of(record: AnyRecord) -> list[LeftFiles]:
     """The outputs of the completed attempt, one per gang member that has any. Failed attempts are excluded."""
     if record["state"] != "completed":
         return []
-    return [one for one in record.get("outputs") or () if one["attempt"] == record["attempt"]]
+    return [output for output in record.get("outputs") or () if output["attempt"] == record["attempt"]]
 
 
 def files_left(record: AnyRecord) -> Iterator[str]:
@@ -411,11 +414,11 @@ def files_left(record: AnyRecord) -> Iterator[str]:
         jobs = f"by {left['jobs']:,} of {record['count']:,}"
         yield f"{files_of(left['files'])}, {size_of(left['size'])}, {jobs}: p2pctl fetch {shown_id(record)}"
     result = record.get("outputs", []) if record.get("interactive") else result_of(record)  # it has one attempt
-    others = [one for one in record.get("outputs") or () if one not in result]
+    others = [output for output in record.get("outputs") or () if output not in result]
     for rows, flag in ((result, ""), (others, f" --attempt {others[0]['attempt']}" if others else "")):
         if rows:
-            count, size = (sum(one[name] for one in rows) for name in ("files", "size"))
-            tries = sorted({one["attempt"] for one in rows})
+            count, size = (sum(output[name] for output in rows) for name in ("files", "size"))
+            tries = sorted({output["attempt"] for output in rows})
             by = f", by attempt {', '.join(map(str, tries))}, not the result" if flag else ""
             yield f"{files_of(count)}, {size_of(size)}{by}: p2pctl fetch{flag} {shown_id(record)}"
 
@@ -423,9 +426,9 @@ def files_left(record: AnyRecord) -> Iterator[str]:
 def _inputs(inputs: dict[str, Input]) -> str:
     """``data/images@3``, followed by its path if that differs from the name."""
     shown = []
-    for path, one in inputs.items():
-        name = one.get("url") or _version(one)
-        shown.append(name if path == one.get("name") else f"{name} at {'.' if is_in_place(path) else path}")
+    for path, job_input in inputs.items():
+        name = job_input.get("url") or _version(job_input)
+        shown.append(name if path == job_input.get("name") else f"{name} at {'.' if is_in_place(path) else path}")
     return ", ".join(shown)
 
 
@@ -532,8 +535,10 @@ def command(record: AnyRecord) -> str:
 def delivery(notification: JobNotification) -> str:
     """``sent (e-mail to ann@example.org); not delivered yet (webhook 1 (example.org)): it responded with 503``."""
     parts = [
-        _DELIVERY[one["state"]] + f" ({one['to']})" * (one["to"] != "-") + (f": {one['error']}" if one["error"] else "")
-        for one in notification["deliveries"]
+        _DELIVERY[sent["state"]]
+        + f" ({sent['to']})" * (sent["to"] != "-")
+        + (f": {sent['error']}" if sent["error"] else "")
+        for sent in notification["deliveries"]
     ]
     return "; ".join(parts) or _DELIVERY[notification["state"]]
 

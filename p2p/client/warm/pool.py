@@ -144,19 +144,19 @@ class WarmPool(CallBacklog):
 
     def _prepare_exit(self) -> None:
         self.close()
-        for worker in [one for one in self._workers.copy() if one.calls and one not in self._detached]:
+        for worker in [other for other in self._workers.copy() if other.calls and other not in self._detached]:
             if not self.waiting and worker.session.tell(wire.DETACH):
                 self._detached.add(worker)
 
     def _scale(self) -> None:
         """Requires `changed`."""
-        now, workers = time.monotonic(), [one for one in self._workers if not one.is_leaving]
-        starting = [one for one in workers if not one.is_ready and not one.calls]
-        free = sum(one.is_ready and one.session.is_connected and not one.calls for one in workers)
-        self._has_served |= any(one.is_ready for one in workers)
+        now, workers = time.monotonic(), [worker for worker in self._workers if not worker.is_leaving]
+        starting = [worker for worker in workers if not worker.is_ready and not worker.calls]
+        free = sum(worker.is_ready and worker.session.is_connected and not worker.calls for worker in workers)
+        self._has_served |= any(worker.is_ready for worker in workers)
         if self.waiting:
             self._needed_at = now
-            room = min(self._limit - len(self._workers), MOST_QUEUED - sum(one.is_queued for one in starting))
+            room = min(self._limit - len(self._workers), MOST_QUEUED - sum(worker.is_queued for worker in starting))
             for _ in range(min(len(self.waiting) - free - len(starting), room) if now >= self._paused_until else 0):
                 self._add_worker()
         elif self.is_closed or now - self._needed_at > QUEUED_SECONDS:
@@ -173,8 +173,8 @@ class WarmPool(CallBacklog):
             if self._options.max_workers is None:
                 self._limit = min(self._client.places(self._client.requires(self._fields)), MOST_WORKERS)
                 self.wake_all()
-            ready = [one.job.record for one in workers if one.job is not None and one.is_ready]
-            queued = [one.job.id for one in workers if one.job is not None and one.is_queued]
+            ready = [worker.job.record for worker in workers if worker.job is not None and worker.is_ready]
+            queued = [worker.job.id for worker in workers if worker.job is not None and worker.is_queued]
             nodes = {record["worker"] for record in ready}
             self.is_contended = bool(ready) and is_contended(self._client.connection, ready[0], nodes, queued)
         except Exception as error:  # the workers report such errors
@@ -184,8 +184,12 @@ class WarmPool(CallBacklog):
 
     def _stuck(self, seconds: float = QUEUED_SECONDS) -> Worker | None:
         """The oldest worker, if all workers are in the queue and it has been there for this long."""
-        workers = [one for one in self._workers.copy() if not one.is_leaving]
-        if workers and all(one.is_queued for one in workers) and time.monotonic() - workers[0].created_at > seconds:
+        workers = [worker for worker in self._workers.copy() if not worker.is_leaving]
+        if (
+            workers
+            and all(worker.is_queued for worker in workers)
+            and time.monotonic() - workers[0].created_at > seconds
+        ):
             return workers[0]
         return None
 
@@ -239,9 +243,9 @@ class WarmPool(CallBacklog):
     def _on_failure(self, failed: Worker, error: Exception) -> None:
         """Fails the waiting calls, unless another worker can run them."""
         with self.changed:
-            others = [one for one in self._workers if not one.is_leaving and one is not failed]
+            others = [worker for worker in self._workers if not worker.is_leaving and worker is not failed]
             failed.is_leaving = True
-            can_continue = any(one.is_ready for one in others) or (self._has_served and is_transient(error))
+            can_continue = any(worker.is_ready for worker in others) or (self._has_served and is_transient(error))
             calls = [] if can_continue else self.take_all()
             if can_continue:
                 self._paused_until = time.monotonic() + PAUSE_SECONDS

@@ -167,7 +167,7 @@ class PoolsLoop(Loop):
         self.report = self.describe(stored)
         for name, pool in stored.pools.items():
             machines = [machine for machine in stored.machines.values() if machine.pool == name]
-            coming = [(one, report.progress(one, calls)) for one in machines if one.state.is_coming]
+            coming = [(machine, report.progress(machine, calls)) for machine in machines if machine.state.is_coming]
             room = limits.headroom(pool, machines, facts.now_ms, calls.list_errors.get(name, ""))
             outlooks.append(Outlook(pool, template(pool, facts.trust), room, coming))
         self._outlooks = outlooks

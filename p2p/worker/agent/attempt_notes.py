@@ -64,7 +64,7 @@ class AttemptNotes:
     async def _keep_looking(self) -> None:
         while True:
             await asyncio.sleep(LOOK_SECONDS)
-            self._watches = {key: one for key, one in self._watches.items() if key in self._allocations.jobs}
+            self._watches = {key: watch for key, watch in self._watches.items() if key in self._allocations.jobs}
             running = [(job, self._watch(job)) for job in self._running()]
             if unsettled := [(job, watch) for job, watch in running if not watch.first_work.is_settled]:
                 outputs = await asyncio.to_thread(list, (_written(job, OUTPUT) for job, _ in unsettled))
@@ -114,7 +114,7 @@ class AttemptNotes:
         if job.gpus and job.nodes == 1 and job.shape["gpu_share"] == 1:
             models = sorted(gpu.model for gpu in self._allocations.total.gpus if gpu.uuid in job.gpus)
             if models and all(models):
-                facts["gpu"] = ", ".join(f"{models.count(one)} x {one}" for one in dict.fromkeys(models))
+                facts["gpu"] = ", ".join(f"{models.count(model)} x {model}" for model in dict.fromkeys(models))
         return facts
 
     def _resumed_from(self, job: LocalJob) -> float:

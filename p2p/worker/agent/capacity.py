@@ -70,7 +70,7 @@ class CapacityReporter:
         free, total = self._allocations.free(), self._allocations.total
         if free.features != self._features:
             free = replace(free, features=self._features)
-        slots = self._allocations.free_slots() - sum(one.holds_resources for one in self._exits)
+        slots = self._allocations.free_slots() - sum(exited.holds_resources for exited in self._exits)
         self._reported_gpus = free.gpus
         pool, host, leaves_at = self._site
         left_ms = None if leaves_at is None else round((leaves_at - time.monotonic()) * 1000)

@@ -166,12 +166,14 @@ class Prefetcher(AttemptHook):
             if job_id in self._current and self._current[job_id][0].hint.job != hint.job:
                 await self._withdraw(job_id)  # it has another snapshot
             if job_id not in self._current:
-                one = self._new(hint)
-                self._current[job_id] = one, asyncio.create_task(self._fetch(one), name=f"prefetch-{job_id}")
+                prefetch = self._new(hint)
+                self._current[job_id] = prefetch, asyncio.create_task(self._fetch(prefetch), name=f"prefetch-{job_id}")
             self._current[job_id][0].hinted_at = time.monotonic()
         preparing = {job.id for job in self._allocations.jobs.values() if job.phase is Phase.PREPARING}
-        for job_id, (one, _) in list(self._current.items()):
-            if time.monotonic() - one.hinted_at >= LINGER_SECONDS and not (one.is_claimed and job_id in preparing):
+        for job_id, (prefetch, _) in list(self._current.items()):
+            if time.monotonic() - prefetch.hinted_at >= LINGER_SECONDS and not (
+                prefetch.is_claimed and job_id in preparing
+            ):
                 await self._withdraw(job_id)
 
     def _new(self, hint: Hint) -> Prefetch:
@@ -179,54 +181,56 @@ class Prefetcher(AttemptHook):
         return Prefetch(self._files, self._space, hint, job)
 
     async def _withdraw(self, job_id: str) -> None:
-        one, task = self._current.pop(job_id)
+        prefetch, task = self._current.pop(job_id)
         await cancel_all([task])
-        await one.undo()
+        await prefetch.undo()
 
     # -- one job -----------------------------------------------------------------------------------------------------
 
-    async def _fetch(self, one: Prefetch) -> None:
+    async def _fetch(self, prefetch: Prefetch) -> None:
         async with self._turns:
             parts = {"snapshot": self._snapshot, "environment": self._environment, "inputs": self._inputs}
-            times = await asyncio.gather(*(_timed(one, name, part(one)) for name, part in parts.items()))
+            times = await asyncio.gather(*(_timed(prefetch, name, part(prefetch)) for name, part in parts.items()))
             if all(times):
-                log.info("job %s: its files were prefetched (%s)", one.job.id, ", ".join(times))
+                log.info("job %s: its files were prefetched (%s)", prefetch.job.id, ", ".join(times))
 
-    async def _fetch_spare(self, one: Prefetch) -> None:
+    async def _fetch_spare(self, prefetch: Prefetch) -> None:
         async with self._spare_turn:
-            if not one.hint.job.get("image"):
-                await _timed(one, "environment", self._environment(one))
+            if not prefetch.hint.job.get("image"):
+                await _timed(prefetch, "environment", self._environment(prefetch))
             if self._files.settings.share_urls:
-                await _timed(one, "models", spare_models.copy(self._work.cache, one.job, one))
+                await _timed(prefetch, "models", spare_models.copy(self._work.cache, prefetch.job, prefetch))
 
-    async def _snapshot(self, one: Prefetch) -> None:
-        roots = [member["root"] for snapshot in one.job.spec.snapshots for member in snapshot["members"]]
-        brought = await asyncio.gather(*(one.bring(root, is_snapshot=True) for root in roots), return_exceptions=True)
+    async def _snapshot(self, prefetch: Prefetch) -> None:
+        roots = [member["root"] for snapshot in prefetch.job.spec.snapshots for member in snapshot["members"]]
+        brought = await asyncio.gather(
+            *(prefetch.bring(root, is_snapshot=True) for root in roots), return_exceptions=True
+        )
         for error in filter(None, brought):
             raise error
         for root in roots:
-            await one.copy(await self._files.run(self._files.listed, root))
+            await prefetch.copy(await self._files.run(self._files.listed, root))
 
-    async def _environment(self, one: Prefetch) -> None:
+    async def _environment(self, prefetch: Prefetch) -> None:
         """In this order, because the key of an environment depends on the image and the working directory."""
         for hook in self._hooks.attempts:
-            await hook.prefetch(one.job)
-        if (root := one.job.spec.working_dir) is not None:
-            await one.bring(root)
-            await self._hooks.setup.prefetch(one.job, one)
-            if not one.is_spare:
-                await one.copy(await self._files.run(self._files.listed, root))
+            await hook.prefetch(prefetch.job)
+        if (root := prefetch.job.spec.working_dir) is not None:
+            await prefetch.bring(root)
+            await self._hooks.setup.prefetch(prefetch.job, prefetch)
+            if not prefetch.is_spare:
+                await prefetch.copy(await self._files.run(self._files.listed, root))
 
-    async def _inputs(self, one: Prefetch) -> None:
-        job = one.job
+    async def _inputs(self, prefetch: Prefetch) -> None:
+        job = prefetch.job
         for given in (*job.spec.inputs.values(), *job.spec.in_place_sources):
             of_sources = (root for ranks in given.get("trees", {}).values() for root in ranks.values())
             for root in filter(None, [given.get("root"), *of_sources]):
-                await one.bring(root)
+                await prefetch.bring(root)
         for path, root in (await self._work.input_roots(job)).items():
             tree = await self._files.run(self._files.listed, root)
             if not await self._files.run(self._prepare_overlay, job, path, tree):
-                await one.copy(tree)
+                await prefetch.copy(tree)
 
     def _prepare_overlay(self, job: LocalJob, path: str, tree: Tree) -> bool:
         """Returns whether the input will be mounted. Blocks."""
@@ -238,13 +242,13 @@ class Prefetcher(AttemptHook):
         return overlays.can_mount(self._files.store.shared_folder(tree, times).resolve(), job.folder.parent)
 
 
-async def _timed(one: Prefetch, name: str, work: Awaitable[None]) -> str:
+async def _timed(prefetch: Prefetch, name: str, work: Awaitable[None]) -> str:
     """Returns the name and duration of the work, or "" if it fails."""
     began = time.monotonic()
     try:
         await work
     except Exception as error:
         is_bug = not isinstance(error, EXPECTED_ERRORS)
-        log.warning("job %s: cannot prefetch its %s: %s", one.job.id, name, in_words(error), exc_info=is_bug)
+        log.warning("job %s: cannot prefetch its %s: %s", prefetch.job.id, name, in_words(error), exc_info=is_bug)
         return ""
     return f"{name} {time.monotonic() - began:.1f} s"

@@ -30,7 +30,11 @@ def check_mounts(job: LocalJob) -> None:
 def cause_of(job: LocalJob, error: Exception) -> Denied | None:
     """Explains an error of the job's preparation, if the kernel has refused a path."""
     if job.reach is not None and isinstance(error, PermissionError):
-        for path in (one for one in (error.filename, error.filename2) if isinstance(one, str | bytes | os.PathLike)):
+        for path in (
+            filename
+            for filename in (error.filename, error.filename2)
+            if isinstance(filename, str | bytes | os.PathLike)
+        ):
             if denial := job.reach.denial(os.fsdecode(path), writing=True):
                 return Denied(f"its files could not be prepared: {denial}")
     return None

@@ -117,12 +117,12 @@ class ClaimedSpec(SentFields):
         self.__dict__ = {key: value for key, value in sent.items() if value is not None}
         if sources := sent.get("from"):
             self.sources = sources
-            self.inputs = {**self.inputs, **{path: one for path, one in sources.items() if not is_in_place(path)}}
+            self.inputs = {**self.inputs, **{path: source for path, source in sources.items() if not is_in_place(path)}}
 
     @property
     def in_place_sources(self) -> list[Input]:
         """The sources at ``.``, whose files become part of the job's working directory."""
-        return [one for path, one in self.sources.items() if is_in_place(path)]
+        return [source for path, source in self.sources.items() if is_in_place(path)]
 
     @property
     def has_work_folder(self) -> bool:

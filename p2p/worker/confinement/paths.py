@@ -69,9 +69,9 @@ def find(settings: Settings, storage: Path, own: Collection[Path]) -> AllowedPat
         elif opened != [path] and os.path.exists(path):  # noqa: PTH110 - Path raises EACCES
             how = "open only in part, and takes no new entries" if opened else "not open"
             problems.append(f"work.shared_paths has {path}, which is {how}, because it overlaps the node's own files")
-    named = [*SYSTEM, *_of_resolver(), *(one for one in _software() if not layout.passes_through(one, write))]
+    named = [*SYSTEM, *_of_resolver(), *(folder for folder in _software() if not layout.passes_through(folder, write))]
     software = [path for path in _real(named) if not _is_within(path, sealed)]
-    read += [one for path in software for one in _without(path, private)] + _real([*own, *_project()])
+    read += [folder for path in software for folder in _without(path, private)] + _real([*own, *_project()])
     listed = (os.path.realpath(ROOT), str(DEV))
     names = (*named, *own, *shared, ROOT, sys.executable, storage, settings.data_dir)
     return AllowedPaths(_outermost(read), _outermost(write), listed, devices(), tuple(problems), names)
@@ -110,9 +110,9 @@ def _software() -> Iterator[str | Path]:
         yield from (_installation(folder) for folder in Path(site).parents[2:3])
     env = job_environment.environment(os.environ)
     wheels = (pip_config.of_machine(env) | pip_config.of_variables(env)).get("find-links", "").split()
-    yield from (one for one in (*wheels, *env.get("UV_FIND_LINKS", "").split(",")) if one.startswith("/"))
+    yield from (folder for folder in (*wheels, *env.get("UV_FIND_LINKS", "").split(",")) if folder.startswith("/"))
     for name in _SEARCH_PATHS:
-        for entry in (one for one in env.get(name, "").split(os.pathsep) if one.startswith("/")):
+        for entry in (folder for folder in env.get(name, "").split(os.pathsep) if folder.startswith("/")):
             (folder,) = _real([entry])
             if not ROOT.is_relative_to(folder):
                 yield entry
@@ -135,7 +135,7 @@ def _installation(prefix: Path) -> str | Path:
 
 def _without(path: Path, private: Collection[Path]) -> Iterator[Path]:
     """The paths that cover `path`, but nothing `private`. A link needs no rule, because that of its target applies."""
-    if not any(one.is_relative_to(path) for one in private):
+    if not any(private_path.is_relative_to(path) for private_path in private):
         yield path
     elif path not in private:
         with suppress(OSError):

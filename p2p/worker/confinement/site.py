@@ -80,7 +80,9 @@ class ConfinementSite:
             opened = (*found.read, *found.write, *found.devices, *self._private, str(self.homes))
             policy["links"] = layout.links((*found.given, *SERVICES), opened)
         if self.host.replaces_root:
-            policy["shows_later_mounts"] = any(is_within(one, found.read) for one in layout.automounts())
+            policy["shows_later_mounts"] = any(
+                is_within(mount_point, found.read) for mount_point in layout.automounts()
+            )
         if self.host.covers_sockets:
             policy["kept"] = [os.path.realpath(self._storage / JOBS)]  # it may have thousands of entries
             policy["spared"], policy["disks"] = [*_SPARED, *layout.remote_mounts()], layout.disks()

@@ -289,8 +289,8 @@ def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
     cluster.wait_voters(3)
     try:
         cluster["n2"].kill()
-        one = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
-        assert "losing one more voter" in one.says("quorum", level="warning")
+        report = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
+        assert "losing one more voter" in report.says("quorum", level="warning")
         cluster["n3"].kill()
         seen = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
         assert seen.code == WRONG

@@ -156,7 +156,11 @@ class InputCopies:
         """For moving the files of a confined job, which may have left a process that puts links on their way."""
         if "@" not in key:
             return None
-        holders = [one for one in Path(os.fsdecode(copy.folder)).parents if one.parent in (self._jobs, self._folder)]
+        holders = [
+            ancestor
+            for ancestor in Path(os.fsdecode(copy.folder)).parents
+            if ancestor.parent in (self._jobs, self._folder)
+        ]
         return Reach(write=tuple(map(os.path.realpath, [*holders[:1], *others])))
 
     def _write(self, entry: Entry, path: bytes, write: Write | None, *, clone: bool) -> None:

@@ -43,8 +43,10 @@ def build(view: Path, base: Path, inputs: list[Placed]) -> None:
 def _without_loss(top: Path, name: str, commit: str) -> str:
     """The commit for a ref if an input has only some files. It stays the cached one if that has others."""
     with suppress(OSError, ValueError):
-        old, new = (top / "snapshots" / one for one in ((top / "refs" / name).read_text(encoding="ascii"), commit))
-        if old.parent == new.parent and any(not (new / one.relative_to(old)).exists() for one in old.rglob("*")):
+        old, new = (
+            top / "snapshots" / revision for revision in ((top / "refs" / name).read_text(encoding="ascii"), commit)
+        )
+        if old.parent == new.parent and any(not (new / path.relative_to(old)).exists() for path in old.rglob("*")):
             return old.name
     return commit
 

@@ -121,8 +121,10 @@ class RemoteInputs:
         """Fetches the URL inputs, and returns all inputs with the roots of their trees. Raises Unavailable and
         CannotStart."""
         return {
-            path: {**one, "root": await self._root_for(job, one["url"])} if "url" in one else one
-            for path, one in job.spec.inputs.items()
+            path: {**job_input, "root": await self._root_for(job, job_input["url"])}
+            if "url" in job_input
+            else job_input
+            for path, job_input in job.spec.inputs.items()
         }
 
     def _remote(self, url: str, access: Access) -> _Remote:
@@ -131,8 +133,12 @@ class RemoteInputs:
 
     def revisions(self, job: LocalJob) -> dict[str, Revision]:
         """Those of the job's ``hf://`` inputs, by path. The marks of older releases have none."""
-        ends = {url: copy.mark.partition(" ")[2] for one, url, copy in self._given if one is job and is_of_hub(url)}
-        return {path: json.loads(end) for path, one in job.spec.inputs.items() if (end := ends.get(one.get("url", "")))}
+        ends = {url: copy.mark.partition(" ")[2] for owner, url, copy in self._given if owner is job and is_of_hub(url)}
+        return {
+            path: json.loads(end)
+            for path, job_input in job.spec.inputs.items()
+            if (end := ends.get(job_input.get("url", "")))
+        }
 
     async def _root_for(self, job: LocalJob, url: str) -> str:
         """An unconfined job's own token is used only where the node's rights fail, so that users share other models."""
@@ -149,7 +155,7 @@ class RemoteInputs:
         job.doing = remote.doing or f"checking its {remote.label}"
         try:
             copy = Copy.of(await self._fetches.result(remote.key, partial(self._bring, remote)))
-            self._given = [*(one for one in self._given if not one[0].ended), (job, url, copy)]
+            self._given = [*(given for given in self._given if not given[0].ended), (job, url, copy)]
             return copy.root
         finally:
             job.doing, remote.jobs = "", [other for other in remote.jobs if other is not job]

@@ -66,10 +66,14 @@ def collision(trees: Mapping[str, Tree]) -> str:
         for entry in tree.entries:
             if not layout.fits(entry.path, entry):
                 path = next(
-                    (one for one in parents(entry.path) if one not in layout.folders and one in layout.placed),
+                    (
+                        parent
+                        for parent in parents(entry.path)
+                        if parent not in layout.folders and parent in layout.placed
+                    ),
                     entry.path,
                 )
-                other = next(one.rank for at, one in layout.placed.items() if path in (at, *parents(at)))
+                other = next(placed.rank for at, placed in layout.placed.items() if path in (at, *parents(at)))
                 return (
                     f"{jobs[other]} and {jobs[n]} have different outputs at {shown(path)}; "
                     "give one of them a path other than '.' in `from`"

@@ -109,11 +109,15 @@ class WindowCopies:
         """Moves those of these versions that the newest idle copy has unchanged into `target`, and returns them."""
         series = _Series(window.name, window.choice, job.confined_user)
         with self._lock:
-            copy = next((one for one in reversed(self._idle()) if one.is_reusable and one.series == series), None)
+            copy = next((idle for idle in reversed(self._idle()) if idle.is_reusable and idle.series == series), None)
             if copy is None:
                 return {}
             rest = dict(copy.versions)
-            same = [rest.pop(one.folder) for one in wanted if one.folder in rest and rest[one.folder].version == one]
+            same = [
+                rest.pop(version.folder)
+                for version in wanted
+                if version.folder in rest and rest[version.folder].version == version
+            ]
             self._replace(copy, replace(copy, versions=rest, is_reusable=False))
             return _move(copy, same, job.folder, target)
 
@@ -146,7 +150,7 @@ class WindowCopies:
         """Deletes idle copies until this much of the disk is free. Those that no job can reuse go first."""
         while self._copies and disk_space.usage(self._allocations.folder).free < free_bytes:
             with self._lock:
-                if (copy := min(self._idle(), key=lambda one: one.is_reusable, default=None)) is None:
+                if (copy := min(self._idle(), key=lambda idle: idle.is_reusable, default=None)) is None:
                     return
                 self._discard(copy)
             self._delete_unrecorded()
@@ -166,7 +170,7 @@ class WindowCopies:
 
     def _without_dropped(self, copy: _Copy) -> _Copy:
         """The files of a version that was deleted must not stay on the disk as a copy."""
-        kept = {folder: one for folder, one in copy.versions.items() if self._is_stored(one.version.root)}
+        kept = {folder: version for folder, version in copy.versions.items() if self._is_stored(version.version.root)}
         dropped = [copy.folder / folder for folder in copy.versions.keys() - kept.keys()]
         behalf.run(copy.user, _reach(copy), _delete_all, dropped)
         return replace(copy, versions=kept)

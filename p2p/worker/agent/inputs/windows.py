@@ -87,22 +87,24 @@ class Windows:
         replaced = job.act(remove_conflicts, EMPTY, target)
         occupied = job.act(_make_folder, target)
         versions = [Version(row) for row in window.rows]
-        placed = self._earlier.take_over(job, window, [one for one in versions if one.folder not in occupied], target)
-        rest = [one for one in versions if one.folder not in placed]
+        placed = self._earlier.take_over(
+            job, window, [version for version in versions if version.folder not in occupied], target
+        )
+        rest = [version for version in versions if version.folder not in placed]
         self._make_room(rest)
         for at in range(0, len(rest), WRITTEN_TOGETHER):
             with ExitStack() as stack:
-                trees = [(one, self._use(window, one, stack)) for one in rest[at : at + WRITTEN_TOGETHER]]
-                times = {one.number: reader.of_tree(tree, one.times) for one, tree in trees}
+                trees = [(version, self._use(window, version, stack)) for version in rest[at : at + WRITTEN_TOGETHER]]
+                times = {version.number: reader.of_tree(tree, version.times) for version, tree in trees}
                 written, conflicts = job.act(self._write, window, trees, times, target, stop)
-            placed |= {folder: one for folder, one in written.items() if folder not in occupied}
+            placed |= {folder: version for folder, version in written.items() if folder not in occupied}
             replaced += conflicts
         self._earlier.record(job, window, target, placed, is_reusable=self._copier.detects_writes())
         return replaced
 
     def _make_room(self, versions: Sequence[Version]) -> None:
-        held = filter(None, (self._store.find(one.root) for one in versions))
-        size = sum(one.data_bytes + (one.files + 1) * copies.BLOCK_BYTES for one in held)
+        held = filter(None, (self._store.find(version.root) for version in versions))
+        size = sum(tree.data_bytes + (tree.files + 1) * copies.BLOCK_BYTES for tree in held)
         if size >= copies.REUSED_BYTES and (lacking := self._copier.free(size + copies.RESERVE_BYTES)):
             raise NoRoom(f"a private copy needs {size_text(size)}, and the disk is {size_text(lacking)} short")
 

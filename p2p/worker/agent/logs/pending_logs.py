@@ -48,7 +48,7 @@ class PendingLogs:
             with suppress(OSError):
                 for line in self._path.read_bytes().splitlines():
                     with suppress(ValueError, TypeError):  # half a line, after a power cut
-                        self._listed.update({one.key: one for one in map(LogSource._make, json.loads(line))})
+                        self._listed.update({source.key: source for source in map(LogSource._make, json.loads(line))})
             return list(self._listed.values())
 
     def add(self, sources: Collection[LogSource]) -> None:

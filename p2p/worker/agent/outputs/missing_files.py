@@ -137,7 +137,7 @@ class Failure:
         elif is_reported_missing and (not exists or _has_no_files(self._work / path)):
             # The job searched a directory whose files were ignored.
             directory = path.partition("*")[0].rpartition("/")[0] if "*" in path else path
-            yield from ((one, one) for one in self._rules if directory and _has_files_in(one, directory))
+            yield from ((rule, rule) for rule in self._rules if directory and _has_files_in(rule, directory))
 
     def _inside(self, text: str) -> str | None:
         """The path relative to the top of the working directory, with links resolved; None if it is not inside."""

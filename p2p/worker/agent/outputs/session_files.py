@@ -37,7 +37,7 @@ class SessionPlaces(Places):
     def _with_parents(self, path: bytes, known: Listing) -> Listing:
         names = [DECLARED, *path.split(b"/")]
         paths = (b"/".join(names[:depth]) for depth in range(2, len(names) + 1))
-        return {one: Stamp.of(os.lstat(self.locate(one))) for one in paths if one not in known}
+        return {given: Stamp.of(os.lstat(self.locate(given))) for given in paths if given not in known}
 
 
 def places_of(undeclared: UndeclaredFiles, job: LocalJob) -> Places:

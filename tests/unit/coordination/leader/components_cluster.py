@@ -172,7 +172,7 @@ class Cluster(LeaderWithWorkers):
     def survivors(self, id: str) -> list[str]:
         """The unfinished copies of a job that has ended."""
         whole = self.reader.component_job(id)
-        copies = [copy for one in whole.components.values() for copy in one.copies]
+        copies = [copy for part in whole.components.values() for copy in part.copies]
         return (
             [copy.id for copy in copies if copy.state not in FINISHED] if self.record(id)["state"] in FINISHED else []
         )

@@ -858,7 +858,7 @@ def test_stopped_node_is_reported_with_the_end_of_its_log() -> None:
 
 def test_unhealthy_gpu_is_not_expected_to_become_free() -> None:
     gpu = {"node": "n1", "index": 0, "uuid": "GPU-a", "state": "unhealthy", "why": "it is lost", "jobs": []}
-    (finding,) = [one for one in judge_gpus.findings([gpu], [], []) if one.node]
+    (finding,) = [found for found in judge_gpus.findings([gpu], [], []) if found.node]
     assert "An unhealthy GPU" in finding.fix
 
 

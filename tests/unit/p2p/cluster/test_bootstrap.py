@@ -328,7 +328,7 @@ def sinks(lists: dict[str, list[str]]) -> list[frozenset[str]]:
 def _closure(lists: dict[str, list[str]], name: str) -> set[str]:
     found, fresh = {name}, {name}
     while fresh:
-        fresh = {other for one in fresh for other in lists[one]} - found
+        fresh = {other for peer in fresh for other in lists[peer]} - found
         found |= fresh
     return found
 
@@ -350,15 +350,15 @@ ACTS = st.lists(
 
 async def disturbed(net: Net, acts: list[tuple[str, str, str]]) -> None:
     """Applies `acts` (start, kill, cut, heal) at random moments of the exchange."""
-    for act, one, other in acts:
-        if act == "start" and one in net.lists:
-            net.start(one)
+    for act, node, other in acts:
+        if act == "start" and node in net.lists:
+            net.start(node)
         elif act == "kill":
-            await net.kill(one)
+            await net.kill(node)
         elif act == "cut":
-            net.cut.add((one, other))
+            net.cut.add((node, other))
         elif act == "heal":
-            net.cut.discard((one, other))
+            net.cut.discard((node, other))
         await net.turns(net.draw.randrange(30))
 
 
