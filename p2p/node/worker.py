@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -41,7 +41,6 @@ from p2p.worker.agent.outputs.session_files import places_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.agent.quota_faults import QuotaFaults
-from p2p.worker.agent.resume_reports import record_restore
 from p2p.worker.agent.route_checks import RouteChecks
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
@@ -118,15 +117,7 @@ def build(node: NodeParts, hardware: Hardware, site: Site) -> WorkerPullLoop:
         on_lost=lambda: worker.on_lost(),  # noqa: PLW0108
     )
     secrets = JobSecrets(settings.node_id, leader, runner, retries.until_answered)
-    files = _make_job_files(
-        node,
-        allocations,
-        hooks,
-        gpus=hardware.gpus,
-        runner=runner,
-        secrets=secrets,
-        record_resume=lambda job: retries.until_answered(lambda: record_restore(leader, job)),
-    )
+    files = _make_job_files(node, allocations, hooks, gpus=hardware.gpus, runner=runner)
     recent = log_limits.recent_bytes(settings.work.log_cap_mb)
     logs = JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING), recent)
     worker: WorkerPullLoop = WorkerPullLoop(
@@ -154,6 +145,7 @@ def build(node: NodeParts, hardware: Hardware, site: Site) -> WorkerPullLoop:
         poll_provider=node.poll_provider,
         is_far=partial(_is_far, node),
     )
+    node.on_stop.append(worker.cancel_steps)
     hooks.attempts += _core_hooks(node, worker, logs)
     _add_loops(node, worker)
     return worker
@@ -212,14 +204,7 @@ def _is_far(node: NodeParts) -> bool:
 
 
 def _make_job_files(
-    node: NodeParts,
-    allocations: Allocations,
-    hooks: Hooks,
-    *,
-    gpus: GpuSampler,
-    runner: RunnerClient,
-    secrets: JobSecrets,
-    record_resume: Callable[[LocalJob], Awaitable[None]],
+    node: NodeParts, allocations: Allocations, hooks: Hooks, *, gpus: GpuSampler, runner: RunnerClient
 ) -> JobFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
     storage = (node.job_site.commands or allocations.folder).parent
@@ -244,18 +229,8 @@ def _make_job_files(
         pauser=partial(Pauser, runner=runner),
         gpus=gpus,
     )
-    job_files = JobFiles(
-        files,
-        folders,
-        snapshots,
-        hooks,
-        undeclared=undeclared,
-        outside=OutsideFiles(undeclared, runner_pid, allocations.jobs),
-        fetch_secrets=secrets.fetch,
-        record_resume=record_resume,
-    )
-    node.on_stop.append(job_files.stop)
-    return job_files
+    outside = OutsideFiles(undeclared, runner_pid, allocations.jobs)
+    return JobFiles(files, folders, snapshots, hooks, undeclared=undeclared, outside=outside)
 
 
 def _core_hooks(node: NodeParts, worker: WorkerPullLoop, logs: JobLogs) -> Iterator[AttemptHook]:
