@@ -96,7 +96,7 @@ class HostPool:
         by = f"{order}, by {getpass.getuser()} on {socket.gethostname()}"
         mark = secrets.token_hex(8)
 
-        async def one(host: FleetHost) -> None:
+        async def hold_host(host: FleetHost) -> None:
             held = asyncio.Event()
             task = asyncio.create_task(
                 host.order("hold", seconds=None, held=held, order=by, name=host.name, mark=mark, fresh=not rolls)
@@ -110,9 +110,9 @@ class HostPool:
                 await task
 
         first = await self._first_host() if rolls else next(iter(self.hosts.values()))
-        raise_all((await spread({first.name: first}, one, 1))[1], f"{order}: nothing was changed on any host")
+        raise_all((await spread({first.name: first}, hold_host, 1))[1], f"{order}: nothing was changed on any host")
         others = {name: host for name, host in self.hosts.items() if name != first.name}
-        raise_all((await spread(others, one, self._parallel))[1], f"{order}: nothing was changed on any host")
+        raise_all((await spread(others, hold_host, self._parallel))[1], f"{order}: nothing was changed on any host")
 
     @property
     def holds(self) -> bool:
@@ -134,7 +134,7 @@ class HostPool:
     async def others(self, act: Callable[[FleetHost], Awaitable[T]]) -> tuple[dict[str, T], list[str]]:
         """The results of a read-only `act` on the hosts that were not chosen, and the names of those that failed."""
 
-        async def one(plan: HostPlan) -> T:
+        async def act_on_host(plan: HostPlan) -> T:
             try:
                 async with asyncio.timeout(OTHER_HOST_SECONDS):
                     return await act(await self._connect(plan))
@@ -142,7 +142,7 @@ class HostPool:
                 raise CommandFailed(f"{plan.name}: no response") from None
 
         plans = {plan.name: plan for plan in self.inventory.hosts if plan not in self._plans}
-        results, errors = await spread(plans, one, self._parallel)
+        results, errors = await spread(plans, act_on_host, self._parallel)
         return results, sorted(errors)
 
     async def each(
@@ -167,7 +167,7 @@ async def spread(
     results: dict[K, T] = {}
     errors: dict[K, CliError] = {}
 
-    async def one(key: K, thing: S) -> None:
+    async def act_in_slot(key: K, thing: S) -> None:
         async with slots:
             try:
                 results[key] = await act(thing)
@@ -176,7 +176,7 @@ async def spread(
 
     async with asyncio.TaskGroup() as group:
         for key, thing in things.items():
-            group.create_task(one(key, thing))
+            group.create_task(act_in_slot(key, thing))
     return results, errors
 
 

@@ -714,7 +714,7 @@ async def _stop(host: FleetHost, kill_jobs: bool) -> bool:
 async def run(fleet: Fleet, command: str, seconds: float, on_line: Say) -> JsonObject:
     """Runs a shell command on each host, streaming output to `on_line`. Needs only sshd, so it can install Python."""
 
-    async def one(plan: HostPlan) -> int:
+    async def run_on_host(plan: HostPlan) -> int:
         def line(text: str) -> None:
             on_line(plan.name, text)
 
@@ -722,5 +722,5 @@ async def run(fleet: Fleet, command: str, seconds: float, on_line: Say) -> JsonO
             done = await remote.run(command, seconds=seconds, on_line=line, on_error_line=line, in_login_shell=True)
             return done.code
 
-    codes, errors = await spread({plan.name: plan for plan in fleet.chosen}, one, fleet.parallel)
+    codes, errors = await spread({plan.name: plan for plan in fleet.chosen}, run_on_host, fleet.parallel)
     return {"exit_codes": codes, "failed": {name: str(error) for name, error in errors.items()}}

@@ -112,7 +112,7 @@ function others(fits = () => true) {
     .map(([name, node]) => [name, `${location.protocol}//${node.address}/dashboard${location.hash}`]);
 }
 
-function banner(one) {
+function banner(notice) {
   const text = h("span");
   const old = h("span", { class: "age", "aria-hidden": "true" }); // otherwise a screen reader would announce every second
   const links = h("span", { class: "links" });
@@ -125,7 +125,7 @@ function banner(one) {
     },
   );
   const way = h("span");
-  const node = h("p", { class: `banner ${one.kind}`, "data-banner": one.id }, h("span", { class: "mark", "aria-hidden": "true" }, "!"), h("span", {}, text, old, h("span", { class: "ways" }, way, links)));
+  const node = h("p", { class: `banner ${notice.kind}`, "data-banner": notice.id }, h("span", { class: "mark", "aria-hidden": "true" }, "!"), h("span", {}, text, old, h("span", { class: "ways" }, way, links)));
   return {
     node,
     update(next) {
@@ -141,11 +141,11 @@ function banner(one) {
 
 /** Updates the banners in `root`, and greys out the page when its data is stale. */
 export function keepBanners(root) {
-  const show = list(root, (one) => one.id, banner);
+  const show = list(root, (notice) => notice.id, banner);
   return () => {
     const found = due();
     show(found);
-    document.body.classList.toggle("old", found.some((one) => one.kind === "bad"));
+    document.body.classList.toggle("old", found.some((notice) => notice.kind === "bad"));
   };
 }
 

@@ -25,8 +25,8 @@ export function common(error) {
 /** A card that is hidden while it is empty. `most` limits the reasons in each list. */
 export function reasons({ most, signal }) {
   const trouble = warningBanner();
-  const failed = part("Why jobs failed", (one) => one.error, causeRow);
-  const pending = part("Why jobs wait", (one) => one.why, waitRow);
+  const failed = part("Why jobs failed", (group) => group.error, causeRow);
+  const pending = part("Why jobs wait", (group) => group.why, waitRow);
   const node = h("section", { class: "card reasons", "aria-label": "Reasons for failed and pending jobs", hidden: true }, trouble, failed.node, pending.node);
   const asked = source({ name: "The reasons", path: () => ["/work_queue/reasons"], every: EVERY_MS, draw, trouble, signal });
   let known = null;
@@ -51,7 +51,7 @@ export function reasons({ most, signal }) {
   function part(title, words, row) {
     const more = h("span", { class: "dim" });
     const rows = h("ol");
-    const show = list(rows, (one) => one.key, () => row(asked));
+    const show = list(rows, (group) => group.key, () => row(asked));
     const node_ = h("div", {}, h("h2", {}, title, more), rows);
     return {
       node: node_,
@@ -68,10 +68,10 @@ export function reasons({ most, signal }) {
 /** Gives each reason a stable `key`, so that its row keeps the focus. The key is its text without numbers, plus a counter for duplicates. */
 function keyed(all, words) {
   const times = new Map();
-  return all.map((one) => {
-    const bare = words(one).replaceAll(/\d+/g, "#");
+  return all.map((group) => {
+    const bare = words(group).replaceAll(/\d+/g, "#");
     times.set(bare, (times.get(bare) ?? 0) + 1);
-    return { ...one, key: `${times.get(bare)} ${bare}` };
+    return { ...group, key: `${times.get(bare)} ${bare}` };
   });
 }
 
@@ -95,18 +95,18 @@ function causeRow(asked) {
   let newest = null;
   return {
     node: row.node,
-    update(one) {
-      newest = one;
-      say(row.many, count(one.jobs));
-      say(row.words, one.error);
-      row.words.setAttribute("href", `#/jobs/${encodeURIComponent(one.newest)}`);
+    update(group) {
+      newest = group;
+      say(row.many, count(group.jobs));
+      say(row.words, group.error);
+      row.words.setAttribute("href", `#/jobs/${encodeURIComponent(group.newest)}`);
       row.words.title = "The newest of these jobs";
-      const where = one.worker_count === 1 ? `all on ${one.workers[0]}` : one.worker_count ? `on ${plural(one.worker_count, "node")}` : null;
-      const since = one.jobs > 1 ? `since ${clock(one.first_at)}, last ${ago(one.last_at, now())}` : ago(one.last_at, now());
-      say(row.about, [one.kinds.join(", "), where, since].filter(Boolean).join(" · "));
-      look.setAttribute("href", `#/jobs?${new URLSearchParams({ q: common(one.error), state: "failed" })}`);
-      look.setAttribute("aria-label", `Show the jobs that failed with: ${one.error}`);
-      again.setAttribute("aria-label", `Retry the jobs that failed with: ${one.error}`);
+      const where = group.worker_count === 1 ? `all on ${group.workers[0]}` : group.worker_count ? `on ${plural(group.worker_count, "node")}` : null;
+      const since = group.jobs > 1 ? `since ${clock(group.first_at)}, last ${ago(group.last_at, now())}` : ago(group.last_at, now());
+      say(row.about, [group.kinds.join(", "), where, since].filter(Boolean).join(" · "));
+      look.setAttribute("href", `#/jobs?${new URLSearchParams({ q: common(group.error), state: "failed" })}`);
+      look.setAttribute("aria-label", `Show the jobs that failed with: ${group.error}`);
+      again.setAttribute("aria-label", `Retry the jobs that failed with: ${group.error}`);
     },
   };
 }
@@ -128,12 +128,12 @@ function waitRow() {
   const row = reason("calm", look);
   return {
     node: row.node,
-    update(one) {
-      say(row.many, count(one.jobs));
-      say(row.words, one.why);
-      row.words.setAttribute("href", `#/jobs/${encodeURIComponent(one.next)}`);
+    update(group) {
+      say(row.many, count(group.jobs));
+      say(row.words, group.why);
+      row.words.setAttribute("href", `#/jobs/${encodeURIComponent(group.next)}`);
       row.words.title = "The next of these jobs";
-      say(row.about, `the next in line was submitted at ${clock(one.since)}, ${ago(one.since, now())}`);
+      say(row.about, `the next in line was submitted at ${clock(group.since)}, ${ago(group.since, now())}`);
     },
   };
 }

@@ -175,7 +175,7 @@ def _voters(page: dict[str, Any]) -> VotersFacts:
     last = whole(page.get("last_index"))
     since = number(page.get("leader_since"))
 
-    def one(row: dict[str, Any], *, learner: bool) -> VoterFacts:
+    def voter_facts(row: dict[str, Any], *, learner: bool) -> VoterFacts:
         match = number(row.get("match_index"))
         return VoterFacts(
             node=plain(row.get("node"), 80),
@@ -191,8 +191,8 @@ def _voters(page: dict[str, Any]) -> VotersFacts:
 
     return VotersFacts(
         voters=(
-            *(one(row, learner=False) for row in rows(page.get("voters"))),
-            *(one(row, learner=True) for row in rows(page.get("learners"))),
+            *(voter_facts(row, learner=False) for row in rows(page.get("voters"))),
+            *(voter_facts(row, learner=True) for row in rows(page.get("learners"))),
         ),
         leader_for=None if since is None else time.time() - since,
         sites={plain(site, 140): names(nodes) for site, nodes in table(page.get("sites")).items()},

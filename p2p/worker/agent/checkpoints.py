@@ -98,10 +98,15 @@ class Checkpoints:
 
     async def send(self, checkpoints: list[_Checkpoint]) -> None:
         """If this raises, the checkpoints remain due."""
-        await self._send(tuple(Began(*each.job.key, each.job.started_ms or 0, each.body) for each in checkpoints))
+        await self._send(
+            tuple(
+                Began(*checkpoint.job.key, checkpoint.job.started_ms or 0, checkpoint.body)
+                for checkpoint in checkpoints
+            )
+        )
         now = self._clock()
-        for each in checkpoints:
-            self._sent[each.job.key] = _Sent(each.body, now, each.stamp, read_at=now)
+        for checkpoint in checkpoints:
+            self._sent[checkpoint.job.key] = _Sent(checkpoint.body, now, checkpoint.stamp, read_at=now)
 
 
 def _inherited(job: LocalJob) -> bytes | None:

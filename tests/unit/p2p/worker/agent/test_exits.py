@@ -36,7 +36,7 @@ def add(allocations, name, phase=Phase.STORING, gpus=(), reason="exit", exit_cod
 
 
 def held(exits, now):
-    return {one.job: one.holds_resources for one in exits.look(now)}
+    return {exited.job: exited.holds_resources for exited in exits.look(now)}
 
 
 def test_only_attempts_that_store_for_a_while_are_reported(allocations):

@@ -110,7 +110,7 @@ async def test_job_gets_the_packages_of_mamba(comparison, layout):
     assert job.launch.variables.get("MESH_THREADS") == ("2" if EXPORT in layout.files.values() else None)
 
 
-@each(*(replace(one, is_campaign=True) for one in LOCAL))
+@each(*(replace(local, is_campaign=True) for local in LOCAL))
 async def test_node_with_conda_installs_the_same_packages(comparison, layout, conda):
     empty = comparison.filled("@CHANNEL@").replace("/lab", "/empty")
     settings = {"channels": [empty], "default_channels": [empty], "register_envs": False}
