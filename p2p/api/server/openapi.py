@@ -105,6 +105,7 @@ class Problem(TypedDict):
     idempotency_key: NotRequired[Annotated[str, says("for a write, the key to use when retrying it")]]
     ready: NotRequired[Annotated[bool, says("only from GET /ready")]]
     reason: NotRequired[Annotated[str, says("only from GET /ready: why the node is not ready")]]
+    code: NotRequired[Annotated[str, says("from GET /ready, the code of `reason`; from a TLS port, `speaks_tls`")]]
 
 
 class Declared(NamedTuple):
