@@ -56,7 +56,9 @@ class Node:
         job = self._allocations.local_job(str(self._number), 1, spec)
         if has_overlay:
             job.work.mkdir(parents=True)
-            job.launch.mounts = [overlays.Mount(f"{self._folder}/input", str(job.work), f"{job.folder}/m", "", True)]
+            job.launch.mounts = [
+                overlays.OverlayMount(f"{self._folder}/input", str(job.work), f"{job.folder}/m", "", True)
+            ]
         began = time.time_ns()
         await self.runner.start([self._specs.of(job, self._settings.work)])
         while (last := (await self._reports.get())[-1]).state != "exited":

@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 KEY_FILE, KEY_BYTES = "job-credentials.key", 32
 
 
-class Claim(NamedTuple):
+class CredentialClaim(NamedTuple):
     """What a credential states. The fencing token tells apart two jobs that had the same id."""
 
     job: str
@@ -40,14 +40,14 @@ class JobCredentials:
     """`running` returns the claim of an attempt that runs on this node, or None. It raises Refused (503) while
     the node does not know its attempts yet."""
 
-    def __init__(self, key: bytes, running: Callable[[str, int], Claim | None]) -> None:
+    def __init__(self, key: bytes, running: Callable[[str, int], CredentialClaim | None]) -> None:
         self._key, self._running = key, running
 
-    def issue(self, claim: Claim) -> str:
+    def issue(self, claim: CredentialClaim) -> str:
         stated = claim if claim.is_barred else claim[:-1]  # as earlier releases read it
         return self._signed(_encoded(json.dumps(stated, separators=(",", ":")).encode()))
 
-    def verify(self, credential: str) -> Claim | None:
+    def verify(self, credential: str) -> CredentialClaim | None:
         """The claim of a valid credential, or None. Raises Refused (403) for one that is barred."""
         if not credential.isascii() or not hmac.compare_digest(credential, self._signed(_body(credential))):
             return None
@@ -60,9 +60,9 @@ class JobCredentials:
         return f"{JOB_TOKEN_PREFIX}{body}.{_encoded(hmac.digest(self._key, body.encode(), 'sha256'))}"
 
 
-def claim_in(credential: str) -> Claim:
+def claim_in(credential: str) -> CredentialClaim:
     """What a credential states, after its signature has been checked."""
-    return Claim(*json.loads(base64.urlsafe_b64decode(_body(credential) + "==")))
+    return CredentialClaim(*json.loads(base64.urlsafe_b64decode(_body(credential) + "==")))
 
 
 def _body(credential: str) -> str:

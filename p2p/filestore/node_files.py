@@ -28,7 +28,7 @@ from coordination.space.amounts import StoreSpace
 from p2p.cluster.cluster import Cluster
 from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.copying import bundles
-from p2p.filestore.copying.awaited import AwaitedTree, Copies, Senders
+from p2p.filestore.copying.awaited import AwaitedTree, Senders, TreeCopies
 from p2p.filestore.copying.bulk_copies import BundleFetches
 from p2p.filestore.copying.completions import CompletionCopies
 from p2p.filestore.copying.outgoing_copies import OutgoingCopies
@@ -502,7 +502,7 @@ class NodeFiles:
         *,
         of: Collection[tuple[str, int]] = (),
         gang: Collection[str] = (),
-    ) -> Copies:
+    ) -> TreeCopies:
         """As `spread`, with the reasons for missing copies. A copy on an untrusted node is listed but does not count,
         and such a node must name the attempts that the tree is `of`. The hosts of a `gang` are the last choice."""
         if self.peers.is_untrusted:

@@ -38,13 +38,13 @@ STALLED_SECONDS = 3.0  # a copy without progress is given up after this long, if
 
 class Cached(NamedTuple):
     root: str
-    note: bytes = b""  # for `Wanted.accept`; at most MAX_NOTE_BYTES
+    note: bytes = b""  # for `WantedTree.accept`; at most MAX_NOTE_BYTES
 
 
 _Entry = TypeVar("_Entry", Cached, CacheOffer)
 
 
-class Wanted(NamedTuple):
+class WantedTree(NamedTuple):
     key: str  # a digest; one key may have several entries
     label: str  # for people, such as "environment requirements.txt"
     shared: bool  # whether the nodes take it from each other
@@ -65,7 +65,7 @@ class TreeCache:
         self._files, self._entries = files, files.store.cached
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._doing: dict[str, str] = {}  # by key: what the call that has the turn waits for
-        self._waiting: dict[str, list[Wanted]] = {}  # by key: the calls that wait for their turn
+        self._waiting: dict[str, list[WantedTree]] = {}  # by key: the calls that wait for their turn
         self.in_use = self._entries.in_use  # each returns roots that must stay; may block
 
     def entries(self, key: str) -> list[Cached]:
@@ -73,7 +73,7 @@ class TreeCache:
         found = self._entries.of_key(key)
         return [Cached(entry.root, entry.note) for entry in found if self._files.store.has(entry.root)]
 
-    async def get(self, wanted: Wanted, make: Callable[[], Awaitable[Cached]]) -> Cached:
+    async def get(self, wanted: WantedTree, make: Callable[[], Awaitable[Cached]]) -> Cached:
         """Returns an accepted entry whose tree is in this node's store. If there is none, `make` adds one. Calls for
         the same key take turns, and `make` runs in the caller's task. Raises what `make` raises, and OSError if there
         is no space for another node's tree.
@@ -93,7 +93,9 @@ class TreeCache:
         finally:
             asyncio.get_running_loop().call_soon(self._entries.release, wanted.key)
 
-    async def copy(self, wanted: Wanted, bring: Callable[[str], Awaitable[None]], *, if_single: bool) -> Cached | None:
+    async def copy(
+        self, wanted: WantedTree, bring: Callable[[str], Awaitable[None]], *, if_single: bool
+    ) -> Cached | None:
         """Like `get`, but makes no entry. `bring` downloads a tree. With `if_single`, an entry that several nodes have
         is not copied, and one that another node is making is waited for."""
         if if_single:
@@ -108,7 +110,7 @@ class TreeCache:
             await bring(offer.root)
             return await self._record(wanted, Cached(offer.root, offer.note))
 
-    async def _wait_for_maker(self, wanted: Wanted) -> None:
+    async def _wait_for_maker(self, wanted: WantedTree) -> None:
         deadline = time.monotonic() + SPARE_SECONDS
         while time.monotonic() < deadline:
             async with self._turn(wanted):
@@ -116,29 +118,29 @@ class TreeCache:
                     return
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _look(self, wanted: Wanted) -> Turn:
+    async def _look(self, wanted: WantedTree) -> Turn:
         """Asks the leader about a key without keeping its turn."""
         try:
             return await self._ask(wanted, WANTS) or Turn()
         finally:
             await self._ask(wanted, DONE)
 
-    async def add(self, wanted: Wanted, cached: Cached) -> None:
+    async def add(self, wanted: WantedTree, cached: Cached) -> None:
         """Adds an entry for a tree that is in this node's store."""
         await self._record(wanted, cached)
 
-    async def _local(self, wanted: Wanted) -> Cached | None:
+    async def _local(self, wanted: WantedTree) -> Cached | None:
         cached = await self._first_accepted(wanted, self.entries(wanted.key))
         return await self._record(wanted, cached) if cached is not None else None
 
-    async def _first_accepted(self, wanted: Wanted, entries: Sequence[_Entry]) -> _Entry | None:
+    async def _first_accepted(self, wanted: WantedTree, entries: Sequence[_Entry]) -> _Entry | None:
         for entry in entries:
             if await self._files.run(wanted.accept, Cached(entry.root, entry.note)):
                 return entry
         return None
 
     @asynccontextmanager
-    async def _turn(self, wanted: Wanted) -> AsyncIterator[None]:
+    async def _turn(self, wanted: WantedTree) -> AsyncIterator[None]:
         key = wanted.key
         turn, waiting = self._turns.setdefault(key, asyncio.Lock()), self._waiting.setdefault(key, [])
         waiting.append(wanted)
@@ -156,7 +158,7 @@ class TreeCache:
             self._doing.pop(key, None)
             turn.release()
 
-    def _announce(self, wanted: Wanted, what: str) -> None:
+    def _announce(self, wanted: WantedTree, what: str) -> None:
         """Tells all callers of this key what they wait for."""
         if self._doing.get(wanted.key, wanted.waits_here) != what:
             self._doing[wanted.key] = what
@@ -165,7 +167,7 @@ class TreeCache:
             if what != wanted.waits_here:
                 wanted.on_wait(what)
 
-    async def _record(self, wanted: Wanted, cached: Cached) -> Cached:
+    async def _record(self, wanted: WantedTree, cached: Cached) -> Cached:
         assert len(cached.note) <= MAX_NOTE_BYTES, "the caller limits its notes"
         changes = self._entries.changes
         await self._files.run(self._write, wanted, cached)
@@ -174,7 +176,7 @@ class TreeCache:
             self._files.on_cached()
         return cached
 
-    def _write(self, wanted: Wanted, cached: Cached) -> None:
+    def _write(self, wanted: WantedTree, cached: Cached) -> None:
         tags = (wanted.tag,) if wanted.tag else ()
         self._entries.use(CacheEntry(wanted.key, cached.root, cached.note, wanted.label, wanted.shared, tags))
         self._files.store.touch(cached.root)
@@ -184,7 +186,7 @@ class TreeCache:
 
     # -- shared entries ------------------------------------------------------------------------------------------------
 
-    async def _from_cluster(self, wanted: Wanted, make: Callable[[], Awaitable[Cached]]) -> Cached:
+    async def _from_cluster(self, wanted: WantedTree, make: Callable[[], Awaitable[Cached]]) -> Cached:
         try:
             cached = await self._from_others(wanted, WANTS)
             if cached is None:
@@ -199,7 +201,7 @@ class TreeCache:
         finally:
             await self._ask(wanted, DONE)
 
-    async def _from_others(self, wanted: Wanted, state: str) -> Cached | None:
+    async def _from_others(self, wanted: WantedTree, state: str) -> Cached | None:
         """Waits for another node's entry, and fetches its tree. Returns None if there is no node to wait for."""
         rejected, heard_at = set[str](), time.monotonic()
         while True:
@@ -220,7 +222,7 @@ class TreeCache:
                 await asyncio.sleep(POLL_SECONDS)
             heard_at = time.monotonic()
 
-    async def _fetch(self, wanted: Wanted, offer: CacheOffer) -> bool:
+    async def _fetch(self, wanted: WantedTree, offer: CacheOffer) -> bool:
         if self._files.store.has(offer.root):
             return True
         if not self._files.addresses(offer.nodes):
@@ -238,7 +240,7 @@ class TreeCache:
             await cancel_all([copying])
         return True
 
-    async def _watch(self, wanted: Wanted, offer: CacheOffer, copying: asyncio.Task[None]) -> None:
+    async def _watch(self, wanted: WantedTree, offer: CacheOffer, copying: asyncio.Task[None]) -> None:
         """A download waits a minute for its sources to return, which is too long for what can be made again."""
         left, moved_at = 0, time.monotonic()
         while not (await asyncio.wait([copying], timeout=POLL_SECONDS))[0]:
@@ -251,7 +253,7 @@ class TreeCache:
                 raise Unavailable(f"node {offer.nodes[0]} does not respond")
         copying.result()
 
-    async def _make(self, wanted: Wanted, make: Callable[[], Awaitable[Cached]]) -> Cached:
+    async def _make(self, wanted: WantedTree, make: Callable[[], Awaitable[Cached]]) -> Cached:
         async def renew() -> None:
             await self._ask(wanted, MAKES)
 
@@ -267,7 +269,7 @@ class TreeCache:
             self._files.cache_reports.making.discard(wanted.key)
             await cancel_all([renewing])
 
-    async def _ask(self, wanted: Wanted, state: str, rejected: Collection[str] = ()) -> Turn | None:
+    async def _ask(self, wanted: WantedTree, state: str, rejected: Collection[str] = ()) -> Turn | None:
         """None if no leader responds. With an older one, there is nothing to wait for."""
         try:
             return await self._files.leader.cache_turn(Request(self._files.node, wanted.key, state, tuple(rejected)))

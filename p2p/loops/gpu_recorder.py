@@ -16,7 +16,7 @@ from p2p.loops.base import Loop
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.gpu.record import HOUR_MS, GpuHourUse, GpuUseLog
 
 INTERVAL_SECONDS = 10.0
@@ -34,7 +34,7 @@ class GpuRecorderLoop(Loop):
         self,
         record: GpuUseLog,
         allocations: Allocations,
-        gpus: Callable[[], Reading],
+        gpus: Callable[[], NodeGpuReading],
         *,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
@@ -51,7 +51,7 @@ class GpuRecorderLoop(Loop):
         ended = [allocations.gave_back.popleft() for _ in range(len(allocations.gave_back))]
         await asyncio.to_thread(self._write, [*ended, *running], allocations.gpu_grants(), reading, now)
 
-    def _write(self, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant], reading: Reading, now: int) -> None:
+    def _write(self, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant], reading: NodeGpuReading, now: int) -> None:
         try:
             until: dict[Held, int] = {}
             self._unsaved += [*self._present(reading, now), *self._held(jobs, grants, reading, now, until)]
@@ -67,7 +67,7 @@ class GpuRecorderLoop(Loop):
             self._record.close()  # the next use reopens the database, or recreates it if it is corrupt
             self._failed(error)
 
-    def _present(self, reading: Reading, now: int) -> Iterator[GpuHourUse]:
+    def _present(self, reading: NodeGpuReading, now: int) -> Iterator[GpuHourUse]:
         if not 0 < now - self._turned_ms <= WATCHED_MS:
             return
         for place, gpu in enumerate(reading.gpus):
@@ -78,7 +78,12 @@ class GpuRecorderLoop(Loop):
             yield from by_hour(there, share=1.0, use=None)
 
     def _held(
-        self, jobs: Iterable[LocalJob], grants: Sequence[GpuGrant], reading: Reading, now: int, until: dict[Held, int]
+        self,
+        jobs: Iterable[LocalJob],
+        grants: Sequence[GpuGrant],
+        reading: NodeGpuReading,
+        now: int,
+        until: dict[Held, int],
     ) -> Iterator[GpuHourUse]:
         """Yields the GPU use since the last iteration, and notes in `until` how far each attempt is recorded."""
         owner, granted = ownership(grants), {grant.key: grant for grant in grants}

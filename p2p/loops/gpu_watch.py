@@ -22,7 +22,7 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.linux import processes
 from p2p.worker.attempt.gpu_faults import note_fault
 from p2p.worker.gpu.accounting import Excess, Leftover, excesses, leftovers
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class GpuWatchLoop(Loop):
     def __init__(
         self,
         worker: WorkerPullLoop,
-        reading: Callable[[], Reading],
+        reading: Callable[[], NodeGpuReading],
         alerts: AlertBook,
         now_ms: Callable[[], int],
         *,
@@ -67,7 +67,7 @@ class GpuWatchLoop(Loop):
         await self._apply_policy(found)
         await self._end(left)
 
-    async def _release_jobs(self, reading: Reading) -> None:
+    async def _release_jobs(self, reading: NodeGpuReading) -> None:
         """There is no grace period, because a program would save garbage in it. An interactive job cannot continue
         elsewhere, so it only gets a warning."""
         for job in list(self._worker.allocations.jobs.values()) if reading.faults else ():
@@ -90,7 +90,7 @@ class GpuWatchLoop(Loop):
 
     # -- leftovers ---------------------------------------------------------------------------------------------------
 
-    def _leftovers(self, reading: Reading) -> list[Leftover]:
+    def _leftovers(self, reading: NodeGpuReading) -> list[Leftover]:
         """The leftover processes that the runner has had time to kill."""
         known = self._worker.known_attempts()
         if known is None:
@@ -117,7 +117,7 @@ class GpuWatchLoop(Loop):
                 self.stats["leftovers_ended"] += last_signal is None
 
 
-def _unhealthy(reading: Reading) -> dict[AlertName, str]:
+def _unhealthy(reading: NodeGpuReading) -> dict[AlertName, str]:
     """One alert per GPU, or a single alert if no GPU can be read."""
     if reading.error is not None:
         return {GPU_ERROR.name: f"no GPU of this node is offered: {reading.error}"}

@@ -21,7 +21,7 @@ from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.system.tasks import cancel_all, in_thread, spawn
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.hangs import probes, samples
 from p2p.worker.hangs.activity import ProcessActivity
 from p2p.worker.hangs.inquiry import LEAST_SECONDS, Inquiry, ProgressRhythm
@@ -54,7 +54,7 @@ class HangWatchLoop(Loop):
     def __init__(
         self,
         worker: WorkerPullLoop,
-        gpus: Callable[[], Reading],
+        gpus: Callable[[], NodeGpuReading],
         save_stacks: Callable[[Key, str], Awaitable[object]],
         *,
         least_seconds: float = LEAST_SECONDS,

@@ -11,7 +11,7 @@ import psutil
 
 from p2p.loops.base import Loop
 from p2p.system import disk_space
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.machine import cgroups
 from p2p.worker.machine.usage_history import INTERVAL_SECONDS, GpuUsageSample, UsageHistory, UsageSample
 
@@ -29,7 +29,7 @@ class NodeHistoryLoop(Loop):
         data_dir: Path,
         *,
         running_jobs: Callable[[], int],
-        gpus: Callable[[], Reading],
+        gpus: Callable[[], NodeGpuReading],
     ) -> None:
         super().__init__(INTERVAL_SECONDS)
         self._history, self._data_dir = history, data_dir

@@ -21,7 +21,7 @@ from p2p.runner.linux.processes import Stat
 from p2p.system.tasks import start_thread
 from p2p.worker.attempt.local_job import Key
 from p2p.worker.gpu.accounting import ownership, utilization
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.hangs import output
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.inspection.final_stacks import FinalStacks
@@ -61,7 +61,7 @@ class ProcessWatchLoop(Loop):
     def __init__(
         self,
         worker: WorkerPullLoop,
-        gpus: Callable[[], Reading],
+        gpus: Callable[[], NodeGpuReading],
         *,
         interval_seconds: float = INTERVAL_SECONDS,
         clock: Callable[[], float] = time.monotonic,
@@ -176,7 +176,7 @@ class ProcessWatchLoop(Loop):
         return known._replace(cpu_seconds=stat.cpu_seconds, seen_at=now, ended=not stat.alive)
 
     def _describe(
-        self, samples: dict[int, ProcessSample], before: dict[int, ProcessSample], reading: Reading
+        self, samples: dict[int, ProcessSample], before: dict[int, ProcessSample], reading: NodeGpuReading
     ) -> tuple[list[InspectedProcess], int]:
         holders = [holder for gpu in reading.gpus for holder in gpu.holders]
         now, found = self._clock(), []

@@ -27,13 +27,13 @@ from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.folder_pruning import FolderPruner
 from p2p.worker.agent.gang_ports import GangPorts
-from p2p.worker.agent.heartbeats import Heartbeats
+from p2p.worker.agent.heartbeats import HeartbeatSender
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports, record_restore
-from p2p.worker.agent.route_checks import RouteChecks
+from p2p.worker.agent.route_checks import RouteProber
 from p2p.worker.agent.usage_samples import UsageSampler
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key
@@ -75,7 +75,7 @@ class WorkerPullLoop(Loop):
         logs: JobLogs | None = None,
         site: Site | None = None,
         quota_faults: QuotaFaults | None = None,
-        route_checks: RouteChecks | None = None,
+        route_checks: RouteProber | None = None,
         poll_provider: Callable[[], Awaitable[None]] | None = None,
         is_far: Callable[[], bool] = lambda: False,
     ) -> None:
@@ -119,7 +119,7 @@ class WorkerPullLoop(Loop):
         )
         self.stop_attempts = stopper.stop_attempts
         self.end_attempt, self.kill_attempt = stopper.end_attempt, stopper.kill_attempt
-        self._heartbeats = Heartbeats(
+        self._heartbeats = HeartbeatSender(
             dispatcher,
             allocations,
             heartbeat_seconds=heartbeat_seconds,

@@ -14,7 +14,7 @@ from coordination.errors import Refused
 from coordination.links import FAR_SECONDS
 from coordination.queue.commands import KEEPING, QUOTA_FAULTS
 from coordination.scheduling.fit import POOL_LABEL
-from p2p.access.job_credentials import Claim, JobCredentials, load_key
+from p2p.access.job_credentials import CredentialClaim, JobCredentials, load_key
 from p2p.cluster.releases import voters_below
 from p2p.loops.base import ErrorCount
 from p2p.loops.gpu_recorder import GpuRecorderLoop
@@ -41,7 +41,7 @@ from p2p.worker.agent.outputs.session_files import places_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.agent.quota_faults import QuotaFaults
-from p2p.worker.agent.route_checks import RouteChecks
+from p2p.worker.agent.route_checks import RouteProber
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import log_limits
@@ -55,7 +55,7 @@ from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.machine.resources import detect
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.pausing import Pauser
-from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.received import ReceivedPieces
 
 
 async def start_gpu_sampler(node: NodeParts) -> None:
@@ -88,7 +88,7 @@ async def start_gpu_sampler(node: NodeParts) -> None:
 
 
 async def start_job_credentials(node: NodeParts) -> None:
-    def running(job: str, attempt: int) -> Claim | None:
+    def running(job: str, attempt: int) -> CredentialClaim | None:
         worker = node.info.worker()
         if worker is None or not worker.restored:
             raise Refused(503, "this node has just started, and does not know its jobs yet; nothing was done")
@@ -186,13 +186,13 @@ def _make_start_specs(node: NodeParts, allocations: Allocations, hooks: Hooks, r
     )
 
 
-def _route_checks(node: NodeParts, leader: DispatcherClient, site: Site) -> RouteChecks | None:
+def _route_checks(node: NodeParts, leader: DispatcherClient, site: Site) -> RouteProber | None:
     """A node without a token listens on loopback only. If others reach it through a proxy, it cannot be measured."""
     host = (node.cluster.address or "").rpartition(":")[0].strip("[]") or site.host or "127.0.0.1"
     only_host = node.token.current is None
     if only_host and not is_loopback(host):
         return None
-    return RouteChecks(node.settings.node_id, leader, host, only_host=only_host)
+    return RouteProber(node.settings.node_id, leader, host, only_host=only_host)
 
 
 def _is_far(node: NodeParts) -> bool:
@@ -213,7 +213,7 @@ def _make_job_files(
     limit_bytes = settings.files.undeclared_outputs_mb << 20
     undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)
 
-    def received(job: LocalJob) -> Received:
+    def received(job: LocalJob) -> ReceivedPieces:
         return hooks.received(job)
 
     def runner_pid() -> int | None:

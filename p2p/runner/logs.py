@@ -15,7 +15,7 @@ import threading
 from pathlib import Path
 
 from p2p.runner.adaptive_interval import AdaptiveInterval
-from p2p.runner.stream import MAX_FILE_BYTES, Stream, StreamCut, data_from, size_of
+from p2p.runner.stream import MAX_FILE_BYTES, CapturedStream, StreamCut, data_from, size_of
 
 TAIL_BYTES = 4_096
 TAIL_LINES = 20
@@ -42,7 +42,7 @@ class StreamCap:
     __slots__ = ("_cap_bytes", "_cut", "_hole", "_holes", "_interval", "_lock", "_old_bytes", "_stream", "is_large")
 
     def __init__(self, path: str, cap_bytes: int, *, holes: bool = True) -> None:
-        self._stream = Stream(path)
+        self._stream = CapturedStream(path)
         self._cap_bytes = cap_bytes
         self._holes = holes
         self._lock = threading.Lock()
@@ -175,14 +175,14 @@ def stderr_size(directory: str) -> int:
     """Costs one system call if there is no log yet."""
     path = f"{directory}/stderr"
     try:
-        return Stream(path).look().size if os.access(path, os.F_OK) else 0
+        return CapturedStream(path).look().size if os.access(path, os.F_OK) else 0
     except (OSError, ValueError):  # the start reports a path with a NUL byte
         return 0
 
 
 def tail(directory: str, name: str = "stderr", after: int = 0) -> str:
     """The last lines of a log after an offset: at most 20 lines and 4 KB."""
-    stream = Stream(f"{directory}/{name}")
+    stream = CapturedStream(f"{directory}/{name}")
     try:
         kept = stream.look()
         chunks = stream.chunks(max(kept.start, kept.size - TAIL_BYTES, after), kept.size)

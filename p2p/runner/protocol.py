@@ -27,7 +27,7 @@ from typing import Any, NamedTuple, Self
 
 import msgpack
 
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.environment import NOTHING, AddedVariables, Environment
 
 PROTOCOL = 1  # increment when an older peer could misunderstand a newer one
@@ -83,7 +83,7 @@ class StartSpec(NamedTuple):
     bare: bool = False  # do not create the directory, and discard the output
     secrets: Sequence[str] = ()  # values to mask in the logs and in the error
     container: str = ""  # the name of its container, if ``argv`` starts a keeper (`p2p.runner.containers`)
-    confinement: Policy | None = None  # see `p2p.runner.confinement`
+    confinement: ConfinementPolicy | None = None  # see `p2p.runner.confinement`
     piped_logs: bool = False  # the process gets pipes even if it has no secrets, so it cannot truncate its logs
 
     @property

@@ -46,7 +46,7 @@ class KeptRange(NamedTuple):
     size: int
 
 
-class Stream:
+class CapturedStream:
     """Reads a stream. Every method blocks, raises ``OSError`` if the disk fails, and treats a missing file as empty."""
 
     __slots__ = ("_cut_path", "old_path", "path")

@@ -27,7 +27,7 @@ from p2p.transfer.tree import Tree
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.snapshots.metrics import SnapshotMetrics
-from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.received import ReceivedPieces
 
 
 class CannotStart(Exception):
@@ -116,7 +116,7 @@ class Setup:
         """Deletes what is no longer needed. Blocks."""
 
 
-class Collected(NamedTuple):
+class CollectedMetrics(NamedTuple):
     """The metrics of a finished attempt, and the warnings about them."""
 
     extents: Mapping[str, Extent] = {}
@@ -133,7 +133,7 @@ class Collected(NamedTuple):
         return metric_summary.packed(extents)
 
 
-NOTHING = Collected()
+NOTHING = CollectedMetrics()
 
 
 class MetricReader(SnapshotMetrics):
@@ -141,7 +141,7 @@ class MetricReader(SnapshotMetrics):
 
     def collect(
         self, ended: Sequence[tuple[LocalJob, bool]], with_outputs: Collection[Key]
-    ) -> tuple[dict[Key, Collected], list[Key]]:
+    ) -> tuple[dict[Key, CollectedMetrics], list[Key]]:
         """Takes finished attempts, each with whether it ran to its end. Returns the metrics of those that could be read
         in one slice of time, and the other attempts in the order in which to continue."""
         return {job.key: NOTHING for job, _ in ended}, []
@@ -159,7 +159,7 @@ class Hooks:
     attempts: list[AttemptHook] = field(default_factory=list)
     setup: Setup = field(default_factory=Setup)
     metrics: MetricReader = field(default_factory=MetricReader)
-    received: Callable[[LocalJob], Received] = field(default=lambda job: Received())
+    received: Callable[[LocalJob], ReceivedPieces] = field(default=lambda job: ReceivedPieces())
 
     def overriding(self, method: str) -> Sequence[AttemptHook]:
         """The attempt hooks that define this method. Most do not, and it is called for every short job."""

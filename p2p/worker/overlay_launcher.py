@@ -39,7 +39,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def main(plan: str, *command: str) -> int:
-    """`plan` is JSON: ``{"mounts": [overlays.Mount, ...], "cwd": path, "folder": path, "paths": [...]}``.
+    """`plan` is JSON: ``{"mounts": [overlays.OverlayMount, ...], "cwd": path, "folder": path, "paths": [...]}``.
     Without a command, only tests whether the mounts work. Returns an exit code if the command was not executed."""
     order = json.loads(plan)
     try:

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from p2p.features.containers.engines import APPTAINER, ContainerMount, Engine
 from p2p.features.containers.node_python import HOST, NodePython
 from p2p.runner.confinement import landlock
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.system.disk import write_atomically
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import SERVICES, TMP
@@ -57,7 +57,7 @@ def of(
     assert job.confinement is not None, "a node without it starts no confined job"
     site, top = job.confinement.site, f"/.p2p-{secrets.token_hex(8)}"
     own = [ContainerMount(str(commands), f"{top}/bin", writable=False)]
-    policy = Policy(abi=site.host.abi, write=["/", job.directory], sockets=SERVICES)
+    policy = ConfinementPolicy(abi=site.host.abi, write=["/", job.directory], sockets=SERVICES)
     policy["has_own_root"] = site.host.abi < landlock.TRUNCATION
     plan: dict[str, Any] = {"confinement": policy, "proof": own[0].target}
     if engine.name == APPTAINER:  # it shows the host's /dev and /sys

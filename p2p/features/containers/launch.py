@@ -48,7 +48,7 @@ class Runtime(NamedTuple):
 
 
 class Image(NamedTuple):
-    """A job's image, after the pull. It is the job's `local_job.Container`."""
+    """A job's image, after the pull. It is the job's `local_job.PulledImage`."""
 
     id: str  # changes whenever its content does
     source: str  # the image's reference in the engine's command

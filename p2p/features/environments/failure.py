@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from coordination.wording import last_line
 from p2p.runner import logs
-from p2p.runner.stream import Stream
+from p2p.runner.stream import CapturedStream
 
 READ_BYTES = 256 << 10  # from the end of the output
 LAST_LINES = 40  # that are searched for an exception or a general error
@@ -54,7 +54,7 @@ class BuildOutput(NamedTuple):
     def read(cls, log: Path) -> BuildOutput:
         """Blocks."""
         try:
-            kept = (stream := Stream(str(log))).look()
+            kept = (stream := CapturedStream(str(log))).look()
             raw = b"".join(chunk for _, chunk in stream.chunks(max(kept.start, kept.size - READ_BYTES), kept.size))
         except OSError:
             raw = b""

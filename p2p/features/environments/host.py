@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2p.worker import side_process
-from p2p.worker.attempt.local_job import Launch, LocalJob
+from p2p.worker.attempt.local_job import LaunchSettings, LocalJob
 from p2p.worker.launch import confined_launches
 
 QUERY_SECONDS = 60.0
@@ -126,7 +126,7 @@ def _query(command: list[str], env: Mapping[str, str], job: LocalJob) -> Any:
     ids: dict[str, Any] = {"user": user.uid, "group": user.gid, "extra_groups": user.groups} if user else {}
     with suppress(OSError, ValueError, subprocess.SubprocessError):
         if job.spec.confined:  # without the job's folder, which the node is still preparing
-            in_home = replace(job, directory=job.home or "", launch=Launch())
+            in_home = replace(job, directory=job.home or "", launch=LaunchSettings())
             command, env = confined_launches.beside(in_home, command, env, "/")
             return json.loads(side_process.output(command, env, seconds=QUERY_SECONDS))
         done = subprocess.run(command, env=env, cwd="/", capture_output=True, check=True, timeout=QUERY_SECONDS, **ids)

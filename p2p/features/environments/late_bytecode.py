@@ -26,7 +26,7 @@ from p2p.features.environments.result import BuildResult, Prepared
 from p2p.features.environments.scratch import LOG, Scratch, shared_variables
 from p2p.filestore.storing.store import Missing
 from p2p.filestore.storing.unpack import fill
-from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.filestore.tree_cache import Cached, TreeCache, WantedTree
 from p2p.runner import logs
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.transfer.durable import delete
@@ -76,7 +76,7 @@ class LateBytecode:
         self._started_without = deque[_Started](maxlen=REMEMBERED_JOBS)
         self.tree = lru_cache(DECODED_TREES)(site.files.store.tree)
 
-    async def root_for(self, job: LocalJob, prepared: Prepared, wanted: Wanted) -> str:
+    async def root_for(self, job: LocalJob, prepared: Prepared, wanted: WantedTree) -> str:
         """The root of the result's bytecode, or "" if it needs none or must do without. `wanted` is the result's."""
         began = time.monotonic()
         if (getting := self.begin(job, prepared, wanted)) is None:
@@ -88,7 +88,7 @@ class LateBytecode:
                 break
         return getting.root
 
-    def begin(self, job: LocalJob, prepared: Prepared, wanted: Wanted) -> _Getting | None:
+    def begin(self, job: LocalJob, prepared: Prepared, wanted: WantedTree) -> _Getting | None:
         """Starts to get the result's bytecode, unless that has begun, is not needed or has failed recently."""
         now = time.monotonic()
         self._failed_at = {key: at for key, at in self._failed_at.items() if now - at < RETRY_SECONDS}
@@ -97,7 +97,7 @@ class LateBytecode:
             return None
         if (getting := self._getting.get(key)) is None:
             getting = self._getting[key] = _Getting()
-            own = Wanted(key, f"bytecode of {wanted.label}", wanted.shared, tag=wanted.tag, on_wait=getting.on_wait)
+            own = WantedTree(key, f"bytecode of {wanted.label}", wanted.shared, tag=wanted.tag, on_wait=getting.on_wait)
             getting.task = asyncio.create_task(self._get(own, getting, job, prepared), name=f"bytecode-{key[:12]}")
         return getting
 
@@ -123,7 +123,7 @@ class LateBytecode:
         await cancel_all(self.tasks)
         self._getting.clear()
 
-    async def _get(self, wanted: Wanted, getting: _Getting, job: LocalJob, prepared: Prepared) -> None:
+    async def _get(self, wanted: WantedTree, getting: _Getting, job: LocalJob, prepared: Prepared) -> None:
         try:
             getting.root = (await self._cache.get(wanted, partial(self._make, getting, job, prepared))).root
         except (OSError, Missing, BadTree) as error:

@@ -121,7 +121,7 @@ class EnvironmentPlacer:
         mounted = {}
         for top in map(os.fsdecode, prepared.result.manifest.environments):
             (target := make_parents(job.work, top)).mkdir(exist_ok=True)
-            mount = overlays.Mount(
+            mount = overlays.OverlayMount(
                 str(layers[0] / top), str(target), str(mount_rules.next_scratch(job)), is_volatile=True
             )
             mounted[top] = root

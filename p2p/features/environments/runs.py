@@ -36,10 +36,10 @@ from p2p.features.environments.reuse import EnvironmentReuse
 from p2p.features.environments.scratch import LOG
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.storing.job_storage import BUILD_CACHES
-from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.filestore.tree_cache import Cached, TreeCache, WantedTree
 from p2p.runner import logs
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
-from p2p.runner.stream import Stream, gap_notice
+from p2p.runner.stream import CapturedStream, gap_notice
 from p2p.system.job_user import acting
 from p2p.system.tasks import cancel_all, run_periodically, spawn, wait_for_event
 from p2p.transfer.durable import delete
@@ -76,10 +76,10 @@ class BuildOrder(NamedTuple):
     may_start_early: bool = False  # the job can use an `Unstored` result
 
     @property
-    def wanted(self) -> Wanted:
+    def wanted(self) -> WantedTree:
         spec, is_shared = self.job.spec, self.recipe.tool is not Tool.SHELL
         tag = environment_tag(spec.working_dir, spec.command, spec.environment, spec.setup, spec.user)
-        return Wanted(self.reuse.key, self.recipe.label, is_shared, self.reuse.accepts, tag)
+        return WantedTree(self.reuse.key, self.recipe.label, is_shared, self.reuse.accepts, tag)
 
 
 @dataclass
@@ -357,7 +357,7 @@ class _LiveLog:
     def copy_from(self, log: Path) -> None:
         """Appends what is new in `log`. A full disk is left for the build to report."""
         with self._lock, suppress(OSError):
-            source = Stream(str(log))
+            source = CapturedStream(str(log))
             kept = source.look()
             for offset, chunk in source.chunks(max(self._offset, kept.start), kept.size):
                 gap = offset - self._offset

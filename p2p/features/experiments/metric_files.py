@@ -20,7 +20,7 @@ from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, list_place
+from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlace, SnapshotPlaces, list_place
 from p2p.worker.snapshots.restore import Contents
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
@@ -37,7 +37,7 @@ def record_start(job: LocalJob, contents: Contents | None = None) -> None:
 
 
 def _record_start(job: LocalJob, contents: Contents | None) -> None:
-    if found := _versions(_in_places(Places(job).all)):
+    if found := _versions(_in_places(SnapshotPlaces(job).all)):
         (job.folder / MANIFEST).write_bytes(msgpack.packb(found))
     if contents is not None and contents.history:
         checksums = file_sources.checksums(_oldest_first(found), MOST_FILES)
@@ -62,10 +62,10 @@ def find(job: LocalJob) -> list[str]:
 
 
 def _find(job: LocalJob) -> list[str]:
-    places = Places(job).all
+    places = SnapshotPlaces(job).all
     if not job.spec.has_work_folder and job.cwd in (job.folder, job.work):
         followed = {DECLARED + b"/" + os.fsencode(path) for path in job.spec.follows}
-        places.append(Place(DECLARED, job.cwd, followed, is_project=True))
+        places.append(SnapshotPlace(DECLARED, job.cwd, followed, is_project=True))
     changed = changes.changed(job, _has_metric_name)
     undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed)
     found = _versions(_in_places(places)) | _versions(undeclared)
@@ -129,7 +129,7 @@ def in_shared_directory(job: LocalJob) -> str | None:
     return None
 
 
-def _in_places(places: list[Place]) -> Iterator[tuple[bytes, Stamp]]:
+def _in_places(places: list[SnapshotPlace]) -> Iterator[tuple[bytes, Stamp]]:
     for place in places:
         for path, stamp in list_place(place).items():
             yield os.fsencode(place.path) + path[len(place.prefix) :], stamp

@@ -37,9 +37,9 @@ from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
-from p2p.worker.hooks import NOTHING, AttemptHook, Collected, MetricReader
+from p2p.worker.hooks import NOTHING, AttemptHook, CollectedMetrics, MetricReader
 from p2p.worker.reports import progress_log, report_file
-from p2p.worker.reports.pace import Pace
+from p2p.worker.reports.pace import ReportRate
 from p2p.worker.reports.small_files import names_in
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.places import Listing
@@ -74,7 +74,7 @@ class _Attempt:
     lock: threading.Lock = field(default_factory=threading.Lock)
     search_at: float = 0.0  # monotonic
     final_seconds: float | None = None  # spent since the exit
-    collected: Collected | None = None  # once everything is read
+    collected: CollectedMetrics | None = None  # once everything is read
     sent: LiveMetrics | None = None
     sent_at: float = 0.0
     values: int = 0  # of all metrics
@@ -105,7 +105,7 @@ class MetricWatch(AttemptHook, MetricReader):
         """For the last two, see `JobSnapshots.note_new_metrics` and `ResumeChecks.update`."""
         self._allocations, self._dispatcher, self._interval_seconds = allocations, dispatcher, interval_seconds
         self._attempts: dict[Key, _Attempt] = {}
-        self._without_metrics: dict[Key, Collected] = {}  # finished attempts that need no collector
+        self._without_metrics: dict[Key, CollectedMetrics] = {}  # finished attempts that need no collector
         self._matcher = Matcher()
         self._voters_are_upgraded = voters_are_upgraded
         self._on_ahead = on_ahead
@@ -200,7 +200,7 @@ class MetricWatch(AttemptHook, MetricReader):
                     for name, extent in extents.items()
                     if counts.get(name) and extent.step is not None
                 }
-                job.pace = job.pace or Pace()
+                job.pace = job.pace or ReportRate()
                 job.pace.note(steps, time.monotonic())
                 if (values := sum(counts.values())) > attempt.values:
                     attempt.values, job.progress.measured_at = values, time.monotonic()
@@ -253,8 +253,8 @@ class MetricWatch(AttemptHook, MetricReader):
 
     def collect(
         self, ended: Sequence[tuple[LocalJob, bool]], with_outputs: Collection[Key]
-    ) -> tuple[dict[Key, Collected], list[Key]]:
-        found: dict[Key, Collected] = {}
+    ) -> tuple[dict[Key, CollectedMetrics], list[Key]]:
+        found: dict[Key, CollectedMetrics] = {}
         skipped: list[Key] = []
         interrupted: list[Key] = []
         until = time.monotonic() + SLICE_SECONDS
@@ -281,10 +281,10 @@ class MetricWatch(AttemptHook, MetricReader):
         names = names_in(job.directory)
         if _has_sources(job, names, has_outputs=has_outputs):
             return True
-        self._without_metrics[job.key] = Collected(may_have_reports=False, names=names)
+        self._without_metrics[job.key] = CollectedMetrics(may_have_reports=False, names=names)
         return False
 
-    def finish(self, job: LocalJob, until: float, *, completed: bool) -> Collected | None:
+    def finish(self, job: LocalJob, until: float, *, completed: bool) -> CollectedMetrics | None:
         """Reads the rest of an attempt's metrics until a monotonic time. Returns None if it must be called again.
         Blocks."""
         if not _may_be_read(job) or job.started_ms is None:
@@ -296,7 +296,7 @@ class MetricWatch(AttemptHook, MetricReader):
                 collector.best.look()
                 warnings = collector.warnings(complete=completed)
                 warnings += not_compared.at_end(job, collector) if completed else []
-                attempt.collected = Collected(collector.extents(final=True), warnings)
+                attempt.collected = CollectedMetrics(collector.extents(final=True), warnings)
             return attempt.collected
 
     def _read_rest(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:

@@ -22,7 +22,7 @@ from p2p.system.tasks import cancel_all, wait_unless
 from p2p.transfer.listing import WHOLE_BYTES
 
 
-class Copies(NamedTuple):
+class TreeCopies(NamedTuple):
     """The nodes that have a tree. If they are fewer than `wanted`, `refusals` has the reasons."""
 
     nodes: list[str]
@@ -58,7 +58,7 @@ class AwaitedTree:
         """Whether it is worth asking the leader for the nodes that have the tree already."""
         return not self._is_assumed_new and bool(gaps_of(self._holders, CopyNeed(copies, Gap.COPIES), self.fleet))
 
-    async def copy(self, need: CopyNeed, known_holders: Collection[str]) -> Copies:
+    async def copy(self, need: CopyNeed, known_holders: Collection[str]) -> TreeCopies:
         """Gives up when this node no longer has the tree. A copy on a leaving node is listed but does not count."""
         staying = {name for name, node in self.fleet.nodes.items() if node.risk != LEAVING}
         self._holders |= staying.intersection(known_holders) - {self._senders.node}
@@ -67,8 +67,8 @@ class AwaitedTree:
         refusals = await CopyQueue.make(self, self._root, need)
         wanted = min(need.copies, len(staying))
         if not self._senders.store.has(self._root):
-            return Copies(sorted(self._holders - {self._senders.node}), wanted, refusals)
-        return Copies(sorted(self._holders), wanted, refusals if len(self._holders & staying) < wanted else [])
+            return TreeCopies(sorted(self._holders - {self._senders.node}), wanted, refusals)
+        return TreeCopies(sorted(self._holders), wanted, refusals if len(self._holders & staying) < wanted else [])
 
     def holders(self, root: str) -> Set[str]:
         return self._holders

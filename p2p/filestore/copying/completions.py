@@ -16,7 +16,7 @@ from coordination.http.link import NOT_NOW
 from coordination.retries import STEADY
 from coordination.scheduling.copies import LOST_AFTER, Completion, completion
 from p2p.cluster.cluster import Cluster
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.copying.targets import CopyTargets
 from p2p.filestore.peer_addresses import PeerAddresses
 
@@ -40,7 +40,7 @@ class CompletionCopies:
         self._peers, self._monotonic = peers, monotonic
         self._no_leader_at = -math.inf
 
-    async def copy(self, root: str, replicate: Callable[[], Awaitable[Copies]]) -> Copies:
+    async def copy(self, root: str, replicate: Callable[[], Awaitable[TreeCopies]]) -> TreeCopies:
         """Repeats `replicate` until the job may complete. If it gives up, the absent nodes are among the refusals."""
         began = self._monotonic()
         while True:
@@ -52,11 +52,11 @@ class CompletionCopies:
                 return copies if copies.refusals else self._with_absences(copies)
             await asyncio.sleep(STEADY.pause_seconds())
 
-    def _with_absences(self, copies: Copies) -> Copies:
+    def _with_absences(self, copies: TreeCopies) -> TreeCopies:
         reasons = [f"{node} is away" for node in sorted(self._targets.absent())] or ["the others were away"]
-        return Copies(copies.nodes, min(copies.wanted + len(reasons), self._settings.copies), reasons)
+        return TreeCopies(copies.nodes, min(copies.wanted + len(reasons), self._settings.copies), reasons)
 
-    async def decide(self, root: str, copies: Copies, *, waited: float = 0.0) -> Completion:
+    async def decide(self, root: str, copies: TreeCopies, *, waited: float = 0.0) -> Completion:
         made = len(copies.nodes) - self._peers.is_untrusted  # the copy on such a node does not count
         has_enough = made >= min(self._settings.copies, 2)
         absent_for = [] if has_enough else self._absences(copies)
@@ -73,7 +73,7 @@ class CompletionCopies:
             patience=LOST_AFTER * self._settings.replace_after_seconds,
         )
 
-    def _absences(self, copies: Copies) -> list[float]:
+    def _absences(self, copies: TreeCopies) -> list[float]:
         """A node that has returned just after the copies were made counts as absent, so that it is asked."""
         absent_for = list(self._targets.absent().values())
         possible = len(self._peers.staying()) - self._peers.is_untrusted

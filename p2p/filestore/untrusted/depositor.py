@@ -16,7 +16,7 @@ from coordination.http.link import NOT_NOW, Address, Link, LinkBroken, LinkRefus
 from coordination.retries import QUICK
 from coordination.scheduling.copies import LEAVING, POOL, CopyNeed, Gap, StorageNodes
 from p2p.cluster.network import Network
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.copying.queue import Alternatives, CopyQueue, CopyResult
 from p2p.filestore.copying.targets import CopyTargets
 from p2p.filestore.peer_addresses import PeerAddresses
@@ -34,10 +34,10 @@ ELECTION_SECONDS = 15.0
 class _Deposit:
     """The `Carrier` of one tree to its first trusted node. `deposit_on` returns the holders that this node names."""
 
-    def __init__(self, fleet: StorageNodes, deposit_on: Callable[[str], Awaitable[Copies]]) -> None:
+    def __init__(self, fleet: StorageNodes, deposit_on: Callable[[str], Awaitable[TreeCopies]]) -> None:
         self.fleet, self._deposit_on = fleet, deposit_on
         self.taker = ""
-        self.copies = Copies([], 0, [])
+        self.copies = TreeCopies([], 0, [])
 
     def holders(self, root: str) -> Set[str]:
         return {self.taker} - {""}
@@ -64,7 +64,7 @@ class Depositor:
         self._by_root: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._last = ""  # the node that has taken the last tree, and so needs only the new parts of the next
 
-    async def deposit(self, root: str, copies: int, attempts: Collection[tuple[str, int]]) -> Copies:
+    async def deposit(self, root: str, copies: int, attempts: Collection[tuple[str, int]]) -> TreeCopies:
         """The tree belongs to these attempts. This node is listed among the holders, but is not one of the `copies`."""
         named = quote(",".join(f"{job}:{attempt}" for job, attempt in islice(attempts, MOST_ATTEMPTS)), safe="")
         async with self._by_root.setdefault(root, asyncio.Lock()), self._turns:
@@ -76,11 +76,11 @@ class Depositor:
             deposit = _Deposit(fleet, partial(self._deposit_on, root, named, copies))
             refusals = await CopyQueue.make(deposit, root, need)
         if not deposit.taker:
-            return Copies([self._node], max(copies, 2), refusals or ["no trusted node can be reached"])
+            return TreeCopies([self._node], max(copies, 2), refusals or ["no trusted node can be reached"])
         self._last = deposit.taker
         return deposit.copies
 
-    async def _deposit_on(self, root: str, attempts: str, copies: int, node: str) -> Copies:
+    async def _deposit_on(self, root: str, attempts: str, copies: int, node: str) -> TreeCopies:
         if not (addresses := self._peers.to([node])):
             raise LinkBroken(f"{node} cannot be reached")
         try:
@@ -90,7 +90,7 @@ class Depositor:
             raise
         self._targets.note_response(node, {})
         refusals = ["no other trusted node accepts a copy"] if len(nodes) < wanted else []
-        return Copies(sorted({*nodes, self._node}), wanted, refusals)
+        return TreeCopies(sorted({*nodes, self._node}), wanted, refusals)
 
     async def _while_alive(self, address: Address, root: str, attempts: str, copies: int) -> tuple[list[str], int]:
         """Gives up when the node is declared dead, which is sooner than its connection times out."""

@@ -10,7 +10,7 @@ from typing_extensions import TypedDict
 from coordination.responses import At, says
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.gpu.accounting import GpuGrant, ownership
-from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, GpuRecord, Reading
+from p2p.worker.gpu.devices import MAX_HOLDERS, GpuReading, GpuRecord, NodeGpuReading
 from p2p.worker.gpu.occupants import Occupant
 
 State = Literal["allocated", "free", "stranger", "unhealthy", "unknown"]
@@ -69,11 +69,14 @@ class LocalGpu(TypedDict):
 
 
 def gpu_rows(
-    reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant], occupants: Mapping[str, Sequence[Occupant]]
+    reading: NodeGpuReading,
+    jobs: Sequence[LocalJob],
+    grants: Sequence[GpuGrant],
+    occupants: Mapping[str, Sequence[Occupant]],
 ) -> list[LocalGpu]:
     owner = ownership(grants)
 
-    def row(place: int, gpu: Gpu) -> LocalGpu:
+    def row(place: int, gpu: GpuReading) -> LocalGpu:
         held = [_holding(job) for job in jobs if gpu.uuid in job.gpus]
         strangers: list[Stranger] = [
             {
@@ -146,7 +149,7 @@ def _occupant(occupant: Occupant) -> GpuOccupant:
     }
 
 
-def _state(gpu: Gpu, held: Sequence[HoldingJob], strangers: Sequence[Stranger], *, is_occupied: bool) -> State:
+def _state(gpu: GpuReading, held: Sequence[HoldingJob], strangers: Sequence[Stranger], *, is_occupied: bool) -> State:
     if held:
         return "allocated"
     if not gpu.healthy:

@@ -24,7 +24,7 @@ from p2p.startup.start_line import own_start_line
 from p2p.system.tls import Tls
 from p2p.worker.agent.confinement_watch import ConfinementReport
 from p2p.worker.gpu.accounting import ownership
-from p2p.worker.gpu.devices import GpuRecord, GpuUsage, Reading, free_mb, usage
+from p2p.worker.gpu.devices import GpuRecord, GpuUsage, NodeGpuReading, free_mb, usage
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.machine import resources as machine
 
@@ -102,11 +102,11 @@ class NodeInfo:
 
     # -- resources -----------------------------------------------------------------------------------------------------
 
-    def gpu_reading(self) -> Reading:
+    def gpu_reading(self) -> NodeGpuReading:
         hardware = self._hardware()
-        return hardware.gpus.reading if hardware is not None else Reading()
+        return hardware.gpus.reading if hardware is not None else NodeGpuReading()
 
-    def gpu_free(self, reading: Reading) -> dict[str, int]:
+    def gpu_free(self, reading: NodeGpuReading) -> dict[str, int]:
         """The MB that a job could get on each healthy GPU, by UUID."""
         worker = self.worker()
         if worker is not None:

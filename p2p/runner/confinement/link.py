@@ -13,13 +13,13 @@ from typing import BinaryIO
 
 from p2p.runner.address import CONNECTED
 from p2p.runner.confinement import door, kernel, launcher
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 
 _CLOSE_ON_EXEC = 1
 
 
 class DoorLink:
-    def __init__(self, policy: Policy) -> None:
+    def __init__(self, policy: ConfinementPolicy) -> None:
         self.policy = policy
         self._socket: socket.socket | None = None
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
 
-class Policy(TypedDict, total=False):
+class ConfinementPolicy(TypedDict, total=False):
     """Only `abi` is required. A path stands for all below it, and one that does not exist is skipped."""
 
     abi: int  # the version of Landlock to use, at most the kernel's

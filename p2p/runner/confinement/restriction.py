@@ -13,13 +13,13 @@ from p2p.runner.confinement.private_mounts import TERMINALS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from p2p.runner.confinement.policy import Policy
+    from p2p.runner.confinement.policy import ConfinementPolicy
 
 _NO_NEW_PRIVS, _RLIMIT_LOCKS = 38, 10
 _NEW_TERMINAL = "/dev/ptmx"  # it works only beside its own /dev/pts, so it cannot be mounted elsewhere
 
 
-def apply(policy: Policy, streams: Sequence[int] = (1, 2)) -> None:
+def apply(policy: ConfinementPolicy, streams: Sequence[int] = (1, 2)) -> None:
     """The job will write to the `streams`. Raises OSError, after which the process must exit."""
     abi, user, own = policy["abi"], policy.get("user", ()), policy.get("own", ())
     _make_folders(own, user)
@@ -68,7 +68,7 @@ def mark() -> None:
     kernel.call("prlimit64", 0, _RLIMIT_LOCKS, bytes(16), 0)
 
 
-def _enter_namespaces(policy: Policy) -> None:
+def _enter_namespaces(policy: ConfinementPolicy) -> None:
     if policy.get("needs_user_namespace"):
         enter = namespaces.enter_with_all_users if policy.get("user") and not os.getuid() else namespaces.enter
         enter(namespaces.USERS | namespaces.MOUNTS * bool(policy.get("private")))
@@ -76,7 +76,7 @@ def _enter_namespaces(policy: Policy) -> None:
         namespaces.enter_for_mounts()
 
 
-def _hide(policy: Policy, own: Sequence[str]) -> None:
+def _hide(policy: ConfinementPolicy, own: Sequence[str]) -> None:
     read = [*policy.get("read", ()), *map(os.path.realpath, policy.get("sockets", ()))]
     write, links = [*policy.get("write", ()), *own], policy.get("links", {})
     if policy.get("has_own_root"):

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2p.runner.confinement import restriction
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.containers import mount_points
 from p2p.runner.containers import record as records
 from p2p.runner.containers.channel import TERM_MAIN, TERM_OTHERS, address
@@ -59,7 +59,7 @@ class ContainerPlan(NamedTuple):
     searched: Sequence[str] = ()  # these three are for `unkept.report`
     kept: Sequence[str] = ()
     rescue: str = ""
-    confinement: Policy | None = None  # this and the rest: see `p2p.features.containers.confined`
+    confinement: ConfinementPolicy | None = None  # this and the rest: see `p2p.features.containers.confined`
     proof: str = ""  # a mount point that only this container has
     unmasked: Mapping[str, str | None] = {}  # the image's own values of variables that the init does not get
 

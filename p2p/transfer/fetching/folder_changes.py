@@ -12,7 +12,7 @@ from pathlib import Path
 
 from p2p.transfer.content import CHUNK_BYTES, digests_to_copy, hash_file
 from p2p.transfer.fetching.fetch_log import FetchedEntry, FetchLog
-from p2p.transfer.fetching.layout import Layout, parents
+from p2p.transfer.fetching.layout import FetchLayout, parents
 from p2p.transfer.tree import Entry
 
 
@@ -27,7 +27,7 @@ class FolderChanges:
     def __init__(
         self,
         folder: Path,
-        layout: Layout,
+        layout: FetchLayout,
         log: FetchLog,
         *,
         proving_time: Callable[[Entry], int | None],

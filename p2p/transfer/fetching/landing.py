@@ -32,7 +32,7 @@ from p2p.transfer.download import fetch_listing
 from p2p.transfer.fetching import local_names, stored_times
 from p2p.transfer.fetching.fetch_log import FetchedEntry, FetchLog
 from p2p.transfer.fetching.folder_changes import FolderChanges, local_path
-from p2p.transfer.fetching.layout import Layout, Placed, RankConflict, lay_out, parents, without_rank
+from p2p.transfer.fetching.layout import FetchLayout, PlacedEntry, RankConflict, lay_out, parents, without_rank
 from p2p.transfer.fetching.selection import PathSelection
 from p2p.transfer.fetching.staging import Begin, Staging, locked
 from p2p.transfer.holes import copy_data, pieces_with_data
@@ -108,7 +108,7 @@ class _Landing:
         members = {rank: [*filter(self._is_selected, listing.tree.entries)] for rank, listing in listings.items()}
         self._log = FetchLog(wanted.into, wanted.owner)
         local, self._warnings = local_names.adapt(members, self._log.written)
-        self._layout: Layout = lay_out(local, rank_folders=wanted.rank_folders)
+        self._layout: FetchLayout = lay_out(local, rank_folders=wanted.rank_folders)
         self._selected = any(members.values()) or wanted.selection.is_everything
         self._made_ns = round((time.time() if wanted.made_at is None else wanted.made_at) * 1000) * 1_000_000
         self._times = self._stored_times(members, local) if wanted.times else {}
@@ -211,7 +211,7 @@ class _Landing:
             staging.download(tree, self._address, local, self._begin, content, hole_bytes)
         return staging
 
-    def _originals(self, paths: list[bytes]) -> list[Placed]:
+    def _originals(self, paths: list[bytes]) -> list[PlacedEntry]:
         """Those of the paths that do not become hard links to others of them."""
         among = set(paths)
         return [placed for path in paths if (placed := self._layout.placed[path]).twin not in among]

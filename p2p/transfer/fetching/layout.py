@@ -19,7 +19,7 @@ from p2p.transfer.tree import Entry
 _RANK_FOLDER = re.compile(rb"^(?:rank-\d+_*/)+")
 
 
-class Placed(NamedTuple):
+class PlacedEntry(NamedTuple):
     """An entry of the tree of `rank`. `twin` is another path of the layout, to which this one is a hard link."""
 
     entry: Entry
@@ -35,11 +35,11 @@ class RankConflict(NamedTuple):
     kept_at: bytes
 
 
-class Layout:
+class FetchLayout:
     """`placed` has the files, links and empty folders by path. `folders` has all paths that must be folders."""
 
     def __init__(self) -> None:
-        self.placed: dict[bytes, Placed] = {}
+        self.placed: dict[bytes, PlacedEntry] = {}
         self.folders: set[bytes] = set()
         self.conflicts: list[RankConflict] = []
 
@@ -55,7 +55,7 @@ class Layout:
             entry.content,
         )
 
-    def add(self, path: bytes, placed: Placed) -> None:
+    def add(self, path: bytes, placed: PlacedEntry) -> None:
         self.placed.setdefault(path, placed)
         if stat.S_ISDIR(placed.entry.mode):
             self.folders.add(path)
@@ -65,13 +65,13 @@ class Layout:
             self.folders.add(above)
 
 
-def lay_out(members: Mapping[int, list[Entry]], *, rank_folders: bool = False) -> Layout:
+def lay_out(members: Mapping[int, list[Entry]], *, rank_folders: bool = False) -> FetchLayout:
     """Merges the entries of each rank. With `rank_folders`, each rank also has all of its files below ``rank-N``."""
-    merged, losers = Layout(), dict[int, list[Entry]]()
+    merged, losers = FetchLayout(), dict[int, list[Entry]]()
     for rank, entries in sorted(members.items()):
         for entry in entries:
             if len(members) == 1 or merged.fits(entry.path, entry):
-                merged.add(entry.path, Placed(entry, rank))
+                merged.add(entry.path, PlacedEntry(entry, rank))
             else:
                 losers.setdefault(rank, []).append(entry)
     layout = _with_rank_folders(merged, members) if rank_folders else merged
@@ -80,20 +80,20 @@ def lay_out(members: Mapping[int, list[Entry]], *, rank_folders: bool = False) -
         while not all(layout.fits(folder + b"/" + entry.path, entry) for entry in entries):
             folder += b"_"  # the job itself has written to this path
         for entry in entries:
-            layout.add(kept_at := folder + b"/" + entry.path, Placed(entry, rank))
+            layout.add(kept_at := folder + b"/" + entry.path, PlacedEntry(entry, rank))
             layout.conflicts.append(RankConflict(entry.path, rank, kept_at))
     return layout
 
 
-def _with_rank_folders(merged: Layout, members: Mapping[int, list[Entry]]) -> Layout:
-    layout = Layout()
+def _with_rank_folders(merged: FetchLayout, members: Mapping[int, list[Entry]]) -> FetchLayout:
+    layout = FetchLayout()
     for rank, entries in members.items():
         for entry in entries:
-            layout.add(b"rank-%d/%b" % (rank, entry.path), Placed(entry, rank))
+            layout.add(b"rank-%d/%b" % (rank, entry.path), PlacedEntry(entry, rank))
     for path, (entry, rank, _) in merged.placed.items():
         twin = b"rank-%d/%b" % (rank, path)
         if layout.fits(path, entry):
-            layout.add(path, Placed(entry, rank, twin if entry.is_file else None))
+            layout.add(path, PlacedEntry(entry, rank, twin if entry.is_file else None))
         else:
             layout.conflicts.append(RankConflict(path, rank, twin))
     return layout

@@ -50,7 +50,7 @@ class _Member:
         return runs_long or now - self.claimed_at >= MEMBER_SECONDS
 
 
-class Held(NamedTuple):
+class HeldAttempts(NamedTuple):
     """The attempts that wait, and when to check again."""
 
     keys: set[Key]
@@ -86,7 +86,7 @@ class Cohorts:
     def remove(self, key: Key) -> None:
         self._members.pop(key, None)
 
-    def held(self, now: float, unix_ms: float) -> Held:
+    def held(self, now: float, unix_ms: float) -> HeldAttempts:
         """The members of a cohort that wait at the same point are released together."""
         self._members = {key: member for key, member in self._members.items() if not member.is_slow(now, unix_ms)}
         groups: dict[tuple[str, int], list[_Member]] = {}
@@ -100,7 +100,7 @@ class Cohorts:
             if stage in (_Stage.EXITED, _Stage.STORED) and is_ahead and now < deadline:
                 keys.update(member.job.key for member in members)
                 until = min(until, deadline)
-        return Held(keys, until)
+        return HeldAttempts(keys, until)
 
 
 def _completed_quickly(report: AttemptReport) -> bool:

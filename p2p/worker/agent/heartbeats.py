@@ -38,7 +38,7 @@ PROMPT_SECONDS = 1.0  # the same for the last tries. After a slower heartbeat, t
 REPEATED_BYTES = 1 << 20  # of repeated progress reports in one heartbeat; the others follow in the next ones
 
 
-class Heartbeats:
+class HeartbeatSender:
     """Reports all attempts every `heartbeat_seconds`, and a newly started one immediately."""
 
     def __init__(

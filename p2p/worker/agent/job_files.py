@@ -21,7 +21,7 @@ from coordination.job_warnings import JobWarning
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
 from p2p.runner.client import AttemptReport
@@ -37,7 +37,7 @@ from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import job_folders
 from p2p.worker.hooks import Denied, Hooks
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import ChangedSinceListing
 from p2p.worker.snapshots.taken import Final, summary
 
 log = logging.getLogger(__name__)
@@ -153,7 +153,7 @@ class JobFiles:
         self._unreported.pop(job.key, None)
         self.snapshots.reported(job)
 
-    async def _replicate(self, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> list[Copies]:
+    async def _replicate(self, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> list[TreeCopies]:
         if stored.outputs is None:
             return []
         self._files.on_change()
@@ -161,7 +161,7 @@ class JobFiles:
             return []  # they are published only if the job is not retried, and the leader then has them copied
         near = self.snapshots.copied_to(job)
 
-        def copy(root: str) -> Awaitable[Copies]:
+        def copy(root: str) -> Awaitable[TreeCopies]:
             """A retry does not wait for absent nodes."""
             replicate = partial(self._files.replicate, root, near=near, of=[job.key])
             return self._files.completions.copy(root, replicate) if completed(report) else replicate()
@@ -187,7 +187,7 @@ class JobFiles:
         while True:
             try:
                 return await self._take(job, report)
-            except (BadTree, BadPart, Changed) as error:
+            except (BadTree, BadPart, ChangedSinceListing) as error:
                 tries -= 1
                 if isinstance(error, BadTree) or not tries:
                     return StoredFiles(warnings=[job_warnings.OUTPUTS_DROPPED(str(error))])
@@ -265,7 +265,7 @@ def _create_links(job: LocalJob) -> None:
     job.act(partial(outside_links.create, may_exist=may_exist), job.work, job.spec.links)
 
 
-def _too_few_copies(copies: Copies) -> JobWarning:
+def _too_few_copies(copies: TreeCopies) -> JobWarning:
     return job_warnings.FEW_COPIES(
         f"they were only on {', '.join(copies.nodes)}, instead of {copies.wanted} nodes "
         f"({job_warnings.first_of(copies.refusals)}). Copying continues; if a node is full, see p2pctl files usage",

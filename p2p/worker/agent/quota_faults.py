@@ -24,7 +24,7 @@ from p2p.runner.linux.processes import read_stat
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 
 BRIEF_MS = 1_000  # briefer attempts share one test a second, so that they are not slowed down
 EXIT_SECONDS = 10.0  # a program may take this long to exit after a failed write
@@ -145,7 +145,7 @@ class QuotaFaults:
         """A confined job must not choose what the node counts."""
         writers = [job for job in jobs if job.spec.output_paths and job.started_ms and not job.spec.confined]
         with suppress(OSError):
-            self._quota.count_also(place.path for job in writers for place in Places(job).declared)
+            self._quota.count_also(place.path for job in writers for place in SnapshotPlaces(job).declared)
 
     def _largest_save(self) -> int:
         return max((tenant.save_bytes for tenant in self._room.tenants), default=0)

@@ -10,11 +10,11 @@ import os
 
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Denied
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 
 
 def check_outputs(job: LocalJob) -> None:
-    for denial in Places(job).denials():
+    for denial in SnapshotPlaces(job).denials():
         raise Denied(f"its output {denial}")
 
 

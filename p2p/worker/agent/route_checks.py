@@ -32,7 +32,7 @@ OTHER_MACHINE = "another machine has that address"
 TRANSLATED = "only through NAT, which Gloo and NCCL cannot use"
 
 
-class RouteChecks:
+class RouteProber:
     def __init__(self, node: str, dispatcher: DispatcherClient, host: str, *, only_host: bool) -> None:
         """`host` is this node's preferred address. With `only_host`, the node listens on no other."""
         self._node, self._dispatcher, self._host, self._only_host = node, dispatcher, host, only_host

@@ -10,7 +10,7 @@ import os
 from config.urls import is_of_hub
 from coordination.jobs.lane import url_tag
 from p2p.filestore.remote_fetch import shown
-from p2p.filestore.tree_cache import TreeCache, Wanted
+from p2p.filestore.tree_cache import TreeCache, WantedTree
 from p2p.worker.agent.inputs import url_access, url_scope
 from p2p.worker.agent.inputs.remote import LABEL
 from p2p.worker.attempt.local_job import LocalJob
@@ -23,5 +23,5 @@ async def copy(cache: TreeCache, job: LocalJob, ahead: Ahead) -> None:
     for url in filter(is_of_hub, urls):
         key = url_scope.key_of(url, os.environ, access.scope)
         is_shared = url_scope.is_same_everywhere(url, os.environ)
-        wanted = Wanted(key, LABEL + shown(url), shared=is_shared, tag=url_tag(url))
+        wanted = WantedTree(key, LABEL + shown(url), shared=is_shared, tag=url_tag(url))
         await cache.copy(wanted, ahead.bring, if_single=True)

@@ -21,7 +21,7 @@ from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.job_folders import FolderSizes, JobFolders
 from p2p.worker.gpu.accounting import GpuGrant, ownership
-from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading, free_mb, unattributed_mb
 from p2p.worker.gpu.occupants import in_words
 
 SCARCE_MB = 256  # below this, a test write checks whether a job still fits
@@ -38,7 +38,7 @@ class Allocations:
         total: Offer,
         folder: Path,
         max_jobs: int,
-        gpus: Callable[[], Reading | None] = lambda: None,
+        gpus: Callable[[], NodeGpuReading | None] = lambda: None,
         user: JobUser | None = None,
         *,
         avoid_occupied: bool = True,
@@ -108,12 +108,12 @@ class Allocations:
     def gpu_grants(self) -> list[GpuGrant]:
         return [job.gpu_grant for job in list(self.jobs.values()) if job.gpus and not job.ended]
 
-    def gpu_free_mb(self, reading: Reading) -> dict[str, int]:
+    def gpu_free_mb(self, reading: NodeGpuReading) -> dict[str, int]:
         """MiB that another job could get of each healthy GPU, by uuid."""
         grants = self.gpu_grants()
         owner = ownership(grants)
 
-        def free(gpu: Gpu) -> int:
+        def free(gpu: GpuReading) -> int:
             granted = {grant.key: grant.memory_mb for grant in grants if gpu.uuid in grant.gpus}
             before = min((self.jobs[key].gpu_use.unattributed_mb.get(gpu.uuid, 0) for key in granted), default=0)
             return free_mb(gpu, granted, owner, before=before)

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection
 from coordination.causes import GPU_FAILED, STOPPED_EARLY
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.gpu.devices import Fault, Reading
+from p2p.worker.gpu.devices import Fault, NodeGpuReading
 from p2p.worker.gpu.sampler import GpuSampler
 
 EARLY_MS = 300_000  # a program that has run for longer had opened the driver already
@@ -51,7 +51,7 @@ class GpuFaults:
     async def trusted(self, jobs: Collection[LocalJob]) -> set[Key]:
         """The attempts whose GPUs worked while they wrote the files that were read before this call."""
         at_risk = [job for job in jobs if job.gpus and not job.spec.interactive]
-        reading = await self.sampler.read_again() if at_risk and self.sampler is not None else Reading()
+        reading = await self.sampler.read_again() if at_risk and self.sampler is not None else NodeGpuReading()
         return {job.key for job in jobs} - {job.key for job in at_risk if reading.fault_of(job.gpus)}
 
     async def read_for_gangs(self, jobs: Collection[LocalJob]) -> None:
@@ -116,7 +116,7 @@ def trusted_until(job: LocalJob, report: AttemptReport) -> float:
     return -math.inf if report.reason == GPU_FAILED else math.inf  # it was killed before this node's restart
 
 
-def _fault_of(job: LocalJob, report: AttemptReport, reading: Reading) -> Fault | None:
+def _fault_of(job: LocalJob, report: AttemptReport, reading: NodeGpuReading) -> Fault | None:
     fault = reading.fault_of(job.gpus)
     if fault is None and reading.unusable is not None and _crashed_early(report):
         return Fault(job.gpus, reading.unusable, healthy_at=math.inf, is_fatal=False)

@@ -12,7 +12,7 @@ from coordination.jobs.stored import SentFields
 from coordination.jobs.values.sources import is_in_place
 
 
-class Requires(TypedDict, total=False):
+class RequiresSpec(TypedDict, total=False):
     """The resources that the job has asked for. `LocalJob.shape` adds the defaults."""
 
     cpus: float
@@ -38,7 +38,7 @@ class Gang(TypedDict):
     architectures: NotRequired[list[str]]  # those of its nodes, if they differ
 
 
-class Input(TypedDict, total=False):
+class InputSpec(TypedDict, total=False):
     """An input has a `root`, a `url` or a `window`. A job in its stored form lacks the `window`, and before its
     first attempt also the `root` of a `choice`."""
 
@@ -58,15 +58,15 @@ class Input(TypedDict, total=False):
     score: float
 
 
-class SnapshotMember(TypedDict):
+class SnapshotMemberSpec(TypedDict):
     rank: int
     root: str  # the tree to restore
     trees: list[str]
 
 
-class Snapshot(TypedDict):
+class SnapshotSpec(TypedDict):
     attempt: int
-    members: list[SnapshotMember]
+    members: list[SnapshotMemberSpec]
 
 
 class BatchScript(TypedDict, total=False):
@@ -87,13 +87,13 @@ class ClaimedSpec(SentFields):
     kind: str | None = None
     group: str | None = None
     command: Sequence[str] = ()
-    requires: Requires = Requires()
+    requires: RequiresSpec = RequiresSpec()
     gpus: Sequence[str] = ()  # uuids
     timeout_seconds: float | None = None
     array: ArrayPlace | None = None
     slurm: BatchScript | None = None
-    sources: Mapping[str, Input] = MappingProxyType({})  # the field `from`
-    inputs: Mapping[str, Input] = MappingProxyType({})  # with the sources, except those at ``.``
+    sources: Mapping[str, InputSpec] = MappingProxyType({})  # the field `from`
+    inputs: Mapping[str, InputSpec] = MappingProxyType({})  # with the sources, except those at ``.``
     checkpoint: object = None  # the ``checkpoint.json`` of an earlier attempt
     checkpoints: Sequence[SavedTree] = ()  # from nodes that predate snapshots; newest first
     image_start: str = ""  # the container's directory that its working directory stands for (`image_layout`)
@@ -106,7 +106,7 @@ class ClaimedSpec(SentFields):
     own_hub_cache: bool = False  # its hf:// inputs set no HF_HUB_CACHE, because an earlier attempt missed a file there
     switched_to_log_files: bool = False  # the leader has cleared `piped_logs`, because an earlier attempt needed files
     may_be_paused: bool = True  # False once an attempt has failed just after a pause
-    snapshots: Sequence[Snapshot] = ()  # in the order in which they are tried
+    snapshots: Sequence[SnapshotSpec] = ()  # in the order in which they are tried
     # Only for an adopted attempt:
     is_unknown: bool = False  # it is superseded, so the leader has sent none of its fields
     members: Sequence[Member] = ()  # of a gang
@@ -120,7 +120,7 @@ class ClaimedSpec(SentFields):
             self.inputs = {**self.inputs, **{path: source for path, source in sources.items() if not is_in_place(path)}}
 
     @property
-    def in_place_sources(self) -> list[Input]:
+    def in_place_sources(self) -> list[InputSpec]:
         """The sources at ``.``, whose files become part of the job's working directory."""
         return [source for path, source in self.sources.items() if is_in_place(path)]
 

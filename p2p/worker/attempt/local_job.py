@@ -14,7 +14,7 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.scheduling.fit import with_defaults
-from p2p.access.job_credentials import Claim
+from p2p.access.job_credentials import CredentialClaim
 from p2p.runner.confinement import behalf
 from p2p.runner.masking import Mask
 from p2p.system.job_user import JobUser
@@ -35,12 +35,12 @@ from p2p.worker.attempt.records import (
     QuotaVerdict,
     Resumption,
 )
-from p2p.worker.confinement.site import Confinement
+from p2p.worker.confinement.site import UserConfinement
 from p2p.worker.folders import folder_paths, overlays
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS, WORK
 from p2p.worker.gpu.accounting import GpuGrant
 from p2p.worker.machine import job_environment
-from p2p.worker.reports.pace import Pace
+from p2p.worker.reports.pace import ReportRate
 
 T = TypeVar("T")
 Key = tuple[str, int]
@@ -48,7 +48,7 @@ NO_MASK = Mask()
 NOTHING_PREPARED = Preparation()
 
 
-class Container(Protocol):
+class PulledImage(Protocol):
     """The pulled image of a job (`p2p.features.containers`)."""
 
     @property
@@ -72,18 +72,18 @@ class Container(Protocol):
 
 
 @dataclass(slots=True)
-class Launch:
+class LaunchSettings:
     """How the job's process sees its files. `start_specs` applies it.
 
     Several preparing steps build on each other's entries here: the working directory, the environment, the image and
     the restored snapshot. They run one at a time, and all of them have finished before `start_specs` reads it.
     """
 
-    mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs and its environment
-    view: folder_paths.View | None = None  # the earlier paths of its folder, if its restored files name any
+    mounts: list[overlays.OverlayMount] = field(default_factory=list)  # of its inputs and its environment
+    view: folder_paths.FolderView | None = None  # the earlier paths of its folder, if its restored files name any
     variables: dict[str, str] = field(default_factory=dict)  # that activate its prepared environment
     command: list[str] | None = None  # replaces its own, if its prepared environment needs other options
-    container: Container | None = None
+    container: PulledImage | None = None
     image_files: Mapping[bytes, tuple[int, int]] | None = None  # see `image_layout.image_files`
 
 
@@ -94,7 +94,7 @@ class LocalJob:
     spec: ClaimedSpec
     directory: str  # a string, because building a Path costs a tenth of the node's work for a short job
     user: JobUser | None = None  # that it runs as, unless that is the node's; its files are accessed as this user
-    confinement: Confinement | None = None  # of a job that is `spec.confined`
+    confinement: UserConfinement | None = None  # of a job that is `spec.confined`
     reach: Reach | None = None  # of a job that is `spec.confined`; the node accesses nothing else on its behalf
     secrets: SecretValues | None = None  # once the leader has sent them
     mask: Mask = NO_MASK  # of its secrets, for everything that the node reads from the job
@@ -107,7 +107,7 @@ class LocalJob:
     log_warnings: Sequence[JobWarning] = ()  # if its logs could not be stored in time; only `job_logs` sets it
 
     preparation: Preparation = NOTHING_PREPARED
-    launch: Launch = field(default_factory=Launch)
+    launch: LaunchSettings = field(default_factory=LaunchSettings)
     environment: EnvironmentNotes = field(default_factory=EnvironmentNotes)
     image_remarks: ImageRemarks = field(default_factory=ImageRemarks)
     following: FollowingNotes = field(default_factory=FollowingNotes)
@@ -117,7 +117,7 @@ class LocalJob:
     protection: Protection = field(default_factory=Protection)
     resumption: Resumption = field(default_factory=Resumption)
     outside: Outside = field(default_factory=Outside)
-    pace: Pace | None = None  # once its metrics have been read
+    pace: ReportRate | None = None  # once its metrics have been read
     quota: QuotaVerdict = field(default_factory=QuotaVerdict)
     outcome: Outcome = field(default_factory=Outcome)
     paused_at: float = -math.inf  # monotonic; when the last pause of any of its processes ended
@@ -235,9 +235,9 @@ class LocalJob:
         return cwd
 
     @property
-    def claim(self) -> Claim:
+    def claim(self) -> CredentialClaim:
         """What its credential states."""
-        return Claim(self.id, self.attempt, self.spec.token, self.spec.user)
+        return CredentialClaim(self.id, self.attempt, self.spec.token, self.spec.user)
 
     @property
     def outputs_folder(self) -> Path:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.gpu.accounting import ownership
-from p2p.worker.gpu.devices import Gpu, Holder, Reading
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading
 from p2p.worker.gpu.occupants import Occupant, computing, name_of
 
 LINGER_SECONDS = 5.0  # how long the driver may take to release what a finished job held
@@ -48,7 +48,7 @@ class Occupancy:
         self.clock: Callable[[], float] = time.monotonic
         self._recent: list[LocalJob] = []  # the attempts that have had GPUs since the previous reading
         self._presumed: dict[tuple[str, int | None], _Presumed] = {}  # by GPU and pid
-        self._judged: Reading | None = None
+        self._judged: NodeGpuReading | None = None
         self._found: dict[str, list[Occupant]] = {}
 
     def add(self, job: LocalJob) -> None:
@@ -59,7 +59,7 @@ class Occupancy:
         """Starts afresh, because what looked foreign may belong to an attempt that was not known yet."""
         self._presumed, self._judged = {}, None
 
-    def of(self, reading: Reading) -> dict[str, list[Occupant]]:
+    def of(self, reading: NodeGpuReading) -> dict[str, list[Occupant]]:
         """The occupants of each GPU that has some, by uuid."""
         if reading is not self._judged:
             self._judge(reading)
@@ -69,7 +69,7 @@ class Occupancy:
     def _remains(self, occupant: Occupant) -> bool:
         return occupant.job is None or (occupant.job in self._jobs and not self._jobs[occupant.job].ended)
 
-    def _judge(self, reading: Reading) -> None:
+    def _judge(self, reading: NodeGpuReading) -> None:
         before, self._presumed, self._found = self._presumed, {}, {}
         if in_use := [(gpu, found) for gpu in reading.gpus if (found := list(computing(gpu)))]:
             jobs = {job.key: job for job in (*self._recent, *self._jobs.values())}
@@ -83,9 +83,9 @@ class Occupancy:
 
     def _occupants(
         self,
-        gpu: Gpu,
+        gpu: GpuReading,
         found: Sequence[Occupant],
-        owners: Mapping[Holder, LocalJob],
+        owners: Mapping[GpuMemoryHolder, LocalJob],
         before: Mapping[tuple[str, int | None], _Presumed],
     ) -> Iterator[Occupant]:
         given, now = [job for job in self._recent if gpu.uuid in job.gpus], self.clock()
@@ -109,7 +109,7 @@ class Occupancy:
             if not presumed.holds(now):
                 yield occupant
 
-    def _warn(self, gpu: Gpu, occupant: Occupant) -> None:
+    def _warn(self, gpu: GpuReading, occupant: Occupant) -> None:
         name, given = name_of(gpu), [job for job in self._recent if gpu.uuid in job.gpus and not job.ended]
         if occupant.job is None:
             for job in given:

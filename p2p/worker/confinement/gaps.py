@@ -13,7 +13,7 @@ from pathlib import Path
 from p2p.runner.confinement import landlock
 from p2p.system.job_user import JobUser, acting
 from p2p.system.reach import is_within
-from p2p.worker.confinement.host import Host
+from p2p.worker.confinement.host import ConfinementSupport
 
 # A process that can connect to one of these can run a command outside its confinement, or use the user's keys.
 _SOCKETS = {
@@ -31,7 +31,7 @@ _ABSTRACT_SOCKETS = {"X11": rb" @/tmp/\.X11-unix/X\d", "D-Bus": rb" @/tmp/dbus-"
 _BOUND = Path("/proc/net/unix")
 
 
-def of(host: Host, user: JobUser | None) -> Iterator[str]:
+def of(host: ConfinementSupport, user: JobUser | None) -> Iterator[str]:
     """What a job can do here, and cannot on every machine. Each completes "a member's job can ...". Blocks."""
     if user is None and not os.getuid():
         yield "read root's files in system folders such as /etc (set work.job_user)"
@@ -56,7 +56,7 @@ def of(host: Host, user: JobUser | None) -> Iterator[str]:
         )
 
 
-def ways_out(host: Host, user: JobUser | None, reachable: Collection[str] = ()) -> list[str]:
+def ways_out(host: ConfinementSupport, user: JobUser | None, reachable: Collection[str] = ()) -> list[str]:
     """The programs that listen here now, and through which a confined job could act with its Unix user's rights. Others
     may exist, so this only chooses a warning. Sockets in the `reachable` folders are open on any host. Blocks."""
     found: list[str] = []

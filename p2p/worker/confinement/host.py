@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from p2p.runner.confinement import landlock, launcher
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.confinement.private_mounts import TERMINALS
 from p2p.system.job_user import JobUser
 
@@ -17,7 +17,7 @@ PROBE_SECONDS = 60.0
 SHARED_MEMORY = "/dev/shm"  # noqa: S108
 
 
-class Host(NamedTuple):
+class ConfinementSupport(NamedTuple):
     abi: int = 0  # of Landlock
     has_mounts: bool = False  # see `private_mounts`
     problem: str = ""  # why it cannot confine at all
@@ -40,9 +40,9 @@ class Host(NamedTuple):
         """Whether the best confinement that `examine` achieved leaves all Unix sockets of the job's user reachable."""
         return not self.problem and not self.has_mounts and self.abi < landlock.SOCKET_PATHS
 
-    def policy(self, user: JobUser | None) -> Policy:
+    def policy(self, user: JobUser | None) -> ConfinementPolicy:
         """The keys that are the same for every job."""
-        return Policy(
+        return ConfinementPolicy(
             abi=self.abi,
             has_own_root=self.replaces_root,
             needs_user_namespace=self.abi < landlock.RENAMES,
@@ -50,31 +50,33 @@ class Host(NamedTuple):
         )
 
 
-def examine(user: JobUser | None, *, most_abi: int = sys.maxsize) -> Host:
+def examine(user: JobUser | None, *, most_abi: int = sys.maxsize) -> ConfinementSupport:
     """Confines a process, with as much as works. `most_abi` imitates an older kernel."""
     try:
         abi = min(landlock.version(), most_abi)
     except OSError as error:
-        return Host(problem=f"it has no Landlock, which needs Linux 5.13 or newer with that module ({error.strerror})")
-    host, private = Host(abi, has_mounts=True), dict.fromkeys((SHARED_MEMORY, TERMINALS), "")
-    if not (problem := _try(host.policy(user) | Policy(read=["/usr"], private=private))):
+        return ConfinementSupport(
+            problem=f"it has no Landlock, which needs Linux 5.13 or newer with that module ({error.strerror})"
+        )
+    host, private = ConfinementSupport(abi, has_mounts=True), dict.fromkeys((SHARED_MEMORY, TERMINALS), "")
+    if not (problem := _try(host.policy(user) | ConfinementPolicy(read=["/usr"], private=private))):
         return host
     if abi < landlock.RENAMES:
-        return Host(problem=f"before Linux 5.19, confinement needs user namespaces, and {problem}")
-    problem = _try(Host(abi).policy(user))
-    return Host(problem=problem) if problem else Host(abi)
+        return ConfinementSupport(problem=f"before Linux 5.19, confinement needs user namespaces, and {problem}")
+    problem = _try(ConfinementSupport(abi).policy(user))
+    return ConfinementSupport(problem=problem) if problem else ConfinementSupport(abi)
 
 
 def ids(user: JobUser | None) -> tuple[int, ...]:
     return () if user is None else (user.uid, user.gid, *user.groups)
 
 
-def launch_command(policy: Policy, cwd: str, command: Sequence[str], *, has_door: bool = False) -> list[str]:
+def launch_command(policy: ConfinementPolicy, cwd: str, command: Sequence[str], *, has_door: bool = False) -> list[str]:
     order = json.dumps({"policy": policy, "cwd": cwd, "has_door": has_door})
     return [sys.executable, "-I", "-S", launcher.__file__, order, *command]
 
 
-def _try(policy: Policy) -> str:
+def _try(policy: ConfinementPolicy) -> str:
     command, null = launch_command(policy, "/", ()), subprocess.DEVNULL
     try:
         done = subprocess.run(command, stdin=null, capture_output=True, check=False, timeout=PROBE_SECONDS)

@@ -13,12 +13,12 @@ from urllib.parse import quote
 from config.settings import WRITABLE, Settings
 from p2p.filestore.storing.job_storage import JOBS
 from p2p.runner.confinement import landlock
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.confinement.private_mounts import TERMINALS
 from p2p.system.job_user import JobUser
 from p2p.system.reach import Reach, is_within
 from p2p.worker.confinement import gaps, homes, host, layout, paths, variables
-from p2p.worker.confinement.host import SHARED_MEMORY, Host
+from p2p.worker.confinement.host import SHARED_MEMORY, ConfinementSupport
 from p2p.worker.folders.folder_layout import TEMPORARY
 
 HOMES = "homes"  # in the storage folder
@@ -41,7 +41,7 @@ class ConfinementSite:
     def __init__(self, settings: Settings, storage: Path, own: Sequence[Path], user: JobUser | None) -> None:
         self._settings, self._storage, self._own = settings, storage, own
         self.homes, self.user = storage.resolve() / HOMES, user
-        self.host = Host(problem="it has no token") if settings.auth_token is None else host.examine(user)
+        self.host = ConfinementSupport(problem="it has no token") if settings.auth_token is None else host.examine(user)
         self._is_root, self._temporary_prefix = user is None and not os.getuid(), homes.temporary_prefix()
         self._account = layout.account(os.getuid() if user is None else user.uid)
         if user is not None:
@@ -71,11 +71,11 @@ class ConfinementSite:
         self.ways_out = gaps.ways_out(self.host, self.user, reachable)
         is_on_one_disk = TMP in self._private and Path(TMP).stat().st_dev == self._storage.stat().st_dev
         self.moves_tmp = is_on_one_disk and not self.host.replaces_root  # into `homes`, which is on the jobs' mount
-        self._of_mounts = self._plan_mounts() if self.host.has_mounts else Policy()
+        self._of_mounts = self._plan_mounts() if self.host.has_mounts else ConfinementPolicy()
 
-    def _plan_mounts(self) -> Policy:
+    def _plan_mounts(self) -> ConfinementPolicy:
         """The keys that describe the machine's files. Blocks."""
-        found, policy = self.paths, Policy(adopted=layout.ssh_includes())
+        found, policy = self.paths, ConfinementPolicy(adopted=layout.ssh_includes())
         if self.host.hides:
             opened = (*found.read, *found.write, *found.devices, *self._private, str(self.homes))
             policy["links"] = layout.links((*found.given, *SERVICES), opened)
@@ -135,12 +135,12 @@ class ConfinementSite:
         folders = (os.path.realpath(entry.removesuffix(WRITABLE)) for entry in self._settings.work.shared_paths)
         return is_within(real, folders)
 
-    def of_user(self, name: str | None) -> Confinement:
+    def of_user(self, name: str | None) -> UserConfinement:
         """Does not block."""
         home = f"{self.homes}/{quote(name or '_', safe='').replace('.', '%2E')}"
         # It is short, because programs create Unix sockets there, whose paths have at most 107 bytes.
         prefix = f"{self.homes}/{self._temporary_prefix}" if self.moves_tmp else f"{TMP}/p2p-"
-        return Confinement(self, home, prefix + hashlib.sha256(os.fsencode(home)).hexdigest()[:12])
+        return UserConfinement(self, home, prefix + hashlib.sha256(os.fsencode(home)).hexdigest()[:12])
 
     @property
     def links_tmpdir(self) -> bool:
@@ -152,12 +152,14 @@ class ConfinementSite:
         needed = {place for place in (TMP, VAR_TMP) for path in seen_at if path.startswith(f"{place}/")}
         return [place for place in self._private if place not in needed]
 
-    def policy(self, of: Confinement, directory: str, *, has_gpus: bool, seen_at: Sequence[str] = ()) -> Policy:
+    def policy(
+        self, of: UserConfinement, directory: str, *, has_gpus: bool, seen_at: Sequence[str] = ()
+    ) -> ConfinementPolicy:
         """`seen_at` are all paths that lead to `directory`, if there are several. Does not block."""
         private = {place: of.temporary if place in (TMP, VAR_TMP) else "" for place in self.private(seen_at)}
         writes_proc = has_gpus and self._can_name_threads  # NVIDIA's driver writes /proc/self/task/*/comm
         policy = self.host.policy(self.user) | self._of_mounts
-        policy |= Policy(
+        policy |= ConfinementPolicy(
             read=[*self.paths.read, "/proc", "/sys"],
             write=[*self.paths.write, *[SHARED_MEMORY] * (SHARED_MEMORY not in private)],
             own=[directory, of.home, of.temporary],
@@ -178,7 +180,7 @@ class ConfinementSite:
         return policy
 
 
-class Confinement(NamedTuple):
+class UserConfinement(NamedTuple):
     """That of one user's jobs. They share a `home` and a `temporary` folder, which is their ``/tmp`` if possible."""
 
     site: ConfinementSite

@@ -24,7 +24,7 @@ _PATH = re.compile(r"(/[^/\0\n:]+)+/[^/\0\n:]+\.[0-9]+")
 _LINKED_VARIABLES = ("PWD", "P2P_OUTPUT_DIR", "P2P_CHECKPOINT_DIR")
 
 
-class View(NamedTuple):
+class FolderView(NamedTuple):
     """Earlier paths that lead to the `folder` of an attempt. If `is_mounted`, the folder appears at the first of them.
     Otherwise they are directories of the host, with links to its subdirectories."""
 

@@ -1,7 +1,8 @@
 """A job's private mounts: whether they suit the job and this host, and the command line that makes them.
 
-An overlay shows the node's one copy of an input, and keeps the job's writes in the job's own directory. A `View` shows
-the job's folder at an earlier attempt's path. `overlay_launcher` mounts both in a namespace that only the job sees.
+An overlay shows the node's one copy of an input, and keeps the job's writes in the job's own directory. A `FolderView`
+shows the job's folder at an earlier attempt's path. `overlay_launcher` mounts both in a namespace that only the job
+sees.
 
 Overlays need ``CAP_SYS_ADMIN``, or unprivileged user namespaces and Linux 5.11, and a data folder that is not itself on
 overlayfs. Docker's default profile and the AppArmor rules of Ubuntu 24.04 forbid them to unprivileged processes.
@@ -29,7 +30,7 @@ from typing import Any, NamedTuple
 
 from p2p.system.job_user import JobUser
 from p2p.transfer.durable import delete
-from p2p.worker.folders.folder_paths import View
+from p2p.worker.folders.folder_paths import FolderView
 
 LAUNCHER = Path(__file__).parents[1] / "overlay_launcher.py"
 PROBE_SECONDS = 60.0
@@ -38,7 +39,7 @@ _NEEDS_HOST = re.compile(r"(?:^|[\s;&|(/])(sudo|docker|podman|apptainer|singular
 _SYMPTOMS = re.compile(r"\b(sudo|docker)\b|Bad owner or permissions|Device or resource busy|cross-device link")
 
 
-class Mount(NamedTuple):
+class OverlayMount(NamedTuple):
     """The absolute paths of one overlay. `lower` and `target` are both directories, or both files."""
 
     lower: str  # the input in the store
@@ -49,7 +50,12 @@ class Mount(NamedTuple):
 
 
 def command_line(
-    mounts: Sequence[Mount], cwd: str, command: Sequence[str], view: View | None = None, *, runs_script: bool = False
+    mounts: Sequence[OverlayMount],
+    cwd: str,
+    command: Sequence[str],
+    view: FolderView | None = None,
+    *,
+    runs_script: bool = False,
 ) -> list[str]:
     """The command that makes the mounts, enters `cwd`, which may be inside one, and executes `command`. With
     `runs_script`, that is ``python -I -S SCRIPT ...`` with the node's Python."""
@@ -64,7 +70,7 @@ def probe(lower: Path, scratch: Path, *, is_volatile: bool = False) -> str:
     The unmount flushes the whole file system unless the mount `is_volatile`, so call this before writing a job's files.
     """
     (scratch / "target").mkdir(parents=True, exist_ok=True)
-    mount = Mount(str(lower), str(scratch / "target"), str(scratch), is_volatile=is_volatile)
+    mount = OverlayMount(str(lower), str(scratch / "target"), str(scratch), is_volatile=is_volatile)
     return _try(command_line([mount], "/", ()))
 
 
@@ -77,7 +83,7 @@ def can_mount(lower: Path, jobs: Path) -> bool:
         delete(scratch)
 
 
-def probe_view(view: View, user: JobUser | None) -> str:
+def probe_view(view: FolderView, user: JobUser | None) -> str:
     """Mounts a folder at its earlier paths, as the job's user. Returns why that fails, or "". Blocks."""
     ids = (
         {} if user is None else {"user": user.uid, "group": user.gid, "extra_groups": user.groups, "env": _libraries()}

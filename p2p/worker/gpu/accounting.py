@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.runner.linux import processes
-from p2p.worker.gpu.devices import IDLE_BELOW, Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import IDLE_BELOW, GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 
 Key = tuple[str, int]
 
@@ -92,12 +92,12 @@ def _user_name(uid: int) -> str:
         return str(uid)
 
 
-def ownership(grants: Iterable[GpuGrant]) -> Callable[[Holder], Key | None]:
+def ownership(grants: Iterable[GpuGrant]) -> Callable[[GpuMemoryHolder], Key | None]:
     """Returns a function that maps a process to its attempt, or to None if it is foreign."""
     marks = {(grant.key, str(grant.folder)): grant.key for grant in grants}
     sessions = {grant.pid: grant.key for grant in grants if grant.pid is not None}
 
-    def owner(holder: Holder) -> Key | None:
+    def owner(holder: GpuMemoryHolder) -> Key | None:
         process = holder.process
         if process is None:
             return None
@@ -107,7 +107,9 @@ def ownership(grants: Iterable[GpuGrant]) -> Callable[[Holder], Key | None]:
     return owner
 
 
-def utilization(grant: GpuGrant, reading: Reading, owner: Callable[[Holder], Key | None]) -> float | None:
+def utilization(
+    grant: GpuGrant, reading: NodeGpuReading, owner: Callable[[GpuMemoryHolder], Key | None]
+) -> float | None:
     """The attempt's utilization of its busiest GPU in percent, or None unless all its GPUs can be measured.
 
     Per-process samples are used if NVML has them and the processes are visible. Otherwise, and under MPS, it is the
@@ -125,7 +127,7 @@ def utilization(grant: GpuGrant, reading: Reading, owner: Callable[[Holder], Key
     return max(found, default=None)
 
 
-def _use_of(key: Key, gpu: Gpu, owner: Callable[[Holder], Key | None]) -> float | None:
+def _use_of(key: Key, gpu: GpuReading, owner: Callable[[GpuMemoryHolder], Key | None]) -> float | None:
     if gpu.fault is not None:
         return 0.0
     if gpu.uses_by_process:
@@ -136,7 +138,7 @@ def _use_of(key: Key, gpu: Gpu, owner: Callable[[Holder], Key | None]) -> float 
     return gpu.utilization
 
 
-def excesses(grants: Collection[GpuGrant], reading: Reading) -> list[Excess]:
+def excesses(grants: Collection[GpuGrant], reading: NodeGpuReading) -> list[Excess]:
     """Attempts that exceed their memory grant on a shared GPU. A job that has a whole GPU may use all its memory."""
     if reading.error is not None:
         return []
@@ -154,7 +156,9 @@ def excesses(grants: Collection[GpuGrant], reading: Reading) -> list[Excess]:
     return found
 
 
-def leftovers(grants: Collection[GpuGrant], known: Collection[Key], reading: Reading, folder: Path) -> list[Leftover]:
+def leftovers(
+    grants: Collection[GpuGrant], known: Collection[Key], reading: NodeGpuReading, folder: Path
+) -> list[Leftover]:
     """Processes marked with a finished attempt of this node. `known` are the unfinished attempts. A process in the
     session of a running attempt belongs to that attempt, whatever its environment says."""
     owner = ownership(grants)

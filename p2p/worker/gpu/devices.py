@@ -1,6 +1,6 @@
 """Data types for GPUs, their faults, and their free memory. Does no I/O.
 
-A `Reading` describes all GPUs at one moment. `health` compares readings to decide which GPUs are not offered.
+A `NodeGpuReading` describes all GPUs at one moment. `health` compares readings to decide which GPUs are not offered.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class ProcessInfo(NamedTuple):
     user: str = ""
 
 
-class Holder(NamedTuple):
+class GpuMemoryHolder(NamedTuple):
     """A process that holds GPU memory. Fields that NVML does not report are None. `process` is None if it has exited or
     is in another PID namespace. `kind` is the type in nvidia-smi (C, G or C+G), unless the resources file declares the
     memory."""
@@ -47,7 +47,7 @@ class Holder(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Gpu:
+class GpuReading:
     """One GPU, or one MIG instance, at one moment. Memory is in MiB; `reserved_mb` is the driver's own. A field is None
     if NVML does not report it. `uncorrected` counts ECC errors since the last reset, `xids` are those new in this
     reading."""
@@ -71,7 +71,7 @@ class Gpu:
     uncorrected: int | None = None
     remap_failed: bool = False
     xids: tuple[int, ...] = ()
-    holders: tuple[Holder, ...] = ()
+    holders: tuple[GpuMemoryHolder, ...] = ()
     fault: str | None = None  # why it cannot be used, as NVML reports it now
     fault_code: int = 0  # the nvmlReturn_t of `fault`
     why: str | None = None  # why it is not offered; None: it is healthy
@@ -115,10 +115,10 @@ class Slot(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Reading:
+class NodeGpuReading:
     """All GPUs of this node at one moment. `error` says why there is no reading, or why it cannot be trusted."""
 
-    gpus: tuple[Gpu, ...] = ()
+    gpus: tuple[GpuReading, ...] = ()
     driver: str | None = None
     cuda: str | None = None
     error: str | None = None
@@ -133,7 +133,7 @@ class Reading:
     def unified_mb(self) -> int:
         return max((gpu.unified_mb for gpu in self.gpus), default=0)
 
-    def by_uuid(self, uuid: str) -> Gpu | None:
+    def by_uuid(self, uuid: str) -> GpuReading | None:
         return next((gpu for gpu in self.gpus if gpu.uuid == uuid), None)
 
     def fault_of(self, uuids: tuple[str, ...]) -> Fault | None:
@@ -146,7 +146,7 @@ class Reading:
         )
         return max(found, key=lambda fault: (fault.is_fatal, -fault.healthy_at), default=None)
 
-    def all_unhealthy(self, why: str) -> Reading:
+    def all_unhealthy(self, why: str) -> NodeGpuReading:
         return replace(self, error=why, gpus=tuple(replace(gpu, why=gpu.why or why) for gpu in self.gpus))
 
     def offers(self) -> tuple[GpuOffer, ...]:
@@ -187,13 +187,15 @@ class Reading:
         ]
 
 
-def unattributed_mb(gpu: Gpu) -> int:
+def unattributed_mb(gpu: GpuReading) -> int:
     """Used MiB that belong to no visible process, as with other PID namespaces, MIG instances or some drivers."""
     named = sum(holder.memory_mb or 0 for holder in gpu.holders if holder.process is not None)
     return max(gpu.used_mb - named, 0)
 
 
-def free_mb(gpu: Gpu, grants: Mapping[K, int], owner: Callable[[Holder], K | None], *, before: int = 0) -> int:
+def free_mb(
+    gpu: GpuReading, grants: Mapping[K, int], owner: Callable[[GpuMemoryHolder], K | None], *, before: int = 0
+) -> int:
     """The MiB that another job could get. `grants` has the declared MiB of each job on this GPU.
 
     A job occupies what it declared or what it holds, whichever is more. Unattributed memory that appeared since the
@@ -251,11 +253,13 @@ class GpuRecord(GpuFacts, GpuUsage):
 
 
 def usage(
-    gpus: Iterable[Gpu], free: Callable[[Gpu], int], owner: Callable[[Holder], tuple[str, int] | None]
+    gpus: Iterable[GpuReading],
+    free: Callable[[GpuReading], int],
+    owner: Callable[[GpuMemoryHolder], tuple[str, int] | None],
 ) -> dict[str, GpuUsage]:
     """The current use of each GPU, by uuid. `job` is null for a foreign process, and `name` for an invisible one."""
 
-    def described(holder: Holder) -> GpuHolder:
+    def described(holder: GpuMemoryHolder) -> GpuHolder:
         job = owner(holder)
         name = holder.process.name if holder.process is not None else None
         return {"pid": holder.pid, "name": name, "memory_mb": holder.memory_mb, "job": job[0] if job else None}

@@ -10,7 +10,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from p2p.worker.gpu.devices import UNIDENTIFIED, Fault, Gpu, Reading
+from p2p.worker.gpu.devices import UNIDENTIFIED, Fault, GpuReading, NodeGpuReading
 from p2p.worker.gpu.library import GPU_IS_LOST, RESET_REQUIRED
 
 # Errors for which NVIDIA's catalogue (https://docs.nvidia.com/deploy/xid-errors/) may require a GPU reset or a reboot.
@@ -57,7 +57,7 @@ class GpuHealthTracker:
     reset requires all its users to exit, including this node."""
 
     def __init__(self) -> None:
-        self._known: dict[str, Gpu] = {}
+        self._known: dict[str, GpuReading] = {}
         self._uncorrected: dict[str, tuple[int, int]] = {}  # errors that do not count, and all at the last reading
         self._xids: dict[str, list[int]] = {}
         self._contained: set[str] = set()  # GPUs that had such an error at the last reading
@@ -66,7 +66,7 @@ class GpuHealthTracker:
         self._troubles: dict[str, _Trouble] = {}
         self._faults: tuple[Fault, ...] = ()
 
-    def judge(self, reading: Reading, now: float = 0.0) -> Reading:
+    def judge(self, reading: NodeGpuReading, now: float = 0.0) -> NodeGpuReading:
         """Returns the reading with `why` and `faults` filled in, plus the GPUs that have disappeared. `now` is when
         the reading started, in monotonic seconds."""
         if reading.error is not None:
@@ -83,7 +83,7 @@ class GpuHealthTracker:
         self._note_faults(checked, now)
         return replace(reading, gpus=tuple(checked), faults=self._faults)
 
-    def _problem(self, gpu: Gpu) -> str | None:
+    def _problem(self, gpu: GpuReading) -> str | None:
         for number in gpu.xids:
             if number in FATAL_XIDS and number not in self._xids.setdefault(gpu.uuid, []):
                 self._xids[gpu.uuid].append(number)
@@ -98,7 +98,7 @@ class GpuHealthTracker:
             return f"{errors} new uncorrected ECC error{'s' * (errors > 1)}"
         return None
 
-    def _ecc_errors(self, gpu: Gpu) -> int:
+    def _ecc_errors(self, gpu: GpuReading) -> int:
         """The number of new uncorrected errors, excluding contained ones, which NVML may count one reading late."""
         contained = CONTAINED in gpu.xids or gpu.uuid in self._contained
         self._contained.discard(gpu.uuid)
@@ -115,7 +115,7 @@ class GpuHealthTracker:
         self._uncorrected[gpu.uuid] = baseline, count
         return count - baseline
 
-    def _note_faults(self, gpus: list[Gpu], now: float) -> None:
+    def _note_faults(self, gpus: list[GpuReading], now: float) -> None:
         self._parents |= {gpu.uuid: gpu.parent for gpu in gpus if gpu.parent is not None}
         self._healthy_at |= {gpu.parent or gpu.uuid: now for gpu in gpus if gpu.healthy}
         self._troubles = {gpu.uuid: self._troubles.get(gpu.uuid) or _Trouble(now) for gpu in gpus if not gpu.healthy}
@@ -123,7 +123,7 @@ class GpuHealthTracker:
         faults = (self._fault(gpu, now, any_responds=any_responds) for gpu in gpus if not gpu.healthy)
         self._faults = tuple(filter(None, faults))
 
-    def _fault(self, gpu: Gpu, now: float, *, any_responds: bool) -> Fault | None:
+    def _fault(self, gpu: GpuReading, now: float, *, any_responds: bool) -> Fault | None:
         trouble = self._troubles[gpu.uuid]
         trouble.is_contained |= gpu.uuid in self._contained
         # A MIG instance gets the errors of the whole GPU. The job that was hit fails anyway.
@@ -141,7 +141,7 @@ class GpuHealthTracker:
             is_fatal=is_fatal,
         )
 
-    def _seconds_to_confirm(self, gpu: Gpu, trouble: _Trouble, *, any_responds: bool) -> float:
+    def _seconds_to_confirm(self, gpu: GpuReading, trouble: _Trouble, *, any_responds: bool) -> float:
         """If no GPU responds, the cause may be the driver or a container, and running programs often continue."""
         if gpu.fault_code in (GPU_IS_LOST, RESET_REQUIRED) or (gpu.fault == GONE and any_responds):
             return CONFIRM_SECONDS

@@ -1,4 +1,4 @@
-"""Builds a `Reading` of the GPUs from NVML's responses. A missing optional figure is never an error.
+"""Builds a `NodeGpuReading` of the GPUs from NVML's responses. A missing optional figure is never an error.
 
 The responses come from `library`, or from a file of `recordings`.
 """
@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from p2p.worker.gpu.devices import UNIDENTIFIED, Gpu, Holder, Reading, Slot
+from p2p.worker.gpu.devices import UNIDENTIFIED, GpuMemoryHolder, GpuReading, NodeGpuReading, Slot
 from p2p.worker.gpu.library import FATAL_ERRORS, NO_PERMISSION, NOT_SUPPORTED, Nvml, NvmlAbsent, NvmlError
 
 MIB = 1 << 20
@@ -43,7 +43,7 @@ class NvmlReader:
         self._since: dict[str, int] = {}  # time of the newest utilisation sample by GPU, microseconds
         self._watched: dict[str, Any] = {}
 
-    def read(self) -> Reading:
+    def read(self) -> NodeGpuReading:
         """Never raises for an error of NVML."""
         try:
             if not self._is_open:
@@ -51,10 +51,10 @@ class NvmlReader:
                 self._is_open = True
             return self._read()
         except NvmlAbsent:
-            return Reading()
+            return NodeGpuReading()
         except NvmlError as error:
             self.close()  # the next reading opens NVML again, which a reloaded driver needs
-            return Reading(error=f"NVML: {error}")
+            return NodeGpuReading(error=f"NVML: {error}")
 
     def close(self) -> None:
         if self._is_open:
@@ -63,9 +63,9 @@ class NvmlReader:
             with suppress(NvmlError):  # a broken library counts as closed
                 self._nvml.close()
 
-    def _read(self) -> Reading:
+    def _read(self) -> NodeGpuReading:
         call = self._nvml.call
-        found: list[Gpu] = []
+        found: list[GpuReading] = []
         undivided: list[str] = []
         slots: list[Slot] = []
         for n in range(call("nvmlDeviceGetCount")):
@@ -82,13 +82,13 @@ class NvmlReader:
                 fixed = self._fixed.get(uuid)
                 model = fixed.model if fixed is not None else "unknown"
                 slots.append(Slot(uuid, fixed.model if fixed is not None else "", error.code == NO_PERMISSION))
-                found.append(Gpu(uuid=uuid, model=model, index=n, fault=f"NVML: {error}", fault_code=error.code))
+                found.append(GpuReading(uuid=uuid, model=model, index=n, fault=f"NVML: {error}", fault_code=error.code))
         xids: dict[str, list[int]] = {}
         for uuid, number in self._nvml.xids(self._watched):
             xids.setdefault(uuid, []).append(number)
         cuda = self._optional("nvmlSystemGetCudaDriverVersion")
         driver = self._optional("nvmlSystemGetDriverVersion")
-        return Reading(
+        return NodeGpuReading(
             gpus=tuple(
                 replace(self._finish(gpu, tuple(xids.get(gpu.parent or gpu.uuid, ()))), alone=_is_alone(gpu, driver))
                 for gpu in found
@@ -99,7 +99,7 @@ class NvmlReader:
             slots=tuple(slots),
         )
 
-    def _finish(self, gpu: Gpu, xids: tuple[int, ...]) -> Gpu:
+    def _finish(self, gpu: GpuReading, xids: tuple[int, ...]) -> GpuReading:
         """Adds what is known only after all GPUs have been read."""
         fixed = self._fixed.get(gpu.uuid)
         links: tuple[str, ...] = ()
@@ -126,7 +126,7 @@ class NvmlReader:
 
     # -- one GPU -----------------------------------------------------------------------------------------------------
 
-    def _device(self, uuid: str, handle: Any) -> list[Gpu]:
+    def _device(self, uuid: str, handle: Any) -> list[GpuReading]:
         """The GPU or, if it is divided, its MIG instances."""
         fixed = self._fixed.get(uuid) or self._fixed.setdefault(uuid, self._read_fixed(handle))
         self._watched.setdefault(uuid, handle)
@@ -188,11 +188,11 @@ class NvmlReader:
         milliwatts = self._optional(name, handle)
         return milliwatts / 1000 if milliwatts is not None else None
 
-    def _part(self, handle: Any, fixed: _Fixed, **known: Any) -> Gpu:
+    def _part(self, handle: Any, fixed: _Fixed, **known: Any) -> GpuReading:
         memory = self._memory(handle, whole=known.get("parent") is None)
         reserved = memory.get("reserved", 0)
         is_unified = "unified" in memory or fixed.is_numa_node
-        return Gpu(
+        return GpuReading(
             memory_mb=memory["total"] // MIB,
             reserved_mb=reserved // MIB,
             used_mb=max(memory["total"] - memory["free"] - reserved, 0) // MIB,
@@ -217,7 +217,7 @@ class NvmlReader:
         total, available = self._nvml.machine_memory()
         return {"total": total, "free": available, "unified": True}
 
-    def _holders(self, handle: Any) -> tuple[Holder, ...]:
+    def _holders(self, handle: Any) -> tuple[GpuMemoryHolder, ...]:
         memory: dict[int, int | None] = {}
         computing: set[int] = set()
         drawing: set[int] = set()
@@ -229,11 +229,13 @@ class NvmlReader:
                 (drawing if kind == "Graphics" else computing).add(process["pid"])
                 memory[process["pid"]] = max(used // MIB, before or 0) if used is not None else before
         return tuple(
-            Holder(pid, used, kind="compute" if pid not in drawing else "both" if pid in computing else "graphics")
+            GpuMemoryHolder(
+                pid, used, kind="compute" if pid not in drawing else "both" if pid in computing else "graphics"
+            )
             for pid, used in sorted(memory.items())
         )
 
-    def _with_use(self, gpu: Gpu, handle: Any) -> Gpu:
+    def _with_use(self, gpu: GpuReading, handle: Any) -> GpuReading:
         """Adds the GPU's utilisation, and that of each process where NVML samples it."""
         rates = self._optional("nvmlDeviceGetUtilizationRates", handle)
         samples = self._optional("nvmlDeviceGetProcessUtilization", handle, self._since.get(gpu.uuid, 0)) or ()
@@ -246,7 +248,7 @@ class NvmlReader:
         known = {holder.pid: holder for holder in gpu.holders}
         if busy:
             known = {pid: holder._replace(utilization=busy.get(pid, 0.0)) for pid, holder in known.items()}
-            known |= {pid: Holder(pid, 0, use) for pid, use in busy.items() if pid not in known}
+            known |= {pid: GpuMemoryHolder(pid, 0, use) for pid, use in busy.items() if pid not in known}
         return replace(
             gpu,
             utilization=float(rates["gpu"]) if rates is not None else None,
@@ -254,7 +256,7 @@ class NvmlReader:
         )
 
 
-def _is_alone(gpu: Gpu, driver: str | None) -> bool:
+def _is_alone(gpu: GpuReading, driver: str | None) -> bool:
     """Whether a process that uses this GPU can use no other: "a single CUDA process can only enumerate a single MIG
     device", and from driver 570 on one part (``1c.3g.20gb``) of each instance (MIG User Guide, MIG Device Names)."""
     if gpu.parent is None:

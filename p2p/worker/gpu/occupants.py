@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.wording import size
-from p2p.worker.gpu.devices import MPS, Gpu, Holder
+from p2p.worker.gpu.devices import MPS, GpuMemoryHolder, GpuReading
 
 CONTEXT_MB = 48  # a CUDA context takes more
 DISPLAY_MB = 1024  # the most that a browser, a remote desktop or an idle daemon is expected to hold
@@ -27,7 +27,7 @@ class Occupant(NamedTuple):
     """A process that computes on a GPU which it was not given. `holder` is None for memory whose processes NVML does
     not list. `job` is the running attempt of this node that the process belongs to, if any."""
 
-    holder: Holder | None
+    holder: GpuMemoryHolder | None
     memory_mb: int | None
     job: tuple[str, int] | None = None
 
@@ -45,7 +45,7 @@ class Occupant(NamedTuple):
         return f"{name or 'a process that the node cannot see'} ({', '.join(filter(None, facts))})"
 
 
-def computing(gpu: Gpu) -> Iterator[Occupant]:
+def computing(gpu: GpuReading) -> Iterator[Occupant]:
     """Everything that computes on this GPU, or keeps a CUDA context there, including the GPU's own jobs."""
     yield from (Occupant(holder, holder.memory_mb) for holder in gpu.holders if _computes(holder, gpu))
     if gpu.lends_memory or any(holder.memory_mb is None for holder in gpu.holders):
@@ -56,7 +56,7 @@ def computing(gpu: Gpu) -> Iterator[Occupant]:
         yield Occupant(None, unlisted_mb)
 
 
-def _computes(holder: Holder, gpu: Gpu) -> bool:
+def _computes(holder: GpuMemoryHolder, gpu: GpuReading) -> bool:
     name = holder.process.name if holder.process is not None else ""
     if holder.kind in ("graphics", "declared") or name.startswith(DISPLAY_SERVERS):
         return False
@@ -67,11 +67,11 @@ def _computes(holder: Holder, gpu: Gpu) -> bool:
     return holder.memory_mb > (DISPLAY_MB if may_be_idle else CONTEXT_MB)
 
 
-def name_of(gpu: Gpu) -> str:
+def name_of(gpu: GpuReading) -> str:
     return f"GPU {gpu.index}" if gpu.index is not None else gpu.uuid
 
 
-def in_words(gpu: Gpu, occupants: Sequence[Occupant]) -> str:
+def in_words(gpu: GpuReading, occupants: Sequence[Occupant]) -> str:
     """``GPU 0 is used by python (user ann, pid 4711, 78000 MB)``"""
     return f"{name_of(gpu)} is used by {first_of([str(occupant) for occupant in occupants])}"
 

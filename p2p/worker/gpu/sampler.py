@@ -16,7 +16,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 
-from p2p.worker.gpu.devices import Gpu, ProcessInfo, Reading
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.gpu.health import GpuHealthTracker
 from p2p.worker.gpu.probe import NoVerdict
 
@@ -70,7 +70,7 @@ class GpuSampler:
 
     def __init__(
         self,
-        read: Callable[[], Reading],
+        read: Callable[[], NodeGpuReading],
         *,
         identify: Callable[[int], ProcessInfo | None] = lambda _pid: None,
         probe: Callable[[], str | None] | None = None,
@@ -82,7 +82,7 @@ class GpuSampler:
         """`read`, `identify` and `on_sample` run on the sampling thread. For `probe`, see `p2p.worker.gpu.probe`."""
         self._read, self._identify, self._probe, self._clock = read, identify, probe, clock
         self._interval, self._deadline = interval_seconds, deadline_seconds
-        self._newest = Reading(sampled=False)
+        self._newest = NodeGpuReading(sampled=False)
         self._reading_since: float | None = None  # when the reading in progress started
         self.read_at = -math.inf  # when the last reading started, finished or not
         self._unusable: str | None = None  # the verdict of the last probe
@@ -115,14 +115,14 @@ class GpuSampler:
         self._sampler.request()
 
     @property
-    def reading(self) -> Reading:
+    def reading(self) -> NodeGpuReading:
         """The newest reading; none of its GPUs counts as healthy while the next one hangs."""
         newest, unusable = self._newest, self._unusable
         if unusable is not None:
             newest = replace(newest, unusable=unusable).all_unhealthy(unusable)
         return newest.all_unhealthy(self.late) if self._is_late() else newest
 
-    async def read_again(self, *, probe: bool = False) -> Reading:
+    async def read_again(self, *, probe: bool = False) -> NodeGpuReading:
         """Waits for a reading, and optionally a probe, that starts after this call. After the deadline it returns the
         newest reading anyway."""
         if not self._is_late():
@@ -151,7 +151,7 @@ class GpuSampler:
         is_in_doubt = newest.error is None and not all(fault.is_fatal for fault in newest.faults)
         return min(self._interval, DOUBT_SECONDS) if is_in_doubt else self._interval
 
-    def _with_owners(self, gpu: Gpu) -> Gpu:
+    def _with_owners(self, gpu: GpuReading) -> GpuReading:
         holders = (h if h.process is not None else h._replace(process=self._identify(h.pid)) for h in gpu.holders)
         return replace(gpu, holders=tuple(holders))
 

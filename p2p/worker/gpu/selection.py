@@ -14,7 +14,7 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from p2p.worker.gpu.devices import Reading, Slot
+from p2p.worker.gpu.devices import NodeGpuReading, Slot
 from p2p.worker.gpu.probe import NoVerdict, seen_by_cuda
 
 VISIBLE, ORDER = "CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"
@@ -53,7 +53,7 @@ class GpuSelection:
             return self._only is not None and not self._only
         return not (_INDEX.match(self._entries[0]) or self._entries[0].startswith(("GPU-", "MIG-")))
 
-    def of(self, reading: Reading) -> Reading:
+    def of(self, reading: NodeGpuReading) -> NodeGpuReading:
         if reading.error is not None or (self._only is None and self._visible is None):
             return reading
         if len(reading.slots) >= len(self._slots):

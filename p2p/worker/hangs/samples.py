@@ -10,7 +10,7 @@ from typing import NamedTuple
 from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
 from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.inspection.processes import threads_of
 
 CONTEXT_THREAD = "cuda-EvtHandlr"  # the driver starts it. Unlike an open device, it is not inherited by a fork
@@ -84,7 +84,7 @@ def counters_of(pid: int, thread: int) -> Counters:
     return Counters(cpu_ns / 1e9, queued_ns / 1e9, wakes, read + written, written)
 
 
-def gpus_of(grant: GpuGrant, reading: Reading) -> tuple[GpuSample, ...]:
+def gpus_of(grant: GpuGrant, reading: NodeGpuReading) -> tuple[GpuSample, ...]:
     found, owner = [], ownership([grant])
     for uuid in grant.gpus:
         percent, gpu = utilization(grant._replace(gpus=(uuid,)), reading, owner), reading.by_uuid(uuid)

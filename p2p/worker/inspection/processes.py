@@ -17,7 +17,7 @@ from p2p.runner.linux import process_tree, processes
 from p2p.runner.linux.processes import Stat
 from p2p.runner.pauses.freezer import is_frozen
 from p2p.runner.pauses.holder import is_traced
-from p2p.worker.gpu.devices import Holder
+from p2p.worker.gpu.devices import GpuMemoryHolder
 from p2p.worker.inspection.waits import PAUSED, ThreadWait, wait_of
 
 Key = tuple[str, int]
@@ -97,7 +97,13 @@ class InspectedProcess:
 
 
 def describe(
-    sample: ProcessSample, earlier: ProcessSample | None, *, depth: int, command: str, idle: Idle, holders: list[Holder]
+    sample: ProcessSample,
+    earlier: ProcessSample | None,
+    *,
+    depth: int,
+    command: str,
+    idle: Idle,
+    holders: list[GpuMemoryHolder],
 ) -> InspectedProcess:
     """Describes a process between two samples. `holders` are all processes with GPU memory on this node."""
     stat = sample.stat

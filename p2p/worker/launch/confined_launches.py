@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import host, variables
 from p2p.worker.folders import overlays
 from p2p.worker.folders.folder_layout import CHECKPOINTS, OUTPUTS
-from p2p.worker.folders.folder_paths import View
+from p2p.worker.folders.folder_paths import FolderView
 from p2p.worker.launch import user_processes
 
 
@@ -20,7 +20,7 @@ class ConfinedLaunch(NamedTuple):
     argv: list[str]
     env: Mapping[str, str]
     cwd: str
-    policy: Policy
+    policy: ConfinementPolicy
 
 
 def of_job(
@@ -28,7 +28,7 @@ def of_job(
     command: Sequence[str],
     env: Mapping[str, str],
     cwd: str,
-    view: View | None,
+    view: FolderView | None,
     *,
     is_runner_current: bool,
 ) -> ConfinedLaunch:
@@ -37,7 +37,10 @@ def of_job(
     assert job.confinement is not None, "a node without it starts no confined job"
     folders = [f"{job.directory}/{name}" for name in (OUTPUTS, CHECKPOINTS) if job.spec.folder]
     policy = _policy(job, job.directory if view is None else view.paths[0])
-    has_mounts, for_link = bool(job.launch.mounts) or view is not None, Policy(abi=policy["abi"], is_in_command=True)
+    has_mounts, for_link = (
+        bool(job.launch.mounts) or view is not None,
+        ConfinementPolicy(abi=policy["abi"], is_in_command=True),
+    )
     if not has_mounts:
         policy["handed_over"] = folders
         if is_runner_current:
@@ -66,7 +69,7 @@ def own_variables(job: LocalJob) -> Mapping[str, str]:
     return job.confinement.variables(_seen_at(job)) if job.launch.container is None else {}
 
 
-def _policy(job: LocalJob, directory: str) -> Policy:
+def _policy(job: LocalJob, directory: str) -> ConfinementPolicy:
     assert job.confinement is not None, "a node without it starts no confined job"
     return job.confinement.site.policy(job.confinement, directory, has_gpus=bool(job.gpus), seen_at=_seen_at(job))
 

@@ -15,7 +15,7 @@ from coordination.jobs.names import model_pattern
 from coordination.scheduling.fit import is_unasked_instance
 from coordination.scheduling.gpu_uuids import is_unparsed_uuid, needs_index
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 
 ORDER, AS_NVML = "CUDA_DEVICE_ORDER", "PCI_BUS_ID"
 _SHIFTED = "a GPU with a lower index is lost, inaccessible or in MIG mode, so an index might select the wrong GPU"
@@ -23,7 +23,7 @@ _INSTANCES = "it got MIG instances for lack of whole GPUs, and NCCL cannot use t
 _NO_SLOT = re.compile(r"No slot '\d+' specified on host 'localhost'")  # deepspeedai/DeepSpeed issue 5818
 
 
-def variables(spec: ClaimedSpec, reading: Reading | None) -> dict[str, str]:
+def variables(spec: ClaimedSpec, reading: NodeGpuReading | None) -> dict[str, str]:
     """Selects the job's GPUs for CUDA, and passes their nvidia-smi indexes if each has one."""
     env = {"CUDA_VISIBLE_DEVICES": ",".join(spec.gpus)}
     if spec.gpus and (gpus := _numbered(spec.gpus, reading)):
@@ -34,7 +34,7 @@ def variables(spec: ClaimedSpec, reading: Reading | None) -> dict[str, str]:
     return env
 
 
-def warnings(spec: ClaimedSpec, reading: Reading | None) -> list[JobWarning]:
+def warnings(spec: ClaimedSpec, reading: NodeGpuReading | None) -> list[JobWarning]:
     """How `variables` differ from what the job's author asked for."""
     if len(spec.gpus) > 1 and reading is not None:
         asked = model_pattern(model) if (model := spec.requires.get("gpu_model")) else None
@@ -53,7 +53,7 @@ def warnings(spec: ClaimedSpec, reading: Reading | None) -> list[JobWarning]:
     return [GPU_NAMES(", and ".join(changes))] if changes else []
 
 
-def explain(spec: ClaimedSpec, reading: Reading | None, output: str) -> list[JobWarning]:
+def explain(spec: ClaimedSpec, reading: NodeGpuReading | None, output: str) -> list[JobWarning]:
     """The warning for a failed attempt whose `output` shows that the names of its GPUs were the cause."""
     if is_unparsed_uuid(output):
         if why := _why_no_indexes(spec.gpus, reading):
@@ -67,14 +67,14 @@ def explain(spec: ClaimedSpec, reading: Reading | None, output: str) -> list[Job
     return []
 
 
-def _numbered(uuids: Sequence[str], reading: Reading | None) -> list[Gpu]:
+def _numbered(uuids: Sequence[str], reading: NodeGpuReading | None) -> list[GpuReading]:
     """These GPUs, or none unless each has an index."""
     known = map(reading.by_uuid, uuids) if reading is not None else ()
     found = [gpu for gpu in known if gpu is not None and gpu.index is not None]
     return found if len(found) == len(uuids) else []
 
 
-def _why_no_indexes(uuids: Sequence[str], reading: Reading | None) -> str:
+def _why_no_indexes(uuids: Sequence[str], reading: NodeGpuReading | None) -> str:
     if gpus := _numbered(uuids, reading):
         return _SHIFTED if any(gpu.shifted for gpu in gpus) else ""
     is_mig = any(uuid.startswith("MIG-") for uuid in uuids)

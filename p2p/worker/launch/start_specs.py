@@ -17,14 +17,14 @@ from coordination.jobs.values import resume_arguments, start_paths
 from coordination.jobs.values import slurm as slurm_spec
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.reads import trace
-from p2p.access.job_credentials import Claim
+from p2p.access.job_credentials import CredentialClaim
 from p2p.runner.client import StartSpec
-from p2p.runner.confinement.policy import Policy
+from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.environment import Environment
 from p2p.system import temporary
 from p2p.system.job_user import acting
 from p2p.worker.attempt.allocations import Allocations
-from p2p.worker.attempt.job_spec import ClaimedSpec, Gang, Input, Shape
+from p2p.worker.attempt.job_spec import ClaimedSpec, Gang, InputSpec, Shape
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
 from p2p.worker.folders import log_limits, overlays
@@ -52,7 +52,7 @@ class StartSpecs:
         *,
         tls_ca: Path | None = None,
         traces: bool = False,
-        credential: Callable[[Claim], str] | None = None,
+        credential: Callable[[CredentialClaim], str] | None = None,
         is_runner_current: Callable[[], bool] = lambda: True,
     ) -> None:
         self._allocations, self.hooks, self._url, user = allocations, hooks, url, allocations.user
@@ -86,7 +86,7 @@ class StartSpecs:
         view = launch.view if launch.view is not None and launch.view.is_mounted else None
         if view is not None:
             argv, cwd = [*map(view.shown, argv)], view.shown(cwd or folder)
-        policy: Policy | None = None
+        policy: ConfinementPolicy | None = None
         if launch.container is not None:
             kill_mb = limit_mb if settings.memory_policy == "kill" else 0
             argv, env, container = launch.container.main_process(job, argv, given, cwd or folder, kill_mb)
@@ -283,7 +283,7 @@ def thread_limits(spec: ClaimedSpec) -> dict[str, str]:
     return dict.fromkeys(THREAD_LIMITS, str(max(int(cpus), 1)))
 
 
-def _source_environment(sources: Mapping[str, Input]) -> dict[str, str]:
+def _source_environment(sources: Mapping[str, InputSpec]) -> dict[str, str]:
     """``P2P_FROM``, and for shell scripts ``P2P_BEST_…`` if exactly one member was chosen as the best."""
     described = {
         path: {key: source.get(key) for key in _SOURCE_KEYS if key in source} for path, source in sources.items()

@@ -17,7 +17,7 @@ from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.hooks import Collected, Hooks
+from p2p.worker.hooks import CollectedMetrics, Hooks
 
 
 class FinishingParts(NamedTuple):
@@ -40,7 +40,7 @@ class ExitBatch(NamedTuple):
     logs_seen: Container[Key]  # the attempts whose logs an earlier batch has found
     with_folder: Sequence[tuple[LocalJob, AttemptReport]] = ()
     unstored: Mapping[Key, AttemptReport] = {}  # the attempts that must wait for `STORE`
-    metrics: Mapping[Key, Collected] = {}
+    metrics: Mapping[Key, CollectedMetrics] = {}
     unread: Sequence[Key] = ()  # the attempts that must wait for a later batch to read the rest of their metrics
     logs: Noted = Noted({}, [], [])  # the attempts in `logs.awaited` must wait until their logs are stored
 

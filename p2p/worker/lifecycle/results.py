@@ -28,7 +28,7 @@ from p2p.worker.attempt.gpu_faults import trusted_until
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folders.job_folders import note_end
-from p2p.worker.hooks import NOTHING, Collected
+from p2p.worker.hooks import NOTHING, CollectedMetrics
 from p2p.worker.inspection import python_stack
 from p2p.worker.lifecycle.checks import FinishedAttempt
 from p2p.worker.lifecycle.finishing import run_checks
@@ -41,7 +41,7 @@ NO_FAILURE = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped", ID
 
 
 def collect_results(
-    allocations: Allocations, ended: list[tuple[AttemptReport, LocalJob]], metrics: Mapping[Key, Collected]
+    allocations: Allocations, ended: list[tuple[AttemptReport, LocalJob]], metrics: Mapping[Key, CollectedMetrics]
 ) -> tuple[AttemptDone, ...]:
     """As many results as one journal entry should carry; at least one. Blocks."""
     items: list[AttemptDone] = []
@@ -55,7 +55,7 @@ def collect_results(
 
 
 def result_of(
-    allocations: Allocations, report: AttemptReport, job: LocalJob, metrics: Collected = NOTHING
+    allocations: Allocations, report: AttemptReport, job: LocalJob, metrics: CollectedMetrics = NOTHING
 ) -> AttemptDone:
     """Builds an attempt's result. Blocks."""
     outcome = job.outcome
@@ -114,7 +114,7 @@ def _leaves_only_copy(warning: JobWarning) -> bool:
 
 
 def _read_files(
-    job: LocalJob, report: AttemptReport, metrics: Collected, *, ok: bool
+    job: LocalJob, report: AttemptReport, metrics: CollectedMetrics, *, ok: bool
 ) -> tuple[bytes | None, bytes | None, list[JobWarning]]:
     """Reads ``result.json``, and ``checkpoint.json`` if the attempt did not complete."""
     result, checkpoint, warnings = None, None, list[JobWarning]()

@@ -20,7 +20,7 @@ from config.access import with_home
 from config.documents import Unreadable
 from coordination.scheduling.fit import Offer
 from p2p.system import disk_space
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading, Slot
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo, Slot
 from p2p.worker.gpu.library import Library
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import ReplayedLibrary
@@ -91,11 +91,11 @@ class NodeResources:
     disk_mb: int
     labels: dict[str, str] = field(default_factory=dict)
     arch: str = field(default_factory=platform.machine)
-    look: Callable[[], Reading] = Reading
+    look: Callable[[], NodeGpuReading] = NodeGpuReading
     close: Callable[[], None] = lambda: None
     has_driver: bool = False  # its GPUs are neither declared nor replayed
 
-    def offer(self, node: str, gpus: Reading) -> Offer:
+    def offer(self, node: str, gpus: NodeGpuReading) -> Offer:
         return Offer(
             node=node,
             cpus=self.cpus,
@@ -130,21 +130,21 @@ def detect(data_dir: Path, override: Path | None) -> NodeResources:
     return replace(found, look=lambda: selection.of(reader.read()), close=reader.close, has_driver=is_detected)
 
 
-def _declared(listed: list[_GpuFile]) -> Reading:
+def _declared(listed: list[_GpuFile]) -> NodeGpuReading:
     gpus = [_gpu(n, gpu, listed) for n, gpu in enumerate(listed)]
     if any(gpu.uuid is None for gpu in listed):  # CUDA can select such a GPU only by its index
         gpus = [replace(gpu, index=n) for gpu, n in zip(gpus, declared_indexes(len(gpus), os.environ), strict=True)]
-    return Reading(gpus=tuple(gpus), slots=tuple(Slot(gpu.uuid, gpu.model) for gpu in gpus))
+    return NodeGpuReading(gpus=tuple(gpus), slots=tuple(Slot(gpu.uuid, gpu.model) for gpu in gpus))
 
 
 def _uuid(n: int, gpu: _GpuFile) -> str:
     return gpu.uuid or f"GPU-{n}"
 
 
-def _gpu(n: int, gpu: _GpuFile, all_gpus: list[_GpuFile]) -> Gpu:
+def _gpu(n: int, gpu: _GpuFile, all_gpus: list[_GpuFile]) -> GpuReading:
     peers = [(m, other) for m, other in enumerate(all_gpus) if m != n and gpu.nvlink and other.nvlink == gpu.nvlink]
-    stranger = Holder(0, gpu.memory_used_mb, None, ProcessInfo(0, 0, "a foreign process"), "declared")
-    return Gpu(
+    stranger = GpuMemoryHolder(0, gpu.memory_used_mb, None, ProcessInfo(0, 0, "a foreign process"), "declared")
+    return GpuReading(
         uuid=_uuid(n, gpu),
         model=gpu.model,
         memory_mb=gpu.memory_mb,

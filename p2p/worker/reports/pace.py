@@ -17,7 +17,7 @@ class _Stretch(NamedTuple):
     changes: int = 0
 
 
-class Pace:
+class ReportRate:
     """One thread may call `note` while another reads."""
 
     __slots__ = ("_stretches",)

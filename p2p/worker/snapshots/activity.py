@@ -19,7 +19,7 @@ from p2p.worker.snapshots.doubts.rhythm import PathChange, SaveRhythm
 from p2p.worker.snapshots.drafts import EarlierState, StateVersion
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import is_weights
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 from p2p.worker.snapshots.writers import JobWriters, shows_first_mapped_write
 
 Borrowed = Mapping[bytes, tuple[int, int]]  # size and modification time, by path
@@ -43,7 +43,7 @@ class FileActivity:
 
     def __init__(
         self,
-        places: Places,
+        places: SnapshotPlaces,
         writers: JobWriters,
         *,
         started: float,

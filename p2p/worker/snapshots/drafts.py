@@ -23,7 +23,7 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import timing
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 
 SECOND_NS = 1_000_000_000
 MOST_READ_BYTES = 16 << 20  # of all logs, by one scan
@@ -45,7 +45,7 @@ class StateVersion(NamedTuple):
 class EarlierState:
     """The last state without a new draft that one attempt's folder is known to have had."""
 
-    def __init__(self, places: Places, growth: Growth) -> None:
+    def __init__(self, places: SnapshotPlaces, growth: Growth) -> None:
         self._places, self._growth = places, growth
         self._state: StateVersion | None = None
         self._deletion_ns = 0  # when a scan last found that a file had been deleted

@@ -13,7 +13,7 @@ from typing import NamedTuple, Self
 
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import formats, names
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 
 TAIL_BYTES = 64
 MARK_BYTES = 16_384
@@ -48,7 +48,7 @@ class _File:
 class Growth:
     """The files of one attempt that have changed while it was watched."""
 
-    def __init__(self, places: Places) -> None:
+    def __init__(self, places: SnapshotPlaces) -> None:
         self._places = places
         self._files: dict[bytes, _File] = {}
         self._first_seen: dict[bytes, float] = {}  # by series: the scan that first found it changed

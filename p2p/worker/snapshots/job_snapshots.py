@@ -45,9 +45,9 @@ from p2p.worker.snapshots.doubts.evidence import ProcessEnd
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pauser
-from p2p.worker.snapshots.places import OneFolder, Places
+from p2p.worker.snapshots.places import OneFolder, SnapshotPlaces
 from p2p.worker.snapshots.possible_writers import PossibleWriters
-from p2p.worker.snapshots.received import NOTHING, Received
+from p2p.worker.snapshots.received import NOTHING, ReceivedPieces
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import resuming, same_path, snapshot_restore
 from p2p.worker.snapshots.resume_check.checks import ResumeChecks
@@ -114,8 +114,8 @@ class JobSnapshots:
         files: NodeFiles,
         node: str,
         metrics: Callable[[], SnapshotMetrics] = SnapshotMetrics,
-        places_of: Callable[[LocalJob], Places] = Places,
-        received: Callable[[LocalJob], Received] = lambda job: NOTHING,
+        places_of: Callable[[LocalJob], SnapshotPlaces] = SnapshotPlaces,
+        received: Callable[[LocalJob], ReceivedPieces] = lambda job: NOTHING,
         *,
         runner_pid: Callable[[], int | None] = lambda: None,
         pauser: Callable[[LocalJob], Pauser] = Pauser,
@@ -158,7 +158,7 @@ class JobSnapshots:
             self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
         return self._attempts[job.key]
 
-    async def _activity(self, places: Places) -> tuple[FileActivity, JobWriters]:
+    async def _activity(self, places: SnapshotPlaces) -> tuple[FileActivity, JobWriters]:
         job = places.job
         borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
         writers = self.writers(job)
@@ -291,7 +291,7 @@ class JobSnapshots:
 
     def is_saving(self, job: LocalJob) -> bool:
         """Whether the job has one of the files that it keeps open for writing, other than a log. Blocks."""
-        places = Places(job)
+        places = SnapshotPlaces(job)
         written = self.writers(job).open_files(places)
         saves = (path for path, appends in written.items() if names.is_weights(path) or not appends)
         saves = (path for path in saves if places.is_for_resuming(path) or not names.is_log(path))

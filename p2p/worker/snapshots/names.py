@@ -1,7 +1,7 @@
 """The classifier: what the name of a file suggests about it. Pure.
 
-These are guesses. The user's declarations (`Places.is_for_resuming`) and the node's observations outrank them. A
-guess may choose a warning, keep a file, make a snapshot wait or grant a retry. It must never be the only reason to
+These are guesses. The user's declarations (`SnapshotPlaces.is_for_resuming`) and the node's observations outrank them.
+A guess may choose a warning, keep a file, make a snapshot wait or grant a retry. It must never be the only reason to
 leave out a file, or to fail a job.
 """
 

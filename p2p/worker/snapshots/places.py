@@ -30,7 +30,9 @@ from p2p.worker.workspace import ignored_copies, image_layout
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 RECEIVED = b"received/"  # likewise, the start of the paths of `received`
-UNRETURNED = b"unreturned/"  # likewise, before each of `Places.unreturned`, so that clients and older nodes ignore it
+UNRETURNED = (
+    b"unreturned/"  # likewise, before each of `SnapshotPlaces.unreturned`, so that clients and older nodes ignore it
+)
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
 _OF_NODE_LOGS = frozenset(name for name in _NOT_SOURCE if name.endswith(b".log.written"))
 _OF_ENVIRONMENT = frozenset(map(os.fsencode, OF_ENVIRONMENT))
@@ -45,7 +47,7 @@ OF_VARIABLE = {
 Listing = dict[bytes, Stamp]
 
 
-class Place(NamedTuple):
+class SnapshotPlace(NamedTuple):
     """A directory or file of a job. `skipped` are paths of the listing that belong to something else, such as inputs.
     With `is_project`, bytecode, environments and the `given` folders are skipped too (see `omitted`). If those are
     unknown, every repository and cache counts as given. `of_image` returns the manifest of what the job's image or
@@ -62,7 +64,7 @@ class Place(NamedTuple):
         return path == self.prefix or path.startswith(self.prefix + b"/")
 
 
-class Places:
+class SnapshotPlaces:
     is_whole_job = True
 
     def __init__(self, job: LocalJob) -> None:
@@ -79,7 +81,11 @@ class Places:
         self.declared = [_declared(job, path, others) for path in paths]
         if keeps_project(job) and job.cwd != job.work:
             self.declared.append(_place(job, ABOVE, job.work, [*others, job.cwd], is_project=True))
-        self.all = [Place(OUTPUTS, job.outputs_folder), Place(CHECKPOINTS, job.checkpoints_folder), *self.declared]
+        self.all = [
+            SnapshotPlace(OUTPUTS, job.outputs_folder),
+            SnapshotPlace(CHECKPOINTS, job.checkpoints_folder),
+            *self.declared,
+        ]
         cwd = image_layout.program_folder(job.spec)
         named = filter(None, (resume_arguments.path_in(word, paths, cwd) for word in job.spec.resume_with))
         self._resume_paths = [(OF_VARIABLE[path.variable], path.steps) for path in named if path.steps is not None]
@@ -99,7 +105,7 @@ class Places:
         starts = (steps[: len(names)] for place, steps in self._resume_paths if place == prefix)
         return any(steps[-1:] == tuple(names[-1:]) and resume_arguments.covers(steps, names) for steps in starts)
 
-    def of(self, path: bytes) -> Place | None:
+    def of(self, path: bytes) -> SnapshotPlace | None:
         return next((place for place in (*self.all, *self.returned) if place.holds(path)), None)
 
     def locate(self, path: bytes) -> bytes:
@@ -109,7 +115,7 @@ class Places:
         inside = path[len(place.prefix) :]
         return os.fsencode(place.path) + inside if inside else os.fsencode(os.path.realpath(place.path))
 
-    def is_private(self, place: Place) -> bool:
+    def is_private(self, place: SnapshotPlace) -> bool:
         """Whether a place is in the attempt's own folder, and not in a directory of the host that others may use."""
         if _is_plainly_below(str(place.path), str(self.folder)):
             return True
@@ -118,7 +124,7 @@ class Places:
     def list(self) -> Listing:
         return self.job.act(self.list_of, self.all)
 
-    def list_of(self, places: Iterable[Place]) -> Listing:
+    def list_of(self, places: Iterable[SnapshotPlace]) -> Listing:
         """Call it on the job's behalf."""
         listing: Listing = {}
         for place in places:
@@ -186,11 +192,11 @@ class Places:
             if denial := self._denial(place):
                 yield f"{user_path(place.prefix)} cannot be kept: {denial}"
 
-    def _denial(self, place: Place) -> str:
+    def _denial(self, place: SnapshotPlace) -> str:
         return "" if self.job.reach is None else self.job.reach.denial(place.path)
 
 
-class OneFolder(Places):
+class OneFolder(SnapshotPlaces):
     """Only one of the job's folders, whose files have the same paths as in a listing of all places."""
 
     is_whole_job = False
@@ -221,19 +227,19 @@ def keeps_project(job: LocalJob) -> bool:
     return bool(job.spec.project) and WHOLE_DIRECTORY in job.spec.output_paths
 
 
-def _declared(job: LocalJob, path: str, others: Iterable[Path]) -> Place:
+def _declared(job: LocalJob, path: str, others: Iterable[Path]) -> SnapshotPlace:
     is_project = path == WHOLE_DIRECTORY
     prefix = DECLARED if is_project else DECLARED + b"/" + os.fsencode(path.lstrip("/"))
     return _place(job, prefix, image_layout.output_on_host(job, path), others, is_project=is_project)
 
 
-def _place(job: LocalJob, prefix: bytes, place: Path, others: Iterable[Path], *, is_project: bool) -> Place:
+def _place(job: LocalJob, prefix: bytes, place: Path, others: Iterable[Path], *, is_project: bool) -> SnapshotPlace:
     inside = (other.relative_to(place) for other in others if other.parts[: len(place.parts)] == place.parts)
     skipped = {prefix + b"/" + os.fsencode(other) for other in inside}
     has_copies = ignored_files.VARIABLE in job.spec.env and place.is_relative_to(job.work)
     has_image = is_project and job.spec.image_start
     of_image = cache(partial(_of_image, job, prefix, place)) if has_image or has_copies else dict
-    return Place(prefix, place, skipped, is_project, of_image, partial(given_to, job))
+    return SnapshotPlace(prefix, place, skipped, is_project, of_image, partial(given_to, job))
 
 
 def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifest:
@@ -243,7 +249,7 @@ def _of_image(job: LocalJob, prefix: bytes, place: Path) -> image_layout.Manifes
 
 
 def list_place(
-    place: Place, omitted: dict[bytes, Path] | None = None, atimes: dict[bytes, int] | None = None
+    place: SnapshotPlace, omitted: dict[bytes, Path] | None = None, atimes: dict[bytes, int] | None = None
 ) -> Listing:
     """Everything in a place, with directories before their contents. The directories that the node creates for every
     job, and a directory that is a whole project, are not listed themselves. Adds to `omitted` (see
@@ -268,7 +274,7 @@ def list_place(
 class _Rules:
     """What `walk` leaves out of a place: the node's own files, and those of other places."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: SnapshotPlace) -> None:
         self._place = place
         self._start = place.prefix + b"/"
 
@@ -280,7 +286,7 @@ class _Rules:
 
 
 class _ProjectRules(_Rules):
-    def __init__(self, place: Place, omitted: dict[bytes, Path]) -> None:
+    def __init__(self, place: SnapshotPlace, omitted: dict[bytes, Path]) -> None:
         super().__init__(place)
         self._given = place.given()
         self._omitted = omitted

@@ -25,7 +25,7 @@ from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.reports.small_files import opened, write_new
 from p2p.worker.snapshots import statuses
 from p2p.worker.snapshots.names import REPOSITORIES
-from p2p.worker.snapshots.places import DECLARED, Listing, Places, keeps_project
+from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlaces, keeps_project
 from p2p.worker.snapshots.volume import AttemptVolume, GivenAttributes, Spellings
 
 FILE = "project.manifest"  # in the attempt's folder: that of the upload
@@ -79,7 +79,7 @@ def of(job: LocalJob) -> ProjectManifest | None:
 
 
 def describe(
-    places: Places, listing: Listing, outside_links: Collection[bytes], volume: AttemptVolume
+    places: SnapshotPlaces, listing: Listing, outside_links: Collection[bytes], volume: AttemptVolume
 ) -> ProjectManifest | None:
     """What the job has done so far. The `volume` has corrected the listing. `outside_links` lead out of their place.
     Call it on the job's behalf."""
@@ -139,7 +139,11 @@ def from_top(job: LocalJob, path: Path) -> bytes:
 
 
 def _deleted(
-    places: Places, uploaded: Mapping[bytes, int], present: Collection[bytes], listed: Listing, volume: AttemptVolume
+    places: SnapshotPlaces,
+    uploaded: Mapping[bytes, int],
+    present: Collection[bytes],
+    listed: Listing,
+    volume: AttemptVolume,
 ) -> Iterator[bytes]:
     """The uploaded paths among the job's outputs that are observed to be gone. A listing lacks others too, such as
     unreadable ones. An input may have replaced a path, and a missing directory may have been wiped by the host."""

@@ -8,7 +8,7 @@ from p2p.transfer.tree import Entry
 from p2p.worker.snapshots.instant.subject import Pieces
 
 
-class Received(Pieces):
+class ReceivedPieces(Pieces):
     """The interface through which a snapshot includes the folders that its attempt follows.
 
     The core may not import a feature, so `p2p.features.components.delivery.in_snapshots` provides the real
@@ -33,4 +33,4 @@ class Received(Pieces):
         """Restores the state of an earlier run. The `edited` files of each folder stay as they were uploaded."""
 
 
-NOTHING = Received()  # of a job that follows no folder
+NOTHING = ReceivedPieces()  # of a job that follows no folder

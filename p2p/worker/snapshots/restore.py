@@ -29,7 +29,15 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import manifest, statuses
 from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, RECEIVED, UNRETURNED, Place, Places, list_place
+from p2p.worker.snapshots.places import (
+    CHECKPOINTS,
+    HISTORY,
+    RECEIVED,
+    UNRETURNED,
+    SnapshotPlace,
+    SnapshotPlaces,
+    list_place,
+)
 from p2p.worker.snapshots.storing.lending import lend
 from p2p.worker.workspace.image_layout import DIRECTORY
 
@@ -52,7 +60,7 @@ class Contents:
     left_out: set[bytes] = field(default_factory=set)
     hard_links: Sequence[Sequence[bytes]] = ()  # of this member; see `SnapshotManifest`
     open: Mapping[bytes, bool] = field(default_factory=dict)  # likewise
-    received: dict[bytes, Entry] = field(default_factory=dict)  # of this member; see `Received`
+    received: dict[bytes, Entry] = field(default_factory=dict)  # of this member; see `ReceivedPieces`
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
     has_project: bool = False  # a node of an older release leaves out the place above the job's start
@@ -60,7 +68,7 @@ class Contents:
     order: dict[bytes, tuple[int, ...]] = field(default_factory=dict)  # of the ctimes; see `statuses.order_of`
     flaws: dict[bytes, Flaw] = field(default_factory=dict)  # of all members, as each gets the files of the others
     omitted: set[bytes] = field(default_factory=set)  # likewise; see `OmittedFiles.changed`
-    unreturned: set[bytes] = field(default_factory=set)  # the entries among `Places.unreturned`
+    unreturned: set[bytes] = field(default_factory=set)  # the entries among `SnapshotPlaces.unreturned`
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
         """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
@@ -162,14 +170,14 @@ class Restore:
     in `ASIDE`. If the disk has no `room` for two copies of the snapshot, the files that are already restored take the
     place of the store's."""
 
-    def __init__(self, places: Places, store: Store, name: str, room: JobRoom | None = None) -> None:
+    def __init__(self, places: SnapshotPlaces, store: Store, name: str, room: JobRoom | None = None) -> None:
         self._places, self._store, self._name, self._room = places, store, name, room
         self._large: list[Entry] = []  # restored, and not lent
         self._first_names: dict[tuple[bytes, bytes], bytes] = {}  # of the restored files that have hard links
         self._restored: set[bytes] = set()
         self.moved_to: set[Path] = set()  # the directories in which files of the host were put aside
 
-    def place(self, place: Place, contents: Contents, *, only_missing: bool = False) -> None:
+    def place(self, place: SnapshotPlace, contents: Contents, *, only_missing: bool = False) -> None:
         """Makes a place equal to its part of the contents. With `only_missing`, what exists is left as it is. Raises
         Missing and OSError."""
         top = Path(os.path.realpath(place.path))

@@ -21,7 +21,7 @@ from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.copies import Completion, transience
 from p2p.filestore.copying import bundles
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
@@ -167,7 +167,7 @@ class SnapshotCopies:
             made = await asyncio.gather(*(self._copy(root, 1) for root in together))
             self.nodes = sorted({node for copies in made for node in copies.nodes}) or self.nodes
 
-    async def _copy(self, root: str, copies: int) -> Copies:
+    async def _copy(self, root: str, copies: int) -> TreeCopies:
         near = await copy_places(self._files, self._job, self.nodes)
         return await self._files.replicate(root, copies, near=near, of=[self._job.key], gang=_gang_hosts(self._job))
 

@@ -14,7 +14,7 @@ from p2p.filestore.storing.store import Store
 from p2p.transfer.times import NO_TIMES, Times
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
-from p2p.worker.snapshots.places import Place
+from p2p.worker.snapshots.places import SnapshotPlace
 
 
 class Taken(NamedTuple):
@@ -46,7 +46,7 @@ class Final(NamedTuple):
     written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
     project: Tree | None = None  # in the store; only of a job with that field
     is_passed_over: bool = False
-    declared: Sequence[Place] = ()
+    declared: Sequence[SnapshotPlace] = ()
     deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`
     output_times: Times = NO_TIMES
     checkpoint_times: Times = NO_TIMES

@@ -23,7 +23,7 @@ from p2p.transfer.tree import MAX_BYTES, Tree, shown
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp, list_quietly, open_quietly, read_manifest
 from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 
 FILE = "project.volume"  # in the attempt's folder, unless the volume stores everything as it is given
 _PROGRAMS = (b"\x7fELF", b"#!")  # how the files begin that Linux can execute
@@ -86,7 +86,7 @@ class AttemptVolume:
             return _Difference(GivenAttributes(None, None), stamp)
         return known
 
-    def corrections(self, places: Places, listing: Listing) -> Listing:
+    def corrections(self, places: SnapshotPlaces, listing: Listing) -> Listing:
         """The `corrected` stamps of a listing. Empty for a volume that needs none."""
         if not (self.fixed_bits or self._differences):
             return {}
@@ -140,7 +140,7 @@ def _version(stamp: Stamp) -> tuple[int, int, int]:
     return stamp.inode, stamp.size, stamp.mtime_ns
 
 
-def locations(places: Places, paths: Iterable[bytes]) -> dict[bytes, bytes]:
+def locations(places: SnapshotPlaces, paths: Iterable[bytes]) -> dict[bytes, bytes]:
     """The location of each path of a listing that is in the attempt's folder."""
     own = filter(places.is_private, (*places.all, *places.returned))
     tops = {place.prefix: os.fsencode(place.path) for place in own}

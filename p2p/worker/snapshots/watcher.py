@@ -29,10 +29,10 @@ from p2p.worker.snapshots.new_work import SavedNewWork
 from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Budget, ScanPace
 from p2p.worker.snapshots.places import CHECKPOINTS, Listing, user_path
 from p2p.worker.snapshots.project_manifest import note_linking
-from p2p.worker.snapshots.received import NOTHING, Received
+from p2p.worker.snapshots.received import NOTHING, ReceivedPieces
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 from p2p.worker.snapshots.taken import Final, Taken, large_objects
 from p2p.worker.snapshots.trees import FindWork, SnapshotTrees
 from p2p.worker.snapshots.writers import JobWriters
@@ -79,7 +79,7 @@ class SnapshotWatcher:
         metrics: Callable[[Listing], Metrics] = lambda listing: Metrics(),
         work: FindWork = lambda files, without: SavedNewWork(),
         on_exit: Callable[[], None] = lambda: None,
-        received: Received | None = None,
+        received: ReceivedPieces | None = None,
     ) -> None:
         self._received = received or NOTHING
         self._consumption = Budget(LOGS_SHARE, LOGS_SECONDS)
@@ -173,7 +173,7 @@ class SnapshotWatcher:
                 self.error = f"no snapshot can be taken: {error}"
                 self._instants.start_over()
                 return ScanResult(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
-            except (Postponed, Changed) as obstacle:
+            except (Postponed, ChangedSinceListing) as obstacle:
                 if isinstance(obstacle, Postponed):
                     self._pace.correct_scan(thread_time() - cpu)
                 if now - self._waits_since >= 2 * timing.DEADLINE_SECONDS and not self._obstacle:
@@ -286,9 +286,9 @@ class SnapshotWatcher:
             for path, then in listing.items():
                 now = files.listing.get(path, UNKNOWN)
                 if then.is_file and (path in files.flaws or (now != then and now.size <= then.size)):
-                    raise Changed(f"{user_path(path)} keeps changing")
+                    raise ChangedSinceListing(f"{user_path(path)} keeps changing")
             return files.before(state.drafts, listing, contents)
-        except Changed:
+        except ChangedSinceListing:
             self._activity.forget_earlier()
             raise
 
@@ -409,7 +409,7 @@ class SnapshotWatcher:
 
     def _provable(self, files: SnapshotContents, state: _State, end: ProcessEnd) -> _State:
         """The `state`, or the present one if a log turns out to have done more than grow."""
-        with suppress(Changed):
+        with suppress(ChangedSinceListing):
             self._cut_back(files, state)
             return state
         return _State(judge.doubt_about(self._activity.evidence(end=end)))

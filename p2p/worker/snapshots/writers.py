@@ -17,7 +17,7 @@ from p2p.system.syscalls import file_system_type
 from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots.names import name_of
 from p2p.worker.snapshots.pausing import Pause, Pauser
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 from p2p.worker.workspace.image_layout import MIRROR
 
 WORKING_CPU_SECONDS = 0.5  # a launcher such as sudo uses less
@@ -64,7 +64,7 @@ class JobWriters:
     def inspecting(self, pid: int) -> AbstractContextManager[None]:
         return inspecting(pid, self._user)
 
-    def open_files(self, places: Places) -> dict[bytes, bool]:
+    def open_files(self, places: SnapshotPlaces) -> dict[bytes, bool]:
         """The paths in these places that are open for writing, each with whether it is open for appending."""
         tops = [(os.fsencode(os.path.realpath(place.path)), place.prefix) for place in places.all]
         folder = os.fsencode(os.path.realpath(places.folder))

@@ -33,7 +33,7 @@ from p2p.api.server.other_nodes import from_leader
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import DIRECT, LIVE, listens, relay
 from p2p.cluster.peer_client import PeerRefused
-from p2p.runner.stream import KeptRange, Stream, gap_notice
+from p2p.runner.stream import CapturedStream, KeptRange, gap_notice
 from p2p.transfer.download import Unavailable
 from p2p.worker.folders import log_limits
 
@@ -252,7 +252,7 @@ async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> we
     """Sends the log from the files of this node, or its stored copy if that has more."""
     node_context, (job, attempt, node, live, lost) = context(request), log
     folder = node_context.attempt_folder(job, attempt)
-    stream, runs = Stream(str(folder / wanted.stream)), node_context.attempt_runs(job, attempt)
+    stream, runs = CapturedStream(str(folder / wanted.stream)), node_context.attempt_runs(job, attempt)
     if attempt > 0 and runs is not True:
         if not await asyncio.to_thread(folder.is_dir):
             if runs is None:
@@ -306,7 +306,7 @@ async def _begin(
     request: web.Request,
     wanted: LogRequest,
     log: _Log,
-    stream: Stream,
+    stream: CapturedStream,
     part: LogByteRange,
     more: dict[str, str] | None = None,
 ) -> tuple[web.StreamResponse, _Sending]:
@@ -344,7 +344,7 @@ async def _begin(
     return response, sending
 
 
-def _part_of(wanted: LogRequest, stream: Stream, recent_bytes: int = MAX_OFFSET) -> LogByteRange:
+def _part_of(wanted: LogRequest, stream: CapturedStream, recent_bytes: int = MAX_OFFSET) -> LogByteRange:
     """Finds the requested bytes. Only an offset or a range reaches further back than `recent_bytes`. Blocks. Raises
     Problem (416) if they do not exist, or are not kept any more."""
     kept = stream.look()
@@ -473,7 +473,7 @@ async def _follow(
 class _Sending:
     """Sends a log; `at` is the offset of the next byte."""
 
-    def __init__(self, response: web.StreamResponse, stream: Stream, at: int, *, counts: bool) -> None:
+    def __init__(self, response: web.StreamResponse, stream: CapturedStream, at: int, *, counts: bool) -> None:
         self._response, self._stream, self._counts = response, stream, counts
         self._is_line_open = False
         self.at = at

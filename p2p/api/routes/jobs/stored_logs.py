@@ -21,7 +21,7 @@ from p2p.cluster.peer_client import PeerRefused
 from p2p.cluster.releases import is_below, voters_below
 from p2p.filestore.fetching.tree_reader import TreeReader
 from p2p.filestore.storing.store import Missing
-from p2p.runner.stream import Stream
+from p2p.runner.stream import CapturedStream
 from p2p.system import temporary
 from p2p.system.ids import NodeId
 from p2p.transfer.download import Unavailable
@@ -69,7 +69,9 @@ async def longer_copy(node_context: Context, job: str, attempt: int, names: tupl
     with suppress(Refused, ProblemError):
         if copy := await find(node_context, job, attempt, node_context.settings.node_id):
             stored = await open_copy(node_context, job, copy)
-            local = await asyncio.to_thread(lambda: {name: Stream(str(folder / name)).look().size for name in names})
+            local = await asyncio.to_thread(
+                lambda: {name: CapturedStream(str(folder / name)).look().size for name in names}
+            )
             if any(stored.stream(name).look().size > size for name, size in local.items()):
                 return copy
     return None

@@ -17,7 +17,7 @@ from p2p.runner.confinement.behalf import by_node
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.holes import is_hole, write_end
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 
 SMALL_BYTES = 64 << 10  # a piece of a database, or of the end of a growing file
 TEXT_BYTES = 4_096  # at each end of a file
@@ -110,7 +110,7 @@ def _ranges(start: int, end: int, step: int) -> Iterator[tuple[int, int]]:
 def _exactly(read: Read, offset: int, length: int) -> bytes:
     data = read(offset, length)
     if len(data) != length:
-        raise Changed("a file became shorter while it was read")
+        raise ChangedSinceListing("a file became shorter while it was read")
     return data
 
 

@@ -17,7 +17,7 @@ from p2p.features.components.delivery.editions import FileChangeKind
 from p2p.transfer.content import read_fully
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 MOST_END_BYTES = 64 << 20  # that a file may grow by during one try
 
@@ -45,7 +45,7 @@ class GrowingFile:
                 return False
             is_longer = self._stamp.size <= now.size <= version.size + MOST_END_BYTES
             if version.kind is not FileChangeKind.LINES or now.inode != self._stamp.inode or not is_longer:
-                raise Changed
+                raise ChangedSinceListing
             offset = version.size + len(self._end)
             self._end += read_fully(handle, now.size - offset, offset)
         self._stamp = now
@@ -60,7 +60,7 @@ class GrowingFile:
             new = old if self._stamp == old.stamp else self._extended(handle, cutter)
             has_same_end = read_fully(handle, len(self._end), old.version.size) == self._end
             if not (has_same_end and cutting.extends(handle, Stamp.of(os.fstat(handle)), old)):
-                raise Changed
+                raise ChangedSinceListing
         return new
 
     def _extended(self, handle: int, cutter: Cutter) -> LastCut:
@@ -78,4 +78,4 @@ class GrowingFile:
             with open_quietly(self._location) as handle:
                 yield handle
         except (FileNotFoundError, NotADirectoryError):
-            raise Changed from None
+            raise ChangedSinceListing from None

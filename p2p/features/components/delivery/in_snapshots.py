@@ -39,8 +39,8 @@ from p2p.worker.folders import job_moves
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.instant.reading import outlast_tick
 from p2p.worker.snapshots.places import RECEIVED
-from p2p.worker.snapshots.received import Received
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.received import ReceivedPieces
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 from p2p.worker.snapshots.storing.sources import is_as_listed
 from p2p.worker.snapshots.writers import JobWriters
 
@@ -50,7 +50,7 @@ MOST_PIECES = 20_000  # of the delivered files that their sources still have
 MOST_ENDS = 100  # of appended files
 
 
-class ReceivedFolders(Received):
+class ReceivedFolders(ReceivedPieces):
     def __init__(
         self,
         job: LocalJob,
@@ -211,7 +211,7 @@ class _State:
         for name, stamp in own.items():
             try:
                 self.files[name] = self._read(name, stamp, cutter)
-            except Changed:
+            except ChangedSinceListing:
                 self._torn.add(name)
             except OSError:
                 if name.removesuffix(b"-wal") in self._rows:
@@ -270,7 +270,7 @@ class _State:
                 if is_as_listed(handle, stamp, bytes(path)):
                     self._cuts[name] = LastCut(stamp, EditionFile(pieces, stamp.mode, stamp.mtime_ns))
                     return self._cuts[name].version
-        raise Changed
+        raise ChangedSinceListing
 
     def packed(self) -> list[Any]:
         """Adds the other delivered files. It reads only the store."""

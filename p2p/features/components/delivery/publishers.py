@@ -22,7 +22,7 @@ from p2p.worker.hooks import AttemptHook
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.instant.subject import Postponed
 from p2p.worker.snapshots.job_snapshots import FOLLOWED_SLOT_SECONDS, JobSnapshots
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 log = logging.getLogger(__name__)
 
@@ -170,7 +170,7 @@ class _Publisher:
         """If this fails, followers get the files from the attempt's last snapshot."""
         async with self._scanning:
             folder = await self._open()
-            with suppress(Changed, Postponed, BadTree, BadPart, OSError):
+            with suppress(ChangedSinceListing, Postponed, BadTree, BadPart, OSError):
                 if await self._files.run(folder.finish) and folder.newest is not None:
                     self._release(folder.newest)
                     self._number = FINAL

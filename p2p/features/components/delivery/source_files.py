@@ -35,7 +35,7 @@ from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names, timing
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.followed import InheritedFiles
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 
 class _Seen(NamedTuple):
@@ -275,7 +275,7 @@ class SourceFiles:
         except DatabaseLocked:
             raise
         except (Busy, FileNotFoundError, NotADirectoryError):
-            raise Changed from None
+            raise ChangedSinceListing from None
 
     def note_edition(self, cuts: dict[bytes, LastCut]) -> None:
         self.cuts = cuts
@@ -292,7 +292,7 @@ class SourceFiles:
             return previous
         with committed(self._activity.places.locate(path)) as state:
             if path in self._activity.open and cutting.lacks_pages(state):
-                raise Changed
+                raise ChangedSinceListing
             pieces = cutter.database(state, previous)
         is_replaced = previous is not None and self._previous(path) is None
         if previous is not None and previous.version.pieces == pieces and not is_replaced:

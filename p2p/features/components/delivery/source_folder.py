@@ -32,7 +32,7 @@ from p2p.worker.snapshots.instant.tries import Instants
 from p2p.worker.snapshots.pace import IDLE_SECONDS, ScanPace
 from p2p.worker.snapshots.places import Listing, user_path
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 from p2p.worker.snapshots.watcher import ERROR_SECONDS
 from p2p.worker.snapshots.writers import JobWriters
 
@@ -123,7 +123,7 @@ class SourceFolder:
             self._instants.start_over()
             self._obstacle = f"its node cannot store the new files: {error}"
             return ERROR_SECONDS
-        except (Postponed, Changed) as obstacle:
+        except (Postponed, ChangedSinceListing) as obstacle:
             self._obstacle = str(obstacle)
             return max(min(self._pace.waiting(), idle), min((thread_time() - cpu) / SCAN_SHARE, idle))
         self._waits_since = math.inf

@@ -17,7 +17,7 @@ from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.instant.subject import Pieces, Postponed
 from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.storing.capture import Capture
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 from p2p.worker.snapshots.storing.mirror import CATCH_UP_ROUNDS
 
 LOCKED = "stays locked and has no journal, as with locking_mode=EXCLUSIVE and journal_mode=OFF or MEMORY"
@@ -99,7 +99,7 @@ class Streams(Pieces):
     def _noting_problem(self, path: bytes) -> Iterator[None]:
         try:
             yield
-        except Changed:
+        except ChangedSinceListing:
             self._changed.add(path)
         except OSError as error:
             if self.is_final:

@@ -17,7 +17,7 @@ from p2p.transfer.content import hash_file
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 from p2p.worker.snapshots.restore import Contents
 
 MOST_FILES = 20
@@ -69,7 +69,7 @@ class BestFiles:
     def look(self, listing: Listing | None = None) -> None:
         """Call it between saves. Blocks."""
         if self._versions:
-            self._job.act(self._look, listing or Places(self._job).list())
+            self._job.act(self._look, listing or SnapshotPlaces(self._job).list())
 
     def _look(self, listing: Listing) -> None:
         job, started_ns = self._job, (self._job.started_ms or 0) * 1_000_000
@@ -100,6 +100,6 @@ class BestFiles:
         mtime_ns, size, content = self._versions[path]
         if stamp.mtime_ns == mtime_ns or stamp.size != size:
             return stamp.mtime_ns != mtime_ns
-        with suppress(OSError), open_quietly(Places(self._job).locate(path)) as handle:
+        with suppress(OSError), open_quietly(SnapshotPlaces(self._job).locate(path)) as handle:
             return hash_file(handle)[1] != content
         return False

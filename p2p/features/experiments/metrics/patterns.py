@@ -28,7 +28,7 @@ from p2p.features.experiments.metrics.printed_lines import Printed, PrintedLine,
 from p2p.features.experiments.metrics.printed_steps import OTHER, PrintedSteps
 from p2p.features.experiments.metrics.ranks import RankDuplicates, Ranks, count_ranks
 from p2p.features.experiments.metrics.source import UnreadableSource
-from p2p.runner.stream import Stream
+from p2p.runner.stream import CapturedStream
 from p2p.system.job_user import as_node
 
 BLOCK_BYTES = 32 << 10  # of output; a longer line is searched in pieces
@@ -96,7 +96,7 @@ class StreamLineReader:
     """Reads one stream of a job in whole lines."""
 
     def __init__(self, folder: str, name: str) -> None:
-        self.name, self._stream, self._offset = name, Stream(f"{folder}/{name}"), 0
+        self.name, self._stream, self._offset = name, CapturedStream(f"{folder}/{name}"), 0
         self._heading: int | None = None
         self.lines = 0  # read so far
         self._is_cut = False  # the offset is inside a line whose beginning was dropped

@@ -66,7 +66,7 @@ class Stopped(Exception):
     """The job was cancelled while its input was being copied."""
 
 
-class Copy(NamedTuple):
+class InputCopy(NamedTuple):
     boot: str
     folder: bytes
     size: int
@@ -138,7 +138,7 @@ class InputCopies:
             if times:
                 stamps = {path: stamp for path, stamp in stamps.items() if shows_writes(*stamp[_MTIME:])}
             behalf.by_node(
-                self._record, key, secrets.token_hex(8), attempt, Copy(behalf.by_node(_boot), top, size, stamps)
+                self._record, key, secrets.token_hex(8), attempt, InputCopy(behalf.by_node(_boot), top, size, stamps)
             )
         return written
 
@@ -152,7 +152,7 @@ class InputCopies:
                 {} if copy is None else behalf.run(None, self._reach(key, copy, self._jobs / attempt), _move, copy, top)
             )
 
-    def _reach(self, key: str, copy: Copy, *others: Path) -> Reach | None:
+    def _reach(self, key: str, copy: InputCopy, *others: Path) -> Reach | None:
         """For moving the files of a confined job, which may have left a process that puts links on their way."""
         if "@" not in key:
             return None
@@ -210,7 +210,7 @@ class InputCopies:
 
     # -- records -----------------------------------------------------------------------------------------------------
 
-    def _record(self, root: str, token: str, attempt: str, copy: Copy) -> None:
+    def _record(self, root: str, token: str, attempt: str, copy: InputCopy) -> None:
         self._folder.mkdir(mode=0o700, exist_ok=True)
         packed = msgpack.packb(copy)
         with self._lock:
@@ -223,7 +223,7 @@ class InputCopies:
         return sorted((name for name in records if name.split("+", 2)[2] not in running), key=records.__getitem__)
 
     @contextmanager
-    def _idle_copy(self, prefix: str) -> Iterator[Copy | None]:
+    def _idle_copy(self, prefix: str) -> Iterator[InputCopy | None]:
         """Takes the newest idle copy whose record's name starts with `prefix`, and deletes that record. Files that the
         caller does not move are deleted afterwards, unless they are in an attempt's folder."""
         with self._lock:
@@ -333,7 +333,7 @@ def shows_writes(mtime_ns: int, ctime_ns: int) -> bool:
     return bool(ctime_ns % SECOND_NS) or abs(ctime_ns - mtime_ns) >= BACKDATE_SECONDS * SECOND_NS
 
 
-def _move(copy: Copy, top: bytes) -> dict[bytes, Stamp]:
+def _move(copy: InputCopy, top: bytes) -> dict[bytes, Stamp]:
     """Renames the unchanged files of a copy into `top`, and returns their new stamps."""
     moved = {}
     for path, source in _unchanged(copy):
@@ -347,13 +347,13 @@ def _move(copy: Copy, top: bytes) -> dict[bytes, Stamp]:
     return moved
 
 
-def _unlink(copy: Copy) -> None:
+def _unlink(copy: InputCopy) -> None:
     for _, source in _unchanged(copy):
         with suppress(OSError):
             os.unlink(source)  # noqa: PTH108
 
 
-def _unchanged(copy: Copy) -> Iterator[tuple[bytes, bytes]]:
+def _unchanged(copy: InputCopy) -> Iterator[tuple[bytes, bytes]]:
     """The path in the tree and the location of each file that no job has changed, linked or moved."""
     is_real = cache(lambda folder: os.path.realpath(folder) == folder)  # a job may move a directory and leave a link
     for path, stamp in copy.stamps.items():
@@ -375,9 +375,9 @@ def _at(top: bytes, path: bytes) -> bytes:
     return top + b"/" + path if path else top
 
 
-def _decode(packed: bytes) -> Copy | None:
+def _decode(packed: bytes) -> InputCopy | None:
     try:
-        copy = Copy(*msgpack.unpackb(packed, use_list=False))
+        copy = InputCopy(*msgpack.unpackb(packed, use_list=False))
     except (ValueError, TypeError):
         return None
     return copy if copy.boot == _boot() else None

@@ -23,7 +23,7 @@ from huggingface_hub.hf_api import RepoFile, RepoFolder
 from coordination.job_warnings import first_of
 from p2p.filestore.remote_fetch import MISNAMED, CannotFetch, shown
 from p2p.worker.agent.inputs import hub_urls
-from p2p.worker.agent.inputs.hub_listing import ARRIVING, FINISHED, HubFile, Listing
+from p2p.worker.agent.inputs.hub_listing import ARRIVING, FINISHED, HubFile, HubListing
 from p2p.worker.agent.inputs.hub_urls import Location
 
 FILES_AT_ONCE = 8  # as in snapshot_download
@@ -36,11 +36,11 @@ class HubClient:
         self._api = api
         self._url = url
 
-    def listing(self) -> Listing:
+    def listing(self) -> HubListing:
         location, commit = self._resolve()
         return self._listing_at(location, commit)
 
-    def unchanged_bytes(self, listing: Listing, earlier_commit: str) -> int | None:
+    def unchanged_bytes(self, listing: HubListing, earlier_commit: str) -> int | None:
         """The size of the files that an earlier commit has too. None if the hub does not list that commit."""
         try:
             earlier = {file.id for file in self._listing_at(listing.location, earlier_commit).files}
@@ -48,7 +48,7 @@ class HubClient:
             return None
         return sum(file.size for file in listing.files if file.id in earlier)
 
-    def download(self, listing: Listing, folder: Path) -> None:
+    def download(self, listing: HubListing, folder: Path) -> None:
         """After a failure, the files that have started are still finished."""
         pool = ThreadPoolExecutor(FILES_AT_ONCE)
         try:
@@ -59,7 +59,7 @@ class HubClient:
         finally:
             pool.shutdown(cancel_futures=True)
 
-    def _download(self, listing: Listing, file: HubFile, folder: Path) -> None:
+    def _download(self, listing: HubListing, file: HubFile, folder: Path) -> None:
         """The library gets an empty cache, because jobs can write to that of the host. It verifies no checksum."""
         cache = folder / ARRIVING / file.id
         location = listing.location
@@ -108,7 +108,7 @@ class HubClient:
             raise CannotFetch(f"{shown(self._url)}: the hub did not report a commit")
         return info.sha
 
-    def _listing_at(self, location: Location, commit: str) -> Listing:
+    def _listing_at(self, location: Location, commit: str) -> HubListing:
         entries = self._entries_around(location, commit)
         files = {entry.path: _file_of(entry) for entry in entries if isinstance(entry, RepoFile)}
         try:
@@ -120,7 +120,7 @@ class HubClient:
             similar = difflib.get_close_matches(location.path, paths) or paths
             examples = f" (its files include {first_of(similar)})" if similar else ""
             raise self._misnamed(f"no files found in {location.name}{examples}. Check the spelling")
-        return Listing(location, commit, inside, [files[path] for path in selected])
+        return HubListing(location, commit, inside, [files[path] for path in selected])
 
     def _entries_around(self, location: Location, commit: str) -> list[RepoFile | RepoFolder]:
         """All that the path can select. A whole dataset may be too large to list."""

@@ -18,7 +18,7 @@ from p2p.filestore.freeing.keeper import size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import NO_ROOM, shown
 from p2p.filestore.storing.store import Missing
-from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.filestore.tree_cache import Cached, TreeCache, WantedTree
 from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.content import digest_of
@@ -26,7 +26,7 @@ from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.agent.inputs import hub_fetch
 from p2p.worker.agent.inputs.hub_files import CollectedFiles
-from p2p.worker.agent.inputs.hub_listing import ARRIVING, FINISHED, HUB_ORDER, Listing, have_same_files
+from p2p.worker.agent.inputs.hub_listing import ARRIVING, FINISHED, HUB_ORDER, HubListing, have_same_files
 from p2p.worker.agent.inputs.url_access import Access
 from p2p.worker.agent.inputs.url_download import POLL_SECONDS, DownloadFailed, run_fetcher, scratch_folder
 
@@ -54,13 +54,13 @@ class HubDownload:
         self._report = report
         self._name = shown(request.url)
         key = digest_of(f"partial {request.key}".encode()).hex()
-        self._partial = Wanted(key, f"part of input {self._name}", request.shared)
+        self._partial = WantedTree(key, f"part of input {self._name}", request.shared)
 
     async def run(self, mark: str) -> tuple[str | None, str]:
         """Returns and raises as `url_download.download` does."""
         async with scratch_folder(self._files) as folder:
             answer = await self._run_fetcher(folder, mark=mark, probe=self._request.probe)
-        listing = await self._files.run(Listing.from_json, answer["listing"])
+        listing = await self._files.run(HubListing.from_json, answer["listing"])
         new_mark = await self._files.run(listing.mark)
         if have_same_files(new_mark, mark):
             return None, new_mark
@@ -72,7 +72,7 @@ class HubDownload:
             await self._files.cache_reports.send()  # the next node to try must find the partial tree
             raise
 
-    async def _collect(self, listing: Listing, unchanged_bytes: int | None) -> str:
+    async def _collect(self, listing: HubListing, unchanged_bytes: int | None) -> str:
         store = self._files.store
         collected = await self._files.run(CollectedFiles, store, listing, self._partial)
         store.cached.hold(self._partial.key)
@@ -151,7 +151,7 @@ class HubDownload:
 
     # -- the hub -------------------------------------------------------------------------------------------------------
 
-    async def _download(self, listing: Listing, collected: CollectedFiles) -> None:
+    async def _download(self, listing: HubListing, collected: CollectedFiles) -> None:
         rest = listing._replace(files=list(collected.missing().values()))
         async with scratch_folder(self._files) as folder:
             await self._files.run((folder / FINISHED).mkdir)

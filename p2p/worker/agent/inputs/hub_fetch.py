@@ -13,7 +13,7 @@ from typing import Any
 
 from p2p.filestore.drivers import missing_driver_message
 from p2p.filestore.remote_fetch import CannotFetch, probe, write_answer
-from p2p.worker.agent.inputs.hub_listing import HUB_ORDER, Listing, commit_of, have_same_files
+from p2p.worker.agent.inputs.hub_listing import HUB_ORDER, HubListing, commit_of, have_same_files
 
 
 def main() -> int:
@@ -34,7 +34,7 @@ def _carry_out(order: dict[str, Any], folder: Path) -> dict[str, Any]:
         raise CannotFetch(missing_driver_message("hf")) from None
     client = HubClient(HfApi(), order["url"])
     if "listing" in order:
-        client.download(Listing.from_json(order["listing"]), folder)
+        client.download(HubListing.from_json(order["listing"]), folder)
         return {}
     listing = client.listing()
     earlier_commit = commit_of(order["mark"])

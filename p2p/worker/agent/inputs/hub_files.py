@@ -14,11 +14,11 @@ from pathlib import Path
 
 from p2p.filestore.storing.cache_entries import CacheEntry
 from p2p.filestore.storing.store import Missing, Store
-from p2p.filestore.tree_cache import Wanted
+from p2p.filestore.tree_cache import WantedTree
 from p2p.transfer.content import CHUNK_BYTES
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import Entry, Tree, tree_of
-from p2p.worker.agent.inputs.hub_listing import HubFile, Listing, checksum_of
+from p2p.worker.agent.inputs.hub_listing import HubFile, HubListing, checksum_of
 
 MODE = stat.S_IFREG | 0o644
 
@@ -26,7 +26,7 @@ MODE = stat.S_IFREG | 0o644
 class CollectedFiles:
     """`partial` describes the cache entry of the partial tree."""
 
-    def __init__(self, store: Store, listing: Listing, partial: Wanted) -> None:
+    def __init__(self, store: Store, listing: HubListing, partial: WantedTree) -> None:
         self._store = store
         self._listing = listing
         self._partial = partial

@@ -39,14 +39,14 @@ def checksum_of(chunks: Iterable[bytes], size: int, *, is_lfs: bool) -> str:
     return digest.hexdigest()
 
 
-class Listing(NamedTuple):
+class HubListing(NamedTuple):
     location: Location
     commit: str
     inside: str  # the file or folder of the repository that becomes the input
     files: list[HubFile]
 
     @classmethod
-    def from_json(cls, value: list[Any]) -> Listing:
+    def from_json(cls, value: list[Any]) -> HubListing:
         location, commit, inside, files = value
         return cls(Location(*location), commit, inside, [HubFile(*file) for file in files])
 

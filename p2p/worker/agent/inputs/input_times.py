@@ -20,12 +20,12 @@ from p2p.transfer.download import Unavailable
 from p2p.transfer.times import Times
 from p2p.transfer.tree import Tree
 from p2p.worker.agent.inputs import source_trees
-from p2p.worker.attempt.job_spec import Input
+from p2p.worker.attempt.job_spec import InputSpec
 
 log = logging.getLogger(__name__)
 
 
-async def download(files: NodeFiles, inputs: Iterable[Input]) -> None:
+async def download(files: NodeFiles, inputs: Iterable[InputSpec]) -> None:
     """Downloads the times that are in trees of their own."""
     roots = [root for root in file_times.roots_of(inputs) if not files.store.has(root)]
     for at in range(0, len(roots), source_trees.AT_ONCE):
@@ -47,7 +47,7 @@ class TimesReader:
         self._store = store
         self.has_failed = False
 
-    def of_input(self, given: Input, tree: Tree) -> Times:
+    def of_input(self, given: InputSpec, tree: Tree) -> Times:
         """`tree` is that of the whole input. A source that combines several trees may have times for only some."""
         texts = given.get("times_of_trees")
         if not texts:

@@ -22,7 +22,7 @@ from coordination.jobs.lane import url_tag
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import BUSY, MISNAMED, NO_ROOM, NOT_FOUND, UNREACHABLE, Revision, shown
-from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.filestore.tree_cache import Cached, TreeCache, WantedTree
 from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs import hub_urls, url_access, url_scope
@@ -31,7 +31,7 @@ from p2p.worker.agent.inputs.hub_download import HubDownload, HubRequest
 from p2p.worker.agent.inputs.url_access import OF_NODE, PUBLIC, Access
 from p2p.worker.agent.inputs.url_download import DownloadFailed, download
 from p2p.worker.agent.inputs.url_helpers import Errands, Helpers, NotHelped
-from p2p.worker.attempt.job_spec import Input
+from p2p.worker.attempt.job_spec import InputSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import CannotStart, Denied
 
@@ -50,7 +50,7 @@ class InputNotFound(CannotStart):
         super().__init__(message, INPUT_NOT_FOUND)
 
 
-class Copy(NamedTuple):
+class CachedUrl(NamedTuple):
     """The cached content of a URL. For `mark`, see `remote_fetch`."""
 
     root: str
@@ -58,7 +58,7 @@ class Copy(NamedTuple):
     checked_at: float  # unix seconds
 
     @classmethod
-    def of(cls, cached: Cached) -> Copy:
+    def of(cls, cached: Cached) -> CachedUrl:
         return cls(cached.root, *json.loads(cached.note)[:2])
 
     def checked_now(self) -> Cached:
@@ -80,10 +80,10 @@ class _Remote:
     jobs: list[LocalJob] = field(default_factory=list)  # that wait for it
     doing: str = ""
     root: str = ""  # once it is here
-    newest: Copy | None = None  # of the copies seen on any node
+    newest: CachedUrl | None = None  # of the copies seen on any node
 
     def accept(self, cached: Cached) -> bool:
-        copy = Copy.of(cached)
+        copy = CachedUrl.of(cached)
         if self.newest is None or copy.checked_at > self.newest.checked_at:
             self.newest = copy
         return copy.is_fresh()
@@ -107,7 +107,7 @@ class RemoteInputs:
     def __init__(self, files: NodeFiles, cache: TreeCache) -> None:
         self._files, self._cache = files, cache
         self._fetches, self._remotes = SharedWork[Cached](), dict[str, _Remote]()  # by key
-        self._given: list[tuple[LocalJob, str, Copy]] = []  # what jobs have got, with its URL
+        self._given: list[tuple[LocalJob, str, CachedUrl]] = []  # what jobs have got, with its URL
         self._helpers = Helpers(files)
         self.errands = Errands(self._for_other_node)
         cache.in_use.append(self._in_use)
@@ -117,7 +117,7 @@ class RemoteInputs:
         arriving = [remote.root for remote in list(self._remotes.values())]
         return arriving + [copy.root for job, _, copy in self._given if not job.ended]
 
-    async def brought(self, job: LocalJob) -> dict[str, Input]:
+    async def brought(self, job: LocalJob) -> dict[str, InputSpec]:
         """Fetches the URL inputs, and returns all inputs with the roots of their trees. Raises Unavailable and
         CannotStart."""
         return {
@@ -154,7 +154,7 @@ class RemoteInputs:
         remote.jobs.append(job)
         job.doing = remote.doing or f"checking its {remote.label}"
         try:
-            copy = Copy.of(await self._fetches.result(remote.key, partial(self._bring, remote)))
+            copy = CachedUrl.of(await self._fetches.result(remote.key, partial(self._bring, remote)))
             self._given = [*(given for given in self._given if not given[0].ended), (job, url, copy)]
             return copy.root
         finally:
@@ -176,7 +176,7 @@ class RemoteInputs:
         if may_ask and failure.cause not in (NOT_FOUND, BUSY):  # each helper would wait for a busy server again
             try:
                 node, cached = await self._helpers.ask(remote.key, remote.url, remote.report_helper, failure.cause)
-                return await self._get(remote, partial(self._adopt, remote, Copy.of(cached), node))
+                return await self._get(remote, partial(self._adopt, remote, CachedUrl.of(cached), node))
             except Unavailable as error:
                 others = f"; {error}"
                 causes = error.causes if isinstance(error, NotHelped) else {""}
@@ -212,7 +212,7 @@ class RemoteInputs:
 
     async def _get(self, remote: _Remote, make: Callable[[], Awaitable[Cached]]) -> Cached:
         tag = url_tag(remote.url)
-        wanted = Wanted(remote.key, remote.label, remote.shared, remote.accept, tag, remote.report, replaces=True)
+        wanted = WantedTree(remote.key, remote.label, remote.shared, remote.accept, tag, remote.report, replaces=True)
         cached = await self._cache.get(wanted, make)
         remote.root = cached.root
         return cached
@@ -234,7 +234,7 @@ class RemoteInputs:
             root, mark = await fetch("")
         if root is None:
             raise DownloadFailed(f"{shown(remote.url)}: the server sent no content")
-        return Copy(root, mark, 0.0).checked_now()
+        return CachedUrl(root, mark, 0.0).checked_now()
 
     async def _fetch(self, remote: _Remote, mark: str, *, probe: bool) -> tuple[str | None, str]:
         url = remote.url
@@ -254,17 +254,17 @@ class RemoteInputs:
                 roots.append(entry.root)
         return [root for root in roots if remote.newest is None or root != remote.newest.root][:MOST_RELATED]
 
-    async def _adopt(self, remote: _Remote, copy: Copy, *nodes: str) -> Cached:
+    async def _adopt(self, remote: _Remote, copy: CachedUrl, *nodes: str) -> Cached:
         if not self._files.store.has(copy.root):
             remote.report(f"copying its {remote.label} from another node")
         await self._files.ensure(copy.root, hints=nodes)
         return copy.checked_now()
 
-    def _of_older_release(self, url: str) -> Copy | None:
+    def _of_older_release(self, url: str) -> CachedUrl | None:
         """The copy that this node made before it had a cache of trees, if the store still has it. Blocks."""
         record = self._files.store.folder / "remote" / digest_of(url.encode()).hex()[:32] / "record.json"
         try:
-            copy = Copy(**json.loads(record.read_text(encoding="utf-8")))
+            copy = CachedUrl(**json.loads(record.read_text(encoding="utf-8")))
         except (OSError, ValueError, TypeError):
             return None
         return copy if self._files.store.has(copy.root) else None

@@ -9,14 +9,14 @@ from contextlib import ExitStack
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Store
 from p2p.transfer.download import Unavailable
-from p2p.transfer.fetching.layout import Layout, Placed, lay_out, parents
+from p2p.transfer.fetching.layout import FetchLayout, PlacedEntry, lay_out, parents
 from p2p.transfer.tree import BadTree, Tree, shown, tree_of
-from p2p.worker.attempt.job_spec import Input
+from p2p.worker.attempt.job_spec import InputSpec
 
 AT_ONCE = 8  # downloads
 
 
-async def root_of(files: NodeFiles, source: Input) -> str:
+async def root_of(files: NodeFiles, source: InputSpec) -> str:
     """The root of a bound source's tree. If that combines several trees, they are downloaded and it is added to this
     node's store. Raises Unavailable."""
     trees, rank_folders = source["trees"], source.get("rank_folders", False)
@@ -33,7 +33,7 @@ async def root_of(files: NodeFiles, source: Input) -> str:
         raise Unavailable(f"the folder with the outputs of {source['job']} {error}") from None
 
 
-def only_root(source: Input) -> str | None:
+def only_root(source: InputSpec) -> str | None:
     """The root of a source that needs no combining."""
     roots = set(source["trees"].get("", {}).values())
     return roots.pop() if len(roots) == 1 and not source.get("rank_folders") else None
@@ -51,7 +51,7 @@ def combine(store: Store, trees: Mapping[str, Mapping[str, str]], rank_folders: 
     return tree.root
 
 
-def laid_out(folder: str, ranks: Mapping[str, Tree], rank_folders: bool) -> Iterator[tuple[bytes, Placed]]:
+def laid_out(folder: str, ranks: Mapping[str, Tree], rank_folders: bool) -> Iterator[tuple[bytes, PlacedEntry]]:
     """The entries of one job, each with its path in the combined tree."""
     prefix = f"{folder}/".encode() if folder else b""
     layout = lay_out({int(rank): list(tree.entries) for rank, tree in ranks.items()}, rank_folders=rank_folders)
@@ -61,7 +61,7 @@ def laid_out(folder: str, ranks: Mapping[str, Tree], rank_folders: bool) -> Iter
 
 def collision(trees: Mapping[str, Tree]) -> str:
     """Why the outputs of these jobs cannot share a directory, or "". Equal files do not collide."""
-    layout, jobs = Layout(), list(trees)
+    layout, jobs = FetchLayout(), list(trees)
     for n, tree in enumerate(trees.values() if len(trees) > 1 else ()):
         for entry in tree.entries:
             if not layout.fits(entry.path, entry):
@@ -78,5 +78,5 @@ def collision(trees: Mapping[str, Tree]) -> str:
                     f"{jobs[other]} and {jobs[n]} have different outputs at {shown(path)}; "
                     "give one of them a path other than '.' in `from`"
                 )
-            layout.add(entry.path, Placed(entry, n))
+            layout.add(entry.path, PlacedEntry(entry, n))
     return ""

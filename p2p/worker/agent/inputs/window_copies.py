@@ -34,13 +34,13 @@ from p2p.worker.folders.job_folders import WINDOW_COPIES
 IDLE_SECONDS = 86_400.0  # how long an unused copy is kept
 
 
-class Window(NamedTuple):
+class InputWindow(NamedTuple):
     name: str
     choice: str  # such as "last2000"
     rows: Sequence[Sequence[Any]]  # of its versions, the oldest first
 
 
-class Version(NamedTuple):
+class WindowVersion(NamedTuple):
     """Two versions of a name have the same files if their rows are equal."""
 
     row: Sequence[Any]  # its number, its root and its times, and possibly more
@@ -63,8 +63,8 @@ class Version(NamedTuple):
         return f"{self.row[0]:08d}"
 
 
-class Placed(NamedTuple):
-    version: Version
+class PlacedVersion(NamedTuple):
+    version: WindowVersion
     fingerprint: int  # of its folder, before any job could change it
 
 
@@ -83,7 +83,7 @@ class _Copy:
     attempt: Key | None  # None once it is parked
     holder: Path  # the folder of that attempt, or its own
     folder: Path  # the real path of the window
-    versions: Mapping[str, Placed]  # by folder
+    versions: Mapping[str, PlacedVersion]  # by folder
     is_reusable: bool
     parked_at: float = 0.0  # monotonic
 
@@ -98,14 +98,22 @@ class WindowCopies:
         self._copies: list[_Copy] = []  # the oldest first
 
     def record(
-        self, job: LocalJob, window: Window, folder: Path, versions: Mapping[str, Placed], *, is_reusable: bool
+        self,
+        job: LocalJob,
+        window: InputWindow,
+        folder: Path,
+        versions: Mapping[str, PlacedVersion],
+        *,
+        is_reusable: bool,
     ) -> None:
         """Notes the copy that a job has at `folder`. It is deleted after the attempt, unless it `is_reusable`."""
         series = _Series(window.name, window.choice, job.confined_user)
         with self._lock:
             self._copies.append(_Copy(series, job.user, job.key, job.folder, folder, versions, is_reusable))
 
-    def take_over(self, job: LocalJob, window: Window, wanted: Iterable[Version], target: Path) -> dict[str, Placed]:
+    def take_over(
+        self, job: LocalJob, window: InputWindow, wanted: Iterable[WindowVersion], target: Path
+    ) -> dict[str, PlacedVersion]:
         """Moves those of these versions that the newest idle copy has unchanged into `target`, and returns them."""
         series = _Series(window.name, window.choice, job.confined_user)
         with self._lock:
@@ -205,10 +213,10 @@ def fingerprint(folder: str) -> int:
     return hash(frozenset(found))
 
 
-def _move(copy: _Copy, versions: Iterable[Placed], holder: Path, target: Path) -> dict[str, Placed]:
+def _move(copy: _Copy, versions: Iterable[PlacedVersion], holder: Path, target: Path) -> dict[str, PlacedVersion]:
     """Renames the unchanged ones of these versions into `target`, which is in `holder`. Returns them by folder."""
 
-    def rename_all() -> dict[str, Placed]:
+    def rename_all() -> dict[str, PlacedVersion]:
         moved = {}
         for source, placed in _unchanged(copy, versions):
             try:
@@ -223,7 +231,7 @@ def _move(copy: _Copy, versions: Iterable[Placed], holder: Path, target: Path) -
     return behalf.run(copy.user, _reach(copy, holder), rename_all)
 
 
-def _unchanged(copy: _Copy, versions: Iterable[Placed]) -> Iterable[tuple[str, Placed]]:
+def _unchanged(copy: _Copy, versions: Iterable[PlacedVersion]) -> Iterable[tuple[str, PlacedVersion]]:
     """The versions that no job has changed, linked or moved, each with its path."""
     if os.path.realpath(copy.folder) != str(copy.folder):  # the job has moved the window, and left a link
         return

@@ -23,20 +23,20 @@ from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.inputs.copies import InputCopies
 from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
 from p2p.worker.agent.inputs.input_times import TimesReader
-from p2p.worker.agent.inputs.window_copies import Placed, Version, Window, WindowCopies, fingerprint
-from p2p.worker.attempt.job_spec import Input
+from p2p.worker.agent.inputs.window_copies import InputWindow, PlacedVersion, WindowCopies, WindowVersion, fingerprint
+from p2p.worker.attempt.job_spec import InputSpec
 from p2p.worker.attempt.local_job import LocalJob
 
 WRITTEN_TOGETHER = 100  # versions whose trees are in memory at the same time
 EMPTY = tree_of([])
 
 
-def is_tree(given: Input) -> bool:
+def is_tree(given: InputSpec) -> bool:
     """Whether an input is one known tree. ``NAME@latest`` is the empty tree while the name has no version."""
     return "root" in given or "trees" in given or (given.get("choice") == "latest" and "window" in given)
 
 
-def of(job: LocalJob) -> dict[str, Window]:
+def of(job: LocalJob) -> dict[str, InputWindow]:
     """The job's windows, by path. Raises Unavailable for a job in its stored form, which lists no versions."""
     windows = {}
     for path, given in job.spec.inputs.items():
@@ -44,7 +44,7 @@ def of(job: LocalJob) -> dict[str, Window]:
             continue
         if "window" not in given:
             raise Unavailable(f"the leader has not sent the versions of the input {path!r}")
-        windows[path] = Window(given["name"], given.get("choice", ""), given["window"])
+        windows[path] = InputWindow(given["name"], given.get("choice", ""), given["window"])
     return windows
 
 
@@ -61,7 +61,7 @@ class Windows:
         self._files, self._store = files, files.store
         self._copier, self._earlier = copier, earlier
 
-    async def fetch(self, windows: Iterable[Window]) -> None:
+    async def fetch(self, windows: Iterable[InputWindow]) -> None:
         """Downloads the versions that this node lacks. Raises Unavailable."""
         for window in windows:
             lacking = await self._files.run(self._lacking, window)
@@ -70,7 +70,7 @@ class Windows:
             except NotFetched as error:
                 raise Unavailable(f"{window.name}@{lacking[error.root]} cannot be fetched: {error}") from None
 
-    def _lacking(self, window: Window) -> dict[str, int]:
+    def _lacking(self, window: InputWindow) -> dict[str, int]:
         """A version for each root that is not here. The others are marked as used, so no download displaces them."""
         lacking = {}
         for number, root, *_ in window.rows:
@@ -80,13 +80,15 @@ class Windows:
                 lacking[root] = number
         return lacking
 
-    def place(self, job: LocalJob, path: str, window: Window, reader: TimesReader, stop: threading.Event) -> list[str]:
+    def place(
+        self, job: LocalJob, path: str, window: InputWindow, reader: TimesReader, stop: threading.Event
+    ) -> list[str]:
         """Writes a window at `path` in the job's directory. Returns the files that it has replaced, relative to `path`.
         Raises PathBlocked, Missing, NoRoom and Stopped."""
         target = job.act(make_parents, job.work, path)
         replaced = job.act(remove_conflicts, EMPTY, target)
         occupied = job.act(_make_folder, target)
-        versions = [Version(row) for row in window.rows]
+        versions = [WindowVersion(row) for row in window.rows]
         placed = self._earlier.take_over(
             job, window, [version for version in versions if version.folder not in occupied], target
         )
@@ -102,13 +104,13 @@ class Windows:
         self._earlier.record(job, window, target, placed, is_reusable=self._copier.detects_writes())
         return replaced
 
-    def _make_room(self, versions: Sequence[Version]) -> None:
+    def _make_room(self, versions: Sequence[WindowVersion]) -> None:
         held = filter(None, (self._store.find(version.root) for version in versions))
         size = sum(tree.data_bytes + (tree.files + 1) * copies.BLOCK_BYTES for tree in held)
         if size >= copies.REUSED_BYTES and (lacking := self._copier.free(size + copies.RESERVE_BYTES)):
             raise NoRoom(f"a private copy needs {size_text(size)}, and the disk is {size_text(lacking)} short")
 
-    def _use(self, window: Window, version: Version, stack: ExitStack) -> Tree:
+    def _use(self, window: InputWindow, version: WindowVersion, stack: ExitStack) -> Tree:
         try:
             return stack.enter_context(self._store.using(version.root))
         except Missing as error:
@@ -116,12 +118,12 @@ class Windows:
 
     def _write(
         self,
-        window: Window,
-        trees: Sequence[tuple[Version, Tree]],
+        window: InputWindow,
+        trees: Sequence[tuple[WindowVersion, Tree]],
         times: Mapping[int, Times],
         target: Path,
         stop: threading.Event,
-    ) -> tuple[Mapping[str, Placed], list[str]]:
+    ) -> tuple[Mapping[str, PlacedVersion], list[str]]:
         """Copies versions from the store. Returns by folder those that a later job may take over, and the paths that
         they have replaced. `times` are by version."""
         written, replaced = {}, []
@@ -136,7 +138,7 @@ class Windows:
             except Missing as error:
                 raise Missing(f"{window.name}@{version.number}: {error}") from None
             if not version.times or _may_pass_on(folder, own):
-                written[version.folder] = Placed(version, fingerprint(str(folder)))
+                written[version.folder] = PlacedVersion(version, fingerprint(str(folder)))
         return written, replaced
 
 

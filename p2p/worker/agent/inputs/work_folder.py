@@ -41,10 +41,10 @@ from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.worker.agent.inputs.input_times import TimesReader
 from p2p.worker.agent.inputs.remote import RemoteInputs
-from p2p.worker.agent.inputs.window_copies import Window, WindowCopies
+from p2p.worker.agent.inputs.window_copies import InputWindow, WindowCopies
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.attempt.allocations import Allocations
-from p2p.worker.attempt.job_spec import Input
+from p2p.worker.attempt.job_spec import InputSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import overlays
@@ -110,7 +110,7 @@ class WorkFolders:
         await input_times.download(self._files, [*brought.values(), *job.spec.in_place_sources])
         return {path: await self._root_of(one) for path, one in sorted(brought.items()) if windows.is_tree(one)}
 
-    async def _root_of(self, given: Input) -> str:
+    async def _root_of(self, given: InputSpec) -> str:
         if "trees" in given:
             return await source_trees.root_of(self._files, given)
         return given.get("root") or await self._files.run(windows.empty_root, self._files.store)
@@ -221,12 +221,12 @@ class WorkFolders:
         with placing(job, f"{ignored_files.VARIABLE} is invalid: ", ValueError, RecursionError):
             job.act(ignored_copies.add, job, stop)
 
-    def place_inputs(self, job: LocalJob, inputs: Mapping[str, str | Window], stop: threading.Event) -> None:
+    def place_inputs(self, job: LocalJob, inputs: Mapping[str, str | InputWindow], stop: threading.Event) -> None:
         """`inputs` are roots and windows, by path."""
         with acting(job.user):
             notes = input_notes.read(job.folder)
         for path, given in sorted(inputs.items()):  # a directory before what is inside it
-            if isinstance(given, Window):
+            if isinstance(given, InputWindow):
                 self._place_window(job, path, given, notes, stop)
                 continue
             with placing(job, "", PathBlocked), self._files.store.using(given) as tree:
@@ -234,7 +234,9 @@ class WorkFolders:
         with acting(job.user):
             input_notes.write(job.folder, notes)
 
-    def _place_window(self, job: LocalJob, path: str, window: Window, notes: InputNotes, stop: threading.Event) -> None:
+    def _place_window(
+        self, job: LocalJob, path: str, window: InputWindow, notes: InputNotes, stop: threading.Event
+    ) -> None:
         no_room = f"there is not enough disk space for the input {path!r}: "
         reader = TimesReader(self._files.store)
         with placing(job, "", PathBlocked), placing(job, no_room, NoRoom):
@@ -283,7 +285,7 @@ class WorkFolders:
             target.touch()
         else:
             target.mkdir(exist_ok=True)
-        job.launch.mounts.append(overlays.Mount(str(lower), str(target), str(scratch)))
+        job.launch.mounts.append(overlays.OverlayMount(str(lower), str(target), str(scratch)))
         return ""
 
     def _reusing(self, job: LocalJob) -> str | None:
@@ -311,7 +313,7 @@ class WorkFolders:
             log.warning("cannot tidy the copies of inputs: %s", error)
 
 
-def _giver(source: Input) -> str:
+def _giver(source: InputSpec) -> str:
     """The job whose outputs a source has."""
     return source.get("member", source["job"])
 

@@ -25,7 +25,7 @@ import msgpack
 from p2p.filestore.storing.additions import Addition
 from p2p.filestore.storing.store import Missing, Store
 from p2p.runner.masking import Mask
-from p2p.runner.stream import KeptRange, Stream
+from p2p.runner.stream import CapturedStream, KeptRange
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.inspection import python_stack
@@ -35,7 +35,7 @@ from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, names_in, opened
 VERSION = 1
 PACK = b"pack"
 SEGMENT_BYTES = 1 << 20
-SMALL_BYTES = 4_096  # such a file has no hole, and is read without the checks of `Stream`
+SMALL_BYTES = 4_096  # such a file has no hole, and is read without the checks of `CapturedStream`
 STREAMS = ("stdout", "stderr")
 CURVES = (progress_log.FILE, progress_log.PROGRESS, report_file.REPORTS, progress_log.COLLECTED)
 # The runner caps the streams. Readers of the other files use at most this many bytes at the end.
@@ -54,7 +54,7 @@ class Written(NamedTuple):
     name: str
     size: int
     mtime_ns: int
-    is_cut: bool  # the cap has moved a part of it into another file, see `Stream`
+    is_cut: bool  # the cap has moved a part of it into another file, see `CapturedStream`
 
 
 def written_in(folder: str, names: Collection[str] = ()) -> list[Written]:
@@ -151,7 +151,7 @@ def _pieces(path: str, file: Written, most_bytes: int | None) -> Iterator[tuple[
             if handle is not None and (data := read_fully(handle, file.size, 0)):
                 yield 0, data
         return
-    stream = Stream(path)
+    stream = CapturedStream(path)
     offset, end = stream.look()
     if most_bytes is not None:
         offset = max(offset, (end - most_bytes) // SEGMENT_BYTES * SEGMENT_BYTES)
@@ -172,7 +172,7 @@ def _masked(pieces: Iterator[tuple[int, bytes]], mask: Mask) -> Iterator[tuple[i
         yield found[0][0] + at, data[at : at + SEGMENT_BYTES]
 
 
-class StoredStream(Stream):
+class StoredStream(CapturedStream):
     """One stored file of an attempt, which reads like its original. Its methods raise what `segment` raises."""
 
     __slots__ = ("_kept", "_last", "_pieces", "_segment", "mtime_ns")

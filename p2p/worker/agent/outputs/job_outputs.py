@@ -21,7 +21,7 @@ from p2p.transfer.tree import BadTree, Tree, tree_of
 from p2p.worker.agent.outputs import output_times
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import DECLARED, OUTPUTS, Places, user_path
+from p2p.worker.snapshots.places import DECLARED, OUTPUTS, SnapshotPlaces, user_path
 from p2p.worker.snapshots.storing.files import merged, merged_times
 from p2p.worker.snapshots.taken import Final, summary
 
@@ -79,7 +79,7 @@ def _outputs_of(
     owes_outputs: bool,
 ) -> StoredFiles:
     warnings = _unwritten(job, final) if completed and not job.is_session else []
-    if job.reach is not None and (denials := list(Places(job).denials())):
+    if job.reach is not None and (denials := list(SnapshotPlaces(job).denials())):
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(denials)))
     if not _can_read_outputs(job) and os.path.lexists(job.outputs_folder):
         problem = "$P2P_OUTPUT_DIR is not a readable directory"

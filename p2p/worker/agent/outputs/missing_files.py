@@ -67,7 +67,7 @@ def explain(job: LocalJob, error: str) -> list[JobWarning]:
         with suppress(OSError, ValueError):
             seen_at = job.seen_paths()[0]
             texts = [text.replace(f"{seen_at}/", f"{job.folder}/") for text in (error, *streams)]
-            job.act(lambda: warnings.extend(Failure(job.spec, job.work, texts).warnings()))
+            job.act(lambda: warnings.extend(MissingFileSearch(job.spec, job.work, texts).warnings()))
 
     # A link may lead to a network file system that hangs, which must not hold up the results of other jobs.
     thread = threading.Thread(target=look, name="missing-files", daemon=True)
@@ -76,7 +76,7 @@ def explain(job: LocalJob, error: str) -> list[JobWarning]:
     return list(warnings)
 
 
-class Failure:
+class MissingFileSearch:
     """A failed attempt of the job `spec`, which ran in `work` and printed `texts`."""
 
     def __init__(self, spec: ClaimedSpec, work: Path, texts: Sequence[str]) -> None:

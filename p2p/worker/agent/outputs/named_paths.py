@@ -37,7 +37,7 @@ _OF_CACHE = re.compile(r"(?i:cache)[\w-]*\W*(?:default\W*)?$|_HOME\W*$")  # the 
 _WORD = re.compile(r"""["'/]([A-Za-z]{3,})""")
 
 
-class Named(NamedTuple):
+class NamedPaths(NamedTuple):
     """Paths as the program would use them. A relative one starts at its current directory."""
 
     given: list[str]  # by the user, for this job
@@ -49,7 +49,7 @@ class Named(NamedTuple):
         return {word for text in self.texts for word in _WORD.findall(text)}
 
 
-def find(job: LocalJob, home: str, temporary: str, effort: int) -> Named:
+def find(job: LocalJob, home: str, temporary: str, effort: int) -> NamedPaths:
     """Call it on the job's behalf."""
     arguments = [*job.spec.command, *job.preparation.resume_arguments]
     settings = [" ".join(arguments), *map("=".join, job.spec.env.items())]
@@ -65,7 +65,7 @@ def find(job: LocalJob, home: str, temporary: str, effort: int) -> Named:
     ]
     whole = [home + path[1:] if path.partition("/")[0] == "~" else path for path in whole[: MOST_IN_TEXT * effort]]
     links = [str(job.work / path) for path in job.spec.links]
-    return Named([*whole, *paths_in(settings)], [*links, *paths_in(texts)], [*settings, *texts])
+    return NamedPaths([*whole, *paths_in(settings)], [*links, *paths_in(texts)], [*settings, *texts])
 
 
 def _paths(text: str, home: str, temporary: str) -> Iterator[str]:

@@ -13,14 +13,14 @@ from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places
+from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlace, SnapshotPlaces
 
 
-class SessionPlaces(Places):
+class SessionPlaces(SnapshotPlaces):
     def __init__(self, job: LocalJob, undeclared: UndeclaredFiles) -> None:
         super().__init__(job)
         self._undeclared, self._usual = undeclared, list(self.all)
-        self._changed = Place(DECLARED, job.work / os.fsdecode(start_folder(job)))
+        self._changed = SnapshotPlace(DECLARED, job.work / os.fsdecode(start_folder(job)))
         self.all.append(self._changed)
 
     def list(self) -> Listing:
@@ -40,5 +40,5 @@ class SessionPlaces(Places):
         return {given: Stamp.of(os.lstat(self.locate(given))) for given in paths if given not in known}
 
 
-def places_of(undeclared: UndeclaredFiles, job: LocalJob) -> Places:
-    return SessionPlaces(job, undeclared) if job.is_session else Places(job)
+def places_of(undeclared: UndeclaredFiles, job: LocalJob) -> SnapshotPlaces:
+    return SessionPlaces(job, undeclared) if job.is_session else SnapshotPlaces(job)

@@ -69,4 +69,4 @@ class SaveEvidence:
     scan_seconds: float  # the least time between two scans
     stop: Stop | None
     end: ProcessEnd | None  # None while the job runs
-    caches: Set[bytes] = frozenset()  # see `Places.caches`
+    caches: Set[bytes] = frozenset()  # see `SnapshotPlaces.caches`

@@ -15,7 +15,7 @@ from p2p.worker.snapshots.pace import Budget
 from p2p.worker.snapshots.pausing import LIMIT_SECONDS, Pause
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.storing.capture import Capture, UncopiedFiles
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 from p2p.worker.snapshots.writers import JobWriters
 
 PAUSE_AGAIN_SECONDS = 0.2
@@ -80,7 +80,7 @@ class Instants:
                 reading.collect(failures.phrase)
                 subject.pieces.add_to(files, scratch)
                 yield files
-            except Changed as error:
+            except ChangedSinceListing as error:
                 failures.note(set(error.paths), self._clock())
                 raise
             finally:
@@ -125,7 +125,7 @@ class Instants:
             if pauses and not reading.pause.pids:  # without a pause, another try soon would only cost as much again
                 self._pauses.spend(began, self._clock(), timing.LONGEST_QUIET_SECONDS)
             failures.note(reading.changed, self._clock())
-            raise Changed(failures.obstacle, reading.changed)
+            raise ChangedSinceListing(failures.obstacle, reading.changed)
 
     def _scan_again(self, reading: InstantReading) -> None:
         began = self._clock()

@@ -17,9 +17,9 @@ from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest, omitted, project_manifest
-from p2p.worker.snapshots.places import DECLARED, Places, within
+from p2p.worker.snapshots.places import DECLARED, SnapshotPlaces, within
 from p2p.worker.snapshots.project_manifest import in_project
-from p2p.worker.snapshots.received import Received
+from p2p.worker.snapshots.received import ReceivedPieces
 from p2p.worker.snapshots.restore import Contents, Restore, contents_of, read_object
 
 _DATABASE_FILES = (b"-wal", b"-shm", b"-journal", b"")  # the suffixes of files that are valid only together
@@ -49,7 +49,7 @@ def gets_own_files(job: LocalJob) -> bool:
 
 
 def lay_out(
-    job: LocalJob, trees: Mapping[int, Tree], edited: Collection[bytes], store: Store, received: Received
+    job: LocalJob, trees: Mapping[int, Tree], edited: Collection[bytes], store: Store, received: ReceivedPieces
 ) -> tuple[Contents, Restore]:
     """Returns what it has restored, and the writer for `set_statuses`. Raises BadTree, Missing and OSError."""
     start = project_manifest.from_top(job, job.cwd)
@@ -60,7 +60,7 @@ def lay_out(
     if job.spec.follows and not earlier.received:
         raise BadTree("the folders that the earlier run followed were not kept")
     edited = _with_database_files(edited)
-    places = Places(job)
+    places = SnapshotPlaces(job)
     contents = Contents(newest=earlier.newest)
     changed = _with_database_files([path for member in described for path in (*member.times, *member.deleted)])
     changed |= {in_project(path, start) for path in _unreturned(places, earlier)}
@@ -75,7 +75,7 @@ def lay_out(
     return contents, overlay
 
 
-def _unreturned(places: Places, earlier: Contents) -> set[bytes]:
+def _unreturned(places: SnapshotPlaces, earlier: Contents) -> set[bytes]:
     """The repositories and caches that the earlier run has created, unless this one is given them."""
     paths = places.unreturned([*earlier.entries, *earlier.directories])
     given = places.job.act(omitted.given_to, places.job)
@@ -102,7 +102,7 @@ def _inside(paths: Collection[bytes], start: bytes, folder: str) -> set[bytes]:
 class _Overlay(Restore):
     """Writes or deletes only the `changed` paths of the project."""
 
-    def __init__(self, places: Places, store: Store, start: bytes, changed: Set[bytes]) -> None:
+    def __init__(self, places: SnapshotPlaces, store: Store, start: bytes, changed: Set[bytes]) -> None:
         super().__init__(places, store, places.job.folder.name)
         self._start = start
         self._changed = changed

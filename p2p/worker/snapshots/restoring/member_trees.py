@@ -22,7 +22,7 @@ from p2p.transfer.incoming import BadPart
 from p2p.transfer.tree import Tree
 from p2p.worker.attempt.allocations import attempt_folder
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import UNRETURNED, Places
+from p2p.worker.snapshots.places import UNRETURNED, SnapshotPlaces
 
 AT_ONCE = 8  # trees
 LEAST_BYTES = 1 << 20  # a smaller file is downloaded
@@ -54,7 +54,7 @@ async def bring(files: NodeFiles, job: LocalJob, root: str) -> None:
 
 
 def _take_files(files: NodeFiles, job: LocalJob, tree: Tree, data_bytes: int, earlier: Path) -> None:
-    places = Places(job)
+    places = SnapshotPlaces(job)
     large = [entry for entry in tree.entries if entry.is_file and entry.size >= LEAST_BYTES]
     large = [entry._replace(path=entry.path.removeprefix(UNRETURNED)) for entry in large]
     large = [entry for entry in large if places.of(entry.path)]

@@ -15,7 +15,7 @@ from coordination.jobs.ids import id_time_ms
 from p2p.transfer.content import hash_file
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.reports.small_files import opened
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring.resume_choice import RestoredSaves, choose
 from p2p.worker.workspace.image_layout import program_folder
@@ -30,10 +30,10 @@ def initial_files(job: LocalJob) -> dict[bytes, bytes]:
     Call it before the snapshot is restored. Blocks."""
     if not (job.spec.working_dir or job.spec.sources or job.spec.image_start):
         return {}
-    return job.act(_initial_files, Places(job))
+    return job.act(_initial_files, SnapshotPlaces(job))
 
 
-def _initial_files(places: Places) -> dict[bytes, bytes]:
+def _initial_files(places: SnapshotPlaces) -> dict[bytes, bytes]:
     found = {}
     private = list(filter(places.is_private, places.declared))
     for path, stamp in places.list().items():
@@ -64,7 +64,7 @@ def choose_arguments(
 
 def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> RestoredSaves:
     """In a directory of the host, only its age shows that a file is not the job's."""
-    places = Places(job)
+    places = SnapshotPlaces(job)
     on_host = [place for place in places.declared if not places.is_private(place)]
     submitted_ns = (id_time_ms(job.id.partition(".")[0]) or 0) * 1_000_000
 

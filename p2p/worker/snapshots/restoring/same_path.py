@@ -30,7 +30,7 @@ from p2p.system.reach import Reach
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.paths import KERNEL
 from p2p.worker.folders import folder_paths, overlays
-from p2p.worker.folders.folder_paths import View
+from p2p.worker.folders.folder_paths import FolderView
 from p2p.worker.reports.small_files import read_end
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import stored_paths
@@ -50,7 +50,7 @@ def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> list[JobWar
         return []
     own = [path for path in named if path in contents.own_paths and path not in uploaded]
     of_runs = [path for path in named if path in uploaded]
-    if not (obstacle := _obstacle(job, view := View(job.directory, tuple(named)), of_runs)):
+    if not (obstacle := _obstacle(job, view := FolderView(job.directory, tuple(named)), of_runs)):
         with acting(job.user):
             (job.folder / mount_rules.MOUNTS).mkdir(exist_ok=True)
         _record(job, [view.paths[0], job.directory, *own, *of_runs])
@@ -63,7 +63,7 @@ def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> list[JobWar
         linked = tuple(path for path in linkable if _link(job, Path(path)))
     path, file = next(iter(named.items()))
     if path in linked:
-        job.launch.view = View(job.directory, linked, is_mounted=False)
+        job.launch.view = FolderView(job.directory, linked, is_mounted=False)
     effect = (
         "Links lead from there to the files, but a program that resolves links, as Lightning does, may lose track of "
         "its earlier checkpoints"
@@ -110,7 +110,7 @@ def _is_for_attempts(job: LocalJob, path: str) -> bool:
     return named == jobs or (is_alike and _STORAGE.fullmatch(named.parent.name) is not None)
 
 
-def _obstacle(job: LocalJob, view: View, of_runs: Collection[str]) -> str:
+def _obstacle(job: LocalJob, view: FolderView, of_runs: Collection[str]) -> str:
     """Why the folder cannot be mounted at these paths, or ""."""
     if unsafe := [path for path in view.paths if not _is_safe(job, path, is_uploaded=path in of_runs)]:
         return f"a confined job gets no mount at {unsafe[0]}"

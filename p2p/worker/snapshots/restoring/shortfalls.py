@@ -15,7 +15,7 @@ from coordination.job_warnings import (
     first_of,
 )
 from p2p.worker.snapshots import omitted
-from p2p.worker.snapshots.places import Places, plain_path, user_path
+from p2p.worker.snapshots.places import SnapshotPlaces, plain_path, user_path
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.statuses import PRIVILEGES
 
@@ -27,12 +27,12 @@ _INSTEAD = {
 }
 
 
-def warnings_about(places: Places, contents: Contents, tied: int) -> list[JobWarning]:
+def warnings_about(places: SnapshotPlaces, contents: Contents, tied: int) -> list[JobWarning]:
     """Call it on the job's behalf, after the restore. `tied` is the result of `Restore.set_statuses`."""
     return [*_about_files(places, contents), *_about_statuses(contents, tied)]
 
 
-def _about_files(places: Places, contents: Contents) -> Iterator[JobWarning]:
+def _about_files(places: SnapshotPlaces, contents: Contents) -> Iterator[JobWarning]:
     def warning(kind: WarningKind, text: str, paths: Sequence[bytes]) -> JobWarning:
         return kind(text, paths=list(map(plain_path, paths)), attempt=places.job.attempt)
 
@@ -53,7 +53,7 @@ def _about_files(places: Places, contents: Contents) -> Iterator[JobWarning]:
         yield warning(FILES_LEFT_OUT, f"without its changes to {named}, because {omitted.WHY}", paths)
 
 
-def _outcome(places: Places, contents: Contents, path: bytes) -> str:
+def _outcome(places: SnapshotPlaces, contents: Contents, path: bytes) -> str:
     if path in contents.entries:
         return "earlier" if contents.flaws[path].is_earlier else "unproven"
     if path in contents.directories:  # it was unreadable, and has the files of an earlier snapshot

@@ -32,8 +32,8 @@ from p2p.worker.folders.folder_scan import Stamp, read_manifest
 from p2p.worker.snapshots import omitted
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import UNRETURNED, Place, Places, user_path
-from p2p.worker.snapshots.received import NOTHING, Received
+from p2p.worker.snapshots.places import UNRETURNED, SnapshotPlace, SnapshotPlaces, user_path
+from p2p.worker.snapshots.received import NOTHING, ReceivedPieces
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
 from p2p.worker.snapshots.restoring import continuing, member_trees, shortfalls
 from p2p.worker.snapshots.volume import AttemptVolume, GivenAttributes, check, locations
@@ -60,7 +60,7 @@ def _sources(job: LocalJob) -> Iterator[_Source]:
 
 
 async def restore(
-    files: NodeFiles, job: LocalJob, others: Collection[LocalJob], received: Received = NOTHING
+    files: NodeFiles, job: LocalJob, others: Collection[LocalJob], received: ReceivedPieces = NOTHING
 ) -> tuple[Contents, list[JobWarning]]:
     """Returns what was restored, and the warnings about it. `others` are the jobs that run on this node.
     Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
@@ -102,7 +102,7 @@ async def restore(
 
 
 def _note_given(job: LocalJob) -> None:
-    omitted.note_given(job, Places(job).repositories_and_caches())
+    omitted.note_given(job, SnapshotPlaces(job).repositories_and_caches())
 
 
 def _claim_for_job(job: LocalJob, contents: Contents) -> None:
@@ -113,7 +113,7 @@ def _claim_for_job(job: LocalJob, contents: Contents) -> None:
 
 
 async def _continue(
-    files: NodeFiles, job: LocalJob, received: Received, warnings: list[JobWarning]
+    files: NodeFiles, job: LocalJob, received: ReceivedPieces, warnings: list[JobWarning]
 ) -> tuple[Contents, list[JobWarning]]:
     """`warnings` are those so far. Raises Unavailable, as for an input, because the other copies continue."""
     earlier = await files.run(continuing.earlier_of, job)
@@ -128,12 +128,12 @@ async def _continue(
 
 
 def _lay_out_earlier(
-    files: NodeFiles, job: LocalJob, earlier: continuing.RunToContinue, received: Received
+    files: NodeFiles, job: LocalJob, earlier: continuing.RunToContinue, received: ReceivedPieces
 ) -> tuple[Contents, list[JobWarning]]:
     with ExitStack() as stack:
         trees = {rank: stack.enter_context(files.store.using(root)) for rank, root in earlier.roots.items()}
         contents, writer = continuing.lay_out(job, trees, earlier.edited, files.store, received)
-    return contents, _complete(Places(job), writer, contents)
+    return contents, _complete(SnapshotPlaces(job), writer, contents)
 
 
 def _read_back(job: LocalJob, contents: Contents) -> None:
@@ -142,7 +142,7 @@ def _read_back(job: LocalJob, contents: Contents) -> None:
     volume = AttemptVolume(job)
     written = {}
     links = set()
-    for path, location in locations(Places(job), [*contents.directories, *contents.entries]).items():
+    for path, location in locations(SnapshotPlaces(job), [*contents.directories, *contents.entries]).items():
         entry = contents.entries.get(path)
         permissions = volume.given_permissions(location, is_directory=entry is None)
         if path in contents.statuses:
@@ -178,7 +178,7 @@ async def _is_held(files: NodeFiles, source: _Source) -> bool:
 
 
 async def _bring(
-    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received = NOTHING
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: ReceivedPieces = NOTHING
 ) -> tuple[Contents, list[JobWarning]]:
     await member_trees.for_each(source.roots.values(), partial(member_trees.bring, files, job))
     with suppress(Missing):
@@ -191,10 +191,10 @@ async def _bring(
 
 
 def _lay_out(
-    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: Received = NOTHING
+    files: NodeFiles, job: LocalJob, source: _Source, others: Collection[LocalJob], received: ReceivedPieces = NOTHING
 ) -> tuple[Contents, list[JobWarning]]:
-    places, warnings = Places(job), []
-    in_use = [place for other in others for place in Places(other).declared]
+    places, warnings = SnapshotPlaces(job), []
+    in_use = [place for other in others for place in SnapshotPlaces(other).declared]
     writer = Restore(places, files.store, job.folder.name, files.room)
     if source.of_gang is not None:
         writer = OwnRestore(places, files.store, job.folder.name, files.room)
@@ -222,14 +222,14 @@ def _lay_out(
     return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_complete(places, writer, contents)]
 
 
-def _complete(places: Places, writer: Restore, contents: Contents) -> list[JobWarning]:
+def _complete(places: SnapshotPlaces, writer: Restore, contents: Contents) -> list[JobWarning]:
     """A change of owner changes the ctime too, so the statuses come last."""
     _inherit_owners(places, contents)
     tied = places.job.act(writer.set_statuses, contents)
     return places.job.act(shortfalls.warnings_about, places, contents, tied)
 
 
-def _inherit_owners(places: Places, contents: Contents) -> None:
+def _inherit_owners(places: SnapshotPlaces, contents: Contents) -> None:
     """An image's entry point may change from root to the user who owns its directories."""
     if not places.job.spec.image_start or places.job.is_restricted or os.geteuid() != 0:
         return
@@ -240,7 +240,7 @@ def _inherit_owners(places: Places, contents: Contents) -> None:
             os.lchown(location, above.st_uid, above.st_gid)
 
 
-def _overlap(one: Place, other: Place) -> bool:
+def _overlap(one: SnapshotPlace, other: SnapshotPlace) -> bool:
     first, second = (Path(os.path.realpath(place.path)) for place in (one, other))
     return first.is_relative_to(second) or second.is_relative_to(first)
 
@@ -248,7 +248,7 @@ def _overlap(one: Place, other: Place) -> bool:
 def _write_borrowed(job: LocalJob, contents: Contents) -> None:
     """Files of the working directory belong to rank 0 until another member changes its copy. Blocks."""
     is_first = job.rank == 0 and not contents.entries
-    listing = {} if is_first else Places(job).list()
+    listing = {} if is_first else SnapshotPlaces(job).list()
     borrowed = {path: (stamp.size, stamp.mtime_ns) for path, stamp in listing.items() if path not in contents.own}
     if borrowed:
         with acting(job.user):

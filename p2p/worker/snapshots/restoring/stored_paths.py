@@ -23,7 +23,7 @@ from p2p.worker.folders import folder_paths
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folders.folder_scan import open_quietly
 from p2p.worker.snapshots import names, project_manifest
-from p2p.worker.snapshots.places import Places, user_path
+from p2p.worker.snapshots.places import SnapshotPlaces, user_path
 from p2p.worker.snapshots.restore import Contents
 
 SMALL_BYTES, MOST_SMALL_FILES = 64 << 10, 4_000
@@ -69,7 +69,7 @@ def _named(job: LocalJob, paths: Sequence[str], files: Iterable[_File]) -> dict[
 
 def _restored(job: LocalJob, contents: Contents) -> Iterator[_File]:
     """The newest first, and caches last. Results are skipped, because a retry writes them again."""
-    places = Places(job)
+    places = SnapshotPlaces(job)
     paths = [path for path in contents.entries if places.of(path) and not _is_record(path)]
     paths = [path for path in paths if names.role_of(path) is not names.FileRole.RESULT or places.is_for_resuming(path)]
     for path in sorted(paths, key=lambda path: (path in contents.unreturned, -contents.times.get(path, 0))):

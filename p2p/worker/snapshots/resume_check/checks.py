@@ -20,7 +20,7 @@ from p2p.worker.folders.folder_scan import Stamp, read_manifest
 from p2p.worker.reports.report_file import FLAGS
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.names import FileRole, role_of
-from p2p.worker.snapshots.places import Listing, Places, user_path
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces, user_path
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_check import advice, roles
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
@@ -75,7 +75,7 @@ class ResumeChecks:
         ``checkpoint.json``."""
         if job.attempt == 1 or not contents.entries or job.spec.interactive or job.spec.checkpoint is not None:
             return
-        places, uploaded = Places(job), _uploaded(job, store)
+        places, uploaded = SnapshotPlaces(job), _uploaded(job, store)
         listing = places.list()
         checkpoints = _checkpoints(job, contents, listing, uploaded, metrics)
         captured = {
@@ -142,7 +142,7 @@ class ResumeChecks:
         with suppress(OSError, ValueError, TypeError, AttributeError):
             noted, has_read, read_at, present, rows = read_manifest(job.folder / MANIFEST)
             restored_from, checkpoint, saved, has_checkpoint = noted
-            places, restored_from = Places(job), min(abs(int(restored_from)), job.attempt)
+            places, restored_from = SnapshotPlaces(job), min(abs(int(restored_from)), job.attempt)
             details = ResumeWarningDetails(restored_from, str(checkpoint), str(saved), bool(has_checkpoint))
             versions = [RestoredFile(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
             if versions and all(places.of(version.path) for version in versions):
@@ -190,7 +190,7 @@ def _checkpoints(
     job: LocalJob, contents: Contents, listing: Listing, uploaded: set[tuple[bytes, bytes]], metrics: SnapshotMetrics
 ) -> Listing:
     """The restored files whose reading shows that the program resumes. The node itself reads those with metrics."""
-    found, places = {}, Places(job)
+    found, places = {}, SnapshotPlaces(job)
     for path, entry in contents.entries.items():
         name, stamp = path.rpartition(b"/")[2], listing.get(path)
         if stamp is None or not (stamp.is_file and stamp.size) or (name, entry.content) in uploaded:

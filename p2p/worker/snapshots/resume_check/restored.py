@@ -17,7 +17,7 @@ from typing import NamedTuple
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.growth import TAIL_BYTES
 from p2p.worker.snapshots.names import FileRole, parent_of, role_of
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 from p2p.worker.snapshots.resume_check import roles
 from p2p.worker.snapshots.resume_check.first_access import AccessKind, FirstAccess
 
@@ -70,7 +70,11 @@ class RestoredFiles:
     """
 
     def __init__(
-        self, places: Places, events: FirstAccess, present: Collection[bytes], versions: Iterable[RestoredFile] = ()
+        self,
+        places: SnapshotPlaces,
+        events: FirstAccess,
+        present: Collection[bytes],
+        versions: Iterable[RestoredFile] = (),
     ) -> None:
         self._places, self._events = places, events
         self._files = {version.path: _File(version) for version in versions}  # newest first

@@ -12,7 +12,7 @@ import msgpack
 
 from p2p.worker.folders.folder_scan import Stamp, read_manifest
 from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 
 FILE = "unlinked.manifest"  # in the attempt's folder
 MOST_BYTES = 512 << 20
@@ -20,7 +20,7 @@ Unlinked = dict[bytes, tuple[Stamp, int]]  # with the access time, by the path o
 
 
 class BeforeLinking:
-    def __init__(self, places: Places) -> None:
+    def __init__(self, places: SnapshotPlaces) -> None:
         self._places = places
         self._job = places.job
         self._first: Unlinked | None = None

@@ -28,12 +28,12 @@ from p2p.transfer.sending.scan import THREADS, scan
 from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker.folders import job_folders
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.places import Listing, Place, Places, user_path
+from p2p.worker.snapshots.places import Listing, SnapshotPlace, SnapshotPlaces, user_path
 from p2p.worker.snapshots.project_manifest import describe
 from p2p.worker.snapshots.storing import lending, staging
 from p2p.worker.snapshots.storing.before_linking import BeforeLinking
 from p2p.worker.snapshots.storing.data_sizes import DataSizes
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents, StagingFolder
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents, StagingFolder
 from p2p.worker.snapshots.storing.mirror import Mirror, MirrorCopier
 from p2p.worker.snapshots.storing.saves import Saves
 from p2p.worker.snapshots.storing.sources import DAMAGE, Sources, is_as_listed
@@ -60,7 +60,7 @@ class Capture:
     `other_nodes`: how many there are that could keep a snapshot."""
 
     def __init__(
-        self, places: Places, store: Store, make_room: Callable[[int], None], saves: Saves | None = None
+        self, places: SnapshotPlaces, store: Store, make_room: Callable[[int], None], saves: Saves | None = None
     ) -> None:
         self._places, self.store, self.make_room = places, store, make_room
         self.known: dict[bytes, tuple[Stamp, Entry]] = {}  # files whose content is in the store
@@ -221,7 +221,7 @@ class Capture:
         self.collect(files)
 
     def _copy_finished(
-        self, files: SnapshotContents, sources: Sources, others: list[bytes], shared: list[Place]
+        self, files: SnapshotContents, sources: Sources, others: list[bytes], shared: list[SnapshotPlace]
     ) -> None:
         job, copied = self._places.job, self.sizes.without_holes({path: files.listing[path] for path in others})
         try:
@@ -288,12 +288,14 @@ class Capture:
         except OSError as error:
             if error.errno not in DAMAGE or self._places.job.ended:
                 raise
-            raise Changed(f"{user_path(path)} cannot be read", [path]) from None  # the next try copies it, or skips it
+            raise ChangedSinceListing(
+                f"{user_path(path)} cannot be read", [path]
+            ) from None  # the next try copies it, or skips it
         entry = Entry(path, stat.S_IFREG | (stamp.mode & 0o777), size, digests)
         if entry.size != stamp.size or not is_as_listed(handle, stamp, self._places.locate(path)):
             if os.fstat(handle).st_ino == stamp.inode:
                 self.saves.note_rewritten(path)
-            raise Changed(f"{user_path(path)} changed while it was read", [path])
+            raise ChangedSinceListing(f"{user_path(path)} changed while it was read", [path])
         loan = lending.loan_of(self._places, entry, stamp, handle)
         if not (self.store.content.size(entry.object) or self.store.loans.add(loan, files.staging.name)):
             self.make_room(data_bytes(handle, entry.size))
@@ -326,11 +328,11 @@ class Capture:
             self.store.add_whole([(tree, contents) for tree in trees], link=True)
         except Missing:
             self.known = {}
-            raise Changed("an earlier snapshot is not on this node any more") from None
+            raise ChangedSinceListing("an earlier snapshot is not on this node any more") from None
         stored = {path: entry for path, entry in files.entries.items() if entry.is_file and path in files.listing}
         self.known = {path: (files.listing[path], entry) for path, entry in stored.items()} | files.earlier
 
 
 def _raise_if_any(changed: Collection[bytes]) -> None:
     if changed:
-        raise Changed(f"{user_path(min(changed))} changed while it was read", changed)
+        raise ChangedSinceListing(f"{user_path(min(changed))} changed while it was read", changed)

@@ -7,13 +7,13 @@ from contextlib import suppress
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.transfer.holes import data_bytes
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 
 
 class DataSizes:
     """Measures each large file once for each of its stamps."""
 
-    def __init__(self, places: Places) -> None:
+    def __init__(self, places: SnapshotPlaces) -> None:
         self._places = places
         self._measured: dict[bytes, tuple[Stamp, int]] = {}
 

@@ -14,7 +14,7 @@ from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.transfer.durable import write_behind
 from p2p.transfer.holes import BLOCK_BYTES, data_bytes, data_ranges, pieces_with_data, write_fully
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import ChangedSinceListing
 
 PIECE_BYTES = 128 << 10  # compared at a time, so that both sides stay in the processor's cache
 
@@ -50,7 +50,7 @@ class FileCopy:
         while offset < end:
             length = copy_range(source, target, offset, min(CHUNK_BYTES, end - offset))
             if not length:
-                raise Changed
+                raise ChangedSinceListing
             write_behind(target, offset, length)
             self.size = offset = offset + length
             check()
@@ -82,7 +82,7 @@ class FileCopy:
         length = min(PIECE_BYTES, self.size - offset)
         new = read_fully(source, length, offset)
         if len(new) < length:
-            raise Changed
+            raise ChangedSinceListing
         old = read_fully(target, length, offset)
         if new == old:
             return False

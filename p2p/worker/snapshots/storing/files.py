@@ -38,7 +38,7 @@ _EMPTY = tree_of(())
 UNREADABLE = "could not be read"
 
 
-class Changed(Exception):
+class ChangedSinceListing(Exception):
     """A file has changed since it was listed. `paths` are those of the listing that are known to have changed."""
 
     def __init__(self, message: str = "", paths: Iterable[bytes] = ()) -> None:
@@ -74,7 +74,7 @@ class SnapshotContents:
     seen_paths: Callable[[], Sequence[str]] = tuple  # of the attempt's folder, for the manifest
     omitted: Callable[[], Sequence[bytes]] = tuple  # likewise; see `OmittedFiles.changed`
     atimes: Callable[[], Mapping[bytes, int]] = dict  # likewise
-    find_unreturned: Callable[[Collection[bytes]], Set[bytes]] = lambda paths: set()  # see `Places.unreturned`
+    find_unreturned: Callable[[Collection[bytes]], Set[bytes]] = lambda paths: set()  # see `SnapshotPlaces.unreturned`
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
@@ -89,7 +89,7 @@ class SnapshotContents:
     project: ProjectManifest | None = None
     drafts: Collection[bytes] = ()  # created after the state that the listing shows
     open: dict[bytes, bool] = field(default_factory=dict)  # see `SnapshotManifest`
-    received: Sequence[Entry] = ()  # see `Received`
+    received: Sequence[Entry] = ()  # see `ReceivedPieces`
     returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
     corrected: Listing = field(default_factory=dict)  # see `AttemptVolume.corrections`
     before_linking: Unlinked = field(default_factory=dict)
@@ -118,7 +118,7 @@ class SnapshotContents:
         for number, path in enumerate(longer):
             entries[path] = self._shortened(entries[path], listing[path].size, f"shortened-{number}")
         if edited := [path for path in longer if entries[path].content != contents.get(path)]:
-            raise Changed(f"{user_path(edited[0])} did not only grow", edited)
+            raise ChangedSinceListing(f"{user_path(edited[0])} did not only grow", edited)
         skipped = {path: text for path, text in self.skipped.items() if path in listing}
         flaws = {path: phrase for path, phrase in self.flaws.items() if path in listing}
         grown = {*self.grown, *longer}

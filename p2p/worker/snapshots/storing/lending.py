@@ -12,22 +12,22 @@ from p2p.transfer.content import read_chunks
 from p2p.transfer.durable import write_behind
 from p2p.transfer.tree import Entry
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
 
 
-def lendable(places: Places, listing: Listing, loans: Loans, is_busy: Callable[[bytes], bool]) -> set[bytes]:
+def lendable(places: SnapshotPlaces, listing: Listing, loans: Loans, is_busy: Callable[[bytes], bool]) -> set[bytes]:
     """The largest files outside tmpfs that the store has descriptors left for. A file `is_busy` if it will change."""
     large = [path for path, stamp in listing.items() if stamp.is_file and stamp.size >= LARGE_BYTES]
     large = sorted((path for path in large if not is_busy(path)), key=lambda path: -listing[path].size)
     return _passing(places, large[: max(MOST - len(loans), 0)], can_lend)
 
 
-def on_local_disks(places: Places, paths: Collection[bytes]) -> set[bytes]:
+def on_local_disks(places: SnapshotPlaces, paths: Collection[bytes]) -> set[bytes]:
     """The files whose loans outlast their deletion."""
     return _passing(places, paths, can_stay_open)
 
 
-def _passing(places: Places, paths: Collection[bytes], test: Callable[[int], bool]) -> set[bytes]:
+def _passing(places: SnapshotPlaces, paths: Collection[bytes], test: Callable[[int], bool]) -> set[bytes]:
     if not paths:
         return set()
     return places.job.act(set[bytes], (path for path in paths if _passes(places.locate(path), test)))
@@ -39,12 +39,16 @@ def _passes(location: bytes, test: Callable[[int], bool]) -> bool:
     return False
 
 
-def loan_of(places: Places, entry: Entry, stamp: Stamp, handle: int) -> Loan:
+def loan_of(places: SnapshotPlaces, entry: Entry, stamp: Stamp, handle: int) -> Loan:
     return Loan(entry, places.locate(entry.path), stamp.inode, stamp.mtime_ns, places.job.directory, handle)
 
 
 def lend(
-    places: Places, store: Store, files: Iterable[tuple[Stamp, Entry]], roots: Collection[str], by_path: bool = True
+    places: SnapshotPlaces,
+    store: Store,
+    files: Iterable[tuple[Stamp, Entry]],
+    roots: Collection[str],
+    by_path: bool = True,
 ) -> bool:
     """Lets these trees rely on those of the `files` that are unchanged, so that a sweep deletes the store's copies.
     Returns whether any did not before. `by_path` includes network volumes. Call it on the job's behalf."""

@@ -20,7 +20,7 @@ from p2p.transfer.durable import delete
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.storing.file_copy import FileCopy
-from p2p.worker.snapshots.storing.files import Changed, StagingFolder
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, StagingFolder
 from p2p.worker.snapshots.storing.sources import DAMAGE, Sources
 
 CATCH_UP_ROUNDS = 20  # to find the same stamps twice in a row
@@ -86,7 +86,7 @@ class MirrorCopier:
         try:
             copy.resize(source, stamp.size, partial(self._check_stamp, path, source))
             self._check_stamp(path, source)
-        except (Changed, OSError):
+        except (ChangedSinceListing, OSError):
             self._mirror.drop([path])
             raise
         copy.exact = stamp
@@ -94,7 +94,7 @@ class MirrorCopier:
     def _check_stamp(self, path: bytes, source: int) -> None:
         self._sources.check_aborted()
         if path in self.too_recent or not self._sources.is_as_listed(path, source):
-            raise Changed
+            raise ChangedSinceListing
 
     def copy_unpaused(self, paths: Iterable[bytes]) -> None:
         """For a job that has exited. A file that another program changes meanwhile is copied again as a busy one."""
@@ -121,7 +121,7 @@ class MirrorCopier:
                 with self._noting_damage(path), self._sources.opened(path) as source:
                     if source is not None:
                         self._read_again(self._mirror.copy_of(path, self._sources.listing[path].inode), source)
-            except Changed:
+            except ChangedSinceListing:
                 self._mirror.drop([path])
 
     def _read_again(self, copy: FileCopy, source: int) -> None:
@@ -174,7 +174,7 @@ class MirrorCopier:
                 self._confirm(path, source, copy.chunks(source), trusts_stamp, must_be_still=False)
                 size = os.fstat(source).st_size
                 if size < copy.size:
-                    raise Changed
+                    raise ChangedSinceListing
                 if size > copy.size:
                     self.grown.add(path)
 
@@ -194,7 +194,7 @@ class MirrorCopier:
             if self._mirror.copies[path].update(source, number, is_hurried=True) or must_be_still:
                 self._check_stamp(path, source)
                 if not trusts_stamp(path):
-                    raise Changed
+                    raise ChangedSinceListing
             confirmed.add(number)
 
     @contextmanager
@@ -202,7 +202,7 @@ class MirrorCopier:
         try:
             with self._noting_damage(path):
                 yield
-        except Changed:
+        except ChangedSinceListing:
             self.changed.add(path)
 
     @contextmanager

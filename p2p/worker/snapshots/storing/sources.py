@@ -11,8 +11,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from p2p.transfer.sending.scan import scan
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import Listing, Places
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.places import Listing, SnapshotPlaces
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 
 DAMAGE = (errno.EIO, errno.EBADMSG, errno.EUCLEAN)  # a file system reports a failed checksum in one of these ways
 _REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO)  # the last two: by a link, or by a socket
@@ -21,7 +21,7 @@ _REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO)  # the last 
 class Sources:
     """Opens a job's files for one capture. A path that cannot be kept is noted in `files`."""
 
-    def __init__(self, places: Places, files: SnapshotContents, is_aborted: Callable[[], bool]) -> None:
+    def __init__(self, places: SnapshotPlaces, files: SnapshotContents, is_aborted: Callable[[], bool]) -> None:
         self._places = places
         self._files = files
         self._is_aborted = is_aborted
@@ -34,12 +34,12 @@ class Sources:
 
     def check_aborted(self) -> None:
         if self._is_aborted():
-            raise Changed
+            raise ChangedSinceListing
 
     def pin(self, paths: Iterable[bytes]) -> None:
         """Keeps these files open, so that the job can replace or delete them while they are read."""
         for path in paths:
-            with suppress(Changed, OSError):  # the next use notices that too
+            with suppress(ChangedSinceListing, OSError):  # the next use notices that too
                 self._keep_open(path)
 
     def open_lent(self, paths: Iterable[bytes]) -> set[bytes]:
@@ -49,7 +49,7 @@ class Sources:
             try:
                 if (handle := self._keep_open(path)) is not None:
                     self._files.lent[path] = handle
-            except Changed:
+            except ChangedSinceListing:
                 gone.add(path)
         return gone
 
@@ -75,18 +75,18 @@ class Sources:
             return None
         except OSError as error:
             if error.errno in _REPLACED:
-                raise Changed from None
+                raise ChangedSinceListing from None
             raise
         status = os.fstat(handle)
         if status.st_ino != self.listing[path].inode or not stat.S_ISREG(status.st_mode):
-            raise Changed
+            raise ChangedSinceListing
         return handle
 
     def present_stamps(self, paths: Iterable[bytes]) -> Listing:
         """Of those files that have not been deleted or replaced."""
         stamps = {}
         for path in paths:
-            with suppress(Changed, OSError), self.opened(path) as handle:
+            with suppress(ChangedSinceListing, OSError), self.opened(path) as handle:
                 if handle is not None:
                     stamps[path] = Stamp.of(os.fstat(handle))
         return stamps

@@ -10,8 +10,8 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from p2p.transfer.content import read_fully
-from p2p.worker.snapshots.places import Places
-from p2p.worker.snapshots.storing.files import Changed, SnapshotContents
+from p2p.worker.snapshots.places import SnapshotPlaces
+from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotContents
 from p2p.worker.snapshots.storing.sources import Sources
 
 MEMORY_FILES = 16
@@ -25,7 +25,7 @@ def fits_in_memory(files: SnapshotContents, paths: Collection[bytes]) -> bool:
 def read_into_memory(files: SnapshotContents, sources: Sources, path: bytes) -> bool:
     """Returns False if the file has changed since it was listed. Call it on the job's behalf."""
     listed = files.listing[path]
-    with suppress(Changed), sources.opened(path) as source:
+    with suppress(ChangedSinceListing), sources.opened(path) as source:
         if source is None:
             return True
         data = read_fully(source, listed.size, 0) if listed.size else b""
@@ -35,7 +35,7 @@ def read_into_memory(files: SnapshotContents, sources: Sources, path: bytes) -> 
     return False
 
 
-def link(places: Places, files: SnapshotContents, sources: Sources, path: bytes) -> bool:
+def link(places: SnapshotPlaces, files: SnapshotContents, sources: Sources, path: bytes) -> bool:
     """Returns whether that is possible. A file that has other hard links may be the user's own, which must stay
     writable. A restricted job could keep a file open, and change it in the store."""
     if places.job.is_restricted or len(sources.ctimes_of(files.listing[path].inode)) > 1:

@@ -11,16 +11,16 @@ from aiohttp.test_utils import make_mocked_request
 
 from coordination.errors import Refused
 from p2p.access.cluster_token import ClusterToken
-from p2p.access.job_credentials import KEY_FILE, Claim, JobCredentials, load_key
+from p2p.access.job_credentials import KEY_FILE, CredentialClaim, JobCredentials, load_key
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.policy import MEMBER
 from p2p.api.server.security import Gate
 
-JOB = Claim("a.b/ü", attempt=2, fence=71, user="ann")
+JOB = CredentialClaim("a.b/ü", attempt=2, fence=71, user="ann")
 KEY = bytes(32)
 
 
-def node_running(claim: Claim | None, key: bytes = KEY) -> JobCredentials:
+def node_running(claim: CredentialClaim | None, key: bytes = KEY) -> JobCredentials:
     return JobCredentials(key, lambda job, attempt: claim)
 
 

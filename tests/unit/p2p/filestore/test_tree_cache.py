@@ -12,7 +12,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.leader.files.cached_trees import MAKES, TURN_MS, WANTS, Request
 from p2p.filestore import tree_cache
-from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.filestore.tree_cache import Cached, TreeCache, WantedTree
 from p2p.transfer.sending.scan import scan
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 
@@ -39,7 +39,7 @@ class Node:
         return Cached(scanned.tree.root, self.name.encode())
 
     async def get(self, *, shared: bool = True, **more: Any) -> Cached:
-        return await self.cache.get(Wanted("key", "label", shared, **more), self.make)
+        return await self.cache.get(WantedTree("key", "label", shared, **more), self.make)
 
     async def making(self, *, shared: bool = True) -> tuple[asyncio.Task[Cached], asyncio.Future[None]]:
         """Starts a call whose `make` has begun, and continues when the future is done."""
@@ -50,14 +50,14 @@ class Node:
             await gate
             return await self.make()
 
-        task = asyncio.create_task(self.cache.get(Wanted("key", "label", shared), make))
+        task = asyncio.create_task(self.cache.get(WantedTree("key", "label", shared), make))
         await began.wait()
         return task, gate
 
     async def waiting(self, make: Any = None, *, shared: bool = True) -> tuple[asyncio.Task[Cached], str]:
         """Starts a call that has to wait, and returns what it waits for."""
         told = asyncio.Queue[str]()
-        wanted = Wanted("key", "label", shared, on_wait=told.put_nowait)
+        wanted = WantedTree("key", "label", shared, on_wait=told.put_nowait)
         return asyncio.create_task(self.cache.get(wanted, make or self.make)), await told.get()
 
 

@@ -28,12 +28,12 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.accounting import identify
-from p2p.worker.gpu.devices import Fault, Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import Fault, GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.lifecycle.results import result_of
 from tests.support.patience import HUNG
 from tests.unit.p2p.loops.test_worker_pull import pull_loop
 
-GPU = Gpu(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)
+GPU = GpuReading(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)
 
 
 class FakeDispatcher:
@@ -63,7 +63,7 @@ class GpuNode:
     def __init__(self, folder: Path, policy: Any = "warn") -> None:
         self.bus, self.dispatcher, self.runner = EventBus(), FakeDispatcher(), Runner()
         self.alerts = AlertBook(self.bus)
-        self.reading = Reading(gpus=(GPU,))
+        self.reading = NodeGpuReading(gpus=(GPU,))
         self.place = Allocations("n1", Offer(node="n1", cpus=8), folder, 4, gpus=lambda: self.reading)
         self.worker = pull_loop(self.dispatcher, self.place, self.runner, heartbeat_seconds=5)
         self.worker._synced = True
@@ -77,16 +77,16 @@ class GpuNode:
         job.phase = Phase.RUNNING
         return job
 
-    def hold(self, *holders: Holder) -> None:
-        self.reading = Reading(gpus=(replace(GPU, holders=holders),))
+    def hold(self, *holders: GpuMemoryHolder) -> None:
+        self.reading = NodeGpuReading(gpus=(replace(GPU, holders=holders),))
 
     @property
     def standing(self) -> dict[str, str]:
         return {alert["alert"]: alert["message"] for alert in self.alerts.standing()}
 
 
-def of(job: LocalJob, pid: int, memory_mb: int) -> Holder:
-    return Holder(pid, memory_mb, None, ProcessInfo(1, pid, "python", job.id, job.attempt, str(job.folder)))
+def of(job: LocalJob, pid: int, memory_mb: int) -> GpuMemoryHolder:
+    return GpuMemoryHolder(pid, memory_mb, None, ProcessInfo(1, pid, "python", job.id, job.attempt, str(job.folder)))
 
 
 @pytest.fixture
@@ -95,25 +95,25 @@ def node(tmp_path: Path) -> GpuNode:
 
 
 async def test_unhealthy_gpu_raises_one_alert_that_clears_on_recovery(node: GpuNode) -> None:
-    node.reading = Reading(gpus=(replace(GPU, why="Xid 79: it has fallen off the bus"),))
+    node.reading = NodeGpuReading(gpus=(replace(GPU, why="Xid 79: it has fallen off the bus"),))
     for _ in range(3):
         await node.loop.run_once()
     assert node.standing == {
         "gpu_unhealthy_G1": "GPU G1 (NVIDIA A40) is not offered: Xid 79: it has fallen off the bus"
     }
-    node.reading = Reading(gpus=(GPU,))
+    node.reading = NodeGpuReading(gpus=(GPU,))
     await node.loop.run_once()
     assert [event.type for _, event in node.bus.tail()] == ["ALERT_RAISED", "ALERT_CLEARED"]
 
 
 async def test_hung_nvml_raises_one_alert_for_all_gpus(node: GpuNode) -> None:
-    node.reading = Reading(gpus=(GPU,)).all_unhealthy("NVML has not responded for over 10 s")
+    node.reading = NodeGpuReading(gpus=(GPU,)).all_unhealthy("NVML has not responded for over 10 s")
     await node.loop.run_once()
     assert list(node.standing) == ["gpu_error"]
 
 
 async def test_loop_reports_nothing_before_the_first_sample(node: GpuNode) -> None:
-    node.reading = Reading(sampled=False)
+    node.reading = NodeGpuReading(sampled=False)
     await node.loop.run_once()
     assert (node.standing, node.dispatcher.told) == ({}, [])
 
@@ -122,13 +122,13 @@ async def test_leader_is_notified_when_free_capacity_changes(node: GpuNode) -> N
     for _ in range(3):
         await node.loop.run_once()
     assert [room.free.gpus[0].memory_free_mb for room in node.dispatcher.told] == [46_000]
-    node.reading = Reading(gpus=(replace(GPU, used_mb=100, utilization=40.0),))
+    node.reading = NodeGpuReading(gpus=(replace(GPU, used_mb=100, utilization=40.0),))
     await node.loop.run_once()
     assert len(node.dispatcher.told) == 1, "small changes are not reported"
-    node.reading = Reading(gpus=(replace(GPU, used_mb=20_000),))
+    node.reading = NodeGpuReading(gpus=(replace(GPU, used_mb=20_000),))
     await node.loop.run_once()
     assert [room.free.gpus[0].memory_free_mb for room in node.dispatcher.told] == [46_000, 26_000]
-    node.reading = Reading(gpus=(replace(GPU, used_mb=20_000, why="Xid 79"),))
+    node.reading = NodeGpuReading(gpus=(replace(GPU, used_mb=20_000, why="Xid 79"),))
     await node.loop.run_once()
     assert not node.dispatcher.told[-1].free.gpus[0].healthy
 
@@ -201,8 +201,8 @@ def marks(node: GpuNode, job: str, attempt: int = 1, folder: Path | None = None)
     return {"P2P_JOB_ID": job, "P2P_ATTEMPT": str(attempt), "P2P_JOB_DIR": str(where)}
 
 
-def holding(process: subprocess.Popen[bytes]) -> Holder:
-    return Holder(process.pid, 1_000, None, identify(process.pid))
+def holding(process: subprocess.Popen[bytes]) -> GpuMemoryHolder:
+    return GpuMemoryHolder(process.pid, 1_000, None, identify(process.pid))
 
 
 async def turns(node: GpuNode, until: Any) -> None:
@@ -296,7 +296,7 @@ def sample(cpu_seconds: float, output: int = 0) -> ActivitySample:
 )  # fmt: skip
 async def test_gpu_job_is_busy_if_its_gpus_are(node: GpuNode, use: float | None, busy: bool) -> None:
     job = node.job("j")
-    node.reading = Reading(gpus=(replace(GPU, utilization=use),))
+    node.reading = NodeGpuReading(gpus=(replace(GPU, utilization=use),))
     told = gpu_use_of(node.place)
     assert activity_of(job, sample(0), None, told.get(job.key)).busy is busy
     assert activity_of(job, None, None, told.get(job.key)).busy is busy
@@ -328,10 +328,10 @@ async def test_failed_gpu_kills_all_its_jobs_except_an_interactive_one(node: Gpu
     node.place.jobs["stopping", 1].enter(Phase.STOPPING)
     node.place.jobs["shell", 1].spec.interactive = True
     fault = Fault(("G1",), "GPU G1 failed", 0.0, is_fatal=False)
-    node.reading = Reading(gpus=(GPU,), faults=(fault,))
+    node.reading = NodeGpuReading(gpus=(GPU,), faults=(fault,))
     await node.loop.run_once()
     assert node.runner.stopped == []
-    node.reading = Reading(gpus=(GPU,), faults=(fault._replace(is_fatal=True),))
+    node.reading = NodeGpuReading(gpus=(GPU,), faults=(fault._replace(is_fatal=True),))
     await node.loop.run_once()
     assert node.runner.stopped == [(name, "gpu_failed") for name in ("first", "second", "stopping")]
     assert _warning_of(node.place.jobs["shell", 1])["message"].startswith("GPU G1 failed. Save your work")

@@ -12,7 +12,7 @@ import pytest
 
 from p2p.loops import node_history
 from p2p.loops.node_history import NodeHistoryLoop
-from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 from p2p.worker.machine import cgroups
 from p2p.worker.machine.usage_history import INTERVAL_SECONDS, SAMPLES, GpuUsageSample, UsageHistory, UsageSample
 
@@ -79,14 +79,14 @@ def test_a_gpu_that_came_and_went_has_gaps() -> None:
     ]  # fmt: skip
 
 
-def loop_of(folder: Path, reading: Reading | None = None) -> tuple[NodeHistoryLoop, UsageHistory]:
+def loop_of(folder: Path, reading: NodeGpuReading | None = None) -> tuple[NodeHistoryLoop, UsageHistory]:
     history = UsageHistory()
-    return NodeHistoryLoop(history, folder, running_jobs=lambda: 3, gpus=lambda: reading or Reading()), history
+    return NodeHistoryLoop(history, folder, running_jobs=lambda: 3, gpus=lambda: reading or NodeGpuReading()), history
 
 
 async def test_iteration_samples_this_machine(tmp_path: Path) -> None:
-    gpu = Gpu(uuid="GPU-1", model="A100", memory_mb=40_000, used_mb=1_234, utilization=55.0)
-    loop, history = loop_of(tmp_path, Reading(gpus=(gpu,)))
+    gpu = GpuReading(uuid="GPU-1", model="A100", memory_mb=40_000, used_mb=1_234, utilization=55.0)
+    loop, history = loop_of(tmp_path, NodeGpuReading(gpus=(gpu,)))
     await loop.turn()
     busy_until = time.process_time() + 0.2
     while time.process_time() < busy_until:

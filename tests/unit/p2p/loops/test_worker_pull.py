@@ -34,7 +34,7 @@ from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import Key
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.hooks import AttemptHook, Hooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import LeaderRetries
@@ -398,7 +398,7 @@ async def test_kill_is_requested_once_per_connection(worker: Worker) -> None:
 
 
 async def test_attempt_that_is_stopped_in_the_response_to_its_claim_never_starts(worker: Worker) -> None:
-    worker.loop.gpu_faults.sampler = SimpleNamespace(reading=Reading(), poke=lambda: None)
+    worker.loop.gpu_faults.sampler = SimpleNamespace(reading=NodeGpuReading(), poke=lambda: None)
     claimed = [{"id": job, "attempt": 1, "command": ["true"], "requires": {}, "gpus": [job]} for job in "ab"]
     worker.dispatcher.claims.put_nowait((claimed, [Notice("a", 1, "cancelled")]))
     await worker.until(lambda: worker.runner.started)

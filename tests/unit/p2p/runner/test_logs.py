@@ -19,7 +19,7 @@ from p2p.runner import background_tasks, logs
 from p2p.runner.attempts import RunnerAttempt
 from p2p.runner.logs import StreamCap, tail
 from p2p.runner.protocol import StartSpec
-from p2p.runner.stream import CHUNK, Stream, StreamCut
+from p2p.runner.stream import CHUNK, CapturedStream, StreamCut
 from tests.support.patience import HUNG
 
 PAGE = 4096
@@ -33,7 +33,7 @@ class Written:
         path.touch()
         self.path = path
         self.cap = StreamCap(str(path), CAP, holes=holes)
-        self.stream = Stream(str(path))
+        self.stream = CapturedStream(str(path))
         self.data = bytearray()
 
     def write(self, data: bytes) -> None:
@@ -90,7 +90,7 @@ def test_reader_resumes_from_its_offset(written):
         written.write(b"%d\n" % number * (number % 50))
         written.cap.enforce()
         if number % 3 == 0:
-            for offset, piece in Stream(str(written.path)).chunks(at, len(written.data)):
+            for offset, piece in CapturedStream(str(written.path)).chunks(at, len(written.data)):
                 assert offset == at, "unread data was dropped"
                 told += piece
                 at += len(piece)
@@ -174,16 +174,16 @@ def test_concurrent_writing_trimming_and_reading_return_consistent_data(written,
 
 def test_trim_between_lookup_and_read_is_detected(tmp_path, monkeypatch):
     """After the trim, the file position that was looked up holds other data."""
-    written, real, cuts = Written(tmp_path / "stdout", holes=False), Stream._read, []
+    written, real, cuts = Written(tmp_path / "stdout", holes=False), CapturedStream._read, []
     written.write(bytes(range(256)) * 1_000)
 
-    def read(stream: Stream, cut: StreamCut, offset: int, most: int) -> tuple[int, bytes]:
+    def read(stream: CapturedStream, cut: StreamCut, offset: int, most: int) -> tuple[int, bytes]:
         if not cuts:
             cuts.append(written.cap.enforce())
             written.write(bytes(range(256)) * 100)
         return real(stream, cut, offset, most)
 
-    monkeypatch.setattr(Stream, "_read", read)
+    monkeypatch.setattr(CapturedStream, "_read", read)
     offset, piece = written.stream.read(1_000, 100)
     assert cuts == [True] and offset > 1_000
     assert piece == written.data[offset : offset + 100]
@@ -203,7 +203,7 @@ def test_data_written_during_a_lookup_is_not_reported_as_dropped(tmp_path, monke
                 job.write(b"now\n")
 
     monkeypatch.setattr(os, "lseek", written_meanwhile)
-    stream = Stream(str(file))
+    stream = CapturedStream(str(file))
     assert stream.look().start == 0
     assert stream.read(len(there), 100)[0] == len(there)
 
@@ -244,7 +244,7 @@ def test_interrupted_trim_does_not_block_readers(tmp_path):
 def test_log_trimmed_by_an_older_release_is_readable(tmp_path):
     (tmp_path / "stdout.old").write_bytes(b"[runner: 5000 bytes were dropped here, the log is capped]\nolder\n")
     (tmp_path / "stdout").write_bytes(b"newer\n")
-    stream = Stream(str(tmp_path / "stdout"))
+    stream = CapturedStream(str(tmp_path / "stdout"))
     kept = stream.look()
     assert kept.size == 5000 + len(b"older\nnewer\n")
     assert b"".join(piece for _, piece in stream.chunks(5000, kept.size)) == b"older\nnewer\n"
@@ -275,8 +275,8 @@ def test_stream_that_is_not_a_plain_file_is_left_alone(tmp_path):
     (tmp_path / "stderr").symlink_to(tmp_path / "victim")
     for name in ("stdout", "stderr", "missing"):
         assert not StreamCap(str(tmp_path / name), CAP).enforce()
-        assert Stream(str(tmp_path / name)).look() == (0, 0)
-        assert Stream(str(tmp_path / name)).read(0, 10) == (0, b"")
+        assert CapturedStream(str(tmp_path / name)).look() == (0, 0)
+        assert CapturedStream(str(tmp_path / name)).read(0, 10) == (0, b"")
     assert (tmp_path / "victim").stat().st_size == 2 * CAP
 
 
@@ -326,7 +326,7 @@ async def test_fast_writer_is_held_to_its_cap(running, disk_use):
             seen = sample.stdout_bytes
     await running.client.stop("job", 1, reason="cancelled", grace_seconds=5)
     assert (await running.exited("job")).signal == 15
-    stream = Stream(spec.directory + "/stdout")
+    stream = CapturedStream(spec.directory + "/stdout")
     kept = stream.look()
     assert kept.size >= seen and kept.size - kept.start <= cap
     assert set(b"".join(piece for _, piece in stream.chunks(kept.start, kept.size))) == {ord("y"), ord("\n")}

@@ -17,7 +17,7 @@ import pytest
 from p2p.runner.attempts import RunnerAttempt
 from p2p.runner.linux import posix_spawn
 from p2p.runner.starts import StartOutcome, Starts
-from p2p.runner.stream import Stream
+from p2p.runner.stream import CapturedStream
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
 
@@ -116,7 +116,7 @@ async def test_log_is_capped_if_the_job_exits_before_its_start_is_recorded(node,
         await node.gone(int(await pids.line()))
         gate.path.write_text("go on\n")
         await node.exited("job")
-    kept = Stream(f"{spec.directory}/stdout").look()
+    kept = CapturedStream(f"{spec.directory}/stdout").look()
     assert kept.size == 4_000_000 and kept.size - kept.start <= 100_000
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2p.worker.agent.attempt_notes import FirstWork
-from p2p.worker.reports.pace import Pace
+from p2p.worker.reports.pace import ReportRate
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ def test_work_begins_one_interval_before_the_first_steady_output(outputs: list[f
 
 
 def test_pace_leaves_out_the_start_up_and_a_final_hang() -> None:
-    pace = Pace()
+    pace = ReportRate()
     for now in range(0, 400, 5):
         pace.note({"loss": 500 + 3 * min(max(now - 100, 0), 200), "val": now // 100}, now)
     assert pace.per_second() == {"loss": 3}

@@ -12,13 +12,13 @@ from p2p.filestore import many_trees
 from p2p.filestore.copying import bundles
 from p2p.filestore.fetching import fetches
 from p2p.transfer.download import Unavailable
-from p2p.worker.agent.inputs.window_copies import Window
+from p2p.worker.agent.inputs.window_copies import InputWindow
 from p2p.worker.agent.inputs.windows import Windows
 from tests.unit.p2p.api.routes.test_copy_requests import pair  # noqa: F401 - a fixture
 
 
 async def fetch(pair, roots):
-    await Windows(pair.target, None, None).fetch([Window("games", "new", list(enumerate(roots, 51)))])
+    await Windows(pair.target, None, None).fetch([InputWindow("games", "new", list(enumerate(roots, 51)))])
 
 
 async def test_small_versions_arrive_in_bundles_and_only_once(pair, monkeypatch):

@@ -18,7 +18,7 @@ from p2p.runner.linux.processes import read_stat
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.writers import JobWriters, _on_host
 from p2p.worker.workspace import image_layout
 
@@ -94,16 +94,24 @@ def test_files_of_the_image_become_outputs_only_when_they_change(job: LocalJob, 
         id="a", attempt=1, spec=ClaimedSpec({"cwd": "/app", "output_paths": ["."]}), directory=job.directory
     )
     image_layout.recall(adopted.spec, job.directory)
-    assert [*Places(job).list()] == [*Places(adopted).list()] == [b"declared/ckpt", b"declared/ckpt/last.pt"]
+    assert (
+        [*SnapshotPlaces(job).list()]
+        == [*SnapshotPlaces(adopted).list()]
+        == [b"declared/ckpt", b"declared/ckpt/last.pt"]
+    )
     assert (tmp_path / "cached/ckpt/last.pt").read_text() == "image"
     assert (job.work / "env/pyvenv.cfg").samefile(tmp_path / "cached/env/pyvenv.cfg")
 
 
 def test_save_in_progress_is_seen_under_its_path_in_the_image(job: LocalJob) -> None:
     with (job.work / "ckpt/last.pt").open("w") as file:
-        assert JobWriters(lambda: [read_stat(os.getpid())]).open_files(Places(job)) == {b"declared/ckpt/last.pt": False}
+        assert JobWriters(lambda: [read_stat(os.getpid())]).open_files(SnapshotPlaces(job)) == {
+            b"declared/ckpt/last.pt": False
+        }
         descriptor, folder = f"/proc/self/fd/{file.fileno()}", os.fsencode(job.folder)
-        assert _on_host(b"/app/ckpt/last.pt", descriptor, folder, Places(job).is_in_image) == os.fsencode(file.name)
+        assert _on_host(b"/app/ckpt/last.pt", descriptor, folder, SnapshotPlaces(job).is_in_image) == os.fsencode(
+            file.name
+        )
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root runs jobs as another user")

@@ -19,7 +19,7 @@ from p2p.features.experiments.metrics.series import MetricSeries, Point
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry
 from p2p.worker.reports import progress_log
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import Contents
 from tests.support.resuming_trainer import SOURCES, Trainer, patterns
 from tests.unit.p2p.features.experiments.test_metric_watch import matcher, node  # noqa: F401 - fixtures
@@ -48,7 +48,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
                 node.watch = metric_watch.MetricWatch(node.allocations, node, 1)  # the node restarts
             if position >= stop:
                 break
-        stored = node.watch.for_snapshot(job, Places(job).list()).history
+        stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).history
         samples.append(progress_log.read(job.folder).samples if rng.random() < 0.5 else [])
     assert node.values("val") == values
     summary = node.end()[0]["val"]
@@ -209,6 +209,6 @@ def test_without_a_metric_a_best_model_is_reported_if_the_first_save_replaces_it
     metric_files.record_start(job, contents)
     for minutes, files in enumerate(saves.split(), 1):
         list(save(files, minutes))
-        node.watch.for_snapshot(job, Places(job).list())
+        node.watch.for_snapshot(job, SnapshotPlaces(job).list())
     warnings = node.end()[1]
     assert (bool(warnings), "may be worse" in warnings and "fetch --attempt 1 a" in warnings) == (is_warned, is_warned)

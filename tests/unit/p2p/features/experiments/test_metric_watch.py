@@ -22,7 +22,7 @@ from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.metrics import matching, patterns, source, tensorboard
 from p2p.runner.client import AttemptReport
 from p2p.runner.masking import Mask
-from p2p.runner.stream import Stream, StreamCut
+from p2p.runner.stream import CapturedStream, StreamCut
 from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
@@ -377,7 +377,7 @@ def test_rotated_log_is_read_across_its_files_and_a_gap_is_reported(node):
     job = node.start(metrics={"m": r"(\d+)"})
     node.write("stdout.old", "99\n1\n2")
     node.write("stdout", "3\n")
-    Stream(f"{job.directory}/stdout").write_cut(StreamCut(2, live_from=106, old_from=100))
+    CapturedStream(f"{job.directory}/stdout").write_cut(StreamCut(2, live_from=106, old_from=100))
     assert node.values("m") == [1, 23]
     assert "exceeded the log's size limit" in node.end()[1]
 

@@ -10,7 +10,7 @@ import pytest
 from coordination.job_warnings import NOT_DELIVERED
 from p2p.system.tasks import cancel_all
 from p2p.worker.agent import heartbeats as module
-from p2p.worker.agent.heartbeats import Heartbeats
+from p2p.worker.agent.heartbeats import HeartbeatSender
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from tests.support.patience import HUNG
@@ -19,7 +19,7 @@ from tests.support.patience import HUNG
 async def test_warning_that_has_ended_is_withdrawn_once(tmp_path):
     leader = MagicMock(heartbeat=AsyncMock(return_value=([], [])), notice_seconds=0, mono_ms=lambda: 0)
     callbacks = {"sample": AsyncMock(), "stop": AsyncMock(), "on_error": print}
-    heartbeats = Heartbeats(leader, MagicMock(jobs={}), heartbeat_seconds=1, lease_seconds=9, **callbacks)
+    heartbeats = HeartbeatSender(leader, MagicMock(jobs={}), heartbeat_seconds=1, lease_seconds=9, **callbacks)
     job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory=str(tmp_path))
     late = NOT_DELIVERED("late", path="games")
     sent = []
@@ -40,7 +40,7 @@ class SlowLeader:
         self.received = asyncio.Queue()
         self.stopped = asyncio.Queue()
         self.job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({"fence": "strict"}), directory=str(folder))
-        self.heartbeats = Heartbeats(
+        self.heartbeats = HeartbeatSender(
             self,
             MagicMock(jobs={self.job.key: self.job}),
             heartbeat_seconds=0.01,

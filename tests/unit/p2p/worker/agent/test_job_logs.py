@@ -17,7 +17,7 @@ import pytest
 from coordination.errors import Refused
 from coordination.queue.tables.logs import EMPTY
 from coordination.scheduling.fit import Offer
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
@@ -39,7 +39,7 @@ class Worker:
         self.additions = Additions(self.store, self.run, asyncio.create_task)
         self.events: list[tuple[str, list[str]]] = []
         self.refusals: list[Refused] = []
-        self.copies = Copies(["other", "w"], 2, [])
+        self.copies = TreeCopies(["other", "w"], 2, [])
         self.errors: list[str | None] = []  # of the results
         self.on_change = self.make_room = lambda *_: None
         self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", 9)
@@ -169,7 +169,7 @@ async def test_a_full_disk_does_not_hold_back_a_result(tmp_path, caplog):
 @pytest.mark.parametrize("refusals", [[], ["other: no room"]], ids=["single node", "refused"])
 async def test_result_has_a_warning_if_no_node_takes_a_second_copy_of_the_logs(tmp_path, refusals):
     worker = Worker(tmp_path)
-    worker.copies = Copies(["w"], 1 + len(refusals), refusals)
+    worker.copies = TreeCopies(["w"], 1 + len(refusals), refusals)
     async with worker.running():
         worker.end("long", seconds=60)
         await worker.deliver_all()

@@ -8,7 +8,7 @@ import os
 import pytest
 
 from coordination import job_warnings
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders.job_folders import JobFolders
@@ -56,7 +56,7 @@ async def test_job_fails_if_no_node_has_its_outputs(tmp_path):
     job, files = node.add("a"), new_job_files(node, node.snapshots)
 
     async def given_up(root, *arguments, **more):
-        return Copies([], 2, ["n1 no longer has these files"])
+        return TreeCopies([], 2, ["n1 no longer has these files"])
 
     node.replicate, job.phase = given_up, Phase.ENDED
     (job.outputs_folder / "model").write_text("2")

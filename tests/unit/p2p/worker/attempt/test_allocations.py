@@ -15,7 +15,7 @@ from coordination.scheduling.fit import Offer
 from p2p.worker.attempt import allocations
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.hooks import Hooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.reports.small_files import read_json
@@ -96,13 +96,16 @@ def test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space(
 # -- GPUs as measured -------------------------------------------------------------------------------------------------
 
 
-def reading(**changes: Any) -> Reading:
-    return Reading(
-        gpus=(Gpu(uuid="G1", memory_mb=40_000, reserved_mb=500, **changes), Gpu(uuid="G2", memory_mb=40_000))
+def reading(**changes: Any) -> NodeGpuReading:
+    return NodeGpuReading(
+        gpus=(
+            GpuReading(uuid="G1", memory_mb=40_000, reserved_mb=500, **changes),
+            GpuReading(uuid="G2", memory_mb=40_000),
+        )
     )
 
 
-def place_of(tmp_path: Path, told: list[Reading]) -> Allocations:
+def place_of(tmp_path: Path, told: list[NodeGpuReading]) -> Allocations:
     return Allocations("n", Offer(node="n", cpus=8), tmp_path, 4, gpus=lambda: told[0])
 
 
@@ -116,14 +119,14 @@ def free(place: Allocations) -> list[tuple[int, float]]:
 
 
 def test_free_gpu_memory_is_measured(tmp_path: Path) -> None:
-    stranger = Holder(7, 10_000, None, ProcessInfo(1, 7))
+    stranger = GpuMemoryHolder(7, 10_000, None, ProcessInfo(1, 7))
     told = [reading(used_mb=10_000, holders=(stranger,))]
     place = place_of(tmp_path, told)
     assert free(place) == [(29_500, 1.0), (40_000, 1.0)]
     assert [gpu.memory_free_mb for gpu in place.total.gpus] == [39_500, 40_000], "the total ignores current use"
     with_gpu(place)
     assert free(place) == [(13_500, 0.5), (40_000, 1.0)]
-    own = Holder(8, 12_000, None, ProcessInfo(1, 8, "python", "j", 1, str(place.attempt_folder("j", 1))))
+    own = GpuMemoryHolder(8, 12_000, None, ProcessInfo(1, 8, "python", "j", 1, str(place.attempt_folder("j", 1))))
     told[0] = reading(used_mb=22_000, holders=(stranger, own))
     assert free(place)[0] == (13_500, 0.5), "the job's use is within its grant"
     place.jobs["j", 1].phase = Phase.ENDED
@@ -139,7 +142,7 @@ def test_unhealthy_gpu_has_no_free_capacity(tmp_path: Path) -> None:
 
 
 def test_gpus_that_appear_while_the_node_runs_are_offered(tmp_path: Path) -> None:
-    told = [Reading(error="NVML has not responded for over 10 s")]
+    told = [NodeGpuReading(error="NVML has not responded for over 10 s")]
     place = place_of(tmp_path, told)
     assert place.free().gpus == ()
     told[0] = reading()
@@ -171,7 +174,9 @@ def test_process_group_is_signalled_only_on_request(tmp_path: Path) -> None:
     ids=["uuids, and the numbers beside them", "numbers", "an instance that has none", "no GPU"],
 )
 def test_job_gets_its_gpus_by_uuid_or_by_index(tmp_path: Path, gpus: list[str], how: str, told: dict[str, str]) -> None:
-    there = Reading(gpus=(Gpu(uuid="G1", index=0), Gpu(uuid="G2", index=3), Gpu(uuid="MIG-1", parent="G3")))
+    there = NodeGpuReading(
+        gpus=(GpuReading(uuid="G1", index=0), GpuReading(uuid="G2", index=3), GpuReading(uuid="MIG-1", parent="G3"))
+    )
     place = place_of(tmp_path, [there])
     job = place.add({"id": "j", "attempt": 1, "command": ["true"], "gpus": gpus, "cuda_devices": how})
     env = StartSpecs(place, Hooks(), "http://x").of(job, WorkerSettings()).env

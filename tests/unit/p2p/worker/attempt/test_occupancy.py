@@ -18,7 +18,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.occupancy import LINGER_SECONDS
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.accounting import identify
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.lifecycle.results import result_of
 from tests.support.warning_texts import text_of
 
@@ -29,17 +29,17 @@ class Machine:
     """A node with the GPUs G0 and G1, whose readings concern G0."""
 
     def __init__(self, **settings: bool) -> None:
-        self.now, self.reading = 0.0, Reading()
+        self.now, self.reading = 0.0, NodeGpuReading()
         self.node = Allocations("n", Offer(node="n", cpus=8), FOLDER, 8, gpus=lambda: self.reading, **settings)
         self.node.occupancy.clock = lambda: self.now
         self.read()
 
-    def read(self, *holders: Holder, after: float = 0.0, **facts: Any) -> str:
+    def read(self, *holders: GpuMemoryHolder, after: float = 0.0, **facts: Any) -> str:
         """Take a reading, and return who occupies G0."""
         self.now += after
         facts.setdefault("used_mb", sum(holder.memory_mb or 0 for holder in holders))
-        first = Gpu(uuid="G0", index=0, memory_mb=80_000, holders=holders, **facts)
-        self.reading = Reading(gpus=(first, Gpu(uuid="G1", index=1, memory_mb=80_000)))
+        first = GpuReading(uuid="G0", index=0, memory_mb=80_000, holders=holders, **facts)
+        self.reading = NodeGpuReading(gpus=(first, GpuReading(uuid="G1", index=1, memory_mb=80_000)))
         return self.occupied
 
     @property
@@ -51,12 +51,12 @@ class Machine:
         return self.node.add({"id": name, "attempt": 1, "requires": requires, "gpus": gpus, **fields})
 
 
-def program(name: str, memory_mb: int | None, **more: Any) -> Holder:
-    return Holder(7, memory_mb, process=ProcessInfo(1, 7, name, user="ann"), **more)
+def program(name: str, memory_mb: int | None, **more: Any) -> GpuMemoryHolder:
+    return GpuMemoryHolder(7, memory_mb, process=ProcessInfo(1, 7, name, user="ann"), **more)
 
 
-def process_of(job: str, folder: Path = FOLDER) -> Holder:
-    return Holder(8, 9_000, process=ProcessInfo(1, 8, "python", job, 1, f"{folder}/{job}.1"))
+def process_of(job: str, folder: Path = FOLDER) -> GpuMemoryHolder:
+    return GpuMemoryHolder(8, 9_000, process=ProcessInfo(1, 8, "python", job, 1, f"{folder}/{job}.1"))
 
 
 @pytest.mark.parametrize(
@@ -66,24 +66,24 @@ def process_of(job: str, folder: Path = FOLDER) -> Holder:
         pytest.param(program("blender", 5_000, kind="both"), {}, True, id="renderer"),
         pytest.param(program("python", 600, kind="both"), {}, True, id="simulator"),
         pytest.param(program("nvidia-cuda-mps", 9_000), {}, True, id="MPS server with clients"),
-        pytest.param(Holder(7, 500), {}, True, id="other namespace"),
+        pytest.param(GpuMemoryHolder(7, 500), {}, True, id="other namespace"),
         pytest.param(None, {"used_mb": 30_000}, True, id="only memory shows"),
         pytest.param(None, {"used_mb": 900, "utilization": 99.0}, True, id="little memory, but busy"),
         pytest.param(program("python", None), {"lends_memory": True}, True, id="WSL2 process"),
         pytest.param(program("python", 500), {"lends_memory": True, "used_mb": 30_000}, True, id="unified process"),
-        pytest.param(Holder(7, 3_000, kind="graphics"), {}, False, id="display"),
+        pytest.param(GpuMemoryHolder(7, 3_000, kind="graphics"), {}, False, id="display"),
         pytest.param(program("gnome-shell", 1_500, kind="both"), {}, False, id="compositor"),
         pytest.param(program("chrome", 400, kind="both", utilization=80.0), {}, False, id="browser"),
         pytest.param(program("nvidia-cuda-mps", 60), {}, False, id="idle MPS server"),
         pytest.param(program("nvitop", 0), {}, False, id="monitor"),
         pytest.param(None, {"used_mb": 1_400, "utilization": 9.0}, False, id="unlisted desktop"),
         pytest.param(None, {"used_mb": 30_000, "lends_memory": True}, False, id="unified memory"),
-        pytest.param(Holder(7, None), {"used_mb": 8_000, "lends_memory": True}, False, id="WSL2 desktop"),
+        pytest.param(GpuMemoryHolder(7, None), {"used_mb": 8_000, "lends_memory": True}, False, id="WSL2 desktop"),
         pytest.param(program("a foreign process", 30_000, kind="declared"), {}, False, id="declared"),
         pytest.param(process_of("finished"), {}, False, id="own leftover"),
     ],
 )
-def test_only_computing_occupies_a_gpu(holder: Holder | None, facts: dict[str, Any], counts: bool) -> None:
+def test_only_computing_occupies_a_gpu(holder: GpuMemoryHolder | None, facts: dict[str, Any], counts: bool) -> None:
     machine = Machine()
     assert bool(machine.read(*filter(None, [holder]), **facts)) == counts
     assert not machine.read()
@@ -104,10 +104,12 @@ def test_setting_turns_the_rule_off() -> None:
 
 @pytest.mark.parametrize(
     ("holders", "fields"),
-    [([Holder(7, 9_000)], {}), ([], {}), ([program("python", 9_000)], {"image": "torch"})],
+    [([GpuMemoryHolder(7, 9_000)], {}), ([], {}), ([program("python", 9_000)], {"image": "torch"})],
     ids=["other namespace", "only memory shows", "unreadable process in an image"],
 )
-def test_untraceable_use_belongs_to_the_job_until_it_outlasts_it(holders: list[Holder], fields: dict[str, str]) -> None:
+def test_untraceable_use_belongs_to_the_job_until_it_outlasts_it(
+    holders: list[GpuMemoryHolder], fields: dict[str, str]
+) -> None:
     machine = Machine()
     job = machine.start("a", "G0", **fields)
     assert not machine.read(*holders, used_mb=9_000)
@@ -127,8 +129,8 @@ def test_unlisted_memory_passes_from_job_to_job() -> None:
         assert not machine.read(used_mb=9_000, after=LINGER_SECONDS)
 
 
-@pytest.mark.parametrize("holders", [[Holder(7, 9_000)], []], ids=["other namespace", "only memory shows"])
-def test_earlier_occupant_is_not_mistaken_for_a_fractional_job(holders: list[Holder]) -> None:
+@pytest.mark.parametrize("holders", [[GpuMemoryHolder(7, 9_000)], []], ids=["other namespace", "only memory shows"])
+def test_earlier_occupant_is_not_mistaken_for_a_fractional_job(holders: list[GpuMemoryHolder]) -> None:
     machine = Machine()
     assert machine.read(*holders, used_mb=9_000)
     job = machine.start("a", "G0", share=0.5)
@@ -138,7 +140,7 @@ def test_earlier_occupant_is_not_mistaken_for_a_fractional_job(holders: list[Hol
 
 def test_adopted_job_is_not_foreign() -> None:
     machine = Machine()
-    assert machine.read(Holder(7, 9_000))
+    assert machine.read(GpuMemoryHolder(7, 9_000))
     spec = Machine().start("a", "G0").spec
     machine.node.adopt("a", 1, spec)
     assert not machine.occupied

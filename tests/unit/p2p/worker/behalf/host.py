@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.paths import AllowedPaths
-from p2p.worker.confinement.site import Confinement
+from p2p.worker.confinement.site import UserConfinement
 from tests.support.repository import ROOT
 
 TOKEN = b"a made-up token"
@@ -30,7 +30,11 @@ class Host:
 
     def job(self, attempt: int = 1, user: str = "ann", **fields) -> LocalJob:
         spec = ClaimedSpec({"user": user, "confined": self.confines, **fields})
-        own = Confinement(self._site, str(self._site.homes / user), str(self.folder / "tmp")) if self.confines else None
+        own = (
+            UserConfinement(self._site, str(self._site.homes / user), str(self.folder / "tmp"))
+            if self.confines
+            else None
+        )
         job = LocalJob(id="a", attempt=attempt, spec=spec, directory=f"{self.jobs}/a.{attempt}", confinement=own)
         job.make_folder()
         for folder in (job.work, job.outputs_folder, job.checkpoints_folder):

@@ -23,9 +23,9 @@ from p2p.worker.agent.outputs.changes import Change
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.folders.job_folders import JobFolders
-from p2p.worker.folders.overlays import Mount
+from p2p.worker.folders.overlays import OverlayMount
 from p2p.worker.hooks import Denied
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import Contents, Restore
 from p2p.worker.snapshots.restoring import same_path, snapshot_restore
 from p2p.worker.snapshots.storing.capture import Capture
@@ -64,7 +64,7 @@ def test_snapshot_reads_nothing_through_a_link_that_appeared_during_the_scan(
     job = host.job()
     (job.outputs_folder / "sub").mkdir()
     host.swap(job.outputs_folder / "sub")
-    places, status = Places(job), os.lstat(host.private / "token")
+    places, status = SnapshotPlaces(job), os.lstat(host.private / "token")
     listing = {b"outputs/sub/token": Stamp.of(status)}  # as a scan during a swap finds it
     capture = Capture(places, Store(host.folder / "node/store"), lambda size: None)
     with capture.of(listing) as files:
@@ -165,7 +165,7 @@ def test_folder_is_not_shown_at_a_path_that_a_job_can_redirect(host, path):
 def test_mount_point_that_a_link_leads_out_of_the_folder_is_refused(confining):
     job = confining.job()
     (job.work / ".venv").symlink_to(confining.private)
-    job.launch.mounts.append(Mount("/lower", str(job.work / ".venv"), str(job.folder / "mounts/0")))
+    job.launch.mounts.append(OverlayMount("/lower", str(job.work / ".venv"), str(job.folder / "mounts/0")))
     with pytest.raises(Denied, match=r"'work/\.venv' is needed for a mount"):
         reach_checks.check_mounts(job)
 

@@ -10,7 +10,7 @@ import pytest
 from p2p.runner.confinement import landlock
 from p2p.worker.agent.inputs.copies import InputCopies
 from p2p.worker.agent.inputs.input_times import TimesReader
-from p2p.worker.agent.inputs.window_copies import Window, WindowCopies
+from p2p.worker.agent.inputs.window_copies import InputWindow, WindowCopies
 from p2p.worker.agent.inputs.windows import Windows
 from tests.unit.p2p.worker.behalf.test_races import stored
 
@@ -27,7 +27,9 @@ def test_window_passes_only_to_the_next_job_of_its_user(confining, monkeypatch, 
     windows = Windows(SimpleNamespace(store=store), InputCopies(store, confining.jobs, set), earlier)
     for attempt, user in enumerate(("ann", "bob", "ann"), 1):
         job = confining.job(attempt, user)
-        windows.place(job, "games", Window("games", "last9", [[1, tree.root]]), TimesReader(store), threading.Event())
+        windows.place(
+            job, "games", InputWindow("games", "last9", [[1, tree.root]]), TimesReader(store), threading.Event()
+        )
         inodes.append((job.work / "games/00000001/sub/a").stat().st_ino)
         if is_parked:
             earlier.tidy()

@@ -18,7 +18,7 @@ from p2p.features.environments.scratch import LOG, Scratch
 from p2p.runner.client import RunnerClient
 from p2p.system.job_user import JobUser
 from p2p.worker.folders import overlays
-from p2p.worker.folders.folder_paths import View
+from p2p.worker.folders.folder_paths import FolderView
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import lack, needs
 
@@ -82,7 +82,7 @@ async def test_no_variable_of_the_job_takes_effect_before_the_restriction(new_wo
         job = worker.job(name, confined=name == "confined", command=command, env=variables)
         if way == "overlay":
             job.work.mkdir(parents=True)
-            job.launch.mounts = [overlays.Mount(f"{worker.top}/shared", str(job.work), f"{job.folder}/scratch")]
+            job.launch.mounts = [overlays.OverlayMount(f"{worker.top}/shared", str(job.work), f"{job.folder}/scratch")]
         return await (run_build(worker, job, *command) if "build" in way else run_job(worker, job))
 
     assert (await run("confined")).startswith("loaded")
@@ -103,7 +103,7 @@ async def test_job_finds_its_folder_at_each_earlier_path_and_no_socket_beside_th
     paths = " ".join(f"{path}/file" for path in (*earlier, job.directory))
     job = worker.job(command=["sh", "-c", f"mv $(mktemp) file; ls {paths}; ! test -S $0 -o -S $1", *sockets])
     job.make_folder()
-    job.launch.view = View(job.directory, earlier)
+    job.launch.view = FolderView(job.directory, earlier)
     with (
         socket.create_server(sockets[0], family=socket.AF_UNIX),
         socket.create_server(sockets[1], family=socket.AF_UNIX),

@@ -19,7 +19,7 @@ from p2p.runner.protocol import StartSpec
 from p2p.worker.agent.confinement_watch import OLD_RUNNER, ConfinementWatch
 from p2p.worker.agent.outputs import denials
 from p2p.worker.confinement import gaps, homes
-from p2p.worker.confinement.host import Host
+from p2p.worker.confinement.host import ConfinementSupport
 from p2p.worker.lifecycle.starting import AttemptStarter
 
 
@@ -65,9 +65,18 @@ def test_way_out_is_reported_only_while_it_exists_and_a_job_could_reach_it(monke
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(gaps, "_SOCKETS", {"systemd": ("bus",)})
     monkeypatch.setattr(gaps, "_ABSTRACT_SOCKETS", {"X11": b" @" + (name := secrets.token_hex(8).encode())})
-    assert gaps.ways_out(Host(4), None) == []
+    assert gaps.ways_out(ConfinementSupport(4), None) == []
     with socket.create_server("bus", family=socket.AF_UNIX), socket.create_server(b"\0" + name, family=socket.AF_UNIX):
-        found = [gaps.ways_out(one, None) for one in (Host(4), Host(4, True), Host(6), Host(6, True), Host(9))]
+        found = [
+            gaps.ways_out(one, None)
+            for one in (
+                ConfinementSupport(4),
+                ConfinementSupport(4, True),
+                ConfinementSupport(6),
+                ConfinementSupport(6, True),
+                ConfinementSupport(9),
+            )
+        ]
     assert found == [["systemd", "X11"], ["X11"], ["systemd"], [], []]
 
 
@@ -99,7 +108,10 @@ def test_node_with_an_older_runner_neither_advertises_confinement_nor_starts_a_c
     assert failed == [f"its node cannot confine it: {OLD_RUNNER}"]
 
 
-@pytest.mark.parametrize(("found", "is_open"), [(Host(4), True), (Host(4, True), False), (Host(9), False)])
+@pytest.mark.parametrize(
+    ("found", "is_open"),
+    [(ConfinementSupport(4), True), (ConfinementSupport(4, True), False), (ConfinementSupport(9), False)],
+)
 def test_host_is_open_by_its_trial_although_no_known_socket_exists(new_worker, monkeypatch, found, is_open):
     monkeypatch.setattr(gaps, "_SOCKETS", {})
     site = new_worker().site
@@ -112,7 +124,11 @@ def test_host_is_open_by_its_trial_although_no_known_socket_exists(new_worker, m
 
 def test_doctor_prints_what_stays_open_on_each_host(new_worker):
     site, members = new_worker().site, []
-    for name, found in (("a", Host(4, True)), ("b", Host(4, True)), ("c", Host(problem="it is old"))):
+    for name, found in (
+        ("a", ConfinementSupport(4, True)),
+        ("b", ConfinementSupport(4, True)),
+        ("c", ConfinementSupport(problem="it is old")),
+    ):
         site.host = found
         site.refresh()
         report = ConfinementWatch(site, tuple, lambda: None).report()

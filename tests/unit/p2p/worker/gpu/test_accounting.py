@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, excesses, identify, leftovers, ownership, utilization
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 
 JOBS = Path("/data/n1/jobs")
 A, B = ("a", 1), ("b", 1)
@@ -24,18 +24,18 @@ def claim(key: tuple[str, int] = A, *gpus: str, **changes: Any) -> GpuGrant:
     return GpuGrant(key, gpus or ("G1",), **told)
 
 
-def process(pid: int, memory_mb: int | None = 1_000, use: float | None = None, **who: Any) -> Holder:
+def process(pid: int, memory_mb: int | None = 1_000, use: float | None = None, **who: Any) -> GpuMemoryHolder:
     told = ProcessInfo(**{"start": 5, "session": pid, "name": "python", **who})
-    return Holder(pid, memory_mb, use, told)
+    return GpuMemoryHolder(pid, memory_mb, use, told)
 
 
 def marked(job: str, attempt: int = 1, folder: Path = JOBS) -> dict[str, Any]:
     return {"job": job, "attempt": attempt, "directory": str(folder / f"{job}.{attempt}")}
 
 
-def reading(*holders: Holder, use: float | None = None, **changes: Any) -> Reading:
-    gpu = Gpu(uuid="G1", memory_mb=40_000, utilization=use, holders=holders)
-    return Reading(gpus=(gpu, Gpu(uuid="G2", memory_mb=40_000, utilization=0.0)), **changes)
+def reading(*holders: GpuMemoryHolder, use: float | None = None, **changes: Any) -> NodeGpuReading:
+    gpu = GpuReading(uuid="G1", memory_mb=40_000, utilization=use, holders=holders)
+    return NodeGpuReading(gpus=(gpu, GpuReading(uuid="G2", memory_mb=40_000, utilization=0.0)), **changes)
 
 
 @pytest.mark.parametrize(
@@ -47,12 +47,12 @@ def reading(*holders: Holder, use: float | None = None, **changes: Any) -> Readi
         (process(7, **marked("a", 2)), None),
         (process(7, **marked("a", folder=Path("/data/n2/jobs"))), None),
         (process(7), None),
-        (Holder(7, 1_000), None),
+        (GpuMemoryHolder(7, 1_000), None),
     ],
     ids=["marked", "in the session", "marked, in another's session", "another attempt", "another node's", "foreign",
          "invisible"],
 )  # fmt: skip
-def test_ownership(holder: Holder, whose: tuple[str, int] | None) -> None:
+def test_ownership(holder: GpuMemoryHolder, whose: tuple[str, int] | None) -> None:
     assert ownership([claim(), claim(B)])(holder) == whose
 
 
@@ -65,18 +65,18 @@ def test_ownership(holder: Holder, whose: tuple[str, int] | None) -> None:
         (reading(process(7, use=60.0, **marked("a")), use=61.0), 60.0),
         (reading(process(7, use=60.0, **marked("b")), process(8, use=0.0, **marked("a")), use=61.0), 0.0),
         (reading(process(7, use=30.0, **marked("a")), process(8, use=30.0, session=100), use=61.0), 60.0),
-        (reading(Holder(7, 1_000, 60.0), process(8, use=0.0, **marked("a")), use=61.0), 61.0),
+        (reading(GpuMemoryHolder(7, 1_000, 60.0), process(8, use=0.0, **marked("a")), use=61.0), 61.0),
         (reading(process(7, use=60.0, name="nvidia-cuda-mps"), process(8, use=0.0, **marked("a")), use=61.0), 61.0),
         (reading(use=80.0, error="NVML has not answered"), None),
-        (Reading(sampled=False), None),
-        (Reading(), None),
-        (Reading(gpus=(Gpu(uuid="G1", fault="NVML: GPU is lost"),)), 0.0),
+        (NodeGpuReading(sampled=False), None),
+        (NodeGpuReading(), None),
+        (NodeGpuReading(gpus=(GpuReading(uuid="G1", fault="NVML: GPU is lost"),)), 0.0),
     ],
     ids=["the device's", "idle", "not measured", "by process", "the neighbour works", "two processes of the job",
          "an invisible process works", "the MPS server works", "NVML hangs", "not sampled yet", "no such GPU",
          "a lost GPU does nothing"],
 )  # fmt: skip
-def test_use_of_a_job(told: Reading, use: float | None) -> None:
+def test_use_of_a_job(told: NodeGpuReading, use: float | None) -> None:
     job_claim = claim()
     assert utilization(job_claim, told, ownership([job_claim, claim(B)])) == use
 
@@ -117,7 +117,7 @@ def test_only_processes_of_this_nodes_finished_attempts_are_leftovers() -> None:
         process(3, **marked("gone", folder=Path("/data/n2/jobs"))),
         process(4),
         process(5, **marked("starting")),
-        Holder(6, 1_000),
+        GpuMemoryHolder(6, 1_000),
         process(7, 0, **marked("gone")),
         process(8, session=100, **marked("gone")),
         process(9, **marked("a", 0)),

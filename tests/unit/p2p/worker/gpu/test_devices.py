@@ -9,18 +9,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading, free_mb
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo, free_mb
 from p2p.worker.gpu.health import FATAL_XIDS, GONE, GpuHealthTracker
 
 OURS, OTHER = ("a", 1), ("b", 1)
 
 
-def gpu(**changes: Any) -> Gpu:
-    return Gpu(**{"uuid": "G1", "model": "NVIDIA A40", "memory_mb": 46_000, "uncorrected": 0, **changes})
+def gpu(**changes: Any) -> GpuReading:
+    return GpuReading(**{"uuid": "G1", "model": "NVIDIA A40", "memory_mb": 46_000, "uncorrected": 0, **changes})
 
 
-def why(health: GpuHealthTracker, *gpus: Gpu, **changes: Any) -> dict[str, str | None]:
-    return {g.uuid: g.why for g in health.judge(Reading(gpus=gpus, **changes)).gpus}
+def why(health: GpuHealthTracker, *gpus: GpuReading, **changes: Any) -> dict[str, str | None]:
+    return {g.uuid: g.why for g in health.judge(NodeGpuReading(gpus=gpus, **changes)).gpus}
 
 
 @pytest.mark.parametrize("number", sorted(FATAL_XIDS))
@@ -97,9 +97,9 @@ def test_when_nvml_fails_all_known_gpus_are_unhealthy_until_it_works() -> None:
 
 
 def test_an_unhealthy_gpu_is_offered_with_nothing_free() -> None:
-    (offer,) = Reading(gpus=(gpu(why="Xid 79"),)).offers()
+    (offer,) = NodeGpuReading(gpus=(gpu(why="Xid 79"),)).offers()
     assert (offer.healthy, offer.share_free, offer.memory_free_mb, offer.memory_mb) == (False, 0.0, 0, 46_000)
-    (offer,) = Reading(gpus=(gpu(reserved_mb=500, utilization=7.0, links=("G2",), numa_node=1),)).offers()
+    (offer,) = NodeGpuReading(gpus=(gpu(reserved_mb=500, utilization=7.0, links=("G2",), numa_node=1),)).offers()
     assert (offer.healthy, offer.share_free, offer.memory_free_mb) == (True, 1.0, 45_500)
     assert (offer.utilization, offer.links, offer.numa_node) == (7.0, ("G2",), 1)
 
@@ -107,11 +107,11 @@ def test_an_unhealthy_gpu_is_offered_with_nothing_free() -> None:
 # -- free memory ------------------------------------------------------------------------------------------------------
 
 
-def holder(pid: int, memory_mb: int | None, job: str | None = None) -> Holder:
-    return Holder(pid, memory_mb, None, ProcessInfo(1, pid, "python", job, 1 if job else 0))
+def holder(pid: int, memory_mb: int | None, job: str | None = None) -> GpuMemoryHolder:
+    return GpuMemoryHolder(pid, memory_mb, None, ProcessInfo(1, pid, "python", job, 1 if job else 0))
 
 
-def owner(gpu_holder: Holder) -> tuple[str, int] | None:
+def owner(gpu_holder: GpuMemoryHolder) -> tuple[str, int] | None:
     return (
         (gpu_holder.process.job, gpu_holder.process.attempt)
         if gpu_holder.process is not None and gpu_holder.process.job is not None
@@ -119,7 +119,7 @@ def owner(gpu_holder: Holder) -> tuple[str, int] | None:
     )
 
 
-HIDDEN = Holder(9, None)
+HIDDEN = GpuMemoryHolder(9, None)
 
 FREE: dict[str, tuple[dict[str, Any], dict[Any, int], int]] = {
     "empty": ({}, {}, 46_000),

@@ -6,21 +6,24 @@ from dataclasses import replace
 
 import pytest
 
-from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 from p2p.worker.gpu.health import RECENT_SECONDS, GpuHealthTracker
 
-G1, G2 = Gpu(uuid="G1", model="A100", uncorrected=0), Gpu(uuid="G2", model="A100", uncorrected=0)
-MIG = Gpu(uuid="M1", parent="G1", uncorrected=0)
+G1, G2 = GpuReading(uuid="G1", model="A100", uncorrected=0), GpuReading(uuid="G2", model="A100", uncorrected=0)
+MIG = GpuReading(uuid="M1", parent="G1", uncorrected=0)
 
 
 def failing(gpu, code):
-    return Gpu(uuid=gpu.uuid, model=gpu.model, fault=f"NVML: error {code}", fault_code=code)
+    return GpuReading(uuid=gpu.uuid, model=gpu.model, fault=f"NVML: error {code}", fault_code=code)
 
 
 def faults(*readings, of="G1"):
     """The job's fault after each reading. The readings are ten seconds apart, and are tuples of GPUs or errors."""
     health = GpuHealthTracker()
-    made = (Reading(error=reading) if isinstance(reading, str) else Reading(gpus=reading) for reading in readings)
+    made = (
+        NodeGpuReading(error=reading) if isinstance(reading, str) else NodeGpuReading(gpus=reading)
+        for reading in readings
+    )
     return [health.judge(reading, 10.0 * n).fault_of((of,)) for n, reading in enumerate(made)]
 
 
@@ -72,7 +75,7 @@ def test_fault_that_a_job_has_outlived_does_not_explain_its_later_crash():
 
 
 def test_gpu_that_was_lost_before_the_node_started_is_matched_to_its_job():
-    lost = (failing(Gpu(uuid="GPU-at-index-0"), 15), G2)
+    lost = (failing(GpuReading(uuid="GPU-at-index-0"), 15), G2)
     assert kills(lost, lost) == [False, True]
     assert kills(lost, lost, of="G2") == [False, False]
     assert kills((G2,), (G2,)) == [False, False], "the node may have been restarted with other GPUs"
@@ -80,5 +83,5 @@ def test_gpu_that_was_lost_before_the_node_started_is_matched_to_its_job():
 
 def test_gpu_that_answers_after_the_node_started_leaves_no_lost_twin():
     health = GpuHealthTracker()
-    health.judge(Reading(gpus=(failing(Gpu(uuid="GPU-at-index-0"), 999), G2)))
-    assert health.judge(Reading(gpus=(G1, G2))).gpus == (G1, G2)
+    health.judge(NodeGpuReading(gpus=(failing(GpuReading(uuid="GPU-at-index-0"), 999), G2)))
+    assert health.judge(NodeGpuReading(gpus=(G1, G2))).gpus == (G1, G2)

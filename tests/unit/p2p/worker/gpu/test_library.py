@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import ReplayedLibrary
 from tests.support.nodes import ROOT
@@ -36,8 +36,8 @@ reader.close()
 
 
 @contextlib.contextmanager
-def reader_of(driver: FakeDriver) -> Iterator[Callable[[], Reading]]:
-    def read() -> Reading:
+def reader_of(driver: FakeDriver) -> Iterator[Callable[[], NodeGpuReading]]:
+    def read() -> NodeGpuReading:
         os.write(process.stdin.fileno(), b"\n")
         return pickle.load(process.stdout)
 
@@ -53,7 +53,7 @@ def driver(tmp_path: Path) -> FakeDriver:
 
 
 @pytest.fixture
-def read(driver: FakeDriver) -> Iterator[Callable[[], Reading]]:
+def read(driver: FakeDriver) -> Iterator[Callable[[], NodeGpuReading]]:
     with reader_of(driver) as read:
         yield read
 
@@ -62,7 +62,7 @@ def test_gpus_links_and_mig_instances_are_detected(driver, read):
     reading = read()
     assert (reading.driver, reading.cuda, reading.error) == ("550.54.15", "12.4", None)
     first, second, divided, *instances = driver.uuids
-    assert reading.gpus[0] == Gpu(
+    assert reading.gpus[0] == GpuReading(
         uuid=first, model=H100.model, memory_mb=81_559, reserved_mb=551, compute_capability="9.0", links=(second,),
         utilization=0.0, temperature=35, watts=70.0, limit_watts=700.0, uncorrected=0, index=0,
     )  # fmt: skip

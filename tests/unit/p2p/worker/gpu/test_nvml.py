@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from p2p.worker.gpu.devices import Gpu, Holder, Reading
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading
 from p2p.worker.gpu.health import GpuHealthTracker
 from p2p.worker.gpu.library import Library, NvmlAbsent
 from p2p.worker.gpu.nvml import NvmlReader
@@ -51,7 +51,7 @@ def change(recording: Path) -> Change:
     return apply
 
 
-def read(name: str) -> dict[str, Gpu]:
+def read(name: str) -> dict[str, GpuReading]:
     reading = NvmlReader(ReplayedLibrary(DATA / name)).read()
     assert reading.error is None
     return {gpu.uuid: gpu for gpu in reading.gpus}
@@ -61,13 +61,13 @@ def test_two_gpus_are_read_with_all_fields() -> None:
     reading = NvmlReader(ReplayedLibrary(DATA / "two_h100.json")).read()
     assert (reading.driver, reading.cuda) == ("550.54.15", "12.4")
     idle, busy = reading.gpus
-    assert idle == Gpu(
+    assert idle == GpuReading(
         uuid=FIRST, model="NVIDIA H100 80GB HBM3", memory_mb=81_559, reserved_mb=551, compute_capability="9.0",
         numa_node=0, links=(SECOND,), utilization=0.0, temperature=44, uncorrected=0, index=0,
     )  # fmt: skip
     assert busy.index == 1
     assert (busy.used_mb, busy.utilization, busy.processes) == (20_000, 97.0, 1)
-    assert busy.holders == (Holder(2_000_000_001, 20_000, 96.0),)
+    assert busy.holders == (GpuMemoryHolder(2_000_000_001, 20_000, 96.0),)
     assert (busy.numa_node, busy.links) == (1, (FIRST,))
 
 
@@ -79,7 +79,9 @@ def test_mig_instances_are_offered_in_place_of_their_gpu() -> None:
         (19_968, "8.0", 31, 0)
     }
     assert {gpu.parent for gpu in gpus} == {"GPU-aaaaaaaa-0000-0000-0000-000000000001"}
-    assert gpus[1].holders == (Holder(2_000_000_002, None),), "a MIG instance does not report memory per process"
+    assert gpus[1].holders == (GpuMemoryHolder(2_000_000_002, None),), (
+        "a MIG instance does not report memory per process"
+    )
     assert gpus[1].used_mb == 5_013
     assert gpus[0].utilization is None
     assert {gpu.index for gpu in gpus} == {None}
@@ -113,7 +115,7 @@ def test_old_driver_is_read_through_older_functions() -> None:
     (gpu,) = read("rtx_4090_old_driver.json").values()
     assert (gpu.memory_mb, gpu.reserved_mb, gpu.used_mb, gpu.utilization) == (24_564, 0, 1_400, 3.0)
     assert (gpu.uncorrected, gpu.links, gpu.numa_node) == (None, (), -1)
-    assert gpu.holders == (Holder(2_000_000_003, 900, kind="graphics"),)
+    assert gpu.holders == (GpuMemoryHolder(2_000_000_003, 900, kind="graphics"),)
 
 
 @pytest.mark.parametrize("answer", [{"error": 3}, {"total": 0, "free": 0, "used": 0}], ids=["not supported", "none"])
@@ -142,7 +144,7 @@ def test_invalid_utilization_samples_are_ignored(recording: Path, change: Change
     change(lambda body: body["devices"][1].update(nvmlDeviceGetProcessUtilization=samples))
     reader = NvmlReader(ReplayedLibrary(recording))
     busy = reader.read().gpus[1]
-    assert (busy.holders, busy.utilization) == ((Holder(2_000_000_001, 20_000),), 97.0)
+    assert (busy.holders, busy.utilization) == ((GpuMemoryHolder(2_000_000_001, 20_000),), 97.0)
     later = {"nvmlDeviceGetProcessUtilization(0)": [{"pid": 2_000_000_001, "smUtil": 90, "timeStamp": 5}]}
     change(lambda body: body["devices"][1].update(later))
     assert reader.read().gpus[1].holders[0].utilization == 90.0, "an invalid time does not hide later samples"
@@ -224,14 +226,14 @@ def test_nvml_is_reopened_after_a_global_failure(recording: Path, change: Change
     reader = NvmlReader(ReplayedLibrary(recording))
     reader.read()
     change(lambda body: body.update({"nvmlDeviceGetCount": {"error": 18, "text": "Driver/library version mismatch"}}))
-    assert reader.read() == Reading(error="NVML: Driver/library version mismatch")
+    assert reader.read() == NodeGpuReading(error="NVML: Driver/library version mismatch")
     change(lambda body: body.pop("nvmlDeviceGetCount"))
     assert len(reader.read().gpus) == 2
 
 
 def test_hanging_recording_responds_once_released(recording: Path, change: Change) -> None:
     change(lambda body: body.update(hangs=True))
-    found: list[Reading] = []
+    found: list[NodeGpuReading] = []
     reader = NvmlReader(ReplayedLibrary(recording))
     thread = threading.Thread(target=lambda: found.append(reader.read()))
     thread.start()
@@ -273,7 +275,7 @@ def test_a_machine_without_a_driver_is_a_machine_without_gpus(capsys: pytest.Cap
     try:
         library.open()
     except NvmlAbsent:
-        assert NvmlReader(Library()).read() == Reading()
+        assert NvmlReader(Library()).read() == NodeGpuReading()
         assert main() == 1
         assert "no NVIDIA driver" in capsys.readouterr().err
     else:

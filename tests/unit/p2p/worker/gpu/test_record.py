@@ -15,7 +15,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu import bars as gpu_bars
 from p2p.worker.gpu import record as gpu_record
-from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 from p2p.worker.gpu.record import HOUR_MS, GpuHourUse, GpuUseLog
 
 NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
@@ -35,8 +35,8 @@ class RecordingNode:
         self.jobs = Allocations("n1", offer, self.folder, 99)
         self.loop = GpuRecorderLoop(self.record, self.jobs, self.reading, now_ms=lambda: self.now)
 
-    def reading(self) -> Reading:
-        return Reading(gpus=(Gpu(uuid="G1", memory_mb=80_000, utilization=self.use),))
+    def reading(self) -> NodeGpuReading:
+        return NodeGpuReading(gpus=(GpuReading(uuid="G1", memory_mb=80_000, utilization=self.use),))
 
     def claim(self, id: str, **described: Any) -> LocalJob:
         job = self.jobs.add({"id": id, "attempt": 1, "gpus": ["G1"], "group": "g", "user": "zoë", **described})

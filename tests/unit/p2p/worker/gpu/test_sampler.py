@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from p2p.worker.gpu import probe as probes
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.gpu.probe import NoVerdict
 from p2p.worker.gpu.sampler import GpuSampler
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 
-GPU = Gpu(uuid="G1", memory_mb=1_000)
+GPU = GpuReading(uuid="G1", memory_mb=1_000)
 
 
 class Driver:
@@ -25,16 +25,16 @@ class Driver:
         self.answer.set()
         self.looks, self.hanging = 0, 0
         self.error: Exception | None = None
-        self.gpus: tuple[Gpu, ...] = (GPU,)
+        self.gpus: tuple[GpuReading, ...] = (GPU,)
 
-    def look(self) -> Reading:
+    def look(self) -> NodeGpuReading:
         self.looks += 1
         self.hanging += 1
         self.answer.wait()
         self.hanging -= 1
         if self.error is not None:
             raise self.error
-        return Reading(gpus=self.gpus)
+        return NodeGpuReading(gpus=self.gpus)
 
 
 Sampling = Callable[..., GpuSampler]
@@ -65,7 +65,7 @@ def test_sampler_samples_repeatedly(driver: Driver, sampling: Sampling) -> None:
     assert sampler.reading.sampled is False
     sampler.start()
     assert sampler.reading.gpus == (GPU,)
-    driver.gpus = (Gpu(uuid="G1", memory_mb=1_000, used_mb=7),)
+    driver.gpus = (GpuReading(uuid="G1", memory_mb=1_000, used_mb=7),)
     wait_until(lambda: sampler.reading.gpus[0].used_mb == 7)
 
 
@@ -128,11 +128,15 @@ def test_processes_are_identified_on_the_sampler_thread(driver: Driver, sampling
         where.append(threading.current_thread().name)
         return ProcessInfo(5, pid, "python") if pid == 7 else None
 
-    told = Holder(0, 10, None, ProcessInfo(0, 0, "a stranger"))
-    driver.gpus = (Gpu(uuid="G1", holders=(Holder(7, 10), Holder(8, 10), told)),)
+    told = GpuMemoryHolder(0, 10, None, ProcessInfo(0, 0, "a stranger"))
+    driver.gpus = (GpuReading(uuid="G1", holders=(GpuMemoryHolder(7, 10), GpuMemoryHolder(8, 10), told)),)
     sampler = sampling(identify=identify)
     sampler.start()
-    assert sampler.reading.gpus[0].holders == (Holder(7, 10, None, ProcessInfo(5, 7, "python")), Holder(8, 10), told)
+    assert sampler.reading.gpus[0].holders == (
+        GpuMemoryHolder(7, 10, None, ProcessInfo(5, 7, "python")),
+        GpuMemoryHolder(8, 10),
+        told,
+    )
     assert set(where) == {"gpu-sampler"}
 
 
@@ -148,7 +152,7 @@ async def test_reading_again_waits_for_a_new_reading_but_not_for_a_hung_driver(
 ) -> None:
     sampler = sampling(interval_seconds=3_600, deadline_seconds=HUNG)
     sampler.start()
-    driver.gpus = (Gpu(uuid="G1", xids=(79,)),)
+    driver.gpus = (GpuReading(uuid="G1", xids=(79,)),)
     assert (await sampler.read_again()).fault_of(("G1",)) is not None
     hung = sampling(interval_seconds=3_600)
     hung.start()

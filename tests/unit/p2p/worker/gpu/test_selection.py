@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from p2p.worker.gpu import selection
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.gpu.recordings import ReplayedLibrary
 from p2p.worker.machine import resources
 from tests.support.nodes import ROOT
@@ -34,7 +34,7 @@ class Machine:
         self.devices = [recorded("two_h100.json") | {"nvmlDeviceGetUUID": uuid} for uuid in UUIDS]
         self._folder, self._monkeypatch = folder, monkeypatch
 
-    def start(self, visible: str | None, order: str = "", **file: Any) -> Callable[[], Reading]:
+    def start(self, visible: str | None, order: str = "", **file: Any) -> Callable[[], NodeGpuReading]:
         variables = {"CUDA_VISIBLE_DEVICES": visible, "CUDA_DEVICE_ORDER": order or None}
         variables["LD_LIBRARY_PATH"] = str(self._folder)  # for a `FakeCuda`
         self._monkeypatch.setattr(os, "environ", {name: text for name, text in variables.items() if text is not None})
@@ -50,7 +50,7 @@ def machine(tmp_path, monkeypatch) -> Machine:
     return Machine(tmp_path, monkeypatch)
 
 
-def uuids(reading: Reading) -> list[str]:
+def uuids(reading: NodeGpuReading) -> list[str]:
     assert reading.error is None
     return [gpu.uuid for gpu in reading.gpus]
 

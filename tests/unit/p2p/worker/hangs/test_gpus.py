@@ -11,7 +11,7 @@ import pytest
 
 from p2p.runner.linux.processes import read_stat
 from p2p.worker.gpu.accounting import GpuGrant
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
 from p2p.worker.hangs import samples
 from p2p.worker.hangs.activity import ProcessActivity
 from p2p.worker.hangs.probes import waits_for_gpu
@@ -76,8 +76,8 @@ def test_no_process_is_matched_by_a_guess(job, gpus) -> None:
 
 
 def test_job_under_mps_is_not_blamed_for_a_kernel_that_may_be_of_another_client(job) -> None:
-    server = Holder(1, 30, 100.0, ProcessInfo(1, 1, "nvidia-cuda-mps"))
-    own = Holder(job[0], 900, 0.0, ProcessInfo(1, job[0], "python"))
-    gpu = Gpu(uuid="G", utilization=100.0, watts=70.0, limit_watts=400.0, holders=(server, own))
-    (sample,) = samples.gpus_of(GpuGrant(("a", 1), ("G",), 0, 0.5, job[0], Path()), Reading(gpus=(gpu,)))
+    server = GpuMemoryHolder(1, 30, 100.0, ProcessInfo(1, 1, "nvidia-cuda-mps"))
+    own = GpuMemoryHolder(job[0], 900, 0.0, ProcessInfo(1, job[0], "python"))
+    gpu = GpuReading(uuid="G", utilization=100.0, watts=70.0, limit_watts=400.0, holders=(server, own))
+    (sample,) = samples.gpus_of(GpuGrant(("a", 1), ("G",), 0, 0.5, job[0], Path()), NodeGpuReading(gpus=(gpu,)))
     assert sample.percent == 100.0 and waiting(job, sample) == [False, False]

@@ -16,7 +16,7 @@ from p2p.loops.hang_watch import HangWatchLoop
 from p2p.runner.linux.processes import Stat
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.hangs.inquiry import Inquiry, ProgressRhythm
 from p2p.worker.hangs.output import RecentLines, point_of
 from p2p.worker.hangs.probes import HangProbe, ProbedProcess
@@ -133,7 +133,7 @@ def test_hang_after_ten_seconds_of_steps_is_certain() -> None:
     now_ms = time.time_ns() // 1_000_000
     started = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory="", pid=PID, started_ms=now_ms)
     worker: Any = SimpleNamespace(allocations=SimpleNamespace(jobs={started.key: started}))
-    assert HangWatchLoop(worker, Reading, AsyncMock())._running()
+    assert HangWatchLoop(worker, NodeGpuReading, AsyncMock())._running()
     job = Job()
     job.run(2 * TURN, STEPS)
     seconds, finding = job.run(900, NOTHING) or pytest.fail("no finding")
@@ -144,7 +144,7 @@ async def test_sample_from_a_pause_is_neither_evidence_nor_an_excuse() -> None:
     job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory="", pid=os.getpid())
     allocations = SimpleNamespace(jobs={job.key: job})
     worker: Any = SimpleNamespace(allocations=allocations, runner=SimpleNamespace(runner_pid=None))
-    loop = HangWatchLoop(worker, Reading, AsyncMock())
+    loop = HangWatchLoop(worker, NodeGpuReading, AsyncMock())
     (attempt,) = loop._running()
     attempt.inquiry = Mock()
     with job.pausing:

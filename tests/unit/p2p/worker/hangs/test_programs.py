@@ -20,7 +20,7 @@ import pytest
 from p2p.loops.hang_watch import HangWatchLoop
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.inspection import python_stack
 from tests.lab import packages
 from tests.support.patience import HUNG
@@ -47,7 +47,7 @@ class Site:
         for name in names:
             self._start(name)
         self._loops = [
-            HangWatchLoop(self._worker(n), Reading, _ignore, least_seconds=least_seconds) for n in self._jobs
+            HangWatchLoop(self._worker(n), NodeGpuReading, _ignore, least_seconds=least_seconds) for n in self._jobs
         ]
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop.run()) for loop in self._loops]

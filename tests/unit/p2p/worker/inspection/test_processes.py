@@ -22,7 +22,7 @@ from p2p.runner.linux import processes
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import NO_MASK
 from p2p.worker.attempt.records import Progress
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, InspectedProcess, as_tree
 from p2p.worker.inspection.summary import story
 from p2p.worker.inspection.waits import CHILD, ThreadWait, wait_of
@@ -113,7 +113,7 @@ def watch_of(pid: int, folder: Path = Path("/nonexistent"), **more: Any) -> Proc
     job.progress, job.folder = Progress(), folder
     jobs = SimpleNamespace(jobs={("j", 1): job}, gpu_grants=list, node="n1")
     worker: Any = SimpleNamespace(allocations=jobs, runner=SimpleNamespace(runner_pid=None))
-    return ProcessWatchLoop(worker, Reading, **more)
+    return ProcessWatchLoop(worker, NodeGpuReading, **more)
 
 
 async def test_idle_time_of_a_process_is_tracked(monkeypatch: pytest.MonkeyPatch) -> None:

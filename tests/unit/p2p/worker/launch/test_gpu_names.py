@@ -11,7 +11,7 @@ from coordination.jobs import error_text
 from p2p.features.containers import launch
 from p2p.features.containers.engines import GpuAccess
 from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.devices import GpuReading, NodeGpuReading
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import ReplayedLibrary
 from p2p.worker.launch import gpu_names
@@ -19,7 +19,9 @@ from tests.support.repository import ROOT
 from tests.support.warning_texts import text_of
 
 DATA = ROOT / "tests/data/nvml"
-FOUR = Reading(gpus=(*(Gpu(uuid=f"GPU-{n}", index=n) for n in range(4)), Gpu(uuid="MIG-0", parent="GPU-4")))
+FOUR = NodeGpuReading(
+    gpus=(*(GpuReading(uuid=f"GPU-{n}", index=n) for n in range(4)), GpuReading(uuid="MIG-0", parent="GPU-4"))
+)
 CRASH = "ValueError: invalid literal for int() with base 10: '{}'"
 
 
@@ -78,7 +80,7 @@ def test_failure_because_of_a_name_is_explained(gpu: str, output: str, words: st
 
 @pytest.mark.parametrize("uuid", ["GPU-0", "cccccccc-0000-0000-0000-000000000001"], ids=["declared", "Jetson Orin"])
 def test_gpu_whose_id_cuda_does_not_know_is_named_by_index(uuid: str) -> None:
-    reading = Reading(gpus=(Gpu(uuid=uuid, index=2),))
+    reading = NodeGpuReading(gpus=(GpuReading(uuid=uuid, index=2),))
     assert gpu_names.variables(ClaimedSpec({"gpus": [uuid]}), reading)["CUDA_VISIBLE_DEVICES"] == "2"
     assert GpuAccess(option="--gpus").options([uuid], ["2"]) == ["--gpus", '"device=2"']
 
@@ -87,6 +89,8 @@ def test_gpu_whose_id_cuda_does_not_know_is_named_by_index(uuid: str) -> None:
     ("gpus", "model", "warns"), [(2, None, True), (2, "a100", True), (2, "3g.20gb", False), (1, None, False)]
 )
 def test_job_is_warned_of_mig_instances_that_it_did_not_ask_for(gpus: int, model: str | None, warns: bool) -> None:
-    reading = Reading(gpus=(Gpu(uuid="MIG-0", model="A100 MIG 3g.20gb"), Gpu(uuid="GPU-0", model="A100")))
+    reading = NodeGpuReading(
+        gpus=(GpuReading(uuid="MIG-0", model="A100 MIG 3g.20gb"), GpuReading(uuid="GPU-0", model="A100"))
+    )
     spec = ClaimedSpec({"gpus": ["MIG-0", "GPU-0"][:gpus], "requires": {"gpu_model": model} if model else {}})
     assert ("NCCL cannot" in text_of(gpu_names.warnings(spec, reading))) == warns

@@ -11,14 +11,14 @@ import pytest
 import yaml
 
 from p2p.monitoring.status.node_info import Hardware, NodeInfo
-from p2p.worker.gpu.devices import Reading
+from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.machine import cgroups
 from p2p.worker.machine.cgroups import CgroupLimits
 from p2p.worker.machine.resources import ResourcesError, detect
 from tests.support.nodes import ROOT
 
 
-def announced(resources, reading: Reading) -> dict:
+def announced(resources, reading: NodeGpuReading) -> dict:
     """The node's capabilities, without those that describe its process."""
     info = NodeInfo(None, {}, lambda: Hardware(resources, SimpleNamespace(reading=reading)), lambda: None)
     return {name: value for name, value in info.capabilities().items() if name not in ("pid", "start")}
@@ -107,5 +107,5 @@ def test_advertised_resources_do_not_change_with_gpu_usage(tmp_path: Path) -> No
     busy = detect(tmp_path, write(tmp_path, {**body, "gpus": [{**gpu, "memory_used_mb": 9_000, "utilization": 77}]}))
     assert announced(quiet, quiet.look()) == announced(busy, busy.look())
     assert announced(quiet, quiet.look()) != announced(
-        quiet, Reading(gpus=quiet.look().gpus).all_unhealthy("NVML hangs")
+        quiet, NodeGpuReading(gpus=quiet.look().gpus).all_unhealthy("NVML hangs")
     )

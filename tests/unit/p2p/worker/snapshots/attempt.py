@@ -15,7 +15,7 @@ from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.doubts.evidence import ProcessEnd
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pause
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import Restore, contents_of
 from p2p.worker.snapshots.resume_check.first_access import FirstAccess
 from p2p.worker.snapshots.storing.capture import Capture
@@ -62,7 +62,7 @@ class Attempt:
         self.folder, self.out, self.store = folder, self.job.cwd / "out", store or Store(folder / "store")
         self.now, self.opened, self.is_paused, self.pauses = start, set(), False, 0
         self.mapped, self.pause_obstacle = set(), ""
-        self.places, self.job.started_ms, self._start = Places(self.job), 1, start
+        self.places, self.job.started_ms, self._start = SnapshotPlaces(self.job), 1, start
         self.watch()
         self.snapshots = []
         self._program, self._resumes_at, self._look_at, self._due_at = iter(()), self.now, self.now + 1, self.now

@@ -26,7 +26,7 @@ from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.restore import Restore, contents_of
 from p2p.worker.snapshots.restoring import shortfalls
 from p2p.worker.snapshots.storing import staging
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import ChangedSinceListing
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
 
@@ -244,6 +244,6 @@ def test_file_is_cut_back_only_to_the_content_that_it_had(tmp_path, earlier):
         if earlier == b"one\n":
             assert files.before((), listing, contents).entries[path].size == 4
         else:
-            with pytest.raises(Changed) as raised:
+            with pytest.raises(ChangedSinceListing) as raised:
                 files.before((), listing, contents)
             assert raised.value.paths == (path,)

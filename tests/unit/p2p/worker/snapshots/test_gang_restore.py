@@ -9,7 +9,7 @@ import pytest
 
 from coordination.leader.snapshots.offers import FUTILE
 from coordination.leader.snapshots.recorder import SnapshotReceipt
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.storing.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
@@ -177,7 +177,7 @@ async def test_next_snapshot_does_not_follow_an_outputs_tree_that_another_node_h
     async def replicate(root, copies, near, of, gang):
         asked.update(near)
         is_shared = [entry.path for entry in node.store.tree(root).entries] == [b"config"]
-        return Copies(["n1", *(["n2"] if is_shared else near)], 2, [])
+        return TreeCopies(["n1", *(["n2"] if is_shared else near)], 2, [])
 
     monkeypatch.setattr("p2p.worker.snapshots.doubts.rhythm.LONGEST_QUIET_SECONDS", 0)
     job, node.stay = node.job(0), {"n1", "n2", "n3"}

@@ -18,7 +18,7 @@ from coordination.queue.tables.files import Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.copies import Completion, CopyNode, StorageNodes
 from coordination.scheduling.fit import Offer
-from p2p.filestore.copying.awaited import Copies
+from p2p.filestore.copying.awaited import TreeCopies
 from p2p.filestore.freeing.keeper import NO_ROOM
 from p2p.filestore.storing.additions import Additions
 from p2p.filestore.storing.loans import LARGE_BYTES
@@ -88,7 +88,7 @@ class Node:
 
     async def replicate(self, root, copies=0, near=(), of=(), gang=()):
         self.copied.append(root)
-        return Copies(["n1", *self.takes], 2, [] if self.takes else ["n2: its disk is full"])
+        return TreeCopies(["n1", *self.takes], 2, [] if self.takes else ["n2: its disk is full"])
 
     async def copy(self, root, replicate):
         return await replicate()
@@ -363,7 +363,7 @@ async def test_leaving_node_copies_the_trees_of_its_last_snapshot_together_and_o
         wanted.append(copies)
         await asyncio.sleep(0)
         together.append(len(wanted))
-        return Copies(["n1", "n2"], copies, [])
+        return TreeCopies(["n1", "n2"], copies, [])
 
     node.replicate = replicate
     node.stay.remove("n1")
@@ -380,7 +380,7 @@ async def test_other_trees_of_a_snapshot_follow_the_whole_one_together(node):
         asked.append(root)
         await asyncio.sleep(0)
         together.append(len(asked))
-        return Copies(["n1", "n2"], copies, [])
+        return TreeCopies(["n1", "n2"], copies, [])
 
     node.replicate = replicate
     job = node.add("a")
@@ -406,7 +406,7 @@ async def test_watcher_of_a_reported_attempt_is_freed_without_the_garbage_collec
 async def test_file_for_which_no_other_node_has_room_is_left_out_after_the_deadline(node, monkeypatch):
     async def replicate(root, *arguments, **options):
         fits = node.store.tree(root).size < LARGE_BYTES
-        return Copies(["n1", "n2"], 2, []) if fits else Copies(["n1"], 2, [f"n2: {NO_ROOM} 8 MB of files"])
+        return TreeCopies(["n1", "n2"], 2, []) if fits else TreeCopies(["n1"], 2, [f"n2: {NO_ROOM} 8 MB of files"])
 
     monkeypatch.setattr(node, "replicate", replicate)
     monkeypatch.setattr(job_snapshots, "timing", SimpleNamespace(DEADLINE_SECONDS=0.0))

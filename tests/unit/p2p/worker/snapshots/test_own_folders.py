@@ -15,7 +15,7 @@ from p2p.transfer.project_manifest import Continued, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import omitted, project_manifest
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import read_object
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_job_snapshots import node  # noqa: F401 - a fixture
@@ -142,7 +142,7 @@ async def test_continued_component_gets_its_repository_and_modes(node, start):  
 def test_attempt_of_an_older_release_leaves_out_every_repository(tmp_path):
     job = Attempt(tmp_path, output_paths=["."]).job
     write(job.work, ".git/HEAD", "t/CACHEDIR.TAG", "model")
-    places = Places(job)
+    places = SnapshotPlaces(job)
     assert (list(places.list()), places.about_omitted()) == ([b"declared/model"], "")
 
 

@@ -27,7 +27,7 @@ from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.manifest import SnapshotManifest
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restoring import same_path, stored_paths
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.warning_texts import text_of
@@ -127,7 +127,9 @@ async def test_node_recognizes_the_process_and_its_files_after_the_earlier_folde
         process.stdout.readline()
         shutil.rmtree(first.folder)
         assert mark_of(process.pid) == ("job", 2, job.directory)
-        assert JobWriters(lambda: [read_stat(process.pid)]).open_files(Places(job)) == {b"declared/out/model.pt": False}
+        assert JobWriters(lambda: [read_stat(process.pid)]).open_files(SnapshotPlaces(job)) == {
+            b"declared/out/model.pt": False
+        }
         assert process.communicate()[0] == f"{first.folder}\n"
     assert attempts(job) == ["1", "2"]
     assert "private mount" in same_path.explain(job, "sudo: effective uid is not 0")[0]["message"]
@@ -141,7 +143,9 @@ async def test_overlay_is_inside_the_moved_folder(hosts, tmp_path):
         pytest.skip("no overlay mounts here")
     job = await hosts.prepare("b", 'cat "$(cat out/state)/data/file"')
     (job.work / "data").mkdir()
-    job.launch.mounts = [overlays.Mount(str(tmp_path / "lower"), str(job.work / "data"), str(job.folder / "mounts/0"))]
+    job.launch.mounts = [
+        overlays.OverlayMount(str(tmp_path / "lower"), str(job.work / "data"), str(job.folder / "mounts/0"))
+    ]
     with hosts.start(job) as process:
         assert process.communicate()[0] == "input"
 

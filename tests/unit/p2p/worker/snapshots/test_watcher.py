@@ -23,7 +23,7 @@ from p2p.worker.snapshots.formats import is_whole
 from p2p.worker.snapshots.instant import reading
 from p2p.worker.snapshots.restore import ASIDE, Contents
 from p2p.worker.snapshots.storing import data_sizes, file_copy, staging
-from p2p.worker.snapshots.storing.files import Changed
+from p2p.worker.snapshots.storing.files import ChangedSinceListing
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
 
@@ -481,7 +481,7 @@ def test_a_host_file_that_never_stops_changing_fails_the_final_copy(tmp_path, mo
     rewrite()
     during_the_next_copy(monkeypatch, rewrite)
     monkeypatch.setattr(file_copy, "read_fully", lambda *arguments: rewrite() or read_fully(*arguments))
-    with pytest.raises(Changed, match=r"model\.pt"):
+    with pytest.raises(ChangedSinceListing, match=r"model\.pt"):
         job.end(COMPLETED)
 
 

@@ -26,7 +26,7 @@ from p2p.transfer.tree import BadTree, Entry
 from p2p.worker.agent.outputs import changes
 from p2p.worker.folders import job_moves
 from p2p.worker.snapshots.pausing import Pauser
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import contents_of
 from p2p.worker.snapshots.storing.files import SnapshotContents, StagingFolder
 from p2p.worker.snapshots.writers import JobWriters
@@ -375,4 +375,4 @@ def test_followed_files_are_not_the_followers_own(tmp_path, source, outputs):
     job, follower.job.started_ms = follower.job, 1
     changes.record_start(job)
     follower.get(source.saved({"best/model.pt": b"1"}))
-    assert (Places(job).list(), list(changes.changes(job)), list(changes.strays(job))) == ({}, [], [])
+    assert (SnapshotPlaces(job).list(), list(changes.changes(job)), list(changes.strays(job))) == ({}, [], [])

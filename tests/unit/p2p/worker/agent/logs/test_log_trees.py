@@ -12,7 +12,7 @@ from p2p.filestore.fetching.tree_reader import TreeReader
 from p2p.filestore.storing.store import Store
 from p2p.runner.logs import StreamCap
 from p2p.runner.masking import Mask
-from p2p.runner.stream import Stream
+from p2p.runner.stream import CapturedStream
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.logs import log_trees
 from p2p.worker.agent.logs.log_trees import StoredAttempt, TreeWriter, written_in
@@ -40,14 +40,14 @@ def stored(store: Store, folder: Path, asked: list[int] | None = None, mask: Mas
     return StoredAttempt(reader.tree, "j", 1, reader.content)
 
 
-def text(stream: Stream, offset: int, end: int) -> bytes:
+def text(stream: CapturedStream, offset: int, end: int) -> bytes:
     return b"".join(chunk for _, chunk in stream.chunks(offset, end))
 
 
 @pytest.mark.parametrize("holes", [True, False], ids=["hole", "copied"])
 def test_a_stored_log_reads_like_the_capped_original(store, tmp_path, holes):
     rng, path = Random(1), tmp_path / "stdout"
-    cap, original = StreamCap(str(path), 3 * SEGMENT, holes=holes), Stream(str(path))
+    cap, original = StreamCap(str(path), 3 * SEGMENT, holes=holes), CapturedStream(str(path))
     for _ in range(12):
         append(path, rng.choice([1, 100, SEGMENT, 3 * SEGMENT + 7]), rng)
         cap.enforce()

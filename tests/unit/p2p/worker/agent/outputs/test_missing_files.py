@@ -13,7 +13,7 @@ from coordination.jobs import error_text, outcome
 from coordination.leader.failure_signs import signs_of
 from coordination.queue.commands import AttemptDone
 from p2p.worker.agent.outputs import missing_files
-from p2p.worker.agent.outputs.missing_files import Failure
+from p2p.worker.agent.outputs.missing_files import MissingFileSearch
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 
@@ -42,7 +42,9 @@ def work(tmp_path: Path) -> Path:
 
 def explained(work: Path, output: str, **fields: Any) -> list[str]:
     return job_warnings.messages(
-        Failure(ClaimedSpec({"not_sent": NOT_SENT, **fields}), work, [output.replace("WORK", str(work))]).warnings()
+        MissingFileSearch(
+            ClaimedSpec({"not_sent": NOT_SENT, **fields}), work, [output.replace("WORK", str(work))]
+        ).warnings()
     )
 
 
