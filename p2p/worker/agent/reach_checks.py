@@ -10,11 +10,11 @@ import os
 
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import Denied
-from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.places import SnapshotPlaces
 
 
 def check_outputs(job: LocalJob) -> None:
-    for denial in Places(job).denials():
+    for denial in SnapshotPlaces(job).denials():
         raise Denied(f"its output {denial}")
 
 
@@ -30,7 +30,11 @@ def check_mounts(job: LocalJob) -> None:
 def cause_of(job: LocalJob, error: Exception) -> Denied | None:
     """Explains an error of the job's preparation, if the kernel has refused a path."""
     if job.reach is not None and isinstance(error, PermissionError):
-        for path in (one for one in (error.filename, error.filename2) if isinstance(one, str | bytes | os.PathLike)):
+        for path in (
+            filename
+            for filename in (error.filename, error.filename2)
+            if isinstance(filename, str | bytes | os.PathLike)
+        ):
             if denial := job.reach.denial(os.fsdecode(path), writing=True):
                 return Denied(f"its files could not be prepared: {denial}")
     return None
