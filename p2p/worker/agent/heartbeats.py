@@ -181,7 +181,7 @@ class HeartbeatSender:
             elif job.heartbeat.has_warned:
                 warnings.append(LiveWarning(*job.key, "", []))
                 cleared.append(job)
-        saves = [one for job in jobs if (one := job.protection.report(*job.key, self._dispatcher.notice_seconds))]
+        saves = [save for job in jobs if (save := job.protection.report(*job.key, self._dispatcher.notice_seconds))]
         is_delayed = self._was_slow or bool(self._unanswered)
         with self._exchange(whole=first or whole):
             stale, cancelled = await self._dispatcher.heartbeat(

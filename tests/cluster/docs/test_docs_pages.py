@@ -246,9 +246,8 @@ def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
         node.request("POST", "/schedules", {"name": "nightly", "cron": "30 3 * * *", "job": {"command": ["true"]}})
         commands = sorted((block.removeprefix("$ ") for block in page.take("console")), key=_ends_something)
         assert len(commands) > 50
-        commands = [
-            command for command in commands if not re.search(WITH_TOKEN_AND_TLS, command)
-        ]  # test_roles has a token and TLS
+        # test_roles has a token and TLS.
+        commands = [command for command in commands if not re.search(WITH_TOKEN_AND_TLS, command)]
         node.submit(command=["sleep", "600"], service=True, name="nightly", requires={"cpus": 0})
         node.request("POST", "/quotas", {"user": "nightly", "gpus": 1})
         pool = {"name": "nightly", "provider": "command", "resources": {"cpus": 8}, "max_nodes": 0}

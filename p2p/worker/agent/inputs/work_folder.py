@@ -108,7 +108,11 @@ class WorkFolders:
             _check_urls(job)
         brought = await self._remote.brought(job)
         await input_times.download(self._files, [*brought.values(), *job.spec.in_place_sources])
-        return {path: await self._root_of(one) for path, one in sorted(brought.items()) if windows.is_tree(one)}
+        return {
+            path: await self._root_of(job_input)
+            for path, job_input in sorted(brought.items())
+            if windows.is_tree(job_input)
+        }
 
     async def _root_of(self, given: InputSpec) -> str:
         if "trees" in given:
@@ -119,7 +123,9 @@ class WorkFolders:
         """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
         its_windows = windows.of(job)
         root, inputs = job.spec.working_dir, await self.input_roots(job)
-        in_place = {_giver(one): await source_trees.root_of(self._files, one) for one in job.spec.in_place_sources}
+        in_place = {
+            _giver(source): await source_trees.root_of(self._files, source) for source in job.spec.in_place_sources
+        }
         if root is None and not inputs and not in_place and not its_windows:
             return None
         warnings: list[JobWarning] = []
@@ -206,7 +212,10 @@ class WorkFolders:
             if not job.spec.interactive and (problem := source_trees.collision(trees)):
                 raise NotPrepared(problem)
             target = job.act(make_parents, job.work, os.fsdecode(start_folder(job)) + "/.")
-            reader, sources = TimesReader(self._files.store), {_giver(one): one for one in job.spec.in_place_sources}
+            reader, sources = (
+                TimesReader(self._files.store),
+                {_giver(source): source for source in job.spec.in_place_sources},
+            )
             for id, tree in trees.items():
                 job.act(remove_conflicts, tree, target)
                 job.act(partial(self.copies.place, times=reader.of_input(sources[id], tree)), tree, target, None, stop)
@@ -332,9 +341,9 @@ def _make_output_folders(job: LocalJob) -> None:
 
 def _check_urls(job: LocalJob) -> None:
     """The node downloads URLs with its own permissions, so it must not be asked for its own files."""
-    for one in job.spec.inputs.values():
-        if "url" in one and not is_remote(one["url"]):
+    for given in job.spec.inputs.values():
+        if "url" in given and not is_remote(given["url"]):
             raise NotPrepared(
-                f"{shown(one['url'])}: a node with work.job_user fetches only from HTTP servers and cloud storage; "
+                f"{shown(given['url'])}: a node with work.job_user fetches only from HTTP servers and cloud storage; "
                 "read the file in the job, or upload it with p2pctl files put"
             )

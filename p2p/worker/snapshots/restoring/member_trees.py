@@ -32,11 +32,11 @@ async def for_each(roots: Iterable[str], work: Callable[[str], Awaitable[None]])
     """Works on several trees at the same time, because they come from different nodes. Stops at the first error."""
     turns = asyncio.Semaphore(AT_ONCE)
 
-    async def one(root: str) -> None:
+    async def work_in_turn(root: str) -> None:
         async with turns:
             await work(root)
 
-    tasks = [asyncio.create_task(one(root), name=f"restore-{root[:12]}") for root in dict.fromkeys(roots)]
+    tasks = [asyncio.create_task(work_in_turn(root), name=f"restore-{root[:12]}") for root in dict.fromkeys(roots)]
     try:
         await asyncio.gather(*tasks)
     finally:

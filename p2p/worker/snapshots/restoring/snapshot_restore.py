@@ -240,8 +240,8 @@ def _inherit_owners(places: SnapshotPlaces, contents: Contents) -> None:
             os.lchown(location, above.st_uid, above.st_gid)
 
 
-def _overlap(one: SnapshotPlace, other: SnapshotPlace) -> bool:
-    first, second = (Path(os.path.realpath(place.path)) for place in (one, other))
+def _overlap(left: SnapshotPlace, other: SnapshotPlace) -> bool:
+    first, second = (Path(os.path.realpath(place.path)) for place in (left, other))
     return first.is_relative_to(second) or second.is_relative_to(first)
 
 

@@ -36,7 +36,7 @@ def test_shared_path_never_opens_the_nodes_data_home_or_code(new_worker, monkeyp
     for closed in ("node/data/raft.db", "node/data/jobs/other.1", "node/data/homes/bob", "home/.ssh", "home/sets"):
         assert not reach.allows(f"{top}/{closed}"), closed
     assert not reach.allows(f"{Path(sys.prefix).resolve()}/bin/python", writing=True)
-    assert ["only in part" in one for one in worker.site.paths.problems] == [True, False]
+    assert ["only in part" in problem for problem in worker.site.paths.problems] == [True, False]
 
 
 @pytest.mark.parametrize("path", ["/dev/shm", "/dev/null", "/proc/sys"])
@@ -54,7 +54,9 @@ def test_confined_job_inherits_settings_of_software_but_no_credential(new_worker
     for name, value in (kept | withheld).items():
         monkeypatch.setenv(name, value)
     worker = new_worker()
-    confined, plain = (worker.specs.environment_of(worker.job(confined=one), "/") for one in (True, False))
+    confined, plain = (
+        worker.specs.environment_of(worker.job(confined=is_confined), "/") for is_confined in (True, False)
+    )
     assert kept.items() <= confined.items() and not withheld.keys() & confined.keys()
     assert withheld.items() <= plain.items()
     assert confined["HOME"] == f"{worker.data}/homes/ann"
@@ -68,8 +70,8 @@ def test_way_out_is_reported_only_while_it_exists_and_a_job_could_reach_it(monke
     assert gaps.ways_out(ConfinementSupport(4), None) == []
     with socket.create_server("bus", family=socket.AF_UNIX), socket.create_server(b"\0" + name, family=socket.AF_UNIX):
         found = [
-            gaps.ways_out(one, None)
-            for one in (
+            gaps.ways_out(support, None)
+            for support in (
                 ConfinementSupport(4),
                 ConfinementSupport(4, True),
                 ConfinementSupport(6),
@@ -136,7 +138,9 @@ def test_doctor_prints_what_stays_open_on_each_host(new_worker):
     facts = SimpleNamespace(confinement=ConfinementFacts(is_on=True, members=1), members=members)
     said = [finding.says for finding in judge_work.confining_hosts(facts)]
     assert "on c, it cannot confine jobs: it is old" in said
-    assert any(one.startswith("on a") and "b, a member's job can kill other jobs and the node" in one for one in said)
+    assert any(
+        line.startswith("on a") and "b, a member's job can kill other jobs and the node" in line for line in said
+    )
 
 
 def test_cache_of_a_user_is_deleted_only_without_jobs_and_never_through_a_link(tmp_path):

@@ -81,7 +81,7 @@ def test_process_that_spins_while_its_gpus_idle_is_reported_as_waiting() -> None
 
 def test_parents_come_before_their_children() -> None:
     stats = {pid: stat(pid, parent) for pid, parent in ((9, 4), (4, 1), (5, 4), (6, 5), (2, 1))}
-    assert [(one.pid, depth) for one, depth in as_tree(stats)] == [(2, 0), (4, 0), (5, 1), (6, 2), (9, 1)]
+    assert [(row.pid, depth) for row, depth in as_tree(stats)] == [(2, 0), (4, 0), (5, 1), (6, 2), (9, 1)]
 
 
 def stat(pid: int, parent: int) -> processes.Stat:
@@ -126,7 +126,7 @@ async def test_idle_time_of_a_process_is_tracked(monkeypatch: pytest.MonkeyPatch
             now[0] += 600
         view = await watch.look(("j", 1))
     assert view is not None
-    assert [(one.state, one.idle.seconds) for one in view.processes] == [(WAITS, 3_000.0)]
+    assert [(row.state, row.idle.seconds) for row in view.processes] == [(WAITS, 3_000.0)]
     assert await watch.look(("another", 1)) is None
 
 

@@ -63,7 +63,9 @@ def appearance(top):
     found = {name: (top / name).lstat() for name in MODES}
     atimes = {name: status.st_atime_ns for name, status in found.items() if not stat.S_ISLNK(status.st_mode)}
     ctimes = sorted({status.st_ctime_ns for status in found.values()})
-    return atimes, {name: (one.st_mode, one.st_mtime_ns, ctimes.index(one.st_ctime_ns)) for name, one in found.items()}
+    return atimes, {
+        name: (status.st_mode, status.st_mtime_ns, ctimes.index(status.st_ctime_ns)) for name, status in found.items()
+    }
 
 
 def add(node, name, **fields):  # noqa: F811

@@ -97,7 +97,7 @@ class Node:
         return self.completion
 
     async def discard(self, roots, nodes):
-        needed = {tree.root for one in self.recorded[-2:] for tree in one.trees.values()}
+        needed = {tree.root for snapshot in self.recorded[-2:] for tree in snapshot.trees.values()}
         self.discarded |= set(roots) - needed
         return set(roots) & needed
 
@@ -171,7 +171,7 @@ async def test_a_snapshot_is_offered_only_once_another_node_has_it(node):
     node.takes = ["n3"]
     await node.save(job, name="step-1")
     await node.turn()
-    assert ([one.name for one in node.recorded], job.heartbeat.snapshot_problem) == (["step-1"], "")
+    assert ([snapshot.name for snapshot in node.recorded], job.heartbeat.snapshot_problem) == (["step-1"], "")
 
 
 async def test_the_jobs_of_a_node_share_one_entry_which_is_repeated_until_a_leader_takes_it(node):
@@ -209,7 +209,7 @@ async def test_small_replaced_snapshots_are_deleted_together_when_the_attempt_is
 async def test_replaced_snapshots_are_deleted_immediately_beyond_a_limit(node, monkeypatch, limit):
     monkeypatch.setattr(snapshot_copies, limit, 1)
     await node.inherited("step-1", "step-2", "step-3", "step-4")
-    assert node.discarded == {tree.root for one in node.recorded[:2] for tree in one.trees.values()}
+    assert node.discarded == {tree.root for snapshot in node.recorded[:2] for tree in snapshot.trees.values()}
 
 
 async def test_snapshot_that_is_stored_just_as_its_job_finishes_is_deleted(node):
@@ -235,7 +235,7 @@ async def test_a_tree_that_a_job_is_about_to_record_is_in_use(node):
 )
 async def test_the_newest_snapshot_that_some_node_has_is_restored(node, away, found, warning):
     job = node.add("a", snapshots=await node.inherited("step-1", "step-2"))
-    node.away = {one.whole.root for one in node.recorded[::-1][:away]}
+    node.away = {snapshot.whole.root for snapshot in node.recorded[::-1][:away]}
     warnings = (await node.snapshots.restore(job)).restore_warnings
     assert (sorted(read(job.checkpoints_folder)), bool(text_of(warnings))) == (found, bool(warning))
     assert warning in text_of(warnings)
@@ -275,7 +275,9 @@ async def test_beside_an_older_voter_the_checkpoint_directory_is_recorded(node, 
     await node.turn()
     (job.checkpoints_folder / "step-2").write_text("step-2")
     await node.end(job)
-    assert [(one.name, one.files) for one in (*node.checkpoints, Saved.unpacked(job.protection.last_checkpoint))] == [
+    assert [
+        (saved.name, saved.files) for saved in (*node.checkpoints, Saved.unpacked(job.protection.last_checkpoint))
+    ] == [
         ("step-1", 1),
         ("step-2", 2),
     ]
@@ -291,7 +293,7 @@ async def test_a_result_with_files_waits_until_every_voter_can_record_them(node,
     assert b"after an upgrade of n2" in activity_of(job, None, None, None).progress
     node.older_voters = []
     await ending
-    assert [one.name for one in node.recorded] == ["step"]
+    assert [snapshot.name for snapshot in node.recorded] == ["step"]
 
 
 @pytest.mark.parametrize(
@@ -310,7 +312,7 @@ async def test_files_kept_of_an_attempt_depend_on_its_outcome(node, how, endings
     (job.checkpoints_folder / "step").write_text("1")
     (job.outputs_folder / "model").write_text("1")
     await node.end(job, **how)
-    assert ([one.ending for one in node.recorded], bool(job.outcome.outputs)) == (endings, has_outputs)
+    assert ([snapshot.ending for snapshot in node.recorded], bool(job.outcome.outputs)) == (endings, has_outputs)
 
 
 async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_written_elsewhere(node):

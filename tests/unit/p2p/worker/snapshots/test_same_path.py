@@ -51,7 +51,7 @@ class Hosts:
         self.attempt += 1
         (jobs := self.folder / host / "jobs").mkdir(parents=True, exist_ok=True)
         self.allocations = Allocations(host, Offer(node=host, cpus=1), jobs, 9, user=self.user)
-        snapshots = [Recorded(1, 0, {0: one}).for_worker() for one in self.node.recorded[-1:]]
+        snapshots = [Recorded(1, 0, {0: snapshot}).for_worker() for snapshot in self.node.recorded[-1:]]
         description = {"command": ["sh", "-ec", script], "output_paths": ["out"], "snapshots": snapshots, **fields}
         job = self.allocations.add({"id": "job", "attempt": self.attempt, **description})
         self.node.snapshots = JobSnapshots(self.node, host)
