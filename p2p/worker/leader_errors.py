@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
-
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.retries import JITTERED
 from p2p.raft.driver import Overloaded
 
 NO_ANSWER = (Refused, OutcomeUnknown, Overloaded)
-FIRST_RETRY_SECONDS = 0.5
-LONGEST_RETRY_SECONDS = 5.0
 T = TypeVar("T")
 
 
@@ -25,12 +22,4 @@ class LeaderRetries:
 
     async def until_answered(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Retries a call until the leader responds. Jobs keep running meanwhile."""
-        async for attempt in AsyncRetrying(
-            retry=retry_if_exception_type(NO_ANSWER),
-            wait=wait_random_exponential(multiplier=FIRST_RETRY_SECONDS, max=LONGEST_RETRY_SECONDS),
-            sleep=self.pause,
-            before_sleep=lambda state: self._on_error(state.outcome.exception()),  # type: ignore[union-attr, arg-type]
-        ):
-            with attempt:
-                return await ask()
-        raise AssertionError("unreachable: the retries have no limit")
+        return await JITTERED.retry_async(ask, on=NO_ANSWER, on_retry=self._on_error, sleep=self.pause)

@@ -20,6 +20,7 @@ from coordination.leader.attempt_notes import WorkerNote
 from coordination.queue.tables.attempt_notes import Facts, Resumed
 from p2p.runner.client import AttemptReport
 from p2p.system.job_user import acting
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -62,8 +63,7 @@ class AttemptNotes:
             group.create_task(self._keep_sending())
 
     async def _keep_looking(self) -> None:
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
+        async def look() -> None:
             self._watches = {key: watch for key, watch in self._watches.items() if key in self._allocations.jobs}
             running = [(job, self._watch(job)) for job in self._running()]
             if unsettled := [(job, watch) for job, watch in running if not watch.first_work.is_settled]:
@@ -71,14 +71,17 @@ class AttemptNotes:
                 for (job, watch), output in zip(unsettled, outputs, strict=True):
                     _note_output(job, watch, output)
 
+        await run_periodically(look, LOOK_SECONDS, wait_first=True)
+
     async def _keep_sending(self) -> None:
-        while True:
-            await asyncio.sleep(2 * LOOK_SECONDS)
+        async def send_due() -> None:
             due = [job for job in self._running() if _is_due(job, time.time(), is_soon=job.spec.may_be_restored)]
             try:
                 await self._send([(job, self._facts(job)) for job in due])
             except NO_ANSWER as error:
                 log.debug("the notes about attempts will be sent again: %s", error)
+
+        await run_periodically(send_due, 2 * LOOK_SECONDS, wait_first=True)
 
     async def before_results(self, ended: Iterable[tuple[AttemptReport, bool]]) -> None:
         """Sends the last notes of these attempts, each with whether it completed. Raises what the dispatcher raises."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import math
 import secrets
 import time
@@ -17,6 +16,7 @@ from coordination.leader.leases import AttemptId, Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
 from p2p.runner.client import AttemptReport
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.logs.job_logs import is_long
@@ -93,12 +93,13 @@ class CapacityReporter:
         return self._exits != before
 
     async def report_exits(self, exits: Exits) -> None:
-        while True:
+        async def report_changes() -> None:
             has_changed = self.note_exits(exits) or self._just_paused() != self._reported_paused
             if has_changed or time.monotonic() - self._deferred_at >= SLOW_SECONDS:
                 with suppress(Refused):  # there is no leader; the next claim reports the change
                     self.report()
-            await asyncio.sleep(EXITS_SECONDS)
+
+        await run_periodically(report_changes, EXITS_SECONDS)
 
     def report_changed_gpus(self) -> None:
         if _differ(self._allocations.free().gpus, self._reported_gpus):

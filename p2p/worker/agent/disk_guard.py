@@ -14,6 +14,7 @@ from coordination.space.node_plan import lack_for_folders
 from p2p.filestore.freeing.job_room import CALM_SECONDS, JobRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.quota.ballast import BALLAST_BYTES
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.logs.log_trees import written_in
 from p2p.worker.attempt.allocations import JOB_BYTES, Allocations
@@ -44,7 +45,8 @@ class DiskGuard(AttemptHook):
 
     async def _measure(self) -> None:
         files = self._files
-        while True:
+
+        async def measure() -> float:
             seconds = 0.0
             with suppress(OSError):  # the last measurement stays
                 await self._logs.load()
@@ -58,7 +60,9 @@ class DiskGuard(AttemptHook):
                     await files.run(files.make_room, JOB_BYTES + BALLAST_BYTES)
                 elif self._allocations.disk_full:
                     await files.run(files.make_room, JOB_BYTES)
-            await asyncio.sleep(max(MEASURE_SECONDS, seconds / BUSY_SHARE))
+            return max(MEASURE_SECONDS, seconds / BUSY_SHARE)
+
+        await run_periodically(measure, MEASURE_SECONDS)
 
     async def _repeat(self, step: Callable[[], float]) -> None:
         had_attempts = True

@@ -42,6 +42,7 @@ from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
+from coordination.retries import STEADY
 from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
 from coordination.space.amounts import Space, StoreSpace
 from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
@@ -50,7 +51,6 @@ from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 CALL_SECONDS = 3.0  # beyond what the call itself may wait
 SLOW_CALL_SECONDS = 15.0
 MAX_WAIT_SECONDS = 60.0
-CAPACITY_RETRY_SECONDS = 0.5
 PATH = "/peer/desk"
 NOT_DEPOSITED = "not_deposited"  # the only key of a response that requests deposits from an untrusted node
 CAPACITY = "capacity"  # in ``finish``, a `capacity_message`; in its response, whether the leader has read that
@@ -611,7 +611,7 @@ class DispatcherClient:
                 await self._call("room", capacity_message(capacity), CALL_SECONDS)
             except (Refused, OutcomeUnknown):  # the claim has its own connection, and may notice nothing
                 self._sent_capacity = None
-                await asyncio.sleep(CAPACITY_RETRY_SECONDS)
+                await asyncio.sleep(STEADY.pause_seconds())
 
     async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[Notice]]:
         if self._local.leads:

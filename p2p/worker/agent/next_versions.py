@@ -6,7 +6,6 @@ and an attempt does whatever is still missing and reports any problem.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from collections.abc import Callable
@@ -14,6 +13,7 @@ from collections.abc import Callable
 from coordination.errors import in_words
 from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.node_files import NodeFiles
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.prefetch import EXPECTED_ERRORS, FREE_SHARE
 from p2p.worker.attempt.allocations import Allocations
@@ -37,9 +37,7 @@ class NextVersions(AttemptHook):
         self._tried: set[str] = set()  # a tree that is evicted or unavailable is not downloaded again and again
 
     async def run(self) -> None:
-        while True:
-            await asyncio.sleep(POLL_SECONDS)
-            await self.turn()
+        await run_periodically(self.turn, POLL_SECONDS, wait_first=True)
 
     async def turn(self) -> None:
         names = self._names_in_use()

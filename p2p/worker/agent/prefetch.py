@@ -18,11 +18,12 @@ from dataclasses import dataclass, field
 
 from coordination.errors import Refused, in_words
 from coordination.leader.next_hosts import MOST_PER_HOST, Hint
+from coordination.retries import SLOW
 from p2p.filestore.fetching.priorities import Priority
 from p2p.filestore.freeing.keeper import NoRoom, size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import Missing
-from p2p.system.tasks import cancel_all, spawn
+from p2p.system.tasks import cancel_all, run_periodically, spawn
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import Tree
 from p2p.worker.agent import spare_models
@@ -135,26 +136,29 @@ class Prefetcher(AttemptHook):
             self._current[job.id][0].is_claimed = True
 
     async def run(self) -> None:
+        async def follow_hints() -> None:
+            if not self._current:
+                await self._dispatcher.has_hints.wait()
+            self._dispatcher.has_hints.clear()
+            await self._follow(await self._hints())
+
         try:
-            while True:
-                if not self._current:
-                    await self._dispatcher.has_hints.wait()
-                self._dispatcher.has_hints.clear()
-                await self._follow(await self._hints())
-                await asyncio.sleep(POLL_SECONDS)
+            await run_periodically(follow_hints, POLL_SECONDS)
         finally:
             await cancel_all(self._spares)
             for job_id in list(self._current):
                 await self._withdraw(job_id)
 
     async def _hints(self) -> list[Hint]:
-        while True:
+        async def ask() -> list[Hint]:
             try:
                 return await self._dispatcher.hints(self._allocations.node)
-            except NO_ANSWER as error:
-                if isinstance(error, Refused) and error.status == 404:
+            except Refused as error:
+                if error.status == 404:
                     return []  # an older node has become the leader
-            await asyncio.sleep(POLL_SECONDS)
+                raise
+
+        return await SLOW.retry_async(ask, on=NO_ANSWER)
 
     async def _follow(self, hints: list[Hint]) -> None:
         for hint in hints:

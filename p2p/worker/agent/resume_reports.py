@@ -12,6 +12,7 @@ from coordination.errors import Refused
 from coordination.jobs import error_text
 from coordination.queue.commands import AttemptDone, ResumeCheck
 from coordination.reads import resume_warnings
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -32,12 +33,13 @@ class ResumeReports:
         self._rounds: dict[Key, int] = {}
 
     async def run(self) -> None:
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
+        async def report() -> None:
             try:
                 await self.turn()
             except NO_ANSWER as error:
                 log.debug("whether attempts have resumed will be reported again: %s", error)
+
+        await run_periodically(report, LOOK_SECONDS, wait_first=True)
 
     async def turn(self) -> None:
         jobs = self._allocations.jobs

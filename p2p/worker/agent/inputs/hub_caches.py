@@ -18,6 +18,7 @@ from coordination import job_warnings
 from coordination.job_warnings import JobWarning
 from p2p.filestore.freeing.package_caches import Deletable
 from p2p.runner.containers import hub_home
+from p2p.system.tasks import run_periodically
 from p2p.transfer.content import digest_of
 from p2p.worker.agent.inputs import hub_view
 from p2p.worker.attempt.local_job import LocalJob
@@ -85,14 +86,16 @@ class HubCaches(AttemptHook):
 
     async def run(self) -> None:
         """Moves the downloads of finished jobs from their views into their caches. No start waits for that."""
-        while True:
-            await asyncio.sleep(CHECK_SECONDS)
+
+        async def keep_downloads() -> None:
             for job in [job for job in self._with_view if job.ended]:
                 self._with_view.remove(job)
                 try:
                     await asyncio.to_thread(self._on_view, job, hub_view.keep)
                 except (OSError, RuntimeError) as error:  # the latter for a loop of links, or very deep directories
                     log.warning("the Hugging Face downloads of job %s are not kept: %s", job.id, error)
+
+        await run_periodically(keep_downloads, CHECK_SECONDS, wait_first=True)
 
     def measure(self) -> list[Deletable]:
         return homes.caches(self._top / FOLDER, lambda: [str(cache_of_user(self._top, j).parent) for j in self._jobs()])

@@ -18,6 +18,7 @@ from p2p.filestore.remote_fetch import ANSWER, CONTENT, ORDER, WAITING, shown
 from p2p.filestore.storing.store import Store
 from p2p.startup import import_path
 from p2p.system import disk_space
+from p2p.system.tasks import run_periodically
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.scan import scan
@@ -86,9 +87,10 @@ async def run_fetcher(
 
 
 async def _report_activity(files: NodeFiles, url: str, folder: Path, report: Callable[[str], None]) -> None:
-    while True:
-        await asyncio.sleep(POLL_SECONDS)
+    async def report_once() -> None:
         report(await files.run(_activity, url, folder))
+
+    await run_periodically(report_once, POLL_SECONDS, wait_first=True)
 
 
 def _activity(url: str, folder: Path) -> str:

@@ -28,12 +28,13 @@ from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.queue.commands import AttemptLog
 from coordination.queue.tables.logs import EMPTY
+from coordination.retries import STEADY
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.additions import Addition
 from p2p.filestore.storing.store import Missing
 from p2p.runner.client import AttemptReport
-from p2p.system.tasks import cancel_all, spawn, wait_for_event
+from p2p.system.tasks import cancel_all, run_periodically, spawn, wait_for_event
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
 from p2p.worker.agent.logs.log_trees import TreeWriter, Written, written_in
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
@@ -50,7 +51,7 @@ LOOK_SECONDS = 5.0
 BATCH_ATTEMPTS, BATCH_BYTES = 1_000, 2 << 20
 OWN_TREE_BYTES = 256 << 10  # larger logs are not batched, so that deleting their job frees their space
 MOST_AT_ONCE = 4  # batches
-LEADER_RETRY_SECONDS, RETRY_SECONDS, GIVE_UP_SECONDS = 0.5, 15.0, 600.0
+RETRY_SECONDS, GIVE_UP_SECONDS = 15.0, 600.0
 _NOT_NOW = (429, 503)
 
 Record = Callable[[str, str, Sequence[AttemptLog]], Awaitable[None]]
@@ -239,13 +240,14 @@ class JobLogs:
         self._wake.set()
 
     async def _copy_periodically(self) -> None:
-        while True:
-            await asyncio.sleep(LOOK_SECONDS)
+        async def copy() -> None:
             await self._copy_running(everything=False)
             replaced, self._replaced = self._replaced, {}
             if replaced:
                 with suppress(*TRANSIENT_ERRORS):  # on failure they are deleted later, like any unused tree
                     await self._files.old.discard(list(replaced), set[str]().union(*replaced.values()))
+
+        await run_periodically(copy, LOOK_SECONDS, wait_first=True)
 
     async def _copy_running(self, *, everything: bool) -> None:
         """Schedules copies of the running attempts that have written something since their last one."""
@@ -341,15 +343,18 @@ class JobLogs:
 
     async def _record_patiently(self, root: str, items: list[AttemptLog]) -> None:
         """Waits for a leader, as results do. Raises Refused if the leader does not store logs."""
-        while True:
-            try:
-                return await self._record(self._allocations.node, root, items)
-            except NO_ANSWER as error:
-                if isinstance(error, Refused) and error.status not in _NOT_NOW:
-                    raise
-            await asyncio.sleep(LEADER_RETRY_SECONDS)
+
+        def is_transient(error: Exception) -> bool:
+            return error.status in _NOT_NOW if isinstance(error, Refused) else isinstance(error, NO_ANSWER)
+
+        async def sleep_and_touch(seconds: float) -> None:
+            await asyncio.sleep(seconds)
             if root != EMPTY:
                 await self._files.run(self._files.store.touch, root)  # or the tree would be deleted as unused
+
+        await STEADY.retry_async(
+            lambda: self._record(self._allocations.node, root, items), on=is_transient, sleep=sleep_and_touch
+        )
 
 
 def is_long(report: AttemptReport) -> bool:

@@ -23,6 +23,7 @@ from coordination.job_warnings import FILES_OUTSIDE, JobWarning, first_of
 from p2p.filestore.freeing.keeper import size_text
 from p2p.runner.linux import processes
 from p2p.system.reach import is_within
+from p2p.system.tasks import run_periodically
 from p2p.worker.agent.outputs.outside_search import MOST_FILES, Search, Written
 from p2p.worker.agent.outputs.undeclared import CPU_SHARE, LARGE_BYTES, UndeclaredFiles, rest_is_scratch
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -54,13 +55,15 @@ class OutsideFiles:
 
     async def watch(self) -> None:
         """Samples the open files of running jobs, and warns about large files and weights while a job runs."""
-        pause = SAMPLE_SECONDS
-        while True:
-            await asyncio.sleep(pause)
+
+        async def sample_and_check() -> float:
             jobs = [job for job in self._jobs() if job.is_running and job.spec.is_like_shell]
             pause = await asyncio.to_thread(self.sample, jobs) if jobs else SAMPLE_SECONDS
             for job in jobs:
                 await self.check(job)
+            return pause
+
+        await run_periodically(sample_and_check, SAMPLE_SECONDS, wait_first=True)
 
     def sample(self, jobs: Collection[LocalJob]) -> float:
         """Returns the seconds until the next sample. Blocks."""

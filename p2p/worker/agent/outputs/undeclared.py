@@ -25,6 +25,7 @@ from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_D
 from coordination.jobs.values.publish_if import HAS_OUTPUTS
 from p2p.filestore.freeing.keeper import size_text
 from p2p.runner.confinement.behalf import by_node, thread_time
+from p2p.system.tasks import run_periodically
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown
 from p2p.worker.agent.outputs.changes import Change, changes, record_start, start_folder, strays
@@ -267,11 +268,12 @@ def _size(found: Sequence[Change]) -> int:
 
 async def watch_unprotected(undeclared: UndeclaredFiles, allocations: Allocations) -> None:
     """Warns, in its progress, about a running job that writes large files which no snapshot covers."""
-    pause = CHECK_SECONDS
-    while True:
-        await asyncio.sleep(pause)
+
+    async def check() -> float:
         jobs = [job for job in allocations.jobs.values() if job.spec.has_work_folder]
-        pause = await asyncio.to_thread(check_unprotected, undeclared, jobs) if jobs else CHECK_SECONDS
+        return await asyncio.to_thread(check_unprotected, undeclared, jobs) if jobs else CHECK_SECONDS
+
+    await run_periodically(check, CHECK_SECONDS, wait_first=True)
 
 
 def check_unprotected(undeclared: UndeclaredFiles, jobs: Iterable[LocalJob]) -> float:

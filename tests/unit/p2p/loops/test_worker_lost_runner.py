@@ -9,17 +9,13 @@ from typing import Any
 import pytest
 
 from p2p.runner.client import RunnerUnavailable
-from p2p.worker import leader_errors
 from tests.support.patience import HUNG
 from tests.unit.p2p.loops.test_worker_pull import Worker
 
 
 @pytest.mark.parametrize("steps", range(4))
-async def test_runner_that_dies_during_a_request_is_replaced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick_retries: None, steps: int
-) -> None:
+async def test_runner_that_dies_during_a_request_is_replaced(tmp_path: Path, quick_retries: None, steps: int) -> None:
     """The pending request fails `steps` event loop iterations before the worker learns of the lost connection."""
-    monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0.001)
     worker = Worker(tmp_path)
     worker.loop.interval_seconds = 0.001
     asked: asyncio.Future[list[Any]] = asyncio.get_running_loop().create_future()

@@ -10,7 +10,6 @@ from coordination.leader.leases import Notice
 from coordination.retries import RetryPolicy
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
-from p2p.worker import leader_errors
 from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import EDGES
@@ -107,7 +106,6 @@ async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, m
     loop, dispatcher, runner = worker.loop, worker.dispatcher, worker.runner
     loop.interval_seconds = 0
     monkeypatch.setattr(RetryPolicy, "pause_seconds", lambda self, failures=1: 0)
-    monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0)
     monkeypatch.setattr(LocalJob, "enter", lambda job, new: transitions.add((job.phase, new)) or enter(job, new))
     task, claimed = asyncio.create_task(loop.run()), set()
     runner.attempts["adopted", 1] = AttemptReport("adopted", 1, "starting")
