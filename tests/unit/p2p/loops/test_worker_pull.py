@@ -27,7 +27,6 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerUnavailable, StartSpec
 from p2p.runner.protocol import VERSION
 from p2p.system.tasks import cancel_all
-from p2p.worker import leader_errors
 from p2p.worker.agent import folder_pruning
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.job_secrets import JobSecrets
@@ -223,8 +222,7 @@ class Worker:
 
 
 @pytest.fixture
-async def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick_retries: None) -> AsyncIterator[Worker]:
-    monkeypatch.setattr(leader_errors, "FIRST_RETRY_SECONDS", 0.001)
+async def worker(tmp_path: Path, quick_retries: None) -> AsyncIterator[Worker]:
     made = Worker(tmp_path)
     made.loop.interval_seconds = 0.001
     task = asyncio.create_task(made.loop.run())

@@ -95,10 +95,9 @@ class Worker:
 
 
 @pytest.fixture(autouse=True)
-def batches_wait_for_a_flush(monkeypatch):
+def batches_wait_for_a_flush(monkeypatch, quick_retries):
     monkeypatch.setattr(job_logs, "BATCH_SECONDS", 3600.0)
     monkeypatch.setattr(empty_logs, "BATCH_SECONDS", 3600.0)
-    monkeypatch.setattr(job_logs, "LEADER_RETRY_SECONDS", 0.0)
 
 
 async def test_short_jobs_are_reported_first_and_share_a_tree_also_after_a_restart(tmp_path):
