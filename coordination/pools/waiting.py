@@ -62,10 +62,8 @@ def _can_serve(job: Waiting, outlook: Outlook) -> bool:
 def _note(job: Waiting, outlook: Outlook) -> str:
     pool, (machines, limit, _), coming = outlook.pool, outlook.headroom, outlook.coming
     if coming:
-        names, message = (
-            shortened_list(machine.name for machine, _ in coming),
-            next((text for _, text in coming if text), ""),
-        )
+        names = shortened_list(machine.name for machine, _ in coming)
+        message = next((text for _, text in coming if text), "")
         way = "is on its way" if len(coming) == 1 else "are on their way"
         note = f"{count(len(coming), 'node')} of pool {pool.name} {way}: {names}" + (f" ({message})" if message else "")
         note = note if machines else f"{note}; the pool {limit}"

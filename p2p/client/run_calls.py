@@ -179,10 +179,8 @@ class _Calls:
 
     def outcome(self, number: int) -> dict[str, Any]:
         index, arguments, named = self._calls[number]
-        function, paths = (
-            self._path(self._functions[index]),
-            {name: self._path(argument) for name, argument in named.items()},
-        )
+        function = self._path(self._functions[index])
+        paths = {name: self._path(argument) for name, argument in named.items()}
         return self._caller.outcome(function, [*map(self._path, arguments)], paths)
 
     def _path(self, piece: Piece) -> Piece:

@@ -202,7 +202,7 @@ class FileAlertsLoop(Loop):
                 break
             after = (page[-1].name, page[-1].version)
         self.short = len(found)
-        keys = [(version.version.name, version.version.version) for version in found]
+        keys = [(short.version.name, short.version.version) for short in found]
         self._short_since = {key: self._short_since.get(key, first) for key in keys}
         return [
             version

@@ -56,10 +56,8 @@ def of_node(
     options: StepOptions, job: Message, step: int, shares: Sequence[NodeShare], share: NodeShare
 ) -> dict[str, str]:
     """The variables that the step's tasks on one node have in common."""
-    tasks, per_node = (
-        str(sum(node_share.tasks for node_share in shares)),
-        lists.counts_text(node_share.tasks for node_share in shares),
-    )
+    tasks = str(sum(node_share.tasks for node_share in shares))
+    per_node = lists.counts_text(node_share.tasks for node_share in shares)
     env = {
         "SLURM_STEP_ID": str(step),
         "SLURM_STEPID": str(step),

@@ -178,7 +178,7 @@ class WindowCopies:
 
     def _without_dropped(self, copy: _Copy) -> _Copy:
         """The files of a version that was deleted must not stay on the disk as a copy."""
-        kept = {folder: version for folder, version in copy.versions.items() if self._is_stored(version.version.root)}
+        kept = {folder: placed for folder, placed in copy.versions.items() if self._is_stored(placed.version.root)}
         dropped = [copy.folder / folder for folder in copy.versions.keys() - kept.keys()]
         behalf.run(copy.user, _reach(copy), _delete_all, dropped)
         return replace(copy, versions=kept)

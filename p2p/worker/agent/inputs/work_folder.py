@@ -212,10 +212,8 @@ class WorkFolders:
             if not job.spec.interactive and (problem := source_trees.collision(trees)):
                 raise NotPrepared(problem)
             target = job.act(make_parents, job.work, os.fsdecode(start_folder(job)) + "/.")
-            reader, sources = (
-                TimesReader(self._files.store),
-                {_giver(source): source for source in job.spec.in_place_sources},
-            )
+            reader = TimesReader(self._files.store)
+            sources = {_giver(source): source for source in job.spec.in_place_sources}
             for id, tree in trees.items():
                 job.act(remove_conflicts, tree, target)
                 job.act(partial(self.copies.place, times=reader.of_input(sources[id], tree)), tree, target, None, stop)
