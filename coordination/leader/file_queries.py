@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from coordination.leader.core import LeaderCore
-from coordination.leader.files.cached_trees import GATHER_SECONDS, CacheReport, Request, Turn
+from coordination.leader.files.cached_trees import GATHER_SECONDS, CacheReport, CacheRequest, CacheTurn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
@@ -30,7 +30,7 @@ class FileQueries:
         self._leader.rounds.planner.candidates.note_change(report.node)
         return taken
 
-    async def cache_turn(self, request: Request) -> Turn:
+    async def cache_turn(self, request: CacheRequest) -> CacheTurn:
         """See `CachedTrees.turn`."""
         leader = self._leader
         expected = [*leader.leases.by_worker, *leader.files.safe] if leader.led_for_seconds() < GATHER_SECONDS else []

@@ -24,7 +24,7 @@ MOST_ADDRESSES = 6
 LONGEST_PROBLEM = 200
 
 
-class Listener(NamedTuple):
+class ProbeListener(NamedTuple):
     """Where a worker answers probes. It proves with `key` that it is the one that has answered."""
 
     port: int
@@ -32,9 +32,9 @@ class Listener(NamedTuple):
     addresses: tuple[str, ...]  # the preferred first
 
 
-class Probe(NamedTuple):
+class RouteProbe(NamedTuple):
     node: str
-    listener: Listener
+    listener: ProbeListener
 
 
 class ProbeResult(NamedTuple):
@@ -45,7 +45,7 @@ class ProbeResult(NamedTuple):
 
 @dataclass(slots=True)
 class _Session:
-    listener: Listener
+    listener: ProbeListener
     polled_ms: int
     needed_ms: int
     sent_ms: dict[str, int] = field(default_factory=dict)  # by target, until there is a result
@@ -105,7 +105,7 @@ class RouteCheckScheduler:
 
     # -- the calls of workers ------------------------------------------------------------------------------------------
 
-    async def next_probes(self, worker: str, listener: Listener) -> list[Probe] | None:
+    async def next_probes(self, worker: str, listener: ProbeListener) -> list[RouteProbe] | None:
         """Waits briefly for routes that this worker is to measure. Returns None if it may close its listener."""
         if worker not in self._routes.measurable:
             return None
@@ -132,7 +132,7 @@ class RouteCheckScheduler:
         self._planner.note_routes()
         self._reconsider(worker)
 
-    def _session_of(self, worker: str, listener: Listener) -> _Session:
+    def _session_of(self, worker: str, listener: ProbeListener) -> _Session:
         now, session = self._mono_ms(), self._sessions.get(worker)
         if session is None or session.listener != listener:
             session = self._sessions[worker] = _Session(listener, now, now)
@@ -145,7 +145,7 @@ class RouteCheckScheduler:
         session.polled_ms = now
         return session
 
-    def _take_probes(self, worker: str, session: _Session) -> list[Probe]:
+    def _take_probes(self, worker: str, session: _Session) -> list[RouteProbe]:
         now = self._mono_ms()
         sent = session.sent_ms = {target: at for target, at in session.sent_ms.items() if now - at < RESEND_MS}
         due = (target for target in self._routes.wanted.get(worker, ()) if target in self._sessions)
@@ -153,8 +153,8 @@ class RouteCheckScheduler:
         sent.update(dict.fromkeys(targets, now))
         return [self._probe(worker, target) for target in targets]
 
-    def _probe(self, worker: str, target: str) -> Probe:
+    def _probe(self, worker: str, target: str) -> RouteProbe:
         """Addresses that have worked come first, so that the probe does not wait for a dead one again."""
         listener, route = self._sessions[target].listener, self._routes.working.get(worker, {}).get(target)
         addresses = sorted(listener.addresses, key=lambda address: route is None or address not in route.addresses)
-        return Probe(target, listener._replace(addresses=tuple(addresses)))
+        return RouteProbe(target, listener._replace(addresses=tuple(addresses)))

@@ -34,7 +34,7 @@ from p2p.cluster.autopilot import LEAVING_PRIORITY
 from p2p.cluster.bootstrapper import Bootstrapper, WouldFound
 from p2p.cluster.clocks import Clocks
 from p2p.cluster.founding import Founding
-from p2p.cluster.leader_tracker import Leader, LeaderTracker
+from p2p.cluster.leader_tracker import KnownLeader, LeaderTracker
 from p2p.cluster.membership import anchors, untrusted
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.events import Conflict, Joined
@@ -308,7 +308,7 @@ class Cluster:
             return  # it cannot serve clients yet
         if change.leader == self.me:
             log.info("this node leads term %d: %s", change.term, change.why)
-            self.leadership.learn(Leader(change.term, node_of(self.me), self.address))
+            self.leadership.learn(KnownLeader(change.term, node_of(self.me), self.address))
             self.gossip.set_leader(change.term, node_of(self.me), self.address)
             self._set_leads(True)
             self._publish(E.LEADER_ELECTED, node=str(leader), term=change.term)
@@ -320,7 +320,7 @@ class Cluster:
             if self.leadership.lost(change.term):
                 log.info("no leader in term %d: %s", change.term, change.why)
                 self._publish(E.LEADER_LOST, term=change.term, reason=change.why)
-        elif self.leadership.learn(Leader(change.term, leader, self.address_of(leader))):
+        elif self.leadership.learn(KnownLeader(change.term, leader, self.address_of(leader))):
             self.gossip.set_leader(change.term, leader, self.address_of(leader))
             self._publish(E.LEADER_ELECTED, node=str(leader), term=change.term)
 
@@ -348,7 +348,7 @@ class Cluster:
         if hint.leader is None or hint.leader == node_of(self.me):
             return
         known = self.leadership.leader
-        reported = Leader(Term(hint.term), hint.leader, hint.address or self.address_of(hint.leader))
+        reported = KnownLeader(Term(hint.term), hint.leader, hint.address or self.address_of(hint.leader))
         if self.leadership.learn(reported) and (known.node, known.term) != (reported.node, reported.term):
             self._publish(E.LEADER_ELECTED, node=str(reported.node), term=reported.term)
 

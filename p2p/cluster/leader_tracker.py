@@ -14,7 +14,7 @@ T = TypeVar("T")
 LISTEN_SECONDS = 0.5  # how often `unless_deposed` checks whether the client is still there
 
 
-class Leader(NamedTuple):
+class KnownLeader(NamedTuple):
     """`node` is None while no leader of `term` is known. `address` is None for a leader that cannot be dialled."""
 
     term: Term
@@ -22,7 +22,7 @@ class Leader(NamedTuple):
     address: str | None
 
 
-NOBODY = Leader(Term(0), None, None)
+NOBODY = KnownLeader(Term(0), None, None)
 
 
 class Deposed(Exception):
@@ -43,7 +43,7 @@ class LeaderTracker:
         self.changes = 0  # the number of distinct (term, leader) pairs seen
         self._changed = asyncio.Event()
 
-    def learn(self, leader: Leader) -> bool:
+    def learn(self, leader: KnownLeader) -> bool:
         """Records a report and returns whether it was new. Within a term, only `lost` can clear a known leader."""
         known = self.leader
         if leader.term < known.term or (leader.term == known.term and leader.node is None):
@@ -57,10 +57,10 @@ class LeaderTracker:
         """Records that the replica has lost its leader, and returns whether that was new."""
         if term < self.leader.term or self.leader.node is None:
             return False
-        self._set(Leader(term, None, None))
+        self._set(KnownLeader(term, None, None))
         return True
 
-    def _set(self, leader: Leader) -> None:
+    def _set(self, leader: KnownLeader) -> None:
         if (leader.term, leader.node) != (self.leader.term, self.leader.node):
             self.since = time.time()
         if leader.node is not None:
@@ -79,7 +79,7 @@ class LeaderTracker:
         """Waits for any change. Returns False on timeout."""
         return await wait_for_event(self._changed, seconds)
 
-    async def successor(self, node: NodeId, term: Term, seconds: float) -> Leader | None:
+    async def successor(self, node: NodeId, term: Term, seconds: float) -> KnownLeader | None:
         """Waits for the leader after `node`, which led `term`; None if none is known in time."""
         deadline = time.monotonic() + seconds
         while (left := deadline - time.monotonic()) > 0:
@@ -95,7 +95,7 @@ class LeaderTracker:
         *,
         gone: Callable[[], bool] = lambda: False,
         last_word: float = 0.0,
-        sent_to: Leader | None = None,
+        sent_to: KnownLeader | None = None,
     ) -> T:
         """Awaits a request to the leader, and cancels it if the leader changes or the client leaves.
 

@@ -19,7 +19,7 @@ from typing import NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.files.cached_trees import DONE, FAILED, MAKES, WANTS, CacheOffer, Request, Turn
+from coordination.leader.files.cached_trees import DONE, FAILED, MAKES, WANTS, CacheOffer, CacheRequest, CacheTurn
 from p2p.filestore.freeing.keeper import size_text
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.cache_entries import CacheEntry
@@ -118,10 +118,10 @@ class TreeCache:
                     return
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _look(self, wanted: WantedTree) -> Turn:
+    async def _look(self, wanted: WantedTree) -> CacheTurn:
         """Asks the leader about a key without keeping its turn."""
         try:
-            return await self._ask(wanted, WANTS) or Turn()
+            return await self._ask(wanted, WANTS) or CacheTurn()
         finally:
             await self._ask(wanted, DONE)
 
@@ -269,11 +269,13 @@ class TreeCache:
             self._files.cache_reports.making.discard(wanted.key)
             await cancel_all([renewing])
 
-    async def _ask(self, wanted: WantedTree, state: str, rejected: Collection[str] = ()) -> Turn | None:
+    async def _ask(self, wanted: WantedTree, state: str, rejected: Collection[str] = ()) -> CacheTurn | None:
         """None if no leader responds. With an older one, there is nothing to wait for."""
         try:
-            return await self._files.leader.cache_turn(Request(self._files.node, wanted.key, state, tuple(rejected)))
+            return await self._files.leader.cache_turn(
+                CacheRequest(self._files.node, wanted.key, state, tuple(rejected))
+            )
         except Refused as error:
-            return Turn() if error.status == 404 else None
+            return CacheTurn() if error.status == 404 else None
         except OutcomeUnknown:
             return None

@@ -22,13 +22,13 @@ from p2p.runner.client import AttemptReport, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.system.tasks import cancel_all
 from p2p.worker.agent.attempt_notes import AttemptNotes
-from p2p.worker.agent.capacity import CapacityReporter, Exits, Site
+from p2p.worker.agent.capacity import CapacityReporter, ExitedAttempts, NodeSite
 from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.folder_pruning import FolderPruner
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import HeartbeatSender
-from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.quota_faults import QuotaFaults
@@ -71,9 +71,9 @@ class WorkerPullLoop(Loop):
         retries: LeaderRetries,
         errors: ErrorCount,
         secrets: JobSecrets,
-        files: JobFiles,
+        files: AttemptFiles,
         logs: JobLogs | None = None,
-        site: Site | None = None,
+        site: NodeSite | None = None,
         quota_faults: QuotaFaults | None = None,
         route_checks: RouteProber | None = None,
         poll_provider: Callable[[], Awaitable[None]] | None = None,
@@ -93,7 +93,7 @@ class WorkerPullLoop(Loop):
         # The parts that claim.
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports, site)
-        self._exits = Exits(allocations, files.expected, is_far)
+        self._exits = ExitedAttempts(allocations, files.expected, is_far)
         self.confinement: ConfinementWatch | None = None
         if allocations.confinement is not None:
             self.confinement = ConfinementWatch(

@@ -26,13 +26,13 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.status.node_info import Hardware
 from p2p.node.parts import NodeParts, log
 from p2p.runner.client import RunnerClient
-from p2p.worker.agent.capacity import Site
+from p2p.worker.agent.capacity import NodeSite
 from p2p.worker.agent.disk_guard import DiskGuard
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.work_folder import WorkFolders
-from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.next_versions import NextVersions
@@ -99,13 +99,13 @@ async def start_job_credentials(node: NodeParts) -> None:
         node.job_credentials = JobCredentials(await asyncio.to_thread(load_key, node.settings.data_dir), running)
 
 
-async def find_site(node: NodeParts) -> Site:
+async def find_site(node: NodeParts) -> NodeSite:
     settings = node.settings
     host = await asyncio.to_thread(gang_interface.own_host, settings.peers) if node.cluster.address is None else ""
-    return Site(settings.pool or "", host, node.shutdown.leaves_at)
+    return NodeSite(settings.pool or "", host, node.shutdown.leaves_at)
 
 
-def build(node: NodeParts, hardware: Hardware, site: Site) -> WorkerPullLoop:
+def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop:
     settings, hooks = node.settings, Hooks()
     leader = node.leader_client(_notice_seconds(settings))
     allocations = _make_allocations(node, hardware)
@@ -186,7 +186,7 @@ def _make_start_specs(node: NodeParts, allocations: Allocations, hooks: Hooks, r
     )
 
 
-def _route_checks(node: NodeParts, leader: DispatcherClient, site: Site) -> RouteProber | None:
+def _route_checks(node: NodeParts, leader: DispatcherClient, site: NodeSite) -> RouteProber | None:
     """A node without a token listens on loopback only. If others reach it through a proxy, it cannot be measured."""
     host = (node.cluster.address or "").rpartition(":")[0].strip("[]") or site.host or "127.0.0.1"
     only_host = node.token.current is None
@@ -205,7 +205,7 @@ def _is_far(node: NodeParts) -> bool:
 
 def _make_job_files(
     node: NodeParts, allocations: Allocations, hooks: Hooks, *, gpus: GpuSampler, runner: RunnerClient
-) -> JobFiles:
+) -> AttemptFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
     storage = (node.job_site.commands or allocations.folder).parent
     hub = HubCaches(storage, lambda: list(allocations.jobs.values()))
@@ -230,7 +230,7 @@ def _make_job_files(
         gpus=gpus,
     )
     outside = OutsideFiles(undeclared, runner_pid, allocations.jobs)
-    return JobFiles(files, folders, snapshots, hooks, undeclared=undeclared, outside=outside)
+    return AttemptFiles(files, folders, snapshots, hooks, undeclared=undeclared, outside=outside)
 
 
 def _core_hooks(node: NodeParts, worker: WorkerPullLoop, logs: JobLogs) -> Iterator[AttemptHook]:

@@ -75,7 +75,7 @@ class Receipt(NamedTuple):
     ticket: Ticket
 
 
-class Source(NamedTuple):
+class SourceSnapshot(NamedTuple):
     """The folder in the newest snapshot of a copy, or of a gang's member."""
 
     job: str
@@ -85,7 +85,7 @@ class Source(NamedTuple):
     root: str
 
 
-class Offer(NamedTuple):
+class FolderOffer(NamedTuple):
     job: str
     rank: int
     serial: Serial
@@ -94,7 +94,7 @@ class Offer(NamedTuple):
     largest: str = ""
 
     @classmethod
-    def of(cls, source: Source, origin: StateOrigin = StateOrigin.SNAPSHOT) -> Offer:
+    def of(cls, source: SourceSnapshot, origin: StateOrigin = StateOrigin.SNAPSHOT) -> FolderOffer:
         return cls(source.job, source.rank, Serial(source.attempt, int(origin), source.number), [source.root])
 
     @property
@@ -103,7 +103,8 @@ class Offer(NamedTuple):
 
 
 class Poll(NamedTuple):
-    """`has` is by `Offer.name`. It includes the offers of the `busy` sources, which the follower is still receiving."""
+    """`has` is by `FolderOffer.name`. It includes the offers of the `busy` sources, which the follower is still
+    receiving."""
 
     job: str
     attempt: int
@@ -112,10 +113,10 @@ class Poll(NamedTuple):
     busy: Sequence[str]
 
 
-class News(NamedTuple):
+class FollowerNews(NamedTuple):
     """`newer` are the busy sources that have more. A follower that needs its source `must_wait` for later offers."""
 
-    offers: Sequence[Offer] = ()
+    offers: Sequence[FolderOffer] = ()
     newer: Sequence[str] = ()
     late: Sequence[str] = ()
     must_wait: bool = False
@@ -127,10 +128,10 @@ class _Heard(NamedTuple):
     at: int
 
     @property
-    def offer(self) -> Offer:
+    def offer(self) -> FolderOffer:
         said = self.announcement
         serial = Serial(said.attempt, int(StateOrigin.EDITION), said.number)
-        return Offer(said.job, said.rank, serial, said.roots, self.node, said.largest)
+        return FolderOffer(said.job, said.rank, serial, said.roots, self.node, said.largest)
 
 
 @dataclass
@@ -152,7 +153,7 @@ class _Folder:
 @dataclass
 class _Follower:
     since: int
-    told: dict[str, Offer] = field(default_factory=dict)  # by name
+    told: dict[str, FolderOffer] = field(default_factory=dict)  # by name
 
 
 class Following:
@@ -195,18 +196,20 @@ class Following:
 
     # -- followers -----------------------------------------------------------------------------------------------------
 
-    async def news(self, worker: str, poll: Poll) -> News:
+    async def news(self, worker: str, poll: Poll) -> FollowerNews:
         leader = self._leader
         leader.check_leads()
         lease = leader.leases.of_attempt(worker, poll.job, poll.attempt)
         found = await leader.ask(lambda reader: reader.followed(poll.job, poll.path)) if lease else None
         if lease is None or found is None:
-            return News()
+            return FollowerNews()
         follower = self._follower(worker, *poll[:3])
         copies = self._copies(found.component, poll.path)
-        snapshots = defaultdict[str, list[Offer]](list)
+        snapshots = defaultdict[str, list[FolderOffer]](list)
         for source, is_result in self._present(found.trees):
-            snapshots[source.job].append(Offer.of(source, StateOrigin.RESULT if is_result else StateOrigin.SNAPSHOT))
+            snapshots[source.job].append(
+                FolderOffer.of(source, StateOrigin.RESULT if is_result else StateOrigin.SNAPSHOT)
+            )
         offers = []
         newer = []
         for id in dict.fromkeys([*snapshots, *copies]):
@@ -218,9 +221,9 @@ class Following:
         follower.told |= {offer.name: offer for offer in offers}
         running = {id: copy for id, copy in copies.items() if self._runs(id, copy)}
         late = list(self._late(lease, poll.path, running))[:MOST_LATE]
-        return News(offers, newer, late, self._must_wait(lease, poll.path, running, follower.since))
+        return FollowerNews(offers, newer, late, self._must_wait(lease, poll.path, running, follower.since))
 
-    async def sources(self, worker: str, job: str, attempt: int, path: str) -> list[Source]:
+    async def sources(self, worker: str, job: str, attempt: int, path: str) -> list[SourceSnapshot]:
         """For the nodes of release 0.4.0, which know only snapshots."""
         leader = self._leader
         leader.check_leads()
@@ -229,19 +232,19 @@ class Following:
         if found is None:
             return []
         sources = [source for source, _ in self._present(found.trees)]
-        self._follower(worker, job, attempt, path).told |= {offer.name: offer for offer in map(Offer.of, sources)}
+        self._follower(worker, job, attempt, path).told |= {offer.name: offer for offer in map(FolderOffer.of, sources)}
         return sources
 
-    def _present(self, trees: Sequence[FollowedTree]) -> list[tuple[Source, bool]]:
+    def _present(self, trees: Sequence[FollowedTree]) -> list[tuple[SourceSnapshot, bool]]:
         """Leaves out the copies of which a tree is known to be missing."""
         missing = {tree.job for tree in trees if self._leader.files.absence(tree.root)}
-        return [(Source(*tree[:5]), tree.is_result) for tree in trees if tree.job not in missing]
+        return [(SourceSnapshot(*tree[:5]), tree.is_result) for tree in trees if tree.job not in missing]
 
     def _runs(self, id: str, copy: _Copy) -> bool:
         lease = self._leader.leases.by_job.get(id)
         return lease is not None and lease.attempt == copy.attempt
 
-    def _best(self, id: str, copy: _Copy | None, snapshot: Sequence[Offer]) -> Sequence[Offer]:
+    def _best(self, id: str, copy: _Copy | None, snapshot: Sequence[FolderOffer]) -> Sequence[FolderOffer]:
         """A snapshot has each file in one piece, and lacks the open ones, so it serves only if no edition will."""
         if copy is None:
             return () if self._is_gathering() and id in self._leader.leases.by_job else snapshot
@@ -313,6 +316,6 @@ def _have_common_moment(ranks: Sequence[_Heard]) -> bool:
     return len(ranks) == 1 or all(since <= heard.at - heard.announcement.unchanged_ms for heard in changing)
 
 
-def _lacks(poll: Poll, offer: Offer) -> bool:
+def _lacks(poll: Poll, offer: FolderOffer) -> bool:
     has = poll.has.get(offer.name)
     return has is None or (offer.serial > has and (has.number != FINAL or offer.serial.attempt > has.attempt))

@@ -39,7 +39,7 @@ class NeededPort(NamedTuple):
     mode: str
 
 
-class Answer(NamedTuple):
+class ReadinessAnswer(NamedTuple):
     """`waits` completes "its node is …", and is empty if the attempt may start."""
 
     job: str
@@ -54,7 +54,7 @@ class ComponentReadiness:
         self._jobs: dict[str, ComponentJob | None] = {}  # as of the entry `_index`, for all nodes of a job
         self._index = -1
 
-    async def exchange(self, worker: str, reports: Sequence[ComponentReport]) -> list[Answer]:
+    async def exchange(self, worker: str, reports: Sequence[ComponentReport]) -> list[ReadinessAnswer]:
         """Records the reports, and responds to those of attempts in progress. Releases the attempts that cannot be
         expected to recover from an interrupted connection."""
         leader = self._leader
@@ -74,7 +74,7 @@ class ComponentReadiness:
             waits = _waits(leader, job, lease)
             if not waits:
                 lease.is_held = False
-            answers.append(Answer(*lease.report[:2], waits, list(_ports(leader, job, lease))))
+            answers.append(ReadinessAnswer(*lease.report[:2], waits, list(_ports(leader, job, lease))))
             if lease.report.runs and not lease.component["reconnects"] and (name := _cut_off_from(leader, job, lease)):
                 interrupted.setdefault(name, []).append(lease.job)
         for name, copies in interrupted.items():

@@ -16,7 +16,7 @@ MOST_OFFERS = 16  # per response
 WANTS, MAKES, FAILED, DONE = "wants", "makes", "failed", "done"
 
 
-class Listing(NamedTuple):
+class ListedCacheEntry(NamedTuple):
     """An entry of a node's cache. One that is not shared has only `id` and `tags`."""
 
     id: str  # the same on all nodes
@@ -31,11 +31,11 @@ class CacheReport(NamedTuple):
 
     node: str
     whole: bool
-    changed: tuple[Listing, ...]
+    changed: tuple[ListedCacheEntry, ...]
     lost: tuple[str, ...]  # ids
 
 
-class Request(NamedTuple):
+class CacheRequest(NamedTuple):
     node: str
     key: str
     state: str  # WANTS, MAKES, FAILED (it cannot make the entry, but still wants it) or DONE
@@ -49,7 +49,7 @@ class CacheOffer(NamedTuple):
     nodes: tuple[str, ...]
 
 
-class Turn(NamedTuple):
+class CacheTurn(NamedTuple):
     """Entries to consider, or else the node to wait for. If that is the requesting node, it makes the entry."""
 
     offers: tuple[CacheOffer, ...] = ()
@@ -67,7 +67,7 @@ class _Demand:
 
 class CachedTrees:
     def __init__(self) -> None:
-        self._by_node: dict[str, dict[str, Listing]] = {}  # by id
+        self._by_node: dict[str, dict[str, ListedCacheEntry]] = {}  # by id
         self._by_key: defaultdict[str, dict[str, set[str]]] = defaultdict(dict)  # key -> id -> nodes; newest last
         self._tags: defaultdict[str, Counter[str]] = defaultdict(Counter)  # by node
         self._demands: dict[str, _Demand] = {}
@@ -118,7 +118,7 @@ class CachedTrees:
             if not entries:
                 del self._by_key[listing.key]
 
-    def turn(self, request: Request, away: Set[str], now_ms: int, expected: Iterable[str] = ()) -> Turn:
+    def turn(self, request: CacheRequest, away: Set[str], now_ms: int, expected: Iterable[str] = ()) -> CacheTurn:
         """Tells a node what to do about a key. `away` are the dead nodes. The `expected` nodes may have the entry or be
         making it, until they have reported."""
         self._expire(away, now_ms)
@@ -126,16 +126,16 @@ class CachedTrees:
         demand.heard_ms[node] = now_ms
         if request.state == MAKES:
             demand.maker = demand.maker or node  # it began under an earlier leader
-            return Turn(maker=demand.maker)
+            return CacheTurn(maker=demand.maker)
         if demand.maker == node:
             demand.maker = ""
         if request.state == DONE:
             del demand.heard_ms[node]
-            return Turn()
+            return CacheTurn()
         if request.state == FAILED:
             demand.failed.add(node)
         if offers := self.offers(request.key, request.rejected, away | {node}):
-            return Turn(offers)
+            return CacheTurn(offers)
         if request.state == FAILED:
             # It does not wait for a second try of another node, or a stream of failing jobs could keep it forever.
             others = (
@@ -143,16 +143,16 @@ class CachedTrees:
                 for candidate in (demand.maker, *demand.heard_ms)
                 if candidate and candidate not in demand.failed
             )
-            return Turn(maker=next(others, ""))
+            return CacheTurn(maker=next(others, ""))
         unheard = (
             candidate
             for candidate in expected
             if candidate != node and candidate not in away and candidate not in self._by_node
         )
         if not demand.maker and (awaited := next(unheard, "")):
-            return Turn(maker=awaited)
+            return CacheTurn(maker=awaited)
         demand.maker = demand.maker or node
-        return Turn(maker=demand.maker)
+        return CacheTurn(maker=demand.maker)
 
     def offers(self, key: str, rejected: Collection[str], excluded: Set[str]) -> tuple[CacheOffer, ...]:
         offers = []

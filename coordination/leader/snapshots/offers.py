@@ -28,7 +28,7 @@ FORGET_MS = 3_600_000
 FUTILE = -1  # in place of a waiting time: no further snapshot of this attempt can be recorded
 
 
-class Candidate(NamedTuple):
+class CandidateSnapshot(NamedTuple):
     """A snapshot that has its copies. `packed` is a `Snapshot`, or None for a member without files. The ages say when
     it was taken, and from when until when it was the settled state; `until_age_ms` is None if that state is final."""
 
@@ -39,7 +39,7 @@ class Candidate(NamedTuple):
     until_age_ms: int | None
 
 
-class SnapshotOffer(NamedTuple):
+class OfferedSnapshots(NamedTuple):
     """The candidates of one process of an attempt, the oldest first. `nodes` is the size of the gang, or 1."""
 
     job: str
@@ -47,12 +47,12 @@ class SnapshotOffer(NamedTuple):
     rank: int
     nodes: int
     ended: bool
-    candidates: tuple[Candidate, ...]
+    candidates: tuple[CandidateSnapshot, ...]
     is_copying: bool = False  # a newer snapshot is on its way to another node
 
 
 class Timed(NamedTuple):
-    """A `Candidate` on the leader's clock."""
+    """A `CandidateSnapshot` on the leader's clock."""
 
     serial: int
     packed: bytes | None
@@ -89,7 +89,7 @@ class SnapshotOffers:
     def __init__(self) -> None:
         self._gangs: dict[AttemptId, _Gang] = {}
 
-    def choose(self, offer: SnapshotOffer, now: int, *, may_mix: bool = True) -> Sequence[Timed]:
+    def choose(self, offer: OfferedSnapshots, now: int, *, may_mix: bool = True) -> Sequence[Timed]:
         """The snapshots to record now, by rank; empty if there is nothing new. A gang's moments come in the order of
         `PREFERENCES`, one with each call."""
         timed = [_timed(candidate, now) for candidate in offer.candidates]
@@ -114,25 +114,25 @@ class SnapshotOffers:
             gang.recorded = chosen  # the same files may have new serial numbers
         return _mixture(gang, members, now) if may_mix and all(members) else ()
 
-    def note_recorded(self, offer: SnapshotOffer, chosen: Sequence[Timed], now: int) -> None:
+    def note_recorded(self, offer: OfferedSnapshots, chosen: Sequence[Timed], now: int) -> None:
         if (gang := self._gangs.get(AttemptId(offer.job, offer.attempt))) is not None:
             gang.recorded, gang.recorded_at = chosen, now
             if not any(member.is_mixed for member in chosen):
                 gang.outdated_at = math.inf
 
-    def wait_ms(self, offer: SnapshotOffer, now: int) -> int:
+    def wait_ms(self, offer: OfferedSnapshots, now: int) -> int:
         """See `Turns.wait_ms`."""
         gang = self._gangs.get(AttemptId(offer.job, offer.attempt))
         return 0 if gang is None else gang.turns.wait_ms(offer.rank, now)
 
-    def has_unrecorded(self, offer: SnapshotOffer, rank: int) -> bool:
+    def has_unrecorded(self, offer: OfferedSnapshots, rank: int) -> bool:
         """Whether this other member of the gang has offered something newer than its recorded snapshot."""
         gang = self._gangs.get(AttemptId(offer.job, offer.attempt))
         if gang is None or not gang.members.get(rank):
             return False
         return not gang.recorded or gang.members[rank][-1].serial > gang.recorded[rank].serial
 
-    def recorded_serial(self, offer: SnapshotOffer) -> int:
+    def recorded_serial(self, offer: OfferedSnapshots) -> int:
         """The serial number of this member's newest recorded candidate, or 0."""
         if offer.nodes == 1:
             return offer.candidates[-1].serial if offer.candidates else 0
@@ -140,7 +140,7 @@ class SnapshotOffers:
         return gang.recorded[offer.rank].serial if gang is not None and gang.recorded else 0
 
 
-def _timed(candidate: Candidate, now: int) -> Timed:
+def _timed(candidate: CandidateSnapshot, now: int) -> Timed:
     serial, packed, taken, since, until = candidate
     timed = Timed(serial, packed, now - taken, now - since, math.inf if until is None else now - until)
     if packed is None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import all_missing
-from coordination.leader.snapshots.offers import FUTILE, PREFERENCES, SnapshotOffer, SnapshotOffers, Timed
+from coordination.leader.snapshots.offers import FUTILE, PREFERENCES, OfferedSnapshots, SnapshotOffers, Timed
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
@@ -46,7 +46,7 @@ class SnapshotRecorder:
         self._leader, self._offers, self._on_recorded = leader, SnapshotOffers(), on_recorded
         self._superseded: dict[str, None] = {}  # the oldest first
 
-    async def offer(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
+    async def offer(self, offers: Sequence[OfferedSnapshots]) -> SnapshotReceipt:
         """Raises Refused: 409 while a voter cannot read snapshots, and 422 for one that no voter could apply."""
         leader = self._leader
         leader.check_leads()
@@ -63,7 +63,7 @@ class SnapshotRecorder:
         serials = [self._offers.recorded_serial(offer) for offer in offers]
         return SnapshotReceipt(serials, leader.mono_ms(), waits, ranks=leader.level() >= c.RANKING)
 
-    async def _record(self, offers: Sequence[SnapshotOffer], now: int, now_ms: int) -> list[SnapshotOffer]:
+    async def _record(self, offers: Sequence[OfferedSnapshots], now: int, now_ms: int) -> list[OfferedSnapshots]:
         """Returns the offers that have led to a new snapshot."""
         leader = self._leader
         ranks = leader.level() >= c.RANKING
@@ -89,7 +89,7 @@ class SnapshotRecorder:
             self._on_recorded(offer.job, [Snapshot.unpacked(member.packed) for member in members if member.packed])
         return [offer for offer, _ in chosen]
 
-    async def _at_other_sites(self, offers: Sequence[SnapshotOffer]) -> tuple[str, ...]:
+    async def _at_other_sites(self, offers: Sequence[OfferedSnapshots]) -> tuple[str, ...]:
         """The snapshots that must outlast newer ones (`site_copies`). Until a new leader knows where the trees are, it
         keeps those that its predecessor has kept."""
         jobs, known = sorted({offer.job for offer in offers}), self._leader.files.site_copies
@@ -99,7 +99,7 @@ class SnapshotRecorder:
             lambda reader: tuple(root for job in jobs for root in reader.files.oldest_reserves(job))
         )
 
-    async def _is_futile(self, offer: SnapshotOffer) -> bool:
+    async def _is_futile(self, offer: OfferedSnapshots) -> bool:
         """Whether a gang was given up, and has lost a member whose snapshots are all recorded. The next attempt waits
         for the other members, which should then not spend time on copies."""
         leader = self._leader
@@ -140,7 +140,7 @@ def _needs_ranking(member: Timed) -> bool:
     return member.packed is not None and Snapshot.unpacked(member.packed).needs_ranking
 
 
-def _check(offer: SnapshotOffer) -> None:
+def _check(offer: OfferedSnapshots) -> None:
     try:
         if not 0 <= offer.rank < offer.nodes:
             raise ValueError("rank: must be below the number of nodes")

@@ -19,14 +19,14 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
-from coordination.leader.components.following import Announcement, News, Poll, Receipt, Source
+from coordination.leader.components.following import Announcement, FollowerNews, Poll, Receipt, SourceSnapshot
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import AttemptId, ComponentReport, HangReport, SaveReport
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.route_checks import Listener, Probe, ProbeResult
-from coordination.leader.snapshots.offers import SnapshotOffer
+from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
+from coordination.leader.snapshots.offers import OfferedSnapshots
 from coordination.leader.snapshots.recorder import SnapshotReceipt
 from coordination.leader.untrusted import capacity, formats
 from coordination.leader.untrusted.file_calls import FileCalls
@@ -137,7 +137,7 @@ class UntrustedCalls(FileCalls):
             raise Refused(409, "the attempt is over")
         return await self.leader.attempts.secrets_of(job, attempt, worker)
 
-    async def followed(self, worker: str, job: str, attempt: int, path: str) -> list[Source]:
+    async def followed(self, worker: str, job: str, attempt: int, path: str) -> list[SourceSnapshot]:
         self.check_own(worker)
         return await self.leader.following.sources(worker, job, attempt, path)
 
@@ -150,7 +150,7 @@ class UntrustedCalls(FileCalls):
             raise NotDeposited(lacking)
         return await self.leader.following.announce(worker, announcement)
 
-    async def editions(self, worker: str, poll: Poll) -> News:
+    async def editions(self, worker: str, poll: Poll) -> FollowerNews:
         self.check_own(worker)
         return await self.leader.following.news(worker, poll)
 
@@ -162,7 +162,7 @@ class UntrustedCalls(FileCalls):
         answers = dict(zip(own, await self.leader.hangs.receive(worker, own), strict=True))
         return [answers.get(report, HangAnswer(is_incomplete=True)) for report in reports]
 
-    async def components(self, worker: str, reports: Sequence[ComponentReport]) -> list[readiness.Answer]:
+    async def components(self, worker: str, reports: Sequence[ComponentReport]) -> list[readiness.ReadinessAnswer]:
         self.check_own(worker)
         own = list({report.job: report for report in reports if self._holds(report)}.values())
         longest = max(
@@ -215,11 +215,11 @@ class UntrustedCalls(FileCalls):
             raise NotDeposited(lacking)
         return [refusals[n] for n in range(len(items))]
 
-    async def snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
+    async def snapshots(self, offers: Sequence[OfferedSnapshots]) -> SnapshotReceipt:
         """Like `finish`. A member of a gang offers only its own part of a snapshot."""
         given, lacking = await self._given(offers), dict[str, AttemptId]()
         serials = [offer.candidates[-1].serial if offer.candidates else 0 for offer in offers]
-        ready: dict[int, SnapshotOffer] = {}
+        ready: dict[int, OfferedSnapshots] = {}
         for n, offer in enumerate(offers):
             if given.get(offer[:2]) == (offer.rank, offer.nodes):
                 checked, roots = await asyncio.to_thread(_checked_offer, offer)
@@ -262,7 +262,7 @@ class UntrustedCalls(FileCalls):
         self.check_own(worker)
         await self.leader.placement.leave(worker, min(max(seconds, 0), MOST_SECONDS))
 
-    async def probes(self, worker: str, listener: Listener) -> list[Probe] | None:
+    async def probes(self, worker: str, listener: ProbeListener) -> list[RouteProbe] | None:
         self.check_own(worker)
         formats.require(capacity.is_port(listener.port) and len(listener.key) <= 64, "listener: is out of range")
         addresses = tuple(filter(capacity.is_host, listener.addresses))
@@ -299,7 +299,7 @@ def _checked_result(item: c.AttemptDone) -> c.AttemptDone | Refused:
         return Refused(422, str(error), field="items")
 
 
-def _checked_offer(offer: SnapshotOffer) -> tuple[SnapshotOffer, list[str]]:
+def _checked_offer(offer: OfferedSnapshots) -> tuple[OfferedSnapshots, list[str]]:
     """Also returns the roots that it names."""
     candidates, roots = [], list[str]()
     for candidate in offer.candidates[-MOST_CANDIDATES:]:

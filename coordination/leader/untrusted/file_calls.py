@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from coordination.errors import Refused
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.files.cached_trees import FAILED, WANTS, CacheReport, Request, Turn
+from coordination.leader.files.cached_trees import FAILED, WANTS, CacheReport, CacheRequest, CacheTurn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
@@ -43,12 +43,12 @@ class FileCalls:
         self.check_own(report.node)
         return True
 
-    async def cache_turn(self, request: Request) -> Turn:
+    async def cache_turn(self, request: CacheRequest) -> CacheTurn:
         """Without an offer the node makes the entry. It takes no turn, so no other node waits for it."""
         self.check_own(request.node)
         if request.state not in (WANTS, FAILED):
-            return Turn()
-        return Turn(self.leader.grants.cache_offers(self.node, request.key, request.rejected))
+            return CacheTurn()
+        return CacheTurn(self.leader.grants.cache_offers(self.node, request.key, request.rejected))
 
     async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
         return await self.leader.file_queries.holders(await self._own(roots))

@@ -45,7 +45,7 @@ from p2p.api.server.errors import Defect, ProblemError, problem_of
 from p2p.api.server.older_releases import check_leader
 from p2p.api.server.operation import WAIT
 from p2p.api.server.policy import LOCAL, PAGE, policy_for
-from p2p.cluster.leader_tracker import AskerGone, Deposed, Leader
+from p2p.cluster.leader_tracker import AskerGone, Deposed, KnownLeader
 from p2p.cluster.transport.headers import HOP_BY_HOP, without
 from p2p.raft.driver import Overloaded, Stopped
 from p2p.system import tls
@@ -229,7 +229,7 @@ class Forwarder:
             raise NotNow(problem.detail.removesuffix("; nothing was done")) from None
 
     async def _forward_to(
-        self, request: web.Request, leader: Leader, forwarded: ForwardedRequest
+        self, request: web.Request, leader: KnownLeader, forwarded: ForwardedRequest
     ) -> web.StreamResponse:
         """Returns the complete response of `leader`, which for a page may be any node with a copy. Raises NotNow if the
         request may be resent, and Problem 504 if its outcome is unknown."""
@@ -306,13 +306,15 @@ class Forwarder:
         if page is None and not context.has_copy():  # use another node's copy
             copies = [copy for copy in context.cluster.copies() if copy[0] != leader.node][:MAX_ASKED]
             # There is no local fallback, so a slow response is better than none.
-            page = await self._first_page(request, [Leader(leader.term, *copy) for copy in copies], hops, WRITE_SECONDS)
+            page = await self._first_page(
+                request, [KnownLeader(leader.term, *copy) for copy in copies], hops, WRITE_SECONDS
+            )
             if page is None and policy_for(request).needs_copy:
                 raise ProblemError(503, "this node has no copy of the queue, and no node that has one can be reached")
         return page if page is not None else await handler(request)
 
     async def _first_page(
-        self, request: web.Request, nodes: Sequence[Leader], hops: int, seconds: float
+        self, request: web.Request, nodes: Sequence[KnownLeader], hops: int, seconds: float
     ) -> web.StreamResponse | None:
         """Requests a page from these nodes concurrently. Returns the first response, or None after the timeout."""
         deadline = time.monotonic() + seconds

@@ -6,7 +6,7 @@ import asyncio
 from typing import Protocol
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.files.cached_trees import MAKES, CacheReport, Listing, Request, Turn
+from coordination.leader.files.cached_trees import MAKES, CacheReport, CacheRequest, CacheTurn, ListedCacheEntry
 from p2p.filestore.storing.store import Store
 
 MOST_AT_ONCE = 100  # entries per report; at most 3 MB
@@ -17,7 +17,7 @@ class CacheReportReceiver(Protocol):
     def leaders_seen(self) -> int: ...
 
     async def report_cache(self, report: CacheReport) -> bool: ...
-    async def cache_turn(self, request: Request) -> Turn: ...
+    async def cache_turn(self, request: CacheRequest) -> CacheTurn: ...
 
 
 class CacheReports:
@@ -25,7 +25,7 @@ class CacheReports:
         self._store, self._leader, self._node = store, leader, node
         self._lock = asyncio.Lock()
         self.making: set[str] = set()  # keys; a new leader must know of them before it has this node's report
-        self._reported: dict[str, Listing] = {}
+        self._reported: dict[str, ListedCacheEntry] = {}
         self._reported_to: int | None = None  # the leader that has `_reported`
         self._state: tuple[int, int] | None = None  # of the cache at that time
 
@@ -46,16 +46,20 @@ class CacheReports:
                     return
             self._reported, self._reported_to, self._state = listings, leader, state
 
-    def _listings(self) -> dict[str, Listing]:
+    def _listings(self) -> dict[str, ListedCacheEntry]:
         return {
-            id: Listing(id, entry.tags, entry.key, entry.root, entry.note) if entry.shared else Listing(id, entry.tags)
+            id: ListedCacheEntry(id, entry.tags, entry.key, entry.root, entry.note)
+            if entry.shared
+            else ListedCacheEntry(id, entry.tags)
             for id, entry in sorted(self._store.cached.by_id().items(), key=lambda item: item[1].used_at)
             if self._store.has(entry.root)
         }
 
-    async def _report(self, listings: dict[str, Listing], before: dict[str, Listing], *, whole: bool) -> bool:
+    async def _report(
+        self, listings: dict[str, ListedCacheEntry], before: dict[str, ListedCacheEntry], *, whole: bool
+    ) -> bool:
         for key in list(self.making) if whole else ():
-            await self._leader.cache_turn(Request(self._node, key, MAKES))
+            await self._leader.cache_turn(CacheRequest(self._node, key, MAKES))
         changed = tuple(listing for id, listing in listings.items() if before.get(id) != listing)
         lost = tuple(before.keys() - listings.keys())
         for at in range(0, max(len(changed), 1), MOST_AT_ONCE):

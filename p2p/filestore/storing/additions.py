@@ -13,7 +13,7 @@ from p2p.system import disk_space
 from p2p.transfer.tree import Tree
 
 
-class Addition(NamedTuple):
+class TreeAddition(NamedTuple):
     tree: Tree
     contents: Mapping[str, bytes]  # by object id
 
@@ -27,10 +27,10 @@ class Additions:
         self._store = store
         self._run = run
         self._spawn = spawn
-        self._gathered: list[Addition] = []
+        self._gathered: list[TreeAddition] = []
         self._next: asyncio.Task[None] | None = None
 
-    async def add(self, addition: Addition) -> None:
+    async def add(self, addition: TreeAddition) -> None:
         """Adds a tree together with the others of this turn of the event loop. Raises as `Store.add_whole`."""
         self._gathered.append(addition)
         if self._next is None:
@@ -40,7 +40,7 @@ class Additions:
         if not self._store.has(addition.tree.root):
             await self._run(self._add_alone, addition)
 
-    def _add_alone(self, addition: Addition) -> None:
+    def _add_alone(self, addition: TreeAddition) -> None:
         """Blocks."""
         try:
             self._store.add_whole([addition])

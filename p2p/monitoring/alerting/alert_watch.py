@@ -21,7 +21,7 @@ from coordination.alert_catalogue import NO_LEADER, STOOD_STILL
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.leader.monitoring.leader_events import HeardUpTo, LeaderEvents
-from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
+from p2p.cluster.leader_tracker import Deposed, KnownLeader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors.no_leader import LOOK
@@ -126,7 +126,7 @@ class AlertWatchLoop(Loop):
                 raise
         return await self._peers.call("GET", address, "/peer/alerts", seconds=ASK_SECONDS)  # an older release
 
-    def _apply(self, response: dict[str, Any], leader: Leader) -> bool:
+    def _apply(self, response: dict[str, Any], leader: KnownLeader) -> bool:
         rows, events = response.get("alerts"), response.get("events")
         if not isinstance(rows, list) or self._leadership.leader != leader or self._leads():
             return False

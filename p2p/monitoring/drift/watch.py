@@ -27,7 +27,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
 from coordination.responses import says
 from p2p.cluster.cluster import Cluster
-from p2p.cluster.leader_tracker import Leader
+from p2p.cluster.leader_tracker import KnownLeader
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.monitoring.drift import differences, values
 from p2p.monitoring.drift.differences import Difference, DriftCause, DriftComparison
@@ -64,7 +64,7 @@ class DriftWatch:
         self._values, self._timeouts = values.of_settings(settings, os.environ), timeouts(os.environ)
         self._file, self._file_state = JobsFile(settings.jobs_file, settings.data_dir, CODE), FileState()
         self._reading: asyncio.Future[FileState] | None = None
-        self._sent: tuple[Leader, ConfigurationReport] | None = None
+        self._sent: tuple[KnownLeader, ConfigurationReport] | None = None
         self._sent_at = 0.0
         self._reports: dict[str, tuple[int, ConfigurationReport]] = {}  # with the term in which each arrived
         self._outlines: WeakValueDictionary[str, Outline] = WeakValueDictionary()  # equal files are stored once

@@ -32,7 +32,7 @@ SLOW_SECONDS = 1.0  # most results arrive sooner, and need no report of their ow
 ROUNDING = 1e-6
 
 
-class Site(NamedTuple):
+class NodeSite(NamedTuple):
     """Where this node runs, and for how long. See `WorkerCapacity`. `leaves_at` is in monotonic seconds."""
 
     pool: str = ""
@@ -42,9 +42,14 @@ class Site(NamedTuple):
 
 class CapacityReporter:
     def __init__(
-        self, dispatcher: DispatcherClient, allocations: Allocations, ports: GangPorts, site: Site | None = None
+        self, dispatcher: DispatcherClient, allocations: Allocations, ports: GangPorts, site: NodeSite | None = None
     ) -> None:
-        self._dispatcher, self._allocations, self._ports, self._site = dispatcher, allocations, ports, site or Site()
+        self._dispatcher, self._allocations, self._ports, self._site = (
+            dispatcher,
+            allocations,
+            ports,
+            site or NodeSite(),
+        )
         self._reported_gpus: tuple[GpuOffer, ...] = ()
         self._features = features.of_node(())
         self._exits: tuple[Exit, ...] = ()
@@ -86,13 +91,13 @@ class CapacityReporter:
         paused = (job for job in jobs if job.paused_at > -math.inf and job.nodes > 1)
         return tuple(AttemptId(*job.key) for job in paused if follows_pause(job, now))
 
-    def note_exits(self, exits: Exits) -> bool:
+    def note_exits(self, exits: ExitedAttempts) -> bool:
         """Updates the exits of the next report, and returns whether they have changed."""
         before = self._exits
         self._exits = exits.look(time.monotonic())
         return self._exits != before
 
-    async def report_exits(self, exits: Exits) -> None:
+    async def report_exits(self, exits: ExitedAttempts) -> None:
         async def report_changes() -> None:
             has_changed = self.note_exits(exits) or self._just_paused() != self._reported_paused
             if has_changed or time.monotonic() - self._deferred_at >= SLOW_SECONDS:
@@ -115,7 +120,7 @@ def _differ(current: tuple[GpuOffer, ...], reported: tuple[GpuOffer, ...]) -> bo
     )
 
 
-class Exits:
+class ExitedAttempts:
     """Decides which exited attempts give up their resources while their files are still being stored and copied.
 
     An attempt that may be retried keeps them, or a less urgent job would take its place. The released attempts together
@@ -126,7 +131,7 @@ class Exits:
     def __init__(
         self, allocations: Allocations, expected: Mapping[Key, bytes], is_far: Callable[[], bool] = lambda: False
     ) -> None:
-        self._allocations, self._expected = allocations, expected  # see `JobFiles.expected`
+        self._allocations, self._expected = allocations, expected  # see `AttemptFiles.expected`
         self._since: dict[Key, float] = {}  # when each attempt was first seen storing, the earliest first
         self._is_far = is_far
 

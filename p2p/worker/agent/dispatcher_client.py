@@ -1,7 +1,7 @@
 """Calls the leader's dispatcher: directly on the leader, and otherwise as msgpack over ``POST /peer/desk/<call>``.
 
-Each `Call` is declared once, in `DispatcherClient`, and `serve` is the leader's side. Nodes of other releases send and
-read the same messages, and an older leader responds with 404 to a call that it does not know.
+Each `DispatcherCall` is declared once, in `DispatcherClient`, and `serve` is the leader's side. Nodes of other releases
+send and read the same messages, and an older leader responds with 404 to a call that it does not know.
 
 A call in progress is aborted when the leader changes. Nothing is retried here, because only the caller knows which
 calls are safe to repeat.
@@ -24,7 +24,7 @@ from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import following, readiness
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
+from coordination.leader.files.cached_trees import CacheOffer, CacheReport, CacheRequest, CacheTurn, ListedCacheEntry
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
@@ -35,8 +35,8 @@ from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, Exit, HangReport, Notice, SaveReport
 from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.route_checks import Listener, Probe, ProbeResult
-from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
+from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
@@ -45,7 +45,7 @@ from coordination.reads.progress import BarProgress
 from coordination.retries import STEADY
 from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
 from coordination.space.amounts import Space, StoreSpace
-from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
+from p2p.cluster.leader_tracker import Deposed, KnownLeader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 
 CALL_SECONDS = 3.0  # beyond what the call itself may wait
@@ -83,7 +83,7 @@ _NOTHING = _Response(lambda _: {}, lambda response, _: None)
 
 
 @dataclass(frozen=True)
-class Call(Generic[P, R]):
+class DispatcherCall(Generic[P, R]):
     """A method of `DispatcherClient` that has the signature of the leader's `method`."""
 
     name: str
@@ -105,13 +105,13 @@ class Call(Generic[P, R]):
         return result
 
 
-class SlowCall(Call[P, R]):
+class SlowCall(DispatcherCall[P, R]):
     """A call that may wait for the journal, or for the store of secrets."""
 
     seconds = SLOW_CALL_SECONDS
 
 
-class VitalCall(Call[P, R]):
+class VitalCall(DispatcherCall[P, R]):
     """A call that must get through a full uplink. Its duration lengthens the limits of the other calls."""
 
     seconds = LONGEST_DELAY_MS / 1000
@@ -296,12 +296,12 @@ def _decode_space(body: Body) -> StoreSpace | None:
     return None if body.get("lacking_bytes") is None else StoreSpace(lacking=Space(int(body["lacking_bytes"])))
 
 
-def _encode_offers(offers: Sequence[SnapshotOffer]) -> Body:
+def _encode_offers(offers: Sequence[OfferedSnapshots]) -> Body:
     """An older leader expects six fields."""
     return {"offers": [offer[:6] for offer in offers], "copying": [offer.is_copying for offer in offers]}
 
 
-def _decode_offers(body: Body) -> dict[str, list[SnapshotOffer]]:
+def _decode_offers(body: Body) -> dict[str, list[OfferedSnapshots]]:
     offers = zip(map(_SNAPSHOT_OFFER, body["offers"]), chain(body.get("copying", ()), repeat(False)), strict=False)
     return {"offers": [offer._replace(is_copying=bool(is_copying)) for offer, is_copying in offers]}
 
@@ -313,12 +313,14 @@ def _decode_receipt(response: Body, request: Body) -> SnapshotReceipt:
 
 
 _ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)
-_SNAPSHOT_OFFER = _row(SnapshotOffer, str, int, int, int, bool, _each(_row(Candidate), tuple))
-_CACHE_REPORT = _row(CacheReport, str, bool, _each(_row(Listing, str, _TEXTS, str, str, bytes), tuple), _TEXTS)
-_LISTENER = _row(Listener, int, bytes, _TEXTS)
+_SNAPSHOT_OFFER = _row(OfferedSnapshots, str, int, int, int, bool, _each(_row(CandidateSnapshot), tuple))
+_CACHE_REPORT = _row(CacheReport, str, bool, _each(_row(ListedCacheEntry, str, _TEXTS, str, str, bytes), tuple), _TEXTS)
+_LISTENER = _row(ProbeListener, int, bytes, _TEXTS)
 _PROBES = _Response(
     lambda probes: {"probes": probes or [], "over": probes is None},
-    lambda response, _: None if response["over"] else [Probe(node, _LISTENER(at)) for node, at in response["probes"]],
+    lambda response, _: (
+        None if response["over"] else [RouteProbe(node, _LISTENER(at)) for node, at in response["probes"]]
+    ),
     ("probes",),
 )
 _REFUSALS = _listed(
@@ -342,7 +344,7 @@ _ABSENCES = _listed(
 _SERIAL = _row(following.Serial, int, int, int)
 _TICKET = _row(following.Ticket, int, int)
 _ANNOUNCEMENT = _row(following.Announcement, str, int, int, str, str, int, _each(str), str, int, int, _TICKET)
-_EDITION = _row(following.Offer, str, int, _SERIAL, list, str, str)
+_EDITION = _row(following.FolderOffer, str, int, _SERIAL, list, str, str)
 
 
 def _decode_serials(serials: Body) -> dict[str, following.Serial]:
@@ -387,37 +389,39 @@ class DispatcherClient:
     secrets_of = SlowCall(
         "secrets", lambda d: d.attempts.secrets_of, _fields(job=str, attempt=int, worker=str), _SECRETS
     )
-    leave = Call("leave", lambda d: d.placement.leave, _fields(worker=str, seconds=float))
+    leave = DispatcherCall("leave", lambda d: d.placement.leave, _fields(worker=str, seconds=float))
     next_probes = SlowCall(
         "probes", lambda d: d.rounds.route_checks.next_probes, _fields(worker=str, listener=_LISTENER), _PROBES
     )
-    report_routes = Call(
+    report_routes = DispatcherCall(
         "routes",
         lambda d: d.rounds.route_checks.report,
         _fields(worker=str, results=_each(_row(ProbeResult, str, _TEXTS, str))),
     )
 
-    hints = Call(
+    hints = DispatcherCall(
         "hints", lambda d: d.placement.next_hosts.hints, _fields(worker=str), _listed("hints", list, _each(_hint))
     )
 
-    report_components = Call(
+    report_components = DispatcherCall(
         "components",
         lambda d: d.readiness.exchange,
         _fields(worker=str, reports=_each(_row(ComponentReport))),
-        _listed("answers", list, _each(_row(readiness.Answer, str, int, str, _each(_row(readiness.NeededPort))))),
+        _listed(
+            "answers", list, _each(_row(readiness.ReadinessAnswer, str, int, str, _each(_row(readiness.NeededPort))))
+        ),
     )
-    may_connect = Call(
+    may_connect = DispatcherCall(
         "may_connect", lambda d: d.readiness.may_connect, _fields(node=str, job=str, port=int), _flag("may")
     )
 
-    report_hangs = Call(
+    report_hangs = DispatcherCall(
         "hangs",
         lambda d: d.hangs.receive,
         _fields(worker=str, reports=_each(_row(HangReport))),
         _listed("answers", list, _each(_row(HangAnswer))),
     )
-    send_metrics = Call(
+    send_metrics = DispatcherCall(
         "metrics",
         lambda d: d.reports.note_metrics,
         _with_details("items", _Request(_encode_metrics, _decode_metrics)),
@@ -457,7 +461,7 @@ class DispatcherClient:
         _Request(_encode_offers, _decode_offers),
         _Response(SnapshotReceipt._asdict, _decode_receipt, ("serials",)),
     )
-    old_snapshots = Call(
+    old_snapshots = DispatcherCall(
         "old_snapshots",
         lambda d: d.snapshots.old_on,
         _fields(node=str),
@@ -471,71 +475,75 @@ class DispatcherClient:
         _fields(node=str, items=_each(_row(SpareSnapshot, str, int, int))),
     )
 
-    announce_edition = Call(
+    announce_edition = DispatcherCall(
         "edition",
         lambda d: d.following.announce,
         _fields(worker=str, announcement=_ANNOUNCEMENT),
         _record(following.Receipt, number=int, ticket=_TICKET),
     )
-    editions = Call(
+    editions = DispatcherCall(
         "editions",
         lambda d: d.following.news,
         _fields(worker=str, poll=_row(following.Poll, str, int, str, _decode_serials, _each(str))),
-        _record(following.News, "offers", offers=_each(_EDITION), newer=list, late=list, must_wait=bool),
+        _record(following.FollowerNews, "offers", offers=_each(_EDITION), newer=list, late=list, must_wait=bool),
     )
-    followed = Call(
+    followed = DispatcherCall(
         "followed",
         lambda d: d.following.sources,
         _fields(worker=str, job=str, attempt=int, path=str),
-        _listed("sources", list, _each(_row(following.Source))),
+        _listed("sources", list, _each(_row(following.SourceSnapshot))),
     )
 
     report_files = VitalCall(
         "files", lambda d: d.file_queries.report_files, _Request(_encode_files, _decode_files), _flag("taken")
     )
-    report_cache = Call("cache", lambda d: d.file_queries.report_cache, _fields(report=_CACHE_REPORT), _flag("taken"))
-    cache_turn = Call(
+    report_cache = DispatcherCall(
+        "cache", lambda d: d.file_queries.report_cache, _fields(report=_CACHE_REPORT), _flag("taken")
+    )
+    cache_turn = DispatcherCall(
         "cache_turn",
         lambda d: d.file_queries.cache_turn,
-        _fields(request=_row(Request, str, str, str, tuple)),
-        _record(Turn, "offers", offers=_each(_row(CacheOffer, _same, _same, _same, tuple), tuple), maker=_same),
+        _fields(request=_row(CacheRequest, str, str, str, tuple)),
+        _record(CacheTurn, "offers", offers=_each(_row(CacheOffer, _same, _same, _same, tuple), tuple), maker=_same),
     )
-    holders = Call(
+    holders = DispatcherCall(
         "holders",
         lambda d: d.file_queries.holders,
         _fields(roots=_each(str)),
         _Response(lambda holders: {"holders": holders}, lambda response, _: dict(response["holders"])),
     )
-    next_versions = Call(
+    next_versions = DispatcherCall(
         "next_versions",
         lambda d: d.file_queries.next_versions,
         _fields(worker=str, names=_each(str)),
         _listed("roots", list, list),
     )
-    needed_files = Call(
+    needed_files = DispatcherCall(
         "needed_files", lambda d: d.file_queries.needed, _fields(roots=_each(str)), _listed("needed", list, set)
     )
-    surplus_files = Call(
+    surplus_files = DispatcherCall(
         "surplus_files",
         lambda d: d.file_queries.surplus,
         _fields(node=str, roots=_each(str), named=bool),
         _listed("surplus", list, set),
     )
-    missing_files = Call("missing_files", lambda d: d.file_queries.missing, _fields(roots=_each(str)), _ABSENCES)
-    departure = Call(
+    missing_files = DispatcherCall(
+        "missing_files", lambda d: d.file_queries.missing, _fields(roots=_each(str)), _ABSENCES
+    )
+    departure = DispatcherCall(
         "departure",
         lambda d: d.file_queries.departure,
         _fields(_encode_departure, node=str, remaining=_decode_remaining, removal_ms=int),
         _record(DepartureOrder, "leaving", removal_ms=_same, jobs=_same, leaving=tuple),
     )
 
-    tree_rights = Call(
+    tree_rights = DispatcherCall(
         "tree_rights",
         lambda d: d.grants.rights,
         _fields(node=str, root=str, attempts=_each(_ATTEMPT)),
         _record(Rights, may_read=bool, may_deposit=bool, has_deposited=bool),
     )
-    note_deposit = Call("deposit", lambda d: d.grants.note_deposit, _fields(node=str, root=str, holder=str))
+    note_deposit = DispatcherCall("deposit", lambda d: d.grants.note_deposit, _fields(node=str, root=str, holder=str))
 
     def __init__(
         self,
@@ -657,7 +665,7 @@ class DispatcherClient:
             raise OutcomeUnknown(f"leader {self._leadership.leader.node} sent a response that this version cannot read")
         return cast(Body, response)
 
-    def _leader_for(self, call: str, body: Body) -> Leader:
+    def _leader_for(self, call: str, body: Body) -> KnownLeader:
         """A node behind a full uplink may give up a leader that still leads. Renewals therefore continue to go there,
         and the other calls follow while it responds slowly."""
         leader = self._leadership.leader
@@ -689,7 +697,7 @@ class DispatcherClient:
             raise Refused(error.status, error.detail, field=error.field or "") from None
 
 
-CALLS = {call.name: call for call in vars(DispatcherClient).values() if isinstance(call, Call)}
+CALLS = {call.name: call for call in vars(DispatcherClient).values() if isinstance(call, DispatcherCall)}
 
 
 async def serve(

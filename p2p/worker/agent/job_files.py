@@ -55,7 +55,7 @@ class _AtQuota(NamedTuple):
     is_unstored: bool  # see `_leave_at_quota`
 
 
-class JobFiles:
+class AttemptFiles:
     """Not thread-safe."""
 
     def __init__(

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from ipaddress import ip_address
 
-from coordination.leader.route_checks import MOST_ADDRESSES, Listener, Probe, ProbeResult
+from coordination.leader.route_checks import MOST_ADDRESSES, ProbeListener, ProbeResult, RouteProbe
 from p2p.system.tasks import cancel_all, spawn
 from p2p.worker.agent import gang_ports
 from p2p.worker.agent.dispatcher_client import DispatcherClient
@@ -53,7 +53,7 @@ class RouteProber:
         addresses = tuple(dict.fromkeys([self._host, *others]))[:MOST_ADDRESSES]
         tasks: set[asyncio.Task[None]] = set()
         with gang_ports.one_port(self._host if self._only_host else "") as bound:
-            listener = Listener(bound.getsockname()[1], secrets.token_bytes(32), addresses)
+            listener = ProbeListener(bound.getsockname()[1], secrets.token_bytes(32), addresses)
             async with answering(bound, listener.key):
                 try:
                     while (probes := await self._dispatcher.next_probes(self._node, listener)) is not None:
@@ -62,7 +62,7 @@ class RouteProber:
                 finally:
                     await cancel_all(tasks)
 
-    async def _measure(self, probes: list[Probe]) -> None:
+    async def _measure(self, probes: list[RouteProbe]) -> None:
         """Reports results as they come, so that no gang waits for the timeout of a route that it does not need."""
         left = {asyncio.ensure_future(probe(target)) for target in probes}
         try:
@@ -75,7 +75,7 @@ class RouteProber:
             await cancel_all(left)
 
 
-async def probe(target: Probe) -> ProbeResult:
+async def probe(target: RouteProbe) -> ProbeResult:
     """Tests whether this node can connect to another as the members of a gang do.
 
     Two sites may use the same private addresses, so a connection alone proves nothing. The prober sends random bytes,
@@ -103,7 +103,7 @@ async def probe(target: Probe) -> ProbeResult:
     return ProbeResult(target.node, (), ", ".join(f"{address}: {why}" for address, why in list(problems.items())[:2]))
 
 
-async def _why_not(address: str, listener: Listener) -> str:
+async def _why_not(address: str, listener: ProbeListener) -> str:
     nonce = secrets.token_bytes(NONCE_BYTES)
     try:
         async with asyncio.timeout(PROBE_SECONDS):

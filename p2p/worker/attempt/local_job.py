@@ -23,12 +23,12 @@ from p2p.worker.attempt.job_spec import ClaimedSpec, Shape
 from p2p.worker.attempt.phases import EDGES, ENDING, FINISHED, STARTED, Phase
 from p2p.worker.attempt.protection import Protection
 from p2p.worker.attempt.records import (
+    AttemptGpuUse,
+    AttemptOutcome,
     EnvironmentNotes,
     FollowingNotes,
-    GpuUse,
     Heartbeat,
     ImageRemarks,
-    Outcome,
     Outside,
     Preparation,
     Progress,
@@ -111,7 +111,7 @@ class LocalJob:
     environment: EnvironmentNotes = field(default_factory=EnvironmentNotes)
     image_remarks: ImageRemarks = field(default_factory=ImageRemarks)
     following: FollowingNotes = field(default_factory=FollowingNotes)
-    gpu_use: GpuUse = field(default_factory=GpuUse)
+    gpu_use: AttemptGpuUse = field(default_factory=AttemptGpuUse)
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
     progress: Progress = field(default_factory=Progress)
     protection: Protection = field(default_factory=Protection)
@@ -119,7 +119,7 @@ class LocalJob:
     outside: Outside = field(default_factory=Outside)
     pace: ReportRate | None = None  # once its metrics have been read
     quota: QuotaVerdict = field(default_factory=QuotaVerdict)
-    outcome: Outcome = field(default_factory=Outcome)
+    outcome: AttemptOutcome = field(default_factory=AttemptOutcome)
     paused_at: float = -math.inf  # monotonic; when the last pause of any of its processes ended
     pausing: threading.Lock = field(default_factory=threading.Lock, compare=False)  # see `Pauser`
     # Cached, because they are read whenever any job starts or finishes.

@@ -1,8 +1,8 @@
 """The records that a `LocalJob` holds. Each says which module writes it. Any module may read them.
 
-A step that prepares or finishes an attempt returns what it has found, which ends up in `Preparation` or `Outcome`. The
-other records belong to parts that observe a running attempt. No record survives a restart of the node, so an adopted
-attempt has the defaults.
+A step that prepares or finishes an attempt returns what it has found, which ends up in `Preparation` or
+`AttemptOutcome`. The other records belong to parts that observe a running attempt. No record survives a restart of the
+node, so an adopted attempt has the defaults.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ class Preparation(NamedTuple):
 
 
 @dataclass(slots=True)
-class Outcome:
+class AttemptOutcome:
     """What the finishing steps have found, for the attempt's result.
 
     Only `p2p.worker.lifecycle.finishing` writes it, and only after the attempt has exited. `outputs` is None until the
     attempt's files are stored, and stays None if it has none to store. The fields below it are set together with it.
     """
 
-    yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `Exits`
+    yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `ExitedAttempts`
     has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
     outputs: bytes | None = None  # packed; empty if its files include no outputs
     owes_outputs: bool = True  # False if it has written some, or was stopped to run again; see `rest_is_scratch`
@@ -96,7 +96,7 @@ class FollowingNotes:
 
 
 @dataclass(slots=True)
-class GpuUse:
+class AttemptGpuUse:
     """What happened to the attempt's GPUs. Each group of fields has one writer in this package."""
 
     # `allocations` sets these when it registers the attempt.

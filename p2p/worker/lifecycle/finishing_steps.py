@@ -9,9 +9,9 @@ from typing import NamedTuple
 from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_notes import AttemptNotes
-from p2p.worker.agent.job_files import JobFiles, ran_to_end
+from p2p.worker.agent.job_files import AttemptFiles, ran_to_end
 from p2p.worker.agent.job_secrets import mask_report_files
-from p2p.worker.agent.logs.job_logs import Finished, JobLogs, Noted, is_long
+from p2p.worker.agent.logs.job_logs import FinishedLogs, JobLogs, Noted, is_long
 from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports
@@ -24,7 +24,7 @@ class FinishingParts(NamedTuple):
     """The parts of the worker that the steps use. A step does nothing if its part is None."""
 
     hooks: Hooks
-    files: JobFiles | None = None
+    files: AttemptFiles | None = None
     logs: JobLogs | None = None
     quota_faults: QuotaFaults | None = None
     gpu_faults: GpuFaults | None = None
@@ -99,7 +99,7 @@ def find_unstored_logs(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
     for job, report in batch.with_folder:
         if job.key in batch.metrics and job.key not in batch.logs_seen:
             is_awaited = job.key in batch.unstored or job.outcome.outputs is not None or is_long(report)
-            unseen.append(Finished(job, report, is_awaited, batch.metrics[job.key].names))
+            unseen.append(FinishedLogs(job, report, is_awaited, batch.metrics[job.key].names))
     return batch._replace(logs=parts.logs.note(unseen))
 
 

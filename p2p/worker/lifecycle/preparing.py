@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from p2p.filestore.storing.store import Missing
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs.work_folder import NotPrepared
-from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.attempt.records import Preparation
@@ -32,7 +32,7 @@ class Preparer:
     """Used only on the event loop. For the last two arguments, see `JobSecrets.fetch` and `record_restore`."""
 
     def __init__(
-        self, files: JobFiles, hooks: Hooks, *, fetch_secrets: PreparingStep, record_restore: PreparingStep
+        self, files: AttemptFiles, hooks: Hooks, *, fetch_secrets: PreparingStep, record_restore: PreparingStep
     ) -> None:
         self._files, self._hooks = files, hooks
         self._fetch_secrets, self._record_restore = fetch_secrets, record_restore

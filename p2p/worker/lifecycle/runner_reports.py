@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.capacity import CapacityReporter, Exits
+from p2p.worker.agent.capacity import CapacityReporter, ExitedAttempts
 from p2p.worker.attempt import gpu_faults
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
@@ -24,7 +24,7 @@ class RunnerReports:
         finisher: Finisher,
         outbox: ResultOutbox,
         capacity: CapacityReporter,
-        exits: Exits,
+        exits: ExitedAttempts,
         stats: Counter[str],
         *,
         on_start: Callable[[], None],

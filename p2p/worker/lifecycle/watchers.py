@@ -11,7 +11,7 @@ from p2p.runner.client import AttemptReport
 from p2p.system.tasks import run_periodically
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.agent.outputs.undeclared import watch_unprotected
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.leader_errors import NO_ANSWER
@@ -30,7 +30,7 @@ class Watchers:
         self,
         dispatcher: DispatcherClient,
         allocations: Allocations,
-        files: JobFiles,
+        files: AttemptFiles,
         parts: FinishingParts,
         *,
         checkpoint_seconds: float,

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import first_of
-from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.copies import Completion, transience
@@ -171,12 +171,12 @@ class SnapshotCopies:
         near = await copy_places(self._files, self._job, self.nodes)
         return await self._files.replicate(root, copies, near=near, of=[self._job.key], gang=_gang_hosts(self._job))
 
-    def offer(self, now: float) -> SnapshotOffer:
+    def offer(self, now: float) -> OfferedSnapshots:
         def age(at: float) -> int:
             return round((now - at) * 1000)
 
         candidates = tuple(
-            Candidate(
+            CandidateSnapshot(
                 serial,
                 snapshot.packed() if snapshot is not None else None,
                 age(at),
@@ -185,7 +185,7 @@ class SnapshotCopies:
             )
             for serial, (snapshot, at, period, *_) in self._copied
         )
-        return SnapshotOffer(*self._job.key, self._job.rank, self._job.nodes, self._job.ended, candidates)
+        return OfferedSnapshots(*self._job.key, self._job.rank, self._job.nodes, self._job.ended, candidates)
 
     def as_checkpoint(self) -> bytes | None:
         """The newest snapshot for voters that predate snapshots: they record rank 0's $P2P_CHECKPOINT_DIR alone."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
-from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.additions import TreeAddition
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
 from p2p.transfer.times import NO_TIMES, Times
@@ -47,7 +47,9 @@ class Final(NamedTuple):
     project: Tree | None = None  # in the store; only of a job with that field
     is_passed_over: bool = False
     declared: Sequence[SnapshotPlace] = ()
-    deferred: Addition | None = None  # the `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`
+    deferred: TreeAddition | None = (
+        None  # the `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`
+    )
     output_times: Times = NO_TIMES
     checkpoint_times: Times = NO_TIMES
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from coordination.job_warnings import first_of
 from coordination.queue.tables import snapshot_ranking
 from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Recorded, Snapshot
-from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.additions import TreeAddition
 from p2p.filestore.storing.store import BadPart
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
@@ -463,14 +463,14 @@ class SnapshotWatcher:
         return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
 
 
-def _in_memory(files: SnapshotContents) -> Addition | None:
+def _in_memory(files: SnapshotContents) -> TreeAddition | None:
     """The outputs, unless they need the staging folder or the store's objects. Those of a project cannot wait,
     because after storing its tree, a retry would take all files for stored."""
     if files.project is not None:
         return None
     outputs = files.outputs
     is_in_memory = outputs.entries and outputs.object_sizes().keys() <= files.contents.keys()
-    return Addition(outputs, files.contents) if is_in_memory else None
+    return TreeAddition(outputs, files.contents) if is_in_memory else None
 
 
 def _is_passed_over(last: Snapshot, had_state: bool) -> bool:

@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 
 from coordination.errors import Refused
 from coordination.job_warnings import NOT_DELIVERED, first_of
-from coordination.leader.components.following import LATE_SECONDS, News, Offer, Poll, StateOrigin
+from coordination.leader.components.following import LATE_SECONDS, FolderOffer, FollowerNews, Poll, StateOrigin
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.features.components.delivery.volumes import EditionReader
@@ -91,7 +91,7 @@ class Followers(AttemptHook):
 class _Coming:
     """The editions of one copy, or of all ranks of a gang, from their offer to their delivery."""
 
-    offers: list[Offer]
+    offers: list[FolderOffer]
     download: asyncio.Task[None]
     since: float = field(default_factory=time.monotonic)
     obstacle: str = ""
@@ -109,7 +109,7 @@ class _Follower:
         self._path = path
         self.may_start = asyncio.Event()
         self._arrived = asyncio.Event()
-        self._has: dict[str, Offer] = {}  # this and the next three are by the name of the source
+        self._has: dict[str, FolderOffer] = {}  # this and the next three are by the name of the source
         self._readers = defaultdict[str, EditionReader](partial(EditionReader, files.store))
         self._skipped: dict[str, Sequence[str]] = {}
         self._withheld: dict[str, dict[bytes, float]] = {}  # since when snapshots have lacked each open file
@@ -148,7 +148,7 @@ class _Follower:
         now = time.monotonic()
         await asyncio.sleep(max(polled_at + seconds - now, min(now - began, AGAIN_SECONDS)))
 
-    async def _poll(self) -> News:
+    async def _poll(self) -> FollowerNews:
         has = {name: offer.serial for name, offer in self._has.items()}
         has |= {offer.name: offer.serial for coming in self._coming.values() for offer in coming.offers}
         poll = Poll(*self._job.key, self._path, has, list(self._coming))
@@ -158,13 +158,13 @@ class _Follower:
             if error.status != 404:
                 raise
         if self._coming:  # an older leader keeps trees only until the next call
-            return News()
-        offers = map(Offer.of, await self._leader.followed(self._files.node, *self._job.key, self._path))
-        return News([offer for offer in offers if has.get(offer.name) != offer.serial])
+            return FollowerNews()
+        offers = map(FolderOffer.of, await self._leader.followed(self._files.node, *self._job.key, self._path))
+        return FollowerNews([offer for offer in offers if has.get(offer.name) != offer.serial])
 
-    def _note(self, news: News) -> None:
+    def _note(self, news: FollowerNews) -> None:
         self._late = news.late
-        by_job = defaultdict[str, list[Offer]](list)
+        by_job = defaultdict[str, list[FolderOffer]](list)
         for offer in news.offers:
             by_job[offer.job].append(offer)
         for id, offers in by_job.items():
@@ -183,7 +183,7 @@ class _Follower:
         if self._awaited is not None and self._awaited.get(id):
             self._awaited[id] -= 1
 
-    async def _download(self, offers: Sequence[Offer]) -> None:
+    async def _download(self, offers: Sequence[FolderOffer]) -> None:
         if offers[0].job in self._failures:
             await asyncio.sleep(AGAIN_SECONDS)
         for offer in offers:
@@ -223,7 +223,7 @@ class _Follower:
             for offer in self._coming.pop(id).offers:
                 await self._replace(offer)
 
-    async def _replace(self, offer: Offer) -> None:
+    async def _replace(self, offer: FolderOffer) -> None:
         old = self._has.get(offer.name)
         self._has[offer.name] = offer
         if old is not None and self._files.peers.is_untrusted:  # on other nodes, the source has that done
@@ -238,7 +238,7 @@ class _Follower:
         if len(self._failures[id]) == TRIES_BEFORE_START and field["follow"][self._path] not in field["needs"]:
             self._count_delivery(id)
 
-    def _write(self, offers: Iterable[Offer]) -> dict[str, str]:
+    def _write(self, offers: Iterable[FolderOffer]) -> dict[str, str]:
         """Blocks."""
         store = self._files.store
         editions = [self._readers[offer.name].read(offer) for offer in offers]

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from coordination.leader.components.following import Offer, StateOrigin
+from coordination.leader.components.following import FolderOffer, StateOrigin
 from p2p.features.components.delivery.editions import EMPTY, Edition, EditionFile, FilePiece, Notes, VersionContent
 from p2p.filestore.storing.store import Store
 from p2p.transfer.tree import MAX_BYTES, BadTree, Entry, Tree, check_entry, shown, tree_of
@@ -98,7 +98,7 @@ class EditionReader:
         self._store = store
         self._items: dict[str, list[_Item]] = {}
 
-    def read(self, offer: Offer) -> Edition:
+    def read(self, offer: FolderOffer) -> Edition:
         """Raises Missing, and BadTree if a path or a link leads out of the folder."""
         try:
             if offer.serial.origin == StateOrigin.EDITION:

@@ -1,8 +1,8 @@
 """Gets the files of an ``hf://`` URL into the store, and downloads only those that no earlier download has.
 
 The input has exactly the files of one commit: the revision is resolved once, and a file is reused only if it has the
-checksum that this commit lists. Only trees that were downloaded with the same `Access` are searched, because knowing a
-checksum does not prove the right to read a file.
+checksum that this commit lists. Only trees that were downloaded with the same `UrlAccess` are searched, because knowing
+a checksum does not prove the right to read a file.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.agent.inputs import hub_fetch
 from p2p.worker.agent.inputs.hub_files import CollectedFiles
 from p2p.worker.agent.inputs.hub_listing import ARRIVING, FINISHED, HUB_ORDER, HubListing, have_same_files
-from p2p.worker.agent.inputs.url_access import Access
+from p2p.worker.agent.inputs.url_access import UrlAccess
 from p2p.worker.agent.inputs.url_download import POLL_SECONDS, DownloadFailed, run_fetcher, scratch_folder
 
 STORE_SECONDS = 10.0  # how often finished files move into the store, where they outlast a crash of the node
@@ -38,7 +38,7 @@ class HubRequest(NamedTuple):
     url: str
     key: str  # in the cache of trees
     shared: bool
-    access: Access
+    access: UrlAccess
     probe: bool  # see `url_download.download`
     previous_root: str  # of the URL's newest copy on any node, or ""
     related_roots: Sequence[str]  # of other inputs from this repository, on this node

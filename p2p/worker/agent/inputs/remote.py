@@ -28,7 +28,7 @@ from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs import hub_urls, url_access, url_scope
 from p2p.worker.agent.inputs.confined_fetch import DENIED
 from p2p.worker.agent.inputs.hub_download import HubDownload, HubRequest
-from p2p.worker.agent.inputs.url_access import OF_NODE, PUBLIC, Access
+from p2p.worker.agent.inputs.url_access import OF_NODE, PUBLIC, UrlAccess
 from p2p.worker.agent.inputs.url_download import DownloadFailed, download
 from p2p.worker.agent.inputs.url_helpers import Errands, Helpers, NotHelped
 from p2p.worker.attempt.job_spec import InputSpec
@@ -76,7 +76,7 @@ class _Remote:
     url: str
     key: str
     shared: bool
-    access: Access
+    access: UrlAccess
     jobs: list[LocalJob] = field(default_factory=list)  # that wait for it
     doing: str = ""
     root: str = ""  # once it is here
@@ -127,7 +127,7 @@ class RemoteInputs:
             for path, job_input in job.spec.inputs.items()
         }
 
-    def _remote(self, url: str, access: Access) -> _Remote:
+    def _remote(self, url: str, access: UrlAccess) -> _Remote:
         shared = self._files.settings.share_urls and url_scope.is_same_everywhere(url, os.environ)
         return _Remote(url, url_scope.key_of(url, os.environ, access.scope), shared, access)
 

@@ -30,7 +30,7 @@ _OF_MACHINE = re.compile(
 )
 
 
-class Access(NamedTuple):
+class UrlAccess(NamedTuple):
     scope: str = ""  # part of the key in the cache; empty for the node's own rights
     credentials: Mapping[str, str] = MappingProxyType({})  # the job's own
     reach: Reach | None = None  # for a file of the host
@@ -46,10 +46,10 @@ class Access(NamedTuple):
         return {**env, **(self.credentials or {name: json.dumps(value) for name, value in _ANONYMOUS.items()})}
 
 
-OF_NODE, PUBLIC = Access(), Access("public")  # another node can download with these two
+OF_NODE, PUBLIC = UrlAccess(), UrlAccess("public")  # another node can download with these two
 
 
-def of(job: LocalJob, url: str) -> Access:
+def of(job: LocalJob, url: str) -> UrlAccess:
     """Raises Denied. Blocks."""
     if not job.spec.confined:
         return OF_NODE
@@ -62,17 +62,17 @@ def of(job: LocalJob, url: str) -> Access:
         )
     if job.reach is not None and (denial := job.reach.denial(url.removeprefix("file://"))):
         raise Denied(f"its input {denial}")
-    return Access(json.dumps([job.spec.user]), reach=job.reach)
+    return UrlAccess(json.dumps([job.spec.user]), reach=job.reach)
 
 
-def with_own_credentials(job: LocalJob, url: str) -> Access | None:
+def with_own_credentials(job: LocalJob, url: str) -> UrlAccess | None:
     """None if the job has none for this URL."""
     given = {**job.spec.env, **(job.secrets.values if job.secrets else {})}
     own = {name: given[name] for name in _CREDENTIALS.get(urlsplit(url).scheme, ()) if name in given}
-    return Access(json.dumps([job.spec.user, own]), own) if own else None
+    return UrlAccess(json.dumps([job.spec.user, own]), own) if own else None
 
 
-def advice(url: str, access: Access) -> str:
+def advice(url: str, access: UrlAccess) -> str:
     """For the message about a failed download."""
     if access == OF_NODE and url.startswith("hf://"):
         return ". A gated or private repository needs --secret HF_TOKEN"

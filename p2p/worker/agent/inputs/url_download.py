@@ -25,7 +25,7 @@ from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree
 from p2p.worker import side_process
 from p2p.worker.agent.inputs import confined_fetch
-from p2p.worker.agent.inputs.url_access import OF_NODE, Access
+from p2p.worker.agent.inputs.url_access import OF_NODE, UrlAccess
 from p2p.worker.machine import job_environment
 
 LOG = "log"
@@ -42,7 +42,7 @@ class DownloadFailed(Unavailable):
 
 
 async def download(
-    files: NodeFiles, url: str, mark: str, *, probe: bool, report: Callable[[str], None], access: Access = OF_NODE
+    files: NodeFiles, url: str, mark: str, *, probe: bool, report: Callable[[str], None], access: UrlAccess = OF_NODE
 ) -> tuple[str | None, str]:
     """Downloads a URL into the store, by running `remote_fetch` in a separate process. Returns the root of the content,
     or None if it is that of `mark`, and the new mark. With `probe`, a server that accepts no connection is not tried
@@ -71,7 +71,7 @@ async def scratch_folder(files: NodeFiles) -> AsyncIterator[Path]:
 
 
 async def run_fetcher(
-    files: NodeFiles, program: str, order_file: Path, order: object, url: str, access: Access
+    files: NodeFiles, program: str, order_file: Path, order: object, url: str, access: UrlAccess
 ) -> dict[str, Any]:
     """Runs `remote_fetch` or `hub_fetch` beside `order_file`, and returns its answer. Raises DownloadFailed."""
     folder = order_file.parent
@@ -102,7 +102,7 @@ def _activity(url: str, folder: Path) -> str:
     return f"checking its input {shown(url)}"
 
 
-def _write_order(order_file: Path, order: object, access: Access) -> None:
+def _write_order(order_file: Path, order: object, access: UrlAccess) -> None:
     order_file.write_text(json.dumps(order), encoding="utf-8")
     if access.reach is not None:
         readable = [*access.reach.read, *access.reach.write]

@@ -26,7 +26,7 @@ SERVER_VARIABLES = re.compile("|".join([*_S3, *_GCS, "HF_ENDPOINT", "(?i:(https?
 
 def key_of(url: str, env: Mapping[str, str], scope: str = "") -> str:
     """The URL's key in the cache of trees. Nodes whose drivers use different servers get different keys. `scope` is
-    that of a `url_access.Access`."""
+    that of a `url_access.UrlAccess`."""
     return digest_of(json.dumps(["url", url, _servers(url, env), *filter(None, [scope])]).encode()).hex()
 
 

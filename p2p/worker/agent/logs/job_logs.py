@@ -31,12 +31,12 @@ from coordination.queue.tables.logs import EMPTY
 from coordination.retries import STEADY
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.additions import TreeAddition
 from p2p.filestore.storing.store import Missing
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import cancel_all, run_periodically, spawn, wait_for_event
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
-from p2p.worker.agent.logs.log_trees import TreeWriter, Written, written_in
+from p2p.worker.agent.logs.log_trees import LogFileState, TreeWriter, written_in
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
@@ -72,13 +72,13 @@ class _Task:
 class _Periodic:
     """The last copy of a running attempt."""
 
-    files: list[Written]
+    files: list[LogFileState]
     at: float  # monotonic
     root: str = ""
     nodes: Collection[str] = ()
 
 
-class Finished(NamedTuple):
+class FinishedLogs(NamedTuple):
     job: LocalJob
     report: AttemptReport
     is_awaited: bool  # its result waits for its logs
@@ -88,7 +88,7 @@ class Finished(NamedTuple):
 class Noted(NamedTuple):
     """The logs of finished attempts."""
 
-    awaited: dict[LogSource, list[Written]]
+    awaited: dict[LogSource, list[LogFileState]]
     later: list[LogSource]
     empty: list[AttemptLog]
 
@@ -96,7 +96,7 @@ class Noted(NamedTuple):
 class _Found(NamedTuple):
     task: _Task
     folder: str
-    files: list[Written]
+    files: list[LogFileState]
 
 
 class JobLogs:
@@ -131,7 +131,7 @@ class JobLogs:
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 
-    def note(self, ended: Sequence[Finished]) -> Noted:
+    def note(self, ended: Sequence[FinishedLogs]) -> Noted:
         """Finds the logs for `take`, and lists those for a restart that no result waits for. The runner still has the
         other attempts then. Blocks."""
         noted = Noted({}, [], [])
@@ -329,7 +329,7 @@ class JobLogs:
                     self._replaced[last.root] = last.nodes
                 last.files, last.root, last.nodes = one.files, root, nodes
 
-    def _write(self, batch: list[_Found]) -> tuple[Addition, list[AttemptLog]]:
+    def _write(self, batch: list[_Found]) -> tuple[TreeAddition, list[AttemptLog]]:
         now_ns, items = time.time_ns(), []
         with TreeWriter(self._files.store, self._stream_bytes) as writer:
             for task, folder, files in batch:

@@ -22,7 +22,7 @@ from typing import IO, NamedTuple
 
 import msgpack
 
-from p2p.filestore.storing.additions import Addition
+from p2p.filestore.storing.additions import TreeAddition
 from p2p.filestore.storing.store import Missing, Store
 from p2p.runner.masking import Mask
 from p2p.runner.stream import CapturedStream, KeptRange
@@ -50,14 +50,14 @@ _NAMES = frozenset((*STREAMS, *_MOST_BYTES))
 _MODE = stat.S_IFREG | 0o600
 
 
-class Written(NamedTuple):
+class LogFileState(NamedTuple):
     name: str
     size: int
     mtime_ns: int
     is_cut: bool  # the cap has moved a part of it into another file, see `CapturedStream`
 
 
-def written_in(folder: str, names: Collection[str] = ()) -> list[Written]:
+def written_in(folder: str, names: Collection[str] = ()) -> list[LogFileState]:
     """The logs and curves in an attempt's folder that are not empty. `names` are its entries, if they are known."""
     found = []
     names = names or names_in(folder)
@@ -68,7 +68,7 @@ def written_in(folder: str, names: Collection[str] = ()) -> list[Written]:
             continue
         is_cut = f"{name}.old" in names or f"{name}.cut" in names
         if stat.S_ISREG(status.st_mode) and (status.st_size or is_cut):
-            found.append(Written(name, status.st_size, status.st_mtime_ns, is_cut))
+            found.append(LogFileState(name, status.st_size, status.st_mtime_ns, is_cut))
     return found
 
 
@@ -90,7 +90,7 @@ class TreeWriter:
         if self._spool is not None:
             self._spool.close()
 
-    def add(self, job: str, attempt: int, folder: str, files: list[Written], mask: Mask | None = None) -> int:
+    def add(self, job: str, attempt: int, folder: str, files: list[LogFileState], mask: Mask | None = None) -> int:
         """Reads these files as they are now, and returns the number of bytes. `mask` applies to the curves, which the
         job writes itself. Raises OSError."""
         key, total = f"{job}.{attempt}", 0
@@ -119,7 +119,7 @@ class TreeWriter:
             self._spool.flush()
         return offset, len(data), None
 
-    def finish(self, stamp: int, make_room: Callable[[int], None]) -> Addition:
+    def finish(self, stamp: int, make_room: Callable[[int], None]) -> TreeAddition:
         """Returns the tree, which the caller must add to the store. One with new segments is already there. Trees with
         different stamps differ, so one can be deleted while the other is being recorded. Raises OSError, and Missing if
         the store has lost a segment since `add`."""
@@ -129,10 +129,10 @@ class TreeWriter:
         tree = tree_of([entry, *self._segments])
         if self._store.has(tree.root):
             self._store.touch(tree.root)
-            return Addition(tree, {})
+            return TreeAddition(tree, {})
         make_room(len(pack) + len(self._spooled) * SEGMENT_BYTES)
         if not self._spooled:
-            return Addition(tree, {entry.object: pack})
+            return TreeAddition(tree, {entry.object: pack})
         arrival = self._store.receive(tree)
         for number in arrival.missing():
             part = arrival.parts[number]
@@ -141,10 +141,10 @@ class TreeWriter:
             elif self._spool is not None and part.object in self._spooled:
                 arrival.write(number, read_fully(self._spool.fileno(), part.length, self._spooled[part.object]))
         arrival.finish()
-        return Addition(tree, {})
+        return TreeAddition(tree, {})
 
 
-def _pieces(path: str, file: Written, most_bytes: int | None) -> Iterator[tuple[int, bytes]]:
+def _pieces(path: str, file: LogFileState, most_bytes: int | None) -> Iterator[tuple[int, bytes]]:
     """What is kept of a file, or about its last `most_bytes`, cut at the multiples of `SEGMENT_BYTES`."""
     if file.size <= SMALL_BYTES and not file.is_cut:
         with opened(path) as handle:

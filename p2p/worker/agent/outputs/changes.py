@@ -54,7 +54,7 @@ _CORE_NAME = re.compile(rb"core(\..+)?", re.DOTALL)
 _ELF_CORE = re.compile(rb"\x7fELF.{12}(\x04\x00|\x00\x04)", re.DOTALL)  # e_type is ET_CORE, in either byte order
 
 
-class Change(NamedTuple):
+class ChangedPath(NamedTuple):
     """A new or changed path, relative to the top of the working directory. A directory is one that cannot be read."""
 
     path: bytes
@@ -96,14 +96,14 @@ def _await_tick(handle: int, after_ns: int) -> None:
         os.utime(handle)
 
 
-def changes(job: LocalJob) -> Iterator[Change]:
+def changes(job: LocalJob) -> Iterator[ChangedPath]:
     for path, stamp in changed(job):
         size = stamp.size if stamp.is_file else 0
         hole_bytes = 0
         if size >= LEAST_BYTES:
             with suppress(OSError):
                 hole_bytes = max(size - data_bytes_at(job.work / os.fsdecode(path)), 0)
-        yield Change(path, size, stamp.is_link, hole_bytes)
+        yield ChangedPath(path, size, stamp.is_link, hole_bytes)
 
 
 def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: True) -> Iterator[tuple[bytes, Stamp]]:
@@ -123,7 +123,7 @@ def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: Tru
             yield path, stamp
 
 
-def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
+def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[ChangedPath]:
     """The files that a job wrote into its inputs or into directories beside its working directory, relative to the
     attempt's folder. Writes to a mounted input are in the overlay's scratch directory."""
     if not job.spec.has_work_folder or job.started_ms is None:
@@ -135,7 +135,7 @@ def strays(job: LocalJob, since_ns: int | None = None) -> Iterator[Change]:
             for path, stamp, _ in walk(top, skips=lambda path, name: False, is_foreign=lambda path, names: False):
                 # An input keeps its mtime, which may be in the future. A change of its mode alone is no write.
                 if stamp.is_file and min(stamp.mtime_ns, stamp.ctime_ns) >= since_ns:
-                    yield Change(start + path, stamp.size, is_link=False)
+                    yield ChangedPath(start + path, stamp.size, is_link=False)
 
 
 def _beside_work(job: LocalJob) -> list[Path]:

@@ -24,7 +24,7 @@ from p2p.filestore.freeing.keeper import size_text
 from p2p.runner.linux import processes
 from p2p.system.reach import is_within
 from p2p.system.tasks import run_periodically
-from p2p.worker.agent.outputs.outside_search import MOST_FILES, Search, Written
+from p2p.worker.agent.outputs.outside_search import MOST_FILES, OutsideFile, Search
 from p2p.worker.agent.outputs.undeclared import CPU_SHARE, LARGE_BYTES, UndeclaredFiles, rest_is_scratch
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.confinement.site import TMP
@@ -119,7 +119,7 @@ class OutsideFiles:
             text += f". The search stopped after {MOST_FILES:,} files"
         return [FILES_OUTSIDE(f"{text}{self._advice(job, found)}", node=node.node, paths=list(places))]
 
-    def _search(self, job: LocalJob, until_ms: int) -> list[Written]:
+    def _search(self, job: LocalJob, until_ms: int) -> list[OutsideFile]:
         search, seen = Search(job, until_ms), job.outside
         temporary = None if job.confinement is None else Path(job.confinement.temporary)
         found = job.act(
@@ -137,7 +137,7 @@ class OutsideFiles:
         paths.update(*(list(other.outside.opened) for other in self._jobs() if other is not job))
         return paths.difference(list(job.outside.opened))
 
-    def _advice(self, job: LocalJob, found: Sequence[Written]) -> str:
+    def _advice(self, job: LocalJob, found: Sequence[OutsideFile]) -> str:
         """A member's next job can read its user's directories, but not the folder of this attempt."""
         own = os.path.realpath(job.folder)
         is_closed = job.confinement is not None and any(is_within(file.path, [own]) for file in found)
@@ -177,7 +177,7 @@ async def _unless_hung(job: LocalJob, search: Callable[[], T]) -> T | None:
     return None
 
 
-def _by_place(job: LocalJob, found: Iterable[Written]) -> dict[str, list[Written]]:
+def _by_place(job: LocalJob, found: Iterable[OutsideFile]) -> dict[str, list[OutsideFile]]:
     """Groups files by the deepest directory that has all those of one start, the largest group first."""
     by_start = defaultdict(list)
     for file in found:
@@ -186,7 +186,7 @@ def _by_place(job: LocalJob, found: Iterable[Written]) -> dict[str, list[Written
     return {_for_next_job(job, os.path.commonpath([file.path for file in group])): group for group in groups}
 
 
-def _summary(places: dict[str, list[Written]]) -> str:
+def _summary(places: dict[str, list[OutsideFile]]) -> str:
     described = []
     for place, group in places.items():
         size = size_text(sum(file.size for file in group))

@@ -48,7 +48,7 @@ _ATTEMPT = re.compile(r".+\.[0-9]+")
 _FIRST_WORD = re.compile(r"[A-Za-z]*")
 
 
-class Written(NamedTuple):
+class OutsideFile(NamedTuple):
     path: str  # on the host, without links
     size: int
     start: str  # the file itself, or the directory above it at which the search began
@@ -85,21 +85,21 @@ class Search:
         self._unchanged_left = MOST_UNCHANGED * self._effort
         self._listings: dict[str, list[str]] = {}
 
-    def files(self, opened: Collection[str], *, is_alone: bool) -> list[Written]:
+    def files(self, opened: Collection[str], *, is_alone: bool) -> list[OutsideFile]:
         """`opened` are the paths that its processes had open for writing. `is_alone`: no other job has used its
         private directories."""
         found = {file.path: file for file in self._in_own_folder()}
         for start in dict.fromkeys(self._starts(opened, is_alone=is_alone)):
             for path, size in islice(self._changed_below(start), MOST_FILES - len(found)):
                 if path not in found or len(start) < len(found[path].start):
-                    found[path] = Written(path, size, start)
+                    found[path] = OutsideFile(path, size, start)
         has_ended = self._job.ended
         return [file for file in found.values() if not is_temporary(self._below_top(file.path), has_ended=has_ended)]
 
-    def _in_own_folder(self) -> Iterator[Written]:
+    def _in_own_folder(self) -> Iterator[OutsideFile]:
         for change in islice(strays(self._job, self._since_ns), MOST_FILES // 2):
             if change.size and not is_scratch(path := os.fsdecode(change.path)):
-                yield Written(f"{self._folder}/{path}", change.size, f"{self._folder}/{path.partition('/')[0]}")
+                yield OutsideFile(f"{self._folder}/{path}", change.size, f"{self._folder}/{path.partition('/')[0]}")
 
     # -- where to look -------------------------------------------------------------------------------------------------
 

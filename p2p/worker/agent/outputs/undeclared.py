@@ -28,7 +28,7 @@ from p2p.runner.confinement.behalf import by_node, thread_time
 from p2p.system.tasks import run_periodically
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown
-from p2p.worker.agent.outputs.changes import Change, changes, record_start, start_folder, strays
+from p2p.worker.agent.outputs.changes import ChangedPath, changes, record_start, start_folder, strays
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.job_folders import protect
@@ -43,7 +43,7 @@ CHECK_SECONDS = 15.0  # the shortest interval of `watch_unprotected`, and the ag
 CPU_SHARE = 0.0025  # of one core, for all jobs of the node: large directories lengthen the interval
 
 
-class Collected(NamedTuple):
+class UndeclaredOutputs(NamedTuple):
     """`scanned` is None if no file is kept. Add it to the store without hard links: a file in a working directory may
     be a hard link to one of the user's own."""
 
@@ -86,16 +86,16 @@ class UndeclaredFiles:
         kept, _ = _within(job.act(list, changes(job)), self.limit_bytes)
         return [change.path[len(start) :] for change in kept if change.path.startswith(start)]
 
-    def collect(self, job: LocalJob, *, owes_outputs: bool = True) -> Collected:
+    def collect(self, job: LocalJob, *, owes_outputs: bool = True) -> UndeclaredOutputs:
         """The outputs of a finished attempt that has no others. Raises BadTree."""
         return job.act(self._collect, job, owes_outputs)
 
-    def _collect(self, job: LocalJob, owes_outputs: bool) -> Collected:
+    def _collect(self, job: LocalJob, owes_outputs: bool) -> UndeclaredOutputs:
         if job.spec.recurring and not may_fall_back(job):
-            return Collected(None, self._left_behind(job, owes_outputs))
+            return UndeclaredOutputs(None, self._left_behind(job, owes_outputs))
         found = list(changes(job)) if may_fall_back(job) else []
         if all(change.is_link for change in found):
-            return Collected(None, self._strays(job, owes_outputs))
+            return UndeclaredOutputs(None, self._strays(job, owes_outputs))
         base, found = _relative(job, found)
         kept, left = _within(found, self.limit_bytes)
         scanned = scan(base, [change.path for change in kept], lenient=True)
@@ -107,7 +107,9 @@ class UndeclaredFiles:
             limit = f"{self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files"
             reason = f"exceeded the limit for undeclared files ({limit})"
             warnings.insert(0, SOME_OUTPUTS_DROPPED(f"{_summary(left)} {reason}. {self._advice(job, base, left)}"))
-        return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job, owes_outputs)])
+        return UndeclaredOutputs(
+            scanned if scanned.tree.entries else None, [*warnings, *self._strays(job, owes_outputs)]
+        )
 
     def left_behind(self, job: LocalJob, *, owes_outputs: bool = True) -> list[JobWarning]:
         """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
@@ -144,7 +146,7 @@ class UndeclaredFiles:
         advice = f"To protect such files against a node failure, {_declare(job, 'submit the job with', base, found)}"
         return f"no snapshot covers {_summary(found)} in the working directory. {advice}"
 
-    def _advice(self, job: LocalJob, base: Path, left: Sequence[Change]) -> str:
+    def _advice(self, job: LocalJob, base: Path, left: Sequence[ChangedPath]) -> str:
         days = self.keep_hours / 24
         period = f"{days:.3g} days" if days >= 2 else f"{self.keep_hours:.3g} h"
         where = f"The files stay in {base} on node {self.node} (host {self.host}) for up to {period}"
@@ -183,7 +185,7 @@ def rest_is_scratch(job: LocalJob, *, owes_outputs: bool) -> bool:
     return not job.spec.output_paths and os.path.lexists(job.folder / "result.json")
 
 
-def _relative(job: LocalJob, found: list[Change]) -> tuple[Path, list[Change]]:
+def _relative(job: LocalJob, found: list[ChangedPath]) -> tuple[Path, list[ChangedPath]]:
     """A directory, and the changes relative to it: the one where the job started, or the top of the working directory
     if the job wrote outside that."""
     start = start_folder(job)
@@ -192,12 +194,12 @@ def _relative(job: LocalJob, found: list[Change]) -> tuple[Path, list[Change]]:
     return job.work / os.fsdecode(start), [change._replace(path=change.path[len(start) + 1 :]) for change in found]
 
 
-def _within(found: Sequence[Change], limit_bytes: int) -> tuple[list[Change], list[Change]]:
+def _within(found: Sequence[ChangedPath], limit_bytes: int) -> tuple[list[ChangedPath], list[ChangedPath]]:
     """Splits files into those that fit and the rest. Small top-level directories come first, so an unpacked dataset of
     small files does not displace a checkpoint. Within a directory, small files come first."""
     totals = _totals(found)
-    kept: list[Change] = []
-    left: list[Change] = []
+    kept: list[ChangedPath] = []
+    left: list[ChangedPath] = []
     free = limit_bytes
     for change in sorted(
         found, key=lambda change: (totals[_top(change)], _top(change), change.data_bytes, change.path)
@@ -210,7 +212,7 @@ def _within(found: Sequence[Change], limit_bytes: int) -> tuple[list[Change], li
     return kept, left
 
 
-def _skipped_warnings(scanned: Scanned, kept: Sequence[Change]) -> list[JobWarning]:
+def _skipped_warnings(scanned: Scanned, kept: Sequence[ChangedPath]) -> list[JobWarning]:
     """An unreadable file is a dropped result. A link that leads outside is not, because tools such as wandb make them
     in every run."""
     names = {shown(change.path) for change in kept if change.is_link} if scanned.skipped else set()
@@ -219,7 +221,7 @@ def _skipped_warnings(scanned: Scanned, kept: Sequence[Change]) -> list[JobWarni
     return [kind(first_of(some)) for kind, some in ((SOME_OUTPUTS_DROPPED, others), (FILES_NOT_KEPT, links)) if some]
 
 
-def _write_keep_script(job: LocalJob, base: Path, left: Sequence[Change]) -> Path:
+def _write_keep_script(job: LocalJob, base: Path, left: Sequence[ChangedPath]) -> Path:
     script, names = job.folder / KEEP_SCRIPT, job.folder / KEEP_LIST
     write_new(names, b"".join(change.path + b"\0" for change in left if not change.is_link))
     link = f'xargs -0 cp -l --parents -t "$P2P_OUTPUT_DIR" -- < {shlex.quote(str(names))}'
@@ -227,7 +229,7 @@ def _write_keep_script(job: LocalJob, base: Path, left: Sequence[Change]) -> Pat
     return script
 
 
-def _declare(job: LocalJob, verb: str, base: Path, found: Sequence[Change]) -> str:
+def _declare(job: LocalJob, verb: str, base: Path, found: Sequence[ChangedPath]) -> str:
     """The advice to declare the largest top-level paths as outputs."""
     start = job.work / os.fsdecode(start_folder(job))
     if base != start:
@@ -241,28 +243,28 @@ def declare_outputs(job: LocalJob, verb: str, *paths: str) -> str:
     return job.spec.spelling.use(verb, "--outputs" if job.spec.slurm and not job.spec.recurring else "--output", *paths)
 
 
-def _summary(found: Sequence[Change]) -> str:
+def _summary(found: Sequence[ChangedPath]) -> str:
     """``2 files (1.3 GB, the largest is 'out/ckpt.pt')``"""
     largest, size = shown(max(found, key=lambda change: change.size).path), size_text(_size(found))
     return f"{largest} ({size})" if len(found) == 1 else f"{len(found):,} files ({size}, the largest is {largest})"
 
 
-def _totals(found: Sequence[Change]) -> Counter[bytes]:
+def _totals(found: Sequence[ChangedPath]) -> Counter[bytes]:
     totals: Counter[bytes] = Counter()
     for change in found:
         totals[_top(change)] += change.data_bytes
     return totals
 
 
-def _top(change: Change) -> bytes:
+def _top(change: ChangedPath) -> bytes:
     return change.path.partition(b"/")[0]
 
 
-def _matters(found: Sequence[Change]) -> bool:
+def _matters(found: Sequence[ChangedPath]) -> bool:
     return _size(found) >= LARGE_BYTES or any(change.size and is_weights(change.path) for change in found)
 
 
-def _size(found: Sequence[Change]) -> int:
+def _size(found: Sequence[ChangedPath]) -> int:
     return sum(change.size for change in found)
 
 

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from coordination.leader.retry_decision import LONG_MS
-from coordination.leader.snapshots.offers import MIX_AFTER_MS, MIX_OVERDUE_MS, Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import MIX_AFTER_MS, MIX_OVERDUE_MS, CandidateSnapshot, OfferedSnapshots
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import FAILED, SnapshotTable
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -26,7 +26,7 @@ class Training(Leader):
         """Returns the job's state after a failed attempt, and the tree for the next one."""
         await self.start("n1")
         for snapshot in snapshots:
-            await self.offer(0, 1, Candidate(1, snapshot, 0, 0, 0))
+            await self.offer(0, 1, CandidateSnapshot(1, snapshot, 0, 0, 0))
         started_ms = self.clock.now - ran_ms
         done = c.AttemptDone("a", self.attempts["a"], "n1", False, None, error, code, True, started_ms, cause)
         await self.dispatcher.results.finish((done,))
@@ -34,7 +34,7 @@ class Training(Leader):
         return self.reader.job("a")["state"], next(iter(self.restores), None)
 
     async def offer(self, rank, nodes, *candidates, ended=False, is_copying=False):
-        offer = SnapshotOffer("a", self.attempts["a"], rank, nodes, ended, candidates, is_copying)
+        offer = OfferedSnapshots("a", self.attempts["a"], rank, nodes, ended, candidates, is_copying)
         await self.dispatcher.snapshots.offer([offer])
 
     def add(self, **body):
@@ -131,7 +131,7 @@ async def test_overdue_save_falls_back_to_the_undoubted_one_and_not_to_its_later
 async def test_undoubted_moment_of_a_gang_is_recorded_before_a_later_doubtful_one(job):
     job.add()
     await job.start("n1")
-    candidates = Candidate(1, state(A, 1), 9, 9, 5), Candidate(2, state(B, 2, **DOUBT), 1, 1, None)
+    candidates = CandidateSnapshot(1, state(A, 1), 9, 9, 5), CandidateSnapshot(2, state(B, 2, **DOUBT), 1, 1, None)
     for rank in (0, 1, 0):
         await job.offer(rank, 2, *candidates, ended=True)
     assert job.restores == [A, B]
@@ -140,22 +140,22 @@ async def test_undoubted_moment_of_a_gang_is_recorded_before_a_later_doubtful_on
 async def test_gang_that_exits_without_a_common_moment_keeps_its_only_state(job):
     job.add()
     await job.start("n1")
-    await job.offer(0, 2, Candidate(1, state(A, 1), 9, 9, 8), ended=True)
-    await job.offer(1, 2, Candidate(1, state(B, 1, **DOUBT), 5, 5, None), ended=True)
+    await job.offer(0, 2, CandidateSnapshot(1, state(A, 1), 9, 9, 8), ended=True)
+    await job.offer(1, 2, CandidateSnapshot(1, state(B, 1, **DOUBT), 5, 5, None), ended=True)
     assert job.restores == [A]
 
 
 async def test_mixture_of_ranks_outranks_their_common_moment_only_when_it_is_overdue(job):
     async def offer_apart(after_ms, *, is_copying=False):
         job.clock.advance(after_ms)
-        await job.offer(0, 2, Candidate(2, state(B, 2), 9, 9, 8), is_copying=is_copying)
-        await job.offer(1, 2, Candidate(2, state(C, 2), 5, 5, 4))
+        await job.offer(0, 2, CandidateSnapshot(2, state(B, 2), 9, 9, 8), is_copying=is_copying)
+        await job.offer(1, 2, CandidateSnapshot(2, state(C, 2), 5, 5, 4))
         return job.restores
 
     job.add()
     await job.start("n1")
     for rank in (0, 1):
-        await job.offer(rank, 2, Candidate(1, state(A, 1), 9, 9, 0))
+        await job.offer(rank, 2, CandidateSnapshot(1, state(A, 1), 9, 9, 0))
     assert await offer_apart(MIX_AFTER_MS) == [A]
     assert await offer_apart(MIX_AFTER_MS, is_copying=True) == [A]
     assert await offer_apart(100) == [A, B]

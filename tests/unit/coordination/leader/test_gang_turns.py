@@ -6,7 +6,7 @@ from functools import cache
 
 import pytest
 
-from coordination.leader.snapshots.offers import Candidate, SnapshotOffer, SnapshotOffers
+from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots, SnapshotOffers
 from p2p.worker.snapshots.snapshot_copies import OFFERED
 from tests.unit.coordination.queue.test_snapshots import snapshot
 
@@ -34,10 +34,12 @@ class Member:
     def offer(self, now):
         is_copying = now < self.copied_at
         candidates = tuple(
-            Candidate(save, packed(save), 0, now - save * SAVE_MS - WRITE_MS, max(now - (save + 1) * SAVE_MS + 1, 0))
+            CandidateSnapshot(
+                save, packed(save), 0, now - save * SAVE_MS - WRITE_MS, max(now - (save + 1) * SAVE_MS + 1, 0)
+            )
             for save in self.saves[: -1 if is_copying else None][-OFFERED:]
         )
-        return SnapshotOffer("g", 1, self.rank, self.nodes, False, candidates, is_copying)
+        return OfferedSnapshots("g", 1, self.rank, self.nodes, False, candidates, is_copying)
 
 
 def run(members, until_ms, dies_ms=None):
@@ -66,7 +68,8 @@ def test_member_whose_log_was_copied_may_still_take_the_save_of_this_round():
 
     def offer(rank, serial, now, *, is_copying=False):
         offers.choose(
-            made := SnapshotOffer("g", 1, rank, 2, False, (Candidate(serial, None, 0, now, 0),), is_copying), now
+            made := OfferedSnapshots("g", 1, rank, 2, False, (CandidateSnapshot(serial, None, 0, now, 0),), is_copying),
+            now,
         )
         return offers.wait_ms(made, now)
 

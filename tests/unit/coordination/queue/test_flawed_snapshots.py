@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from coordination.leader.snapshots.offers import GANG_INTERVAL_MS, Candidate, SnapshotOffer, SnapshotOffers
+from coordination.leader.snapshots.offers import GANG_INTERVAL_MS, CandidateSnapshot, OfferedSnapshots, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.snapshot_ranking import MAX_KEPT, WORTH_A_RISK_MS, Ranked, first_of, switched, with_new
@@ -119,8 +119,11 @@ def test_gang_records_its_complete_moment_before_a_flawed_one():
     members = [[state(A, 1, **OVERDUE), state(B, 2, **UNPROVEN)], [state(C, 1), state(D, 2)]]
     for now in range(100, 4 * GANG_INTERVAL_MS, GANG_INTERVAL_MS):
         for rank, (older, newer) in enumerate(members):
-            candidates = Candidate(1, older, now, now, now - 10), Candidate(2, newer, now - 20, now - 20, 0)
-            offer = SnapshotOffer("a", 1, rank, 2, False, candidates)
+            candidates = (
+                CandidateSnapshot(1, older, now, now, now - 10),
+                CandidateSnapshot(2, newer, now - 20, now - 20, 0),
+            )
+            offer = OfferedSnapshots("a", 1, rank, 2, False, candidates)
             if chosen := offers.choose(offer, now):
                 offers.note_recorded(offer, chosen, now)
                 recorded_roots.append([member.serial for member in chosen])

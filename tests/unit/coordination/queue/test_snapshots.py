@@ -11,8 +11,8 @@ import pytest
 from coordination.leader.endings import Ending, Endings
 from coordination.leader.snapshots.offers import (
     GANG_INTERVAL_MS,
-    Candidate,
-    SnapshotOffer,
+    CandidateSnapshot,
+    OfferedSnapshots,
     SnapshotOffers,
     Timed,
     common_moment,
@@ -139,10 +139,12 @@ def test_the_next_attempt_waits_while_the_last_snapshot_is_copied():
 def offer(offers, now, rank, *periods, ended=False):
     """Offers candidates (save, since, until), and returns the saves that are recorded."""
     candidates = tuple(
-        Candidate(save, snapshot(f"{save:064x}"), now - since, now - since, None if until is None else now - until)
+        CandidateSnapshot(
+            save, snapshot(f"{save:064x}"), now - since, now - since, None if until is None else now - until
+        )
         for save, since, until in periods
     )
-    made = SnapshotOffer("g", 1, rank, 2, ended, candidates)
+    made = OfferedSnapshots("g", 1, rank, 2, ended, candidates)
     if chosen := offers.choose(made, now):
         offers.note_recorded(made, chosen, now)
     return [candidate.serial for candidate in chosen]

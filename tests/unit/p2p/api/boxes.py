@@ -43,7 +43,7 @@ from p2p.api import app as api
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
 from p2p.cluster.clocks import Clocks
-from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
+from p2p.cluster.leader_tracker import NOBODY, KnownLeader, LeaderTracker
 from p2p.cluster.membership.member import State
 from p2p.cluster.network import Network
 from p2p.cluster.peer_client import PeerClient, PeerRoute, routes
@@ -427,8 +427,8 @@ class Boxes:
         await box.dispatcher.begin_term()
         for name in heard_by.split():
             if name in self._boxes:
-                self._boxes[name].leadership.learn(Leader(Term(self.term), NodeId(box.name), box.address))
-        box.leadership.learn(Leader(Term(self.term), NodeId(box.name), box.address))
+                self._boxes[name].leadership.learn(KnownLeader(Term(self.term), NodeId(box.name), box.address))
+        box.leadership.learn(KnownLeader(Term(self.term), NodeId(box.name), box.address))
         box.leadership.wake_waiting()
 
     def inject(self, box: Box, *faults: Journal) -> None:

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from p2p.cluster import leader_tracker as leadership
-from p2p.cluster.leader_tracker import NOBODY, AskerGone, Deposed, Leader, LeaderTracker
+from p2p.cluster.leader_tracker import NOBODY, AskerGone, Deposed, KnownLeader, LeaderTracker
 from p2p.system.ids import NodeId, Term
 
 
-def leader_at(term: int, node: str | None, address: str | None = "there:1") -> Leader:
-    return Leader(Term(term), NodeId(node) if node is not None else None, address if node is not None else None)
+def leader_at(term: int, node: str | None, address: str | None = "there:1") -> KnownLeader:
+    return KnownLeader(Term(term), NodeId(node) if node is not None else None, address if node is not None else None)
 
 
 NEWS = [
@@ -39,7 +39,9 @@ NEWS = [
 
 
 @pytest.mark.parametrize(("known", "news", "then"), NEWS)
-async def test_learn_accepts_only_newer_information(known: Leader, news: Leader, then: Leader | None) -> None:
+async def test_learn_accepts_only_newer_information(
+    known: KnownLeader, news: KnownLeader, then: KnownLeader | None
+) -> None:
     tracker = LeaderTracker()
     tracker.leader = known
     assert tracker.learn(news) is (then is not None)
@@ -57,7 +59,7 @@ async def test_learn_accepts_only_newer_information(known: Leader, news: Leader,
     ],
 )
 async def test_lost_clears_the_leader_unless_a_later_term_is_known(
-    known: Leader, term: int, then: Leader | None
+    known: KnownLeader, term: int, then: KnownLeader | None
 ) -> None:
     tracker = LeaderTracker()
     tracker.leader = known
@@ -111,7 +113,7 @@ async def test_request_survives_changes_that_bring_no_new_leader() -> None:
 
 
 @pytest.mark.parametrize("next_", [leader_at(2, "b"), leader_at(2, "a")], ids=["another", "the same in another term"])
-async def test_request_is_aborted_when_a_new_leader_is_known(next_: Leader) -> None:
+async def test_request_is_aborted_when_a_new_leader_is_known(next_: KnownLeader) -> None:
     tracker = LeaderTracker()
     tracker.learn(leader_at(1, "a"))
     request = Request()
@@ -169,13 +171,13 @@ async def test_cancelled_caller_leaks_no_tasks() -> None:
 
 async def test_changes_counts_new_leaders_but_not_leaderless_periods() -> None:
     leadership = LeaderTracker()
-    first, again = Leader(Term(1), NodeId("a"), "a:1"), Leader(Term(3), NodeId("a"), "a:1")
+    first, again = KnownLeader(Term(1), NodeId("a"), "a:1"), KnownLeader(Term(3), NodeId("a"), "a:1")
     assert leadership.changes == 0
     leadership.learn(first._replace(address=None))
     leadership.learn(first)  # learning the address is not a change
     leadership.lost(Term(2))
     assert leadership.changes == 1
     leadership.learn(again)  # re-election in a new term is a change
-    leadership.learn(Leader(Term(4), NodeId("b"), "b:1"))
+    leadership.learn(KnownLeader(Term(4), NodeId("b"), "b:1"))
     leadership.wake_waiting()
     assert leadership.changes == 3

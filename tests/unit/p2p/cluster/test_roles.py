@@ -23,7 +23,7 @@ from p2p.cluster import cluster as module
 from p2p.cluster import formation, voter_admin
 from p2p.cluster.address_book import AddressBook
 from p2p.cluster.cluster import OWN_CONFLICT_SECONDS, Cluster, ClusterCallbacks
-from p2p.cluster.leader_tracker import Leader, LeaderTracker
+from p2p.cluster.leader_tracker import KnownLeader, LeaderTracker
 from p2p.cluster.lock_out import RemovedNodeGuard
 from p2p.cluster.membership.events import Joined
 from p2p.cluster.membership.hint import LeaderHint
@@ -231,10 +231,10 @@ async def test_leadership_callbacks_follow_the_established_term() -> None:
     assert (local.leads, local.leadership.leader.node) == ([], None)  # it must not serve requests yet
     local.role("leader", 2, A, established=True)
     await local.settled()
-    assert (local.leads, local.leadership.leader) == ([True], Leader(Term(2), NodeId("a"), "a:1"))
+    assert (local.leads, local.leadership.leader) == ([True], KnownLeader(Term(2), NodeId("a"), "a:1"))
     local.role("follower", 2, None)
     await local.settled()
-    assert (local.leads, local.leadership.leader) == ([True, False], Leader(Term(2), None, None))
+    assert (local.leads, local.leadership.leader) == ([True, False], KnownLeader(Term(2), None, None))
 
 
 async def test_losing_leadership_cancels_its_startup_and_runs_the_lost_callback() -> None:
@@ -299,18 +299,18 @@ async def test_removed_voter_keeps_the_leader_known_from_gossip() -> None:
     """The replica of a removed voter gets no more messages and forgets its leader, and gossip has no new term to
     announce. If the node forgot the leader too, it could neither forward nor claim until the next election."""
     local = LocalNode(voters="b c d")
-    local.leadership.learn(Leader(Term(5), NodeId("b"), "b:1"))
+    local.leadership.learn(KnownLeader(Term(5), NodeId("b"), "b:1"))
     local.role("follower", 5, None)
     assert local.leadership.leader.node == "b"
     voter = LocalNode()
-    voter.leadership.learn(Leader(Term(5), NodeId("b"), "b:1"))
+    voter.leadership.learn(KnownLeader(Term(5), NodeId("b"), "b:1"))
     voter.role("follower", 5, None)
     assert voter.leadership.leader.node is None
 
 
 async def test_removed_leader_does_not_consider_itself_leader() -> None:
     local = LocalNode(voters="b c d")
-    local.leadership.learn(Leader(Term(5), NodeId("a"), "a:1"))
+    local.leadership.learn(KnownLeader(Term(5), NodeId("a"), "a:1"))
     local._leads = True
     local.role("follower", 5, None)
     assert local.leadership.leader.node is None
@@ -318,7 +318,7 @@ async def test_removed_leader_does_not_consider_itself_leader() -> None:
 
 async def test_voter_replaced_while_offline_eventually_follows_gossip() -> None:
     local = LocalNode()
-    local.leadership.learn(Leader(Term(5), NodeId("b"), "b:1"))
+    local.leadership.learn(KnownLeader(Term(5), NodeId("b"), "b:1"))
     local.gossip.leader_hint = LeaderHint(5, NodeId("b"), "b:1")
     local.role("follower", 5, None)
     for _ in range(module.LEADERLESS_TURNS):
@@ -329,7 +329,7 @@ async def test_voter_replaced_while_offline_eventually_follows_gossip() -> None:
     assert local.leadership.leader.node is None  # a leader without recent contact may be frozen
     local.gossip.seen_age = 0.1
     local._follow_gossip()
-    assert local.leadership.leader == Leader(Term(5), NodeId("b"), "b:1")
+    assert local.leadership.leader == KnownLeader(Term(5), NodeId("b"), "b:1")
 
 
 @pytest.mark.parametrize(
@@ -337,7 +337,7 @@ async def test_voter_replaced_while_offline_eventually_follows_gossip() -> None:
 )
 async def test_stale_hint_or_hint_naming_this_node_is_ignored(hint: LeaderHint) -> None:
     local = LocalNode()
-    local.leadership.learn(Leader(Term(5), None, None))
+    local.leadership.learn(KnownLeader(Term(5), None, None))
     local.gossip.leader_hint = hint
     for _ in range(5):
         local._follow_gossip()
@@ -581,7 +581,7 @@ async def test_undialable_leader_hands_over_when_a_follower_is_ready() -> None:
     giving = asyncio.create_task(local._turn())
     while not local.driver.transfers:
         await asyncio.sleep(0)
-    local.leadership.learn(Leader(Term(2), NodeId("c"), "c:1"))
+    local.leadership.learn(KnownLeader(Term(2), NodeId("c"), "c:1"))
     await giving
     assert local.driver.transfers == [C]
 
@@ -627,7 +627,7 @@ async def test_transfer_to_a_named_voter_waits_until_it_has_caught_up(monkeypatc
             future.set_exception(refusals.pop())
         else:
             future.set_result(None)
-            local.leadership.learn(Leader(Term(2), NodeId("b"), "b:1"))
+            local.leadership.learn(KnownLeader(Term(2), NodeId("b"), "b:1"))
         return future
 
     monkeypatch.setattr(local.driver, "transfer", transfer)
@@ -672,7 +672,7 @@ async def test_losing_a_majority_of_voter_disks_raises_an_alert_with_a_remedy() 
     assert name == "votes_lost"
     assert "b, c of 3 voters" in told
     assert "p2pctl cluster recover" in told
-    local.leadership.learn(Leader(Term(3), NodeId("b"), "b:1"))
+    local.leadership.learn(KnownLeader(Term(3), NodeId("b"), "b:1"))
     await local._turn()
     assert local.alerts[1:] == [("votes_lost", "")]
 
@@ -771,10 +771,10 @@ def test_vote_is_needed_until_the_removal_is_committed() -> None:
     view, leaving = local.driver.view, {"leaving": True, "entries": KEEPING}
     local.gossip.records["a"].meta = leaving
     assert "no leader" in local.vote_needed().reason
-    local.leadership.learn(Leader(Term(1), NodeId("a"), "a:1"))
+    local.leadership.learn(KnownLeader(Term(1), NodeId("a"), "a:1"))
     assert "no other node can take over" in local.vote_needed().reason
     local.gossip.records["b"] = FakeGossip._record("b")
-    local.leadership.learn(Leader(Term(2), NodeId("b"), "b:1"))
+    local.leadership.learn(KnownLeader(Term(2), NodeId("b"), "b:1"))
     assert "older release" in local.vote_needed().reason and local.vote_needed().blocked
     view.config, view.config_index, view.leader = Config((B,)), 1, B
     assert "not committed" in local.vote_needed().reason

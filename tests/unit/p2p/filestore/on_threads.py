@@ -12,7 +12,7 @@ from typing import Any
 
 from config.settings import FileSettings
 from coordination.errors import Refused
-from coordination.leader.files.cached_trees import CacheReport, Request, Turn
+from coordination.leader.files.cached_trees import CacheReport, CacheRequest, CacheTurn
 from coordination.leader.files.holders import FileHolders
 from p2p.filestore.reporting.cache_reports import CacheReports
 from p2p.filestore.storing.store import Store
@@ -28,7 +28,7 @@ class CacheLeader:
         self.files, self.leaders_seen, self.now_ms = FileHolders(), 1, 0
         self.refusal: Refused | None = None
         self.expected: Collection[str] = ()  # the nodes whose reports a new leader waits for
-        self.asked = asyncio.Queue[Request]()
+        self.asked = asyncio.Queue[CacheRequest]()
 
     def change(self) -> None:
         self.files, self.leaders_seen = FileHolders(), self.leaders_seen + 1
@@ -38,7 +38,7 @@ class CacheLeader:
             raise self.refusal
         return self.files.cached.report(report)
 
-    async def cache_turn(self, request: Request) -> Turn:
+    async def cache_turn(self, request: CacheRequest) -> CacheTurn:
         self.asked.put_nowait(request)
         if self.refusal is not None:
             raise self.refusal

@@ -1,7 +1,7 @@
 import asyncio
 import stat
 
-from p2p.filestore.storing.additions import Addition, Additions
+from p2p.filestore.storing.additions import Additions, TreeAddition
 from p2p.filestore.storing.store import BadPart, Store
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry, tree_of
@@ -9,7 +9,7 @@ from p2p.transfer.tree import Entry, tree_of
 
 def addition_of(listed, given):
     entry = Entry(b"file", stat.S_IFREG | 0o644, len(listed), digest_of(listed))
-    return Addition(tree_of([entry]), {entry.object: given})
+    return TreeAddition(tree_of([entry]), {entry.object: given})
 
 
 async def test_failure_or_cancellation_of_one_tree_does_not_affect_the_others(tmp_path):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
 from coordination.leader.snapshots.site_copies import next_site_copies
 from coordination.queue import commands as c
 from p2p.cluster.membership.member import State
@@ -140,8 +140,8 @@ class FarTraining(Training):
         dispatcher, root = self.leader.dispatcher, f"{save:064}"
         for node in ("n1", "n2"):
             dispatcher.files.note_copy(root, node)
-        candidate = Candidate(save, state(root, save), 0, 0, None)
-        await dispatcher.snapshots.offer([SnapshotOffer("a", 1, 0, 1, False, (candidate,))])
+        candidate = CandidateSnapshot(save, state(root, save), 0, 0, None)
+        await dispatcher.snapshots.offer([OfferedSnapshots("a", 1, 0, 1, False, (candidate,))])
         await self.turn()
         live = await dispatcher.ask(lambda reader: reader.files.live_trees())
         return [int(root) for (root,) in live[root].ranking]

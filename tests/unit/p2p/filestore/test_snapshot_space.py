@@ -9,7 +9,7 @@ import pytest
 from config.settings import FileSettings
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import LOST, Absence
-from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -102,8 +102,8 @@ async def test_the_leader_lists_the_old_snapshots_that_a_node_still_has(tmp_path
     leader.give("j", "n1")
     leader.apply(c.Begin(leader.clock.now, "n1", (c.Began("j", 1, leader.clock.now),)))
     for root in roots:
-        candidate = Candidate(1, Snapshot(Outputs(root, 1, 1)).packed(), 0, 0, 0)
-        await snapshots.offer([SnapshotOffer("j", 1, 0, 1, False, (candidate,))])
+        candidate = CandidateSnapshot(1, Snapshot(Outputs(root, 1, 1)).packed(), 0, 0, 0)
+        await snapshots.offer([OfferedSnapshots("j", 1, 0, 1, False, (candidate,))])
     leader.dispatcher.files.report(FilesReport("n2", "life", 1, tuple(roots), whole=True))
     assert await snapshots.old_on("n2") == ([roots[0]], [(("j", 0, 2), (roots[1],))])
     assert await snapshots.old_on("n3") == ([], [])

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.files.cached_trees import MAKES, TURN_MS, WANTS, Request
+from coordination.leader.files.cached_trees import MAKES, TURN_MS, WANTS, CacheRequest
 from p2p.filestore import tree_cache
 from p2p.filestore.tree_cache import Cached, TreeCache, WantedTree
 from p2p.transfer.sending.scan import scan
@@ -144,7 +144,7 @@ async def test_each_node_raises_its_own_error_if_all_fail(nodes):
 @pytest.mark.parametrize("noticed", [False, True])
 async def test_maker_that_dies_frees_the_key(nodes, noticed):
     leader = nodes[0].leader
-    await leader.cache_turn(Request("gone", "key", WANTS))
+    await leader.cache_turn(CacheRequest("gone", "key", WANTS))
     task, what = await nodes[0].waiting()
     assert "gone" in what
     if noticed:
@@ -159,8 +159,8 @@ async def test_new_leader_learns_of_entries_and_makers(nodes):
     leader.change()
     await nodes[0].files.cache_reports.send()
     assert await nodes[1].get() == cached
-    await leader.cache_turn(Request("n1", "other", MAKES))
-    assert (await leader.cache_turn(Request("n2", "other", WANTS))).maker == "n1"
+    await leader.cache_turn(CacheRequest("n1", "other", MAKES))
+    assert (await leader.cache_turn(CacheRequest("n2", "other", WANTS))).maker == "n1"
 
 
 async def polled(leader):

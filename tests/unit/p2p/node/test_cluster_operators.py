@@ -16,7 +16,7 @@ from coordination.answers import Answer
 from coordination.errors import InvalidInput, Refused
 from coordination.unified_queue_populator import get_queue_populator
 from coordination.work_queue import get_work_queue
-from p2p.cluster.leader_tracker import Leader
+from p2p.cluster.leader_tracker import KnownLeader
 from p2p.node.serving import backend_for
 from p2p.system.ids import NodeId, Term
 from tests.unit.p2p.api.boxes import TOKEN, Box, Boxes, boxes
@@ -87,9 +87,9 @@ async def test_follower_gets_leader_only_state_from_the_leader(led: Boxes, aroun
 async def test_operation_fails_with_503_without_a_leader(led: Boxes, operation: str) -> None:
     backend = inside(led.b)
     for leader in (
-        Leader(Term(9), None, None),
-        Leader(Term(9), NodeId("b"), "b:1"),
-        Leader(Term(9), NodeId("h"), None),
+        KnownLeader(Term(9), None, None),
+        KnownLeader(Term(9), NodeId("b"), "b:1"),
+        KnownLeader(Term(9), NodeId("h"), None),
     ):
         led.b.leadership.leader = leader
         with pytest.raises(Refused) as error:

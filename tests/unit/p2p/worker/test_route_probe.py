@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from coordination.leader.route_checks import Listener, Probe
+from coordination.leader.route_checks import ProbeListener, RouteProbe
 from p2p.worker.agent import gang_ports, route_checks
 from tests.support.patience import HUNG
 
@@ -22,7 +22,7 @@ async def port(monkeypatch):
 
 
 async def probe(port, *addresses, key=b"key"):
-    return (await route_checks.probe(Probe("n", Listener(port, key, addresses))))[1:]
+    return (await route_checks.probe(RouteProbe("n", ProbeListener(port, key, addresses))))[1:]
 
 
 async def test_second_address_is_used_if_the_first_fails(port):

@@ -6,7 +6,7 @@ import pytest
 
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.next_hosts import KEPT_MS
-from coordination.leader.snapshots.offers import FUTILE, Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import FUTILE, CandidateSnapshot, OfferedSnapshots
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
 from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT, leader  # noqa: F401 - a fixture
@@ -19,8 +19,8 @@ async def test_each_host_fetches_its_own_files_and_the_holder_of_the_lost_ones_t
     await leader.start("job", "x", "lost", spec={**SPEC, "restore": "own"})
     await leader.add(*map(box, "abx"))
     for rank, (root, holder) in enumerate(zip(ROOTS, "ab", strict=True)):
-        candidate = Candidate(1, Snapshot(Outputs(root, 1 << 30, 1), resumes=True).packed(), 0, 0, 0)
-        await leader.dispatcher.snapshots.offer([SnapshotOffer("job", 1, rank, 2, False, (candidate,))])
+        candidate = CandidateSnapshot(1, Snapshot(Outputs(root, 1 << 30, 1), resumes=True).packed(), 0, 0, 0)
+        await leader.dispatcher.snapshots.offer([OfferedSnapshots("job", 1, rank, 2, False, (candidate,))])
         await leader.dispatcher.file_queries.report_files(FilesReport(holder, "life", 1, (root,), whole=True))
     await leader.pass_time(SUSPECT)
     fetched = {
@@ -46,8 +46,10 @@ async def test_survivor_keeps_its_rank_when_a_new_node_arrives_much_later(leader
 async def test_survivors_copies_are_futile_once_the_lost_members_last_snapshot_is_recorded(leader, has_newer):  # noqa: F811
     async def is_futile(rank, save, *, ended=False):
         age_ms = leader.clock.mono - saved_at[save]
-        candidate = Candidate(save + 1, Snapshot(Outputs(f"{rank}{save}" * 32, 1, 1)).packed(), age_ms, age_ms, age_ms)
-        receipt = await leader.dispatcher.snapshots.offer([SnapshotOffer("job", 1, rank, 2, ended, (candidate,))])
+        candidate = CandidateSnapshot(
+            save + 1, Snapshot(Outputs(f"{rank}{save}" * 32, 1, 1)).packed(), age_ms, age_ms, age_ms
+        )
+        receipt = await leader.dispatcher.snapshots.offer([OfferedSnapshots("job", 1, rank, 2, ended, (candidate,))])
         return receipt.waits_ms == [FUTILE]
 
     await leader.start("job", "x", "lost")

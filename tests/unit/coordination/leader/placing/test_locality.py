@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coordination.jobs.lane import environment_tag, url_tag
-from coordination.leader.files.cached_trees import CacheReport, Listing
+from coordination.leader.files.cached_trees import CacheReport, ListedCacheEntry
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.submitting.submission import MOST_TAGGED
 from coordination.scheduling.candidates import Candidates
@@ -26,7 +26,7 @@ def test_sweep_fills_the_nodes_with_most_of_its_files_first_and_then_the_others(
             environment_tag(*map(body.get, ("working_dir", "command", "environment", "setup", "user"))),
         ),
     }.items():
-        holders.cached.report(CacheReport(name, True, (Listing("id", tags),), ()))
+        holders.cached.report(CacheReport(name, True, (ListedCacheEntry("id", tags),), ()))
         candidates.put(PlannedNode.of(Offer(node=name, cpus=2)))
         candidates.set_open(name, True)
     chosen = ""

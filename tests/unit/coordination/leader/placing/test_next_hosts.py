@@ -13,7 +13,7 @@ from coordination.leader import next_hosts
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
-from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
@@ -66,7 +66,9 @@ class Leader(Workers):
 
     async def save(self, job, *holders):
         packed = Snapshot(Outputs(ROOT, 1 << 30, 1), resumes=True).packed()
-        await self.dispatcher.snapshots.offer([SnapshotOffer(job, 1, 0, 1, False, (Candidate(1, packed, 0, 0, 0),))])
+        await self.dispatcher.snapshots.offer(
+            [OfferedSnapshots(job, 1, 0, 1, False, (CandidateSnapshot(1, packed, 0, 0, 0),))]
+        )
         for node in holders:
             await self.dispatcher.file_queries.report_files(FilesReport(node, "life", 1, (ROOT,), whole=True))
 

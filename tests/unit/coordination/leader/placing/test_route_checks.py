@@ -12,7 +12,7 @@ from coordination import job_warnings
 from coordination.jobs.features import FEATURES, ROUTE_CHECKS
 from coordination.leader import route_checks
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.route_checks import Listener, ProbeResult
+from coordination.leader.route_checks import ProbeListener, ProbeResult
 from coordination.scheduling.gangs import PATIENCE_MS
 from p2p.worker.agent.heartbeats import _warning_of
 from p2p.worker.attempt.allocations import Allocations
@@ -21,7 +21,7 @@ from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling.virtual_cluster import box
 
-LISTENER = Listener(32_000, b"key", ("public", "lan"))
+LISTENER = ProbeListener(32_000, b"key", ("public", "lan"))
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.api.server import forward
 from p2p.cli.client import CliClient
-from p2p.cluster.leader_tracker import Leader
+from p2p.cluster.leader_tracker import KnownLeader
 from p2p.system.ids import NodeId, Term
 from tests.support.patience import patient
 from tests.support.ports import free_port
@@ -302,7 +302,7 @@ async def test_request_during_an_election_succeeds_after_it(three: Boxes) -> Non
 
 
 async def test_new_leader_responds_once_its_dispatcher_is_open(three: Boxes) -> None:
-    three.a.leadership.learn(Leader(Term(1), NodeId("a"), three.a.address))
+    three.a.leadership.learn(KnownLeader(Term(1), NodeId("a"), three.a.address))
     asking = asyncio.create_task(three.a.ask("POST", "/jobs", JOB))
     while not three.a.asked:
         await asyncio.sleep(0)
@@ -311,7 +311,7 @@ async def test_new_leader_responds_once_its_dispatcher_is_open(three: Boxes) -> 
 
 
 async def test_request_to_a_dead_leader_goes_to_its_successor(three: Boxes) -> None:
-    three.b.leadership.learn(Leader(Term(1), NodeId("x"), dead_address()))
+    three.b.leadership.learn(KnownLeader(Term(1), NodeId("x"), dead_address()))
     asking = asyncio.create_task(three.b.ask("POST", "/work_queue/clear", {}))  # no key, but certainly not executed
     while not three.b.asked:
         await asyncio.sleep(0)
@@ -561,8 +561,8 @@ async def test_write_to_a_frozen_leader_gets_504_with_its_key(led: Boxes) -> Non
 
 
 async def test_forwarding_loop_stops_at_the_hop_limit(three: Boxes) -> None:
-    three.a.leadership.learn(Leader(Term(1), NodeId("b"), three.b.address))
-    three.b.leadership.learn(Leader(Term(1), NodeId("a"), three.a.address))
+    three.a.leadership.learn(KnownLeader(Term(1), NodeId("b"), three.b.address))
+    three.b.leadership.learn(KnownLeader(Term(1), NodeId("a"), three.a.address))
     answer = await three.a.ask("POST", "/work_queue/clear", {}, headers=soon())
     assert answer.status in (503, 504), "the deadline may pass while one waits for the other"
     passed_on = LATE | {"X-P2P-Hops": "2"}
@@ -572,7 +572,7 @@ async def test_forwarding_loop_stops_at_the_hop_limit(three: Boxes) -> None:
 
 
 async def test_follower_mistaken_for_the_leader_forwards_once(led: Boxes) -> None:
-    led.b.leadership.learn(Leader(Term(2), NodeId("c"), led.c.address))
+    led.b.leadership.learn(KnownLeader(Term(2), NodeId("c"), led.c.address))
     assert (await led.b.ask("POST", "/jobs", JOB)).status == 201
     assert [box.heads[-1]["x-p2p-hops"] for box in (led.c, led.a)] == ["1", "2"]
     deadlines = [int(box.heads[-1]["x-p2p-deadline-ms"]) for box in (led.c, led.a)]
@@ -693,7 +693,7 @@ async def test_only_a_confirmed_leader_reports_that_an_entry_does_not_exist(
 @pytest.mark.parametrize("path", ["/work_queue_status", "/work_assignment_status"])
 async def test_status_endpoints_respond_with_or_without_a_leader(three: Boxes, path: str) -> None:
     assert (await three.b.ask("GET", path)).status == 200
-    three.b.leadership.learn(Leader(Term(1), NodeId("x"), dead_address()))
+    three.b.leadership.learn(KnownLeader(Term(1), NodeId("x"), dead_address()))
     assert (await three.b.ask("GET", path)).status == 200
     await three.elect(three.a)
     assert (await three.b.ask("GET", path)).status == 200

@@ -10,7 +10,7 @@ import pytest
 
 from config.settings import build
 from coordination.jobs.kinds import Kinds
-from p2p.cluster.leader_tracker import Leader
+from p2p.cluster.leader_tracker import KnownLeader
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerRefused
 from p2p.monitoring.drift import watch
@@ -24,7 +24,7 @@ def pair(tmp_path):
     """A leader, and a voter with another setting."""
     member = SimpleNamespace(node="n2", state=State.ALIVE, meta={"code": CODE})
     cluster = Mock(members=lambda: [member], names=lambda: ["n2"], pool_nodes=dict)
-    cluster.leadership.leader = Leader(1, "n1", "n1:8770")
+    cluster.leadership.leader = KnownLeader(1, "n1", "n1:8770")
     cluster.view().config.voters = ("n1", "n2")
     kinds = Kinds.load(None, {})
     dispatcher = Mock(kinds=kinds, definitions=Mock(from_file=kinds, applied=None, unreadable=""), now_ms=lambda: 0)
@@ -40,7 +40,7 @@ def pair(tmp_path):
 
 async def test_unchanged_report_is_sent_once_in_each_term(pair):
     for term in (1, 2):
-        pair.leadership.leader = Leader(term, "n1", "n1:8770")
+        pair.leadership.leader = KnownLeader(term, "n1", "n1:8770")
         assert await pair.leader.status() == {"differences": [], "not_compared": ["n2"]}
         await pair.voter.report_to_leader()
         await pair.voter.report_to_leader()

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.work_folder import WorkFolders
-from p2p.worker.agent.job_files import JobFiles
+from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.hooks import Hooks
@@ -17,7 +17,7 @@ from p2p.worker.lifecycle.preparing import Preparer
 def new_job_files(files, snapshots, work=None):
     undeclared = UndeclaredFiles()
     outside = OutsideFiles(undeclared, lambda: None, {})
-    return JobFiles(files, work, snapshots, Hooks(), undeclared=undeclared, outside=outside)
+    return AttemptFiles(files, work, snapshots, Hooks(), undeclared=undeclared, outside=outside)
 
 
 def new_preparer(job_files):

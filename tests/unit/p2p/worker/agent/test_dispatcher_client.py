@@ -24,7 +24,7 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.commands import AttemptDone
 from coordination.scheduling.fit import GpuOffer, Offer
-from p2p.cluster.leader_tracker import Leader
+from p2p.cluster.leader_tracker import KnownLeader
 from p2p.cluster.peer_client import PeerClient
 from p2p.system.ids import NodeId, Term
 from p2p.worker.agent.dispatcher_client import (
@@ -221,9 +221,9 @@ async def test_result_of_an_untrusted_node_cannot_carry_the_capacity_of_another(
 async def test_claim_fails_with_503_without_a_leader(led: Boxes, client: DispatcherClient) -> None:
     client.update_capacity(ROOM)
     for leader in (
-        Leader(Term(9), None, None),
-        Leader(Term(10), NodeId("b"), "b:1"),
-        Leader(Term(11), NodeId("h"), None),
+        KnownLeader(Term(9), None, None),
+        KnownLeader(Term(10), NodeId("b"), "b:1"),
+        KnownLeader(Term(11), NodeId("h"), None),
     ):
         led.b.leadership.leader = leader
         with pytest.raises(Refused, match="no leader is known") as error:

@@ -9,7 +9,7 @@ import pytest
 
 from coordination.queue.tables.files import Outputs
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent.capacity import SLOW_SECONDS, Exits
+from p2p.worker.agent.capacity import SLOW_SECONDS, ExitedAttempts
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import Hooks
@@ -40,7 +40,7 @@ def held(exits, now):
 
 
 def test_only_attempts_that_store_for_a_while_are_reported(allocations):
-    exits = Exits(allocations, {})
+    exits = ExitedAttempts(allocations, {})
     add(allocations, "running", Phase.RUNNING)
     add(allocations, "preparing", Phase.PREPARING)
     add(allocations, "storing")
@@ -53,7 +53,7 @@ def test_only_attempts_that_store_for_a_while_are_reported(allocations):
     [("exit", True), ("timeout", True), ("stale", True), ("cancelled", False), ("preempted", False)],
 )
 def test_attempt_that_may_be_retried_keeps_its_resources_from_less_urgent_jobs(allocations, reason, holds):
-    exits = Exits(allocations, {})
+    exits = ExitedAttempts(allocations, {})
     add(allocations, "ended", reason=reason, exit_code=1, cpus=8)
     add(allocations, "completed", cpus=8)
     exits.look(0)
@@ -71,7 +71,7 @@ def test_attempt_that_may_be_retried_keeps_its_resources_from_less_urgent_jobs(a
     ],
 )
 def test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe(allocations, shape, fitting):
-    exits, names = Exits(allocations, {}), "abcdef"
+    exits, names = ExitedAttempts(allocations, {}), "abcdef"
     for name in names:
         add(allocations, name, **shape)
     exits.look(0)
@@ -101,7 +101,7 @@ async def test_outputs_are_announced_before_any_copy_and_go_to_the_node_that_has
 
 
 def test_far_worker_releases_no_more_than_one_full_node(allocations):
-    exits = Exits(allocations, {}, is_far=lambda: True)
+    exits = ExitedAttempts(allocations, {}, is_far=lambda: True)
     for name in "abc":
         add(allocations, name, gpus=["w-0"])
         assert exits.expect_slow_result(AttemptReport(name, 1, "exited", started_ms=5, ended_ms=60_000))

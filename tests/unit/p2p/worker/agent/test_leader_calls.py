@@ -16,8 +16,17 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
-from coordination.leader.components.following import Announcement, News, Offer, Poll, Receipt, Serial, Source, Ticket
-from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
+from coordination.leader.components.following import (
+    Announcement,
+    FolderOffer,
+    FollowerNews,
+    Poll,
+    Receipt,
+    Serial,
+    SourceSnapshot,
+    Ticket,
+)
+from coordination.leader.files.cached_trees import CacheOffer, CacheReport, CacheRequest, CacheTurn, ListedCacheEntry
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
@@ -27,8 +36,8 @@ from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, HangReport
 from coordination.leader.next_hosts import Hint
-from coordination.leader.route_checks import Listener, Probe, ProbeResult
-from coordination.leader.snapshots.offers import SnapshotOffer
+from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
+from coordination.leader.snapshots.offers import OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
 from coordination.reads.files.spare_snapshots import Spare
@@ -53,9 +62,9 @@ FILES = ("n", "life", 2, ("r",), (), True, False)
 JOB, ATTEMPT, SPARE = {"id": "j", "attempt": 1}, AttemptId("j", 1), c.SpareSnapshot("j", 1, 2)
 ROOTS, OFFER = {"roots": ["r"]}, CacheOffer("i", "r", b"", ("n",))
 REMAINING = {"reasons": ["why"], "blocked": False, "vote": False, "jobs": 1, "files": 0, "bytes": 0}
-LISTENER, PIN = Listener(1, b"key", ("host",)), Pin("digest", "id", "n")
+LISTENER, PIN = ProbeListener(1, b"key", ("host",)), Pin("digest", "id", "n")
 WARNING, NO_BEATS = INPUTS("why", paths=["a"]), {"worker": "w", "first": False, "whole": False, "beats": []}
-NEEDS = readiness.Answer("j", 1, "", [readiness.NeededPort(2_000, "server", "s", 1, "n", readiness.FORWARD)])
+NEEDS = readiness.ReadinessAnswer("j", 1, "", [readiness.NeededPort(2_000, "server", "s", 1, "n", readiness.FORWARD)])
 CASES = [
     Case(
         "heartbeat",
@@ -106,7 +115,7 @@ CASES = [
         "next_probes",
         "probes",
         {"worker": "w", "listener": LISTENER},
-        [Probe("n", LISTENER)],
+        [RouteProbe("n", LISTENER)],
         {"probes": [("n", LISTENER)], "over": False},
     ),
     Case(
@@ -161,7 +170,7 @@ CASES = [
     Case(
         "offer_snapshots",
         "snapshots",
-        {"offers": [SnapshotOffer("j", 1, 0, 1, False, (), is_copying=True)]},
+        {"offers": [OfferedSnapshots("j", 1, 0, 1, False, (), is_copying=True)]},
         SnapshotReceipt([3], 5, [7]),
         {"serials": [3], "clock_ms": 5, "waits_ms": [7], "ranks": False},
         {"offers": [("j", 1, 0, 1, False, ())], "copying": [True]},
@@ -177,7 +186,7 @@ CASES = [
         "followed",
         "followed",
         {"worker": "w", "job": "j", "attempt": 1, "path": "models"},
-        [Source("k", 0, 1, 2, "r")],
+        [SourceSnapshot("k", 0, 1, 2, "r")],
         {"sources": [("k", 0, 1, 2, "r")]},
     ),
     Case(
@@ -191,7 +200,7 @@ CASES = [
         "editions",
         "editions",
         {"worker": "w", "poll": Poll("j", 1, "models", {"copy0": Serial(1, 1, 2)}, ["k"])},
-        News([Offer("k", 0, Serial(2, 1, 3), ["r"], "n", "'a'")], ["k"], ["late"], must_wait=True),
+        FollowerNews([FolderOffer("k", 0, Serial(2, 1, 3), ["r"], "n", "'a'")], ["k"], ["late"], must_wait=True),
         {"offers": [("k", 0, (2, 1, 3), ["r"], "n", "'a'")], "newer": ["k"], "late": ["late"], "must_wait": True},
     ),
     Case("drop_snapshots", "drop_snapshots", {"node": "n", "items": [SPARE]}),
@@ -222,15 +231,15 @@ CASES = [
     Case(
         "report_cache",
         "cache",
-        {"report": CacheReport("n", True, (Listing("i", ("t",)),), ("x",))},
+        {"report": CacheReport("n", True, (ListedCacheEntry("i", ("t",)),), ("x",))},
         False,
         {"taken": False},
     ),
     Case(
         "cache_turn",
         "cache_turn",
-        {"request": Request("n", "k", "wants")},
-        Turn((OFFER,), "m"),
+        {"request": CacheRequest("n", "k", "wants")},
+        CacheTurn((OFFER,), "m"),
         {"offers": [OFFER], "maker": "m"},
     ),
     Case(

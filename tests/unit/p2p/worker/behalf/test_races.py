@@ -19,7 +19,7 @@ from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import reach_checks
 from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.outputs import undeclared
-from p2p.worker.agent.outputs.changes import Change
+from p2p.worker.agent.outputs.changes import ChangedPath
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.folders.job_folders import JobFolders
@@ -144,7 +144,7 @@ def test_node_neither_follows_links_nor_waits_for_pipes_in_the_jobs_folder(confi
     for name in (input_notes.FILE, snapshot_restore.BORROWED_FILE, undeclared.KEEP_SCRIPT):
         os.mkfifo(job.folder / name)
     (job.folder / undeclared.KEEP_LIST).symlink_to(confining.private / "token")
-    undeclared._write_keep_script(job, job.work, [Change(b"name", 1, is_link=False)])
+    undeclared._write_keep_script(job, job.work, [ChangedPath(b"name", 1, is_link=False)])
     assert (input_notes.read(job.folder), snapshot_restore.read_borrowed(job)) == (([], {}), {})
     assert (confining.private / "token").read_bytes() == TOKEN
 

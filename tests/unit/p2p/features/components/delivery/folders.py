@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 from types import SimpleNamespace
 
-from coordination.leader.components.following import Offer, Serial, StateOrigin
+from coordination.leader.components.following import FolderOffer, Serial, StateOrigin
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
 from p2p.features.components.delivery.source_folder import SourceFolder
@@ -67,7 +67,7 @@ class Source(Attempt):
 
     def offer(self, n=-1):
         serial = Serial(self.job.attempt, StateOrigin.EDITION, n % len(self.editions))
-        return Offer(f"a.{self.index}", 0, serial, self.editions[n])
+        return FolderOffer(f"a.{self.index}", 0, serial, self.editions[n])
 
     def save(self, n=-1):
         return [EditionReader(self.store).read(self.offer(n))]
@@ -75,7 +75,7 @@ class Source(Attempt):
     def from_snapshot(self, origin=StateOrigin.SNAPSHOT):
         root = self.snapshots[-1].snapshot.followed["out"].root
         serial = Serial(self.job.attempt, origin, len(self.snapshots))
-        return [EditionReader(self.store).read(Offer(f"a.{self.index}", 0, serial, [root]))]
+        return [EditionReader(self.store).read(FolderOffer(f"a.{self.index}", 0, serial, [root]))]
 
     def saved(self, files=(), deleted=()):
         for name in deleted:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from coordination.leader.components.following import News
+from coordination.leader.components.following import FollowerNews
 from p2p.features.components.delivery import followers
 from p2p.filestore.freeing.keeper import NoRoom
 from p2p.system.tasks import cancel_all, spawn
@@ -50,7 +50,7 @@ class Node:
     async def editions(self, node, poll):
         self._asked.set()
         new = [offer for offer in self.offers if poll.has.get(offer.name) != offer.serial]
-        return News(new, must_wait=self.must_wait)
+        return FollowerNews(new, must_wait=self.must_wait)
 
     def start(self):
         hook = followers.Followers(

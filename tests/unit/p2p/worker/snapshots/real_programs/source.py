@@ -6,7 +6,7 @@ databases are read at moments of their own.
 
 from __future__ import annotations
 
-from coordination.leader.components.following import Offer, Serial, StateOrigin
+from coordination.leader.components.following import FolderOffer, Serial, StateOrigin
 from p2p.features.components.delivery.editions import FileChangeKind, VersionContent
 from p2p.features.components.delivery.source_folder import SourceFolder
 from p2p.features.components.delivery.volumes import EditionReader
@@ -41,7 +41,7 @@ class Source:
     def check_editions(self, history):
         print(f"{len(self._roots)} editions")
         for roots in self._roots:
-            edition = EditionReader(self._store).read(Offer("a", 0, Serial(1, StateOrigin.EDITION, 0), roots))
+            edition = EditionReader(self._store).read(FolderOffer("a", 0, Serial(1, StateOrigin.EDITION, 0), roots))
             state, together = self._state_in(edition), {}
             for path, version in edition.files.items():
                 name = f"{self._program.output}/{path.decode()}"
