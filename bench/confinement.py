@@ -28,7 +28,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.confinement import host
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.folders import overlays
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 
 CASES = {
@@ -46,7 +46,7 @@ class Node:
         self.site = ConfinementSite(self._settings, folder, (), None)
         offer = Offer(node="n", cpus=1, memory_mb=1, disk_mb=1)
         self._allocations = Allocations("n", offer, folder / "jobs", 1, confinement=self.site)
-        self._specs = StartSpecs(self._allocations, Hooks(), "")
+        self._specs = StartSpecs(self._allocations, WorkerHooks(), "")
         self.runner = RunnerClient(folder / "runner", on_report=self._reports.put_nowait, on_lost=lambda: None)
         (folder / "input").mkdir()
 

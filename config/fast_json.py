@@ -16,9 +16,8 @@ ERRORS = (TypeError, ValueError)
 loads: Callable[[bytes | str], Any]
 dumps: Callable[[Any], bytes]
 dumps_with_int_keys: Callable[[Any], bytes]
-fingerprint: Callable[
-    [Any], bytes
-]  # only for comparing; rejects `json_text.LiteralFloat`, whose notation would be lost
+# Only for comparing; rejects `json_text.LiteralFloat`, whose notation would be lost.
+fingerprint: Callable[[Any], bytes]
 
 try:
     import orjson

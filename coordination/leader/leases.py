@@ -186,7 +186,7 @@ class ActivityReport(NamedTuple):
     progress: bytes | None = None
 
 
-class Notice(NamedTuple):
+class StopNotice(NamedTuple):
     """An attempt that its worker must stop, and the reason: cancelled, preempted or drained."""
 
     job: str
@@ -363,23 +363,23 @@ class LeaseTable:
             if lease.started_ms is None and lease.job not in listed and now - lease.renewed_at >= patience_ms
         ]
 
-    def take_notices(self, worker: str, now: int) -> list[Notice]:
+    def take_notices(self, worker: str, now: int) -> list[StopNotice]:
         """The attempts that this worker must stop and has not been notified of. If the response is lost, `renew`
         repeats them while the worker lists them. A preemption notice is repeated every `TELL_AGAIN_MS`."""
-        found = [Notice(*claimant) for claimant in sorted(self.notices.pop(worker, set()))]
+        found = [StopNotice(*claimant) for claimant in sorted(self.notices.pop(worker, set()))]
         for lease in self.by_worker.get(worker, {}).values():
             if lease.preempt_reason is not None and (
                 lease.notified_at is None or now - lease.notified_at >= TELL_AGAIN_MS
             ):
                 lease.notified_at = now
-                found.append(Notice(lease.job, lease.attempt, lease.preempt_reason))
+                found.append(StopNotice(lease.job, lease.attempt, lease.preempt_reason))
         return found
 
-    def orders(self, worker: str) -> list[Notice]:
+    def orders(self, worker: str) -> list[StopNotice]:
         """The attempts on this worker that are being preempted."""
         leases = self.by_worker.get(worker, {}).values()
         return [
-            Notice(lease.job, lease.attempt, lease.preempt_reason)
+            StopNotice(lease.job, lease.attempt, lease.preempt_reason)
             for lease in leases
             if lease.preempt_reason is not None
         ]

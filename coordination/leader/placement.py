@@ -12,7 +12,7 @@ from coordination.leader import trust_rules
 from coordination.leader.attempts import grace_ms_of
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
-from coordination.leader.leases import Notice
+from coordination.leader.leases import StopNotice
 from coordination.leader.next_hosts import NextHosts
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.proposals import after_events
@@ -109,7 +109,7 @@ class Placement:
 
     async def claim(
         self, worker: str, *, wait_seconds: float, gone: Callable[[], bool] = lambda: False
-    ) -> tuple[list[dict[str, Any]], list[Notice]]:
+    ) -> tuple[list[dict[str, Any]], list[StopNotice]]:
         """Waits up to `wait_seconds` for jobs that fit a worker's reported capacity, or for attempts that it must stop.
         A worker has one claim at a time, and reports its new capacity before the next.
 

@@ -220,9 +220,8 @@ class Reservations:
             others = others[: others.index(own)]
         places = self._places.get(name, 0) - len(others)
         if not others and places > 0 and node.fitting(need) is not None:
-            return ReservationOption(
-                now, 0, not is_own, name, node, [], []
-            )  # it fits, but the node is not open at this moment
+            # It fits, but the node is not open at this moment.
+            return ReservationOption(now, 0, not is_own, name, node, [], [])
         ending = self._usage.ending(name)
         if not others and not self._enough_at(node, need, ending, latest):
             return None

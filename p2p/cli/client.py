@@ -175,9 +175,8 @@ class CliClient:
         except UnknownResult:
             for _ in range(self._resends):
                 time.sleep(PAUSE_SECONDS)
-                with suppress(
-                    UnknownResult, TargetUnreachable, CommandFailed
-                ):  # none of them shows that the first try had no effect
+                # None of them shows that the first try had no effect.
+                with suppress(UnknownResult, TargetUnreachable, CommandFailed):
                     return self.post(path, body)
             raise
 

@@ -48,7 +48,7 @@ from p2p.worker.folders import log_limits
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
-from p2p.worker.hooks import AttemptHook, Hooks
+from p2p.worker.hooks import AttemptHook, WorkerHooks
 from p2p.worker.launch import gang_interface
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import LeaderRetries
@@ -106,7 +106,7 @@ async def find_site(node: NodeParts) -> NodeSite:
 
 
 def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop:
-    settings, hooks = node.settings, Hooks()
+    settings, hooks = node.settings, WorkerHooks()
     leader = node.leader_client(_notice_seconds(settings))
     allocations = _make_allocations(node, hardware)
     errors = ErrorCount(WorkerPullLoop.name)
@@ -173,7 +173,9 @@ def _make_allocations(node: NodeParts, hardware: Hardware) -> Allocations:
     )
 
 
-def _make_start_specs(node: NodeParts, allocations: Allocations, hooks: Hooks, runner: RunnerClient) -> StartSpecs:
+def _make_start_specs(
+    node: NodeParts, allocations: Allocations, hooks: WorkerHooks, runner: RunnerClient
+) -> StartSpecs:
     return StartSpecs(
         allocations,
         hooks,
@@ -204,7 +206,7 @@ def _is_far(node: NodeParts) -> bool:
 
 
 def _make_job_files(
-    node: NodeParts, allocations: Allocations, hooks: Hooks, *, gpus: GpuSampler, runner: RunnerClient
+    node: NodeParts, allocations: Allocations, hooks: WorkerHooks, *, gpus: GpuSampler, runner: RunnerClient
 ) -> AttemptFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
     storage = (node.job_site.commands or allocations.folder).parent

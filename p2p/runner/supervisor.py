@@ -76,9 +76,8 @@ class ProcessSupervisor:
         self._log = log
         self.boot_id = processes.boot_id()
         self._main_processes: dict[int, RunnerAttempt] = {}  # by pid, until they are reaped
-        self._sessions: dict[
-            int, RunnerAttempt
-        ] = {}  # by session id (the main process's pid), until the attempt has exited
+        # By session id (the main process's pid), until the attempt has exited.
+        self._sessions: dict[int, RunnerAttempt] = {}
         self._strays: dict[int, RunnerAttempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
         self._marks: dict[int, JobMark | None] = {}  # by pid, of strays whose attempt may be one that is being started
         self._reaping: asyncio.TimerHandle | None = None

@@ -155,7 +155,7 @@ class MetricReader(SnapshotMetrics):
 
 
 @dataclass
-class Hooks:
+class WorkerHooks:
     attempts: list[AttemptHook] = field(default_factory=list)
     setup: Setup = field(default_factory=Setup)
     metrics: MetricReader = field(default_factory=MetricReader)

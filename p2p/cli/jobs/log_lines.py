@@ -17,9 +17,8 @@ from p2p.system.errors import CliError
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0
 _CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
-SinksOf = Callable[
-    [int, int], Mapping[JobLogStream, Sink]
-]  # (the index of a member, the width of the longest) -> its sinks
+# Takes the index of a member and the width of the longest, and returns its sinks.
+SinksOf = Callable[[int, int], Mapping[JobLogStream, Sink]]
 
 
 def show(client: CliClient, array: AnyRecord, part: LogSelection, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:

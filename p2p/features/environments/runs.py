@@ -130,9 +130,8 @@ class BuildRuns:
     def __init__(self, site: BuildSite, cache: TreeCache, folder: Path, settings: WorkerSettings) -> None:
         self._site, self._files, self._cache, self._folder, self._settings = site, site.files, cache, folder, settings
         self._work = SharedWork[Cached | Unstored]()
-        self._runs: dict[
-            Key, dict[str, _Run]
-        ] = {}  # of the jobs that are being prepared, by `EnvironmentReuse.identity`
+        # Of the jobs that are being prepared, by `EnvironmentReuse.identity`.
+        self._runs: dict[Key, dict[str, _Run]] = {}
         self._failures: dict[str, _Run] = {}
         self._installed: dict[str, _Run] = {}  # whose files later jobs may use, by `Installation.name`
         self._tasks: set[asyncio.Task[Any]] = set()

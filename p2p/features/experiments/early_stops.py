@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from coordination.causes import STOPPED_EARLY
 from coordination.jobs.experiments import direction, halving
-from coordination.leader.leases import Notice
+from coordination.leader.leases import StopNotice
 from coordination.queue.commands import Rung
 from p2p.features.experiments.metric_watch import MetricWatch, WatchedSeries
 from p2p.features.experiments.metrics.series import Point
@@ -48,7 +48,7 @@ class EarlyStops(AttemptHook):
         self,
         metrics: MetricWatch,
         dispatcher: DispatcherClient,
-        stop: Callable[[list[Notice]], Awaitable[None]],
+        stop: Callable[[list[StopNotice]], Awaitable[None]],
         is_saving: Callable[[LocalJob], bool],
     ) -> None:
         self._metrics, self._dispatcher, self._stop, self._is_saving = metrics, dispatcher, stop, is_saving
@@ -85,7 +85,7 @@ class EarlyStops(AttemptHook):
                     del self._watched[watch.job.key]
         if losers := [watch for watch in watched if watch.lost and not watch.job.is_ending]:
             due = await asyncio.to_thread(list, filter(self._may_stop, losers))
-            await self._stop([Notice(*watch.job.key, STOPPED_EARLY) for watch in due])
+            await self._stop([StopNotice(*watch.job.key, STOPPED_EARLY) for watch in due])
 
     def _may_stop(self, loser: _Watched) -> bool:
         """Most programs save a checkpoint right after they report, and SIGTERM would truncate it. Blocks."""

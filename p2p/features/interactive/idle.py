@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from coordination.causes import IDLE
-from coordination.leader.leases import Notice
+from coordination.leader.leases import StopNotice
 from coordination.wording import span
 from p2p.features.interactive.in_job.entry import INPUT_FILE
 from p2p.runner.client import ActivitySample
@@ -85,7 +85,7 @@ class IdleWatch(AttemptHook):
         self,
         allocations: Allocations,
         sample: Callable[[], Awaitable[list[ActivitySample]]],
-        stop: Callable[[list[Notice]], Awaitable[None]],
+        stop: Callable[[list[StopNotice]], Awaitable[None]],
     ) -> None:
         self._allocations, self._sample, self._stop = allocations, sample, stop
         self._watched: dict[Key, tuple[LocalJob, IdleClock]] = {}
@@ -114,7 +114,7 @@ class IdleWatch(AttemptHook):
             if clock.take_warning(now):
                 await asyncio.to_thread(_warn, job, clock.notice_seconds)
             elif clock.is_over(now):
-                await self._stop([Notice(*job.key, IDLE)])
+                await self._stop([StopNotice(*job.key, IDLE)])
 
 
 def _input_stamp(job: LocalJob) -> int:

@@ -32,7 +32,15 @@ from coordination.leader.grants import Rights
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import LONGEST_DELAY_MS, Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
-from coordination.leader.leases import ActivityReport, AttemptId, ComponentReport, Exit, HangReport, Notice, SaveReport
+from coordination.leader.leases import (
+    ActivityReport,
+    AttemptId,
+    ComponentReport,
+    Exit,
+    HangReport,
+    SaveReport,
+    StopNotice,
+)
 from coordination.leader.next_hosts import Hint
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import ProbeListener, ProbeResult, RouteProbe
@@ -621,7 +629,7 @@ class DispatcherClient:
                 self._sent_capacity = None
                 await asyncio.sleep(STEADY.pause_seconds())
 
-    async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[Notice]]:
+    async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[StopNotice]]:
         if self._local.leads:
             if self._capacity is not None:
                 self._local.placement.update_capacity(self._capacity)
@@ -651,7 +659,7 @@ class DispatcherClient:
             self.has_hints.set()
         if response.get("summoned"):
             self.summoned.set()
-        return response["jobs"], [Notice(*item) for item in response["doomed"]]
+        return response["jobs"], [StopNotice(*item) for item in response["doomed"]]
 
     async def _call(self, call: str, body: dict[str, Any], seconds: float, *required: str) -> dict[str, Any]:
         """Calls the leader. The response must have a list under each `required` key."""

@@ -17,7 +17,7 @@ from coordination.errors import OutcomeUnknown
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.leader.heartbeats import Beat, LiveWarning
-from coordination.leader.leases import AttemptId, Notice
+from coordination.leader.leases import AttemptId, StopNotice
 from p2p.runner.client import ActivitySample
 from p2p.system.tasks import cancel_all, wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
@@ -49,7 +49,7 @@ class HeartbeatSender:
         heartbeat_seconds: float,
         lease_seconds: float,
         sample: Callable[[], Awaitable[dict[Key, ActivitySample]]],
-        stop: Callable[[list[Notice]], Awaitable[None]],
+        stop: Callable[[list[StopNotice]], Awaitable[None]],
         on_error: Callable[[Exception], None],
     ) -> None:
         self._dispatcher, self._allocations = dispatcher, allocations
@@ -200,7 +200,7 @@ class HeartbeatSender:
         for job, beat in zip(jobs, beats, strict=True):  # a job may have started since
             job.heartbeat.start_reported = job.heartbeat.start_reported or beat.started_ms is not None
         for reason, attempts in (("stale", stale), ("cancelled", cancelled)):
-            await self._stop([Notice(*attempt, reason) for attempt in attempts])
+            await self._stop([StopNotice(*attempt, reason) for attempt in attempts])
 
     async def _due_progress(self, jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -> dict[Key, bytes]:
         changed = await asyncio.to_thread(changed_progress, jobs, samples)
@@ -212,7 +212,7 @@ class HeartbeatSender:
     async def _stop_strict(self) -> None:
         """Stops jobs with ``fence: strict`` before their lease could pass to another worker."""
         if self._is_about_to_lapse:
-            await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in self._strict_jobs()])
+            await self._stop([StopNotice(job.id, job.attempt, "lease_lost") for job in self._strict_jobs()])
 
     def _strict_jobs(self) -> list[LocalJob]:
         return [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]

@@ -35,7 +35,7 @@ from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, declare_outputs
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import job_folders
-from p2p.worker.hooks import Denied, Hooks
+from p2p.worker.hooks import Denied, WorkerHooks
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.snapshots.storing.files import ChangedSinceListing
 from p2p.worker.snapshots.taken import Final, summary
@@ -63,7 +63,7 @@ class AttemptFiles:
         files: NodeFiles,
         work: WorkFolders,
         snapshots: JobSnapshots,
-        hooks: Hooks,
+        hooks: WorkerHooks,
         *,
         undeclared: UndeclaredFiles,
         outside: OutsideFiles,

@@ -36,7 +36,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders import overlays
-from p2p.worker.hooks import AttemptHook, CannotStart, Hooks
+from p2p.worker.hooks import AttemptHook, CannotStart, WorkerHooks
 from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots.restoring import member_trees
 from p2p.worker.workspace import mount_rules
@@ -123,7 +123,12 @@ class Prefetcher(AttemptHook):
     """Use on the event loop."""
 
     def __init__(
-        self, dispatcher: DispatcherClient, files: NodeFiles, work: WorkFolders, allocations: Allocations, hooks: Hooks
+        self,
+        dispatcher: DispatcherClient,
+        files: NodeFiles,
+        work: WorkFolders,
+        allocations: Allocations,
+        hooks: WorkerHooks,
     ) -> None:
         self._dispatcher, self._files, self._work = dispatcher, files, work
         self._allocations, self._hooks = allocations, hooks

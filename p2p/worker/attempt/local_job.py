@@ -25,13 +25,13 @@ from p2p.worker.attempt.protection import Protection
 from p2p.worker.attempt.records import (
     AttemptGpuUse,
     AttemptOutcome,
+    AttemptProgress,
     EnvironmentNotes,
     FollowingNotes,
     Heartbeat,
     ImageRemarks,
     Outside,
     Preparation,
-    Progress,
     QuotaVerdict,
     Resumption,
 )
@@ -113,7 +113,7 @@ class LocalJob:
     following: FollowingNotes = field(default_factory=FollowingNotes)
     gpu_use: AttemptGpuUse = field(default_factory=AttemptGpuUse)
     heartbeat: Heartbeat = field(default_factory=Heartbeat)
-    progress: Progress = field(default_factory=Progress)
+    progress: AttemptProgress = field(default_factory=AttemptProgress)
     protection: Protection = field(default_factory=Protection)
     resumption: Resumption = field(default_factory=Resumption)
     outside: Outside = field(default_factory=Outside)

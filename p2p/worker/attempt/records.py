@@ -141,7 +141,7 @@ class Heartbeat:
 
 
 @dataclass(slots=True)
-class Progress:
+class AttemptProgress:
     """The signs of progress from which `p2p.loops.hang_watch` decides whether the attempt hangs. Each field has one
     writer. Times are monotonic."""
 

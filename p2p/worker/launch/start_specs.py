@@ -29,7 +29,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
 from p2p.worker.folders import log_limits, overlays
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch import confined_launches, gpu_names, user_processes
 from p2p.worker.machine import job_environment
 
@@ -46,7 +46,7 @@ class StartSpecs:
     def __init__(
         self,
         allocations: Allocations,
-        hooks: Hooks,
+        hooks: WorkerHooks,
         url: str,
         commands: Path | None = None,
         *,

@@ -17,13 +17,13 @@ from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import Key, LocalJob
-from p2p.worker.hooks import CollectedMetrics, Hooks
+from p2p.worker.hooks import CollectedMetrics, WorkerHooks
 
 
 class FinishingParts(NamedTuple):
     """The parts of the worker that the steps use. A step does nothing if its part is None."""
 
-    hooks: Hooks
+    hooks: WorkerHooks
     files: AttemptFiles | None = None
     logs: JobLogs | None = None
     quota_faults: QuotaFaults | None = None

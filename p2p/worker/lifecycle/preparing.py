@@ -17,7 +17,7 @@ from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.attempt.records import Preparation
-from p2p.worker.hooks import CannotStart, Hooks
+from p2p.worker.hooks import CannotStart, WorkerHooks
 from p2p.worker.lifecycle.attempt_tasks import AttemptTasks
 
 log = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ class Preparer:
     """Used only on the event loop. For the last two arguments, see `JobSecrets.fetch` and `record_restore`."""
 
     def __init__(
-        self, files: AttemptFiles, hooks: Hooks, *, fetch_secrets: PreparingStep, record_restore: PreparingStep
+        self, files: AttemptFiles, hooks: WorkerHooks, *, fetch_secrets: PreparingStep, record_restore: PreparingStep
     ) -> None:
         self._files, self._hooks = files, hooks
         self._fetch_secrets, self._record_restore = fetch_secrets, record_restore

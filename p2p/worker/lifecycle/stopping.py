@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from coordination.jobs.values import stop_signals
-from coordination.leader.leases import Notice
+from coordination.leader.leases import StopNotice
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.protocol import RunnerError
 from p2p.worker.agent.dispatcher_client import DispatcherClient
@@ -56,7 +56,7 @@ class AttemptStopper:
         self._on_report, self._on_error = on_report, on_error
         self.deadlines = LeavingDeadlines()
 
-    async def stop_attempts(self, notices: list[Notice]) -> None:
+    async def stop_attempts(self, notices: list[StopNotice]) -> None:
         """Has the runner stop these attempts: SIGTERM, then SIGKILL after the grace period. Raises RunnerError."""
         signals = await self._chosen_signals(notices)
         if notices:
@@ -78,7 +78,7 @@ class AttemptStopper:
         if job is not None and not job.is_ending and self._runner.connected:
             job.stop_reason = why
             try:
-                await self.stop_attempts([Notice(*key, reason)])
+                await self.stop_attempts([StopNotice(*key, reason)])
             except RunnerError as error:
                 self._on_error(error)  # the caller checks again after the reconnect
 
@@ -111,7 +111,7 @@ class AttemptStopper:
         """Has the attempt's error say that its machine is being reclaimed."""
         job.stop_reason = TAKEN_AWAY
 
-    async def _chosen_signals(self, notices: list[Notice]) -> dict[Key, int]:
+    async def _chosen_signals(self, notices: list[StopNotice]) -> dict[Key, int]:
         """Those of ``cancel --signal``. A cancelled attempt may also be reported as stale."""
         known = self._allocations.jobs
         jobs = (known.get(notice[:2]) for notice in notices if notice.reason in ("cancelled", "stale"))

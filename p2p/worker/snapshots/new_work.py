@@ -103,9 +103,8 @@ class NewWork:
         self._note_continued({*roles, *results}, read)
         if not (roles or results):
             return SavedNewWork()
-        best = max(
-            roles.values(), default=FileRole.LOG
-        )  # a state file may be rewritten far more often than the weights
+        # A state file may be rewritten far more often than the weights.
+        best = max(roles.values(), default=FileRole.LOG)
         saved = [path for path, role in roles.items() if role == best]
         is_for_resuming = bool(roles) and self._is_for_resuming(roles, files)
         if not is_for_resuming:  # otherwise, the program repeats whatever followed its checkpoint

@@ -47,9 +47,8 @@ class Final(NamedTuple):
     project: Tree | None = None  # in the store; only of a job with that field
     is_passed_over: bool = False
     declared: Sequence[SnapshotPlace] = ()
-    deferred: TreeAddition | None = (
-        None  # the `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`
-    )
+    # The `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`.
+    deferred: TreeAddition | None = None
     output_times: Times = NO_TIMES
     checkpoint_times: Times = NO_TIMES
 

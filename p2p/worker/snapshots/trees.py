@@ -24,9 +24,8 @@ from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.files import UNREADABLE, SnapshotContents
 from p2p.worker.snapshots.taken import summary
 
-FindWork = Callable[
-    [SnapshotContents, Collection[bytes]], SavedNewWork
-]  # the new work among the files, without these paths
+# The new work among the files, without these paths.
+FindWork = Callable[[SnapshotContents, Collection[bytes]], SavedNewWork]
 
 
 class SnapshotTrees:

@@ -16,7 +16,7 @@ from coordination.jobs.features import EXTERNAL, SECOND_RELEASE
 from coordination.jobs.field_types import Number, ShortWord, StrictModel, Text, Whole
 from coordination.jobs.validation import validated
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, Notice
+from coordination.leader.leases import ActivityReport, StopNotice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
@@ -229,7 +229,7 @@ async def claim(request: web.Request, body: ClaimBody) -> Json[Claimed]:
     return answer(request, {"jobs": claimed, "cancel": _shown_notices(notices)})
 
 
-def _shown_notices(notices: list[Notice]) -> list[Order]:
+def _shown_notices(notices: list[StopNotice]) -> list[Order]:
     return [{"id": notice.job, "attempt": notice.attempt, "reason": notice.reason} for notice in notices]
 
 
@@ -270,7 +270,7 @@ async def heartbeat(request: web.Request, body: HeartbeatBody) -> Json[Heard]:
         "cancel": [attempt.job for attempt in cancelled],
         "stale": [attempt.job for attempt in stale],
     }
-    if ended := [Notice(*attempt) for attempt in cancelled] + [Notice(*attempt, "stale") for attempt in stale]:
+    if ended := [StopNotice(*attempt) for attempt in cancelled] + [StopNotice(*attempt, "stale") for attempt in stale]:
         response["attempts"] = _shown_notices(ended)
     if orders := dispatcher.leases.orders(body.worker):
         # A full worker may not claim, so it must also learn of preemptions here.

@@ -156,10 +156,8 @@ class Patterns:
         self._streams: defaultdict[str, set[str]] = defaultdict(set)  # in which each pattern has found a number
         self._pattern_problems: dict[str, str] = {}
         self._missing: dict[str, str] = {}
-        self._block, self._waiting = (
-            list[PrintedLine](),
-            list[str](),
-        )  # the current block, and patterns that have not seen it
+        # The current block, and patterns that have not seen it.
+        self._block, self._waiting = (list[PrintedLine](), list[str]())
         self._found: dict[str, list[Printed]] = {}  # in that block
 
     def read(self, *, final: bool) -> list[ReportedSample] | None:

@@ -48,7 +48,7 @@ from p2p.worker.attempt.job_spec import InputSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import overlays
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.snapshots import project_manifest, volume
 from p2p.worker.snapshots.restore import read_object
 from p2p.worker.workspace import ignored_copies, input_notes, mount_rules
@@ -84,7 +84,7 @@ class WorkFolders:
         files: NodeFiles,
         cache: TreeCache,
         allocations: Allocations,
-        hooks: Hooks,
+        hooks: WorkerHooks,
         remote: RemoteInputs,
         hub: HubCaches,
     ) -> None:

@@ -288,9 +288,8 @@ class Capture:
         except OSError as error:
             if error.errno not in DAMAGE or self._places.job.ended:
                 raise
-            raise ChangedSinceListing(
-                f"{user_path(path)} cannot be read", [path]
-            ) from None  # the next try copies it, or skips it
+            # The next try copies it, or skips it.
+            raise ChangedSinceListing(f"{user_path(path)} cannot be read", [path]) from None
         entry = Entry(path, stat.S_IFREG | (stamp.mode & 0o777), size, digests)
         if entry.size != stamp.size or not is_as_listed(handle, stamp, self._places.locate(path)):
             if os.fstat(handle).st_ino == stamp.inode:

@@ -7,7 +7,7 @@ from typing import Any
 
 from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leases import Notice
+from coordination.leader.leases import StopNotice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
@@ -94,7 +94,7 @@ class LeaderWithWorkers(LocalLeader):
         await asyncio.sleep(0)
         await self.dispatcher.placement.tick()
 
-    def notices(self, worker: str) -> list[Notice]:
+    def notices(self, worker: str) -> list[StopNotice]:
         return self.dispatcher.leases.take_notices(worker, self.clock.mono)
 
     def reason(self, node: str) -> str | None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.leases import ActivityReport, Lease, LeaseTable, Notice
+from coordination.leader.leases import ActivityReport, Lease, LeaseTable, StopNotice
 
 HOUR = 3_600_000
 LEASE = 30_000
@@ -70,7 +70,7 @@ def test_notice_is_given_once_and_repeated_as_stale_while_the_worker_lists_it() 
     leases = table(held("b"), held("a"))
     leases.drop("b", tell=True)
     leases.drop("a", tell=True)
-    assert leases.take_notices("w", BEGAN) == [Notice("a", 1), Notice("b", 1)]
+    assert leases.take_notices("w", BEGAN) == [StopNotice("a", 1), StopNotice("b", 1)]
     assert leases.take_notices("w", BEGAN) == []
     assert leases.renew("w", [ActivityReport("a", 1)], BEGAN + 1) == ([("a", 1)], [])
 

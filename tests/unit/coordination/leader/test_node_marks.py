@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import TELL_AGAIN_MS, ActivityReport, Notice
+from coordination.leader.leases import TELL_AGAIN_MS, ActivityReport, StopNotice
 from coordination.leader.node_maintenance import LEAVING
 from coordination.leader.placement import UNMOVED_SLACK_MS
 from tests.support.patience import HUNG
@@ -45,7 +45,7 @@ async def parked(leader: LeaderWithWorkers, worker: str) -> asyncio.Task[Any]:
     return claim
 
 
-async def answer(claim: asyncio.Task[Any]) -> tuple[list[str], list[Notice]]:
+async def answer(claim: asyncio.Task[Any]) -> tuple[list[str], list[StopNotice]]:
     async with asyncio.timeout(HUNG):
         jobs, notices = await claim
     return [job["id"] for job in jobs], notices
@@ -137,7 +137,7 @@ async def test_running_jobs_are_preempted_once_at_the_drain_deadline(leader: Lea
     assert leader.notices("w") == []
     claim = await parked(leader, "w")
     await leader.turn(1)
-    notices = [Notice("a", 1, "drained"), Notice("b", 1, "drained")]
+    notices = [StopNotice("a", 1, "drained"), StopNotice("b", 1, "drained")]
     assert await answer(claim) == ([], notices), "the worker is notified immediately"
     asked_at = leader.dispatcher.leases.by_job["a"].preempted_at
     for _ in range(3):
@@ -151,11 +151,11 @@ async def test_drain_notice_is_repeated_after_an_interval(leader: LeaderWithWork
     leader.give("a", "w")
     await leader.dispatcher.maintenance.mark("w", draining=True, deadline_ms=leader.clock.now, reason="maintenance")
     await leader.turn()
-    assert leader.notices("w") == [Notice("a", 1, "drained")]
+    assert leader.notices("w") == [StopNotice("a", 1, "drained")]
     leader.clock.advance(TELL_AGAIN_MS - 1)
     assert leader.notices("w") == []
     leader.clock.advance(1)
-    assert leader.notices("w") == [Notice("a", 1, "drained")]
+    assert leader.notices("w") == [StopNotice("a", 1, "drained")]
     assert leader.notices("w") == []
     assert TELL_AGAIN_MS == 5_000
 
@@ -177,7 +177,7 @@ async def test_job_that_ignores_the_drain_is_released_after_its_grace_and_a_minu
     assert record is not None
     assert (record["state"], record["failed_attempts"]) == ("pending", 0), "no attempt is spent"
     assert record["reason"] == "released: it did not stop when it was preempted"
-    assert Notice("a", 1) in leader.notices("w"), "its worker is ordered to kill it"
+    assert StopNotice("a", 1) in leader.notices("w"), "its worker is ordered to kill it"
     assert UNMOVED_SLACK_MS == 60_000
 
 
@@ -195,7 +195,7 @@ async def test_leaving_node_is_drained_at_its_deadline_and_undrained_on_restart(
     assert marks(leader) == {"w": (0, 1, leader.clock.now + 110_000, LEAVING)}
     assert leader.notices("w") == []
     await leader.turn(110_000)
-    assert leader.notices("w") == [Notice("a", 1, "drained")]
+    assert leader.notices("w") == [StopNotice("a", 1, "drained")]
     await leader.dispatcher.heartbeats.receive("w", [Beat(ActivityReport("a", 1), None)], first=False)
     assert "w" in marks(leader), "the node is still leaving"
     await back(leader, "w", ("a", 1))
@@ -205,7 +205,7 @@ async def test_leaving_node_is_drained_at_its_deadline_and_undrained_on_restart(
 async def test_leave_without_notice_preempts_jobs_immediately(leader: LeaderWithWorkers) -> None:
     leader.give("a", "w")
     await leader.dispatcher.placement.leave("w", 0)
-    assert leader.notices("w") == [Notice("a", 1, "drained")]
+    assert leader.notices("w") == [StopNotice("a", 1, "drained")]
 
 
 @pytest.mark.parametrize("times", [1, 2])

@@ -12,7 +12,7 @@ import pytest
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.features import FEATURES
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, Notice
+from coordination.leader.leases import ActivityReport, StopNotice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.retry import HEALTHY_MS, KEPT_ATTEMPTS
@@ -126,7 +126,7 @@ async def test_drain_without_a_deadline_moves_only_services(leader: Restarting) 
     await leader.started({})
     await leader.dispatcher.maintenance.mark("w", draining=True, reason="repair")
     await leader.turn()
-    assert leader.notices("w") == [Notice(job, 1, "drained")]
+    assert leader.notices("w") == [StopNotice(job, 1, "drained")]
 
 
 @pytest.mark.parametrize(("fields", "is_stuck"), [(SERVICE, False), (INTERACTIVE, False), ({}, True)])

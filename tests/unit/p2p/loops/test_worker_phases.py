@@ -6,7 +6,7 @@ from collections import Counter
 from unittest.mock import AsyncMock, Mock
 
 from coordination.errors import Refused
-from coordination.leader.leases import Notice
+from coordination.leader.leases import StopNotice
 from coordination.retries import RetryPolicy
 from p2p.runner.client import AttemptReport, RunnerUnavailable
 from p2p.system.tasks import cancel_all
@@ -116,7 +116,7 @@ async def test_every_attempt_gets_a_result_through_legal_transitions(tmp_path, m
             claimed.add(name := f"j{number}")
             job = {"id": name, "attempt": 1, "command": ["true"], "requires": {}}
             job |= dice.choice([{}, {"working_dir": "0" * 64}])
-            dispatcher.claims.put_nowait(([job], [Notice(name, 1)] if dice.random() < 0.1 else []))
+            dispatcher.claims.put_nowait(([job], [StopNotice(name, 1)] if dice.random() < 0.1 else []))
         elif event < 0.6 and runner.attempts:
             runner.advance(dice.choice(list(runner.attempts)))
         elif event < 0.7 and jobs:

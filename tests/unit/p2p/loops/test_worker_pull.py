@@ -18,7 +18,7 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import AttemptId, Notice
+from coordination.leader.leases import AttemptId, StopNotice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
@@ -34,7 +34,7 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.gpu_faults import GpuFaults
 from p2p.worker.attempt.local_job import Key
 from p2p.worker.gpu.devices import NodeGpuReading
-from p2p.worker.hooks import AttemptHook, Hooks
+from p2p.worker.hooks import AttemptHook, WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import LeaderRetries
 from p2p.worker.lifecycle import starting
@@ -110,7 +110,7 @@ class FakeDispatcher:
     notice_seconds = 0.0
 
     def __init__(self) -> None:
-        self.claims: asyncio.Queue[tuple[list[dict[str, Any]], list[Notice]]] = asyncio.Queue()
+        self.claims: asyncio.Queue[tuple[list[dict[str, Any]], list[StopNotice]]] = asyncio.Queue()
         self.beats: list[tuple[list[AttemptId], bool]] = []
         self.stale: list[AttemptId] = []
         self.finished: list[AttemptDone] = []
@@ -126,7 +126,7 @@ class FakeDispatcher:
     def update_capacity(self, room: WorkerCapacity) -> None:
         self.room = room
 
-    async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[Notice]]:
+    async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[StopNotice]]:
         return await self.claims.get()
 
     async def heartbeat(
@@ -189,7 +189,7 @@ def pull_loop(dispatcher: Any, place: Allocations, runner: Any, **options: Any) 
     return WorkerPullLoop(
         dispatcher,
         place,
-        StartSpecs(place, Hooks(), "http://127.0.0.1:1"),
+        StartSpecs(place, WorkerHooks(), "http://127.0.0.1:1"),
         runner,
         WorkerSettings(),
         lease_seconds=30,
@@ -328,7 +328,7 @@ async def test_running_attempt_that_a_new_runner_does_not_know_fails_and_is_not_
 async def test_result_of_an_unstarted_attempt_survives_a_lost_connection(worker: Worker) -> None:
     worker.runner.failing_calls = {"ack"}
     claimed = {"id": "a", "attempt": 1, "command": ["true"], "requires": {}}
-    worker.dispatcher.claims.put_nowait(([claimed], [Notice("a", 1, "cancelled")]))
+    worker.dispatcher.claims.put_nowait(([claimed], [StopNotice("a", 1, "cancelled")]))
     await worker.until(lambda: worker.runner.acked == [("a", 1)])
 
 
@@ -382,14 +382,14 @@ async def test_kill_lost_with_its_connection_is_repeated(worker: Worker) -> None
     worker.runner.known = [running("a")]
     worker.runner.failing_calls = {"stop"}
     worker.dispatcher.stale = [AttemptId("a", 1)]
-    worker.dispatcher.claims.put_nowait(([], [Notice("a", 1)]))
+    worker.dispatcher.claims.put_nowait(([], [StopNotice("a", 1)]))
     await worker.until(lambda: worker.runner.stopped == [("a", 1)])
 
 
 async def test_kill_is_requested_once_per_connection(worker: Worker) -> None:
     await worker.holds("a")
     for _ in range(3):
-        worker.dispatcher.claims.put_nowait(([], [Notice("a", 1)]))
+        worker.dispatcher.claims.put_nowait(([], [StopNotice("a", 1)]))
     await worker.until(lambda: worker.dispatcher.claims.empty())
     await worker.holds("b")
     assert worker.runner.stopped == [("a", 1)]
@@ -398,7 +398,7 @@ async def test_kill_is_requested_once_per_connection(worker: Worker) -> None:
 async def test_attempt_that_is_stopped_in_the_response_to_its_claim_never_starts(worker: Worker) -> None:
     worker.loop.gpu_faults.sampler = SimpleNamespace(reading=NodeGpuReading(), poke=lambda: None)
     claimed = [{"id": job, "attempt": 1, "command": ["true"], "requires": {}, "gpus": [job]} for job in "ab"]
-    worker.dispatcher.claims.put_nowait((claimed, [Notice("a", 1, "cancelled")]))
+    worker.dispatcher.claims.put_nowait((claimed, [StopNotice("a", 1, "cancelled")]))
     await worker.until(lambda: worker.runner.started)
     assert worker.runner.started == [("b", 1)]
     await worker.until(lambda: worker.dispatcher.finished)

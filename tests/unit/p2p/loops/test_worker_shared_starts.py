@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from coordination.leader.leases import Notice
+from coordination.leader.leases import StopNotice
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.hooks import AttemptHook
 from tests.unit.p2p.loops.test_worker_pull import Worker
@@ -38,7 +38,7 @@ async def test_cancelling_the_job_whose_task_sends_the_request_does_not_affect_t
     tasks = finish_preparing(worker, "abc")
     worker.loop._preparer.tasks.update(tasks)
     await asyncio.sleep(0)
-    await worker.loop.stop_attempts([Notice("a", 1, "cancelled")])
+    await worker.loop.stop_attempts([StopNotice("a", 1, "cancelled")])
     await asyncio.wait(tasks.values())
     assert worker.runner.started == [("b", 1), ("c", 1)]
     worker.runner.start.assert_called_once()

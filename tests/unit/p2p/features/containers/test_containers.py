@@ -20,7 +20,7 @@ from p2p.features.containers.images import Images
 from p2p.features.containers.launch import Image, Runtime
 from p2p.runner.containers import keeper
 from p2p.worker.attempt.allocations import Allocations
-from p2p.worker.hooks import CannotStart, Hooks
+from p2p.worker.hooks import CannotStart, WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 
 VOID = ["--env", "NVIDIA_VISIBLE_DEVICES=void"]
@@ -77,7 +77,7 @@ def test_pulled_image_replaces_the_command_and_the_environment_of_the_node(tmp_p
     job = allocations.add({"id": "a", "attempt": 1, "command": ["train"], "env": {"OWN": "1"}, **fields})
     engine = Engine("docker", "docker", {}, GpuAccess(), limits_memory=True)
     job.launch.container = Image("id", "id", Runtime(engine, node_python.describe(), tmp_path, tmp_path))
-    spec = StartSpecs(allocations, Hooks(), "http://x").of(job, WorkerSettings())
+    spec = StartSpecs(allocations, WorkerHooks(), "http://x").of(job, WorkerSettings())
     plan = json.loads(spec.argv[-2])
     assert (spec.argv[-1], spec.cwd, spec.container in plan["run"]) == ("train", "/", True)
     assert (plan["stdin"], plan["signal_group"], plan["has_memory_limit"]) == (f"{job.directory}/stdin", True, True)

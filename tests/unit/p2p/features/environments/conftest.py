@@ -15,7 +15,7 @@ from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.machine import job_environment
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
@@ -42,7 +42,7 @@ class Node:
         self.restart()
 
     def restart(self, **work):
-        hooks = Hooks()
+        hooks = WorkerHooks()
         self.start_specs = StartSpecs(self.allocations, hooks, "http://x", self.commands)
         self.cache = TreeCache(self.files)
         self.work = work_folders(self.files, self.cache, self.allocations, hooks)

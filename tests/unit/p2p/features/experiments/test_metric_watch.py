@@ -26,7 +26,7 @@ from p2p.runner.stream import CapturedStream, StreamCut
 from p2p.worker.agent.outputs import changes
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.lifecycle.outbox import ResultOutbox
@@ -435,7 +435,7 @@ async def test_result_waits_for_its_metrics_without_delaying_other_results(node,
     monkeypatch.setattr(metric_watch, "SLICE_SECONDS", 0)
     monkeypatch.setattr(source, "BLOCK_BYTES", 100)
     node.watch = MetricWatch(node.allocations, node, 1, voters_are_upgraded=lambda: is_stored)
-    outbox = ResultOutbox(node, node.allocations, Counter(), Finisher(FinishingParts(Hooks(metrics=node.watch))))
+    outbox = ResultOutbox(node, node.allocations, Counter(), Finisher(FinishingParts(WorkerHooks(metrics=node.watch))))
     for id, file, text in (
         ("long", "reports.jsonl", '{"loss": 1}\n' * 100),
         ("short", "reports.jsonl", '{"loss": 3}\n'),

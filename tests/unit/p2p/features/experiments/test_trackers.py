@@ -14,7 +14,7 @@ from p2p.features.experiments.trackers import Trackers
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 
 GANG = {"rank": 1, "members": ["a", "b"], "master_addr": "a", "master_port": 20_000}
@@ -53,6 +53,6 @@ def test_variables_of_the_job_and_the_node_take_precedence(tmp_path: Path, monke
     monkeypatch.setenv("WANDB_RUN_GROUP", "of the node")
     place = Allocations("n1", Offer(node="n1", cpus=4), tmp_path, 8)
     job = {"id": "j", "attempt": 1, "command": ["true"], "name": "mine", "array": ARRAY, "env": {"WANDB_NAME": "own"}}
-    env = StartSpecs(place, Hooks([Trackers()]), "").of(place.add(job), WorkerSettings()).env
+    env = StartSpecs(place, WorkerHooks([Trackers()]), "").of(place.add(job), WorkerSettings()).env
     assert (env["WANDB_NAME"], env["WANDB_RUN_GROUP"]) == ("own", "of the node")
     assert (env["P2P_JOB_NAME"], env["P2P_JOB_GROUP"]) == ("mine", "default")

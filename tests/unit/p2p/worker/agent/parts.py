@@ -8,7 +8,7 @@ from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.lifecycle.preparing import Preparer
@@ -17,17 +17,20 @@ from p2p.worker.lifecycle.preparing import Preparer
 def new_job_files(files, snapshots, work=None):
     undeclared = UndeclaredFiles()
     outside = OutsideFiles(undeclared, lambda: None, {})
-    return AttemptFiles(files, work, snapshots, Hooks(), undeclared=undeclared, outside=outside)
+    return AttemptFiles(files, work, snapshots, WorkerHooks(), undeclared=undeclared, outside=outside)
 
 
 def new_preparer(job_files):
     return Preparer(
-        job_files, Hooks(), fetch_secrets=AsyncMock(return_value=None), record_restore=AsyncMock(return_value=None)
+        job_files,
+        WorkerHooks(),
+        fetch_secrets=AsyncMock(return_value=None),
+        record_restore=AsyncMock(return_value=None),
     )
 
 
 def new_finisher(job_files):
-    return Finisher(FinishingParts(Hooks(), job_files))
+    return Finisher(FinishingParts(WorkerHooks(), job_files))
 
 
 def work_folders(files, cache, allocations, hooks):

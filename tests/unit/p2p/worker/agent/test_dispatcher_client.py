@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.heartbeats import Beat
-from coordination.leader.leases import ActivityReport, Exit, Notice
+from coordination.leader.leases import ActivityReport, Exit, StopNotice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.commands import AttemptDone
@@ -114,7 +114,7 @@ async def test_cancellation_reaches_a_parked_claim(led: Boxes, client: Dispatche
     while not led.a.dispatcher.rounds._parked:
         await asyncio.sleep(0.001)
     await led.a.dispatcher.operator.cancel([job], "why", key="")
-    assert await asking == ([], [Notice(job, 1, "cancelled")])
+    assert await asking == ([], [StopNotice(job, 1, "cancelled")])
 
 
 async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Boxes, client: DispatcherClient) -> None:

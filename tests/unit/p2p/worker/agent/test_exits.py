@@ -12,7 +12,7 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.agent.capacity import SLOW_SECONDS, ExitedAttempts
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.lifecycle.outbox import ResultOutbox
@@ -31,7 +31,7 @@ def add(allocations, name, phase=Phase.STORING, gpus=(), reason="exit", exit_cod
     if phase is Phase.STORING:
         job.phase = Phase.RUNNING
         report = AttemptReport(name, 1, "exited", reason=reason, exit_code=exit_code, started_ms=5)
-        ResultOutbox(None, allocations, Counter(), Finisher(FinishingParts(Hooks()))).add(report)
+        ResultOutbox(None, allocations, Counter(), Finisher(FinishingParts(WorkerHooks()))).add(report)
     job.phase = phase
 
 

@@ -25,7 +25,7 @@ from p2p.worker.agent.logs import empty_logs, job_logs
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.lifecycle.outbox import ResultOutbox
@@ -44,7 +44,9 @@ class Worker:
         self.on_change = self.make_room = lambda *_: None
         self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", 9)
         self.logs = JobLogs(self, self.allocations, self.record, lambda: is_possible)
-        self.outbox = ResultOutbox(self, self.allocations, Counter(), Finisher(FinishingParts(Hooks(), logs=self.logs)))
+        self.outbox = ResultOutbox(
+            self, self.allocations, Counter(), Finisher(FinishingParts(WorkerHooks(), logs=self.logs))
+        )
 
     async def run(self, work, *arguments):
         return work(*arguments)

@@ -16,7 +16,7 @@ from p2p.transfer.sending.scan import scan
 from p2p.worker.agent import prefetch
 from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.attempt.allocations import Allocations
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from tests.unit.p2p.transfer.sources import Source, sources
 
 
@@ -30,7 +30,7 @@ class Node:
         self.listed, self.run, self.asked = self.store.tree, asyncio.to_thread, asyncio.Event()
         self.jobs.mkdir()
         here = Allocations("n1", Offer(node="n1", cpus=1), self.jobs, 9)
-        self.prefetcher = Prefetcher(None, self, self, here, Hooks())
+        self.prefetcher = Prefetcher(None, self, self, here, WorkerHooks())
 
     async def _sources(self, fetch):
         self.asked.set()

@@ -16,7 +16,7 @@ from p2p.worker.attempt import allocations
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.gpu.devices import GpuMemoryHolder, GpuReading, NodeGpuReading, ProcessInfo
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.reports.small_files import read_json
 
@@ -155,7 +155,7 @@ def test_process_group_is_signalled_only_on_request(tmp_path: Path) -> None:
         {"id": f"j{n}", "attempt": 1, "command": ["true"], **more} for n, more in enumerate(({}, {"signal": "group"}))
     ]
     assert [
-        StartSpecs(place, Hooks(), "http://x").of(place.add(job), WorkerSettings()).signal_group for job in told
+        StartSpecs(place, WorkerHooks(), "http://x").of(place.add(job), WorkerSettings()).signal_group for job in told
     ] == [False, True]
 
 
@@ -179,7 +179,7 @@ def test_job_gets_its_gpus_by_uuid_or_by_index(tmp_path: Path, gpus: list[str], 
     )
     place = place_of(tmp_path, [there])
     job = place.add({"id": "j", "attempt": 1, "command": ["true"], "gpus": gpus, "cuda_devices": how})
-    env = StartSpecs(place, Hooks(), "http://x").of(job, WorkerSettings()).env
+    env = StartSpecs(place, WorkerHooks(), "http://x").of(job, WorkerSettings()).env
     assert {name: value for name, value in env.items() if name.startswith("CUDA_") or "GPU" in name} == told
 
 
@@ -188,7 +188,7 @@ def test_job_gets_its_cpus_and_memory_in_the_environment(tmp_path: Path) -> None
 
     def told(**requires: float) -> tuple[str | None, str | None]:
         job = place.add({"id": "j", "attempt": len(place.jobs), "command": ["true"], "requires": requires})
-        env = StartSpecs(place, Hooks(), "http://x").of(job, WorkerSettings()).env
+        env = StartSpecs(place, WorkerHooks(), "http://x").of(job, WorkerSettings()).env
         return env.get("P2P_CPUS"), env.get("P2P_MEMORY_MB")
 
     assert [told(), told(cpus=0.5), told(cpus=2, memory_mb=4000)] == [("1", None), ("0.5", None), ("2", "4000")]
@@ -198,7 +198,7 @@ def test_gang_member_gets_the_addresses_of_the_others(tmp_path: Path) -> None:
     place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, 8)
     gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "10.0.0.3", "master_port": 29_500, "key": "k"}
     env = (
-        StartSpecs(place, Hooks(), "http://x")
+        StartSpecs(place, WorkerHooks(), "http://x")
         .of(place.add({"id": "j", "attempt": 1, "command": ["true"], "gang": gang}), WorkerSettings())
         .env
     )
@@ -210,7 +210,7 @@ def test_job_gets_numbers_addresses_and_a_local_rank(tmp_path: Path) -> None:
     def variables(*names: str, **fields: object) -> list[str | None]:
         place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, 8)
         job = place.add({"id": "j", "attempt": 1, "command": ["true"], **fields})
-        return list(map(StartSpecs(place, Hooks(), "http://x").of(job, WorkerSettings()).env.get, names))
+        return list(map(StartSpecs(place, WorkerHooks(), "http://x").of(job, WorkerSettings()).env.get, names))
 
     numbers, local = ("P2P_JOB_NUMBER", "P2P_ARRAY_NUMBER"), ("LOCAL_RANK", "LOCAL_WORLD_SIZE")
     gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "a", "master_port": 1, "addresses": ["a", "b"]}

@@ -13,7 +13,7 @@ from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.confinement import host
 from p2p.worker.confinement.site import ConfinementSite
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from tests.support.platforms.programs import lack
 
@@ -34,7 +34,7 @@ class Worker:
         offer = Offer(node="n", cpus=1, memory_mb=1, disk_mb=1)
         self.allocations = Allocations("n", offer, self.data / "jobs", 1, user=user, confinement=self.site)
         self.allocations.folder.mkdir(exist_ok=True)
-        self.specs = StartSpecs(self.allocations, Hooks(), "")
+        self.specs = StartSpecs(self.allocations, WorkerHooks(), "")
 
     def job(self, name="job", *, confined=True, **fields):
         return self.allocations.local_job(name, 1, ClaimedSpec({"user": "ann", "confined": confined, **fields}))

@@ -18,7 +18,7 @@ from p2p.runner.confinement import hiding, kernel, landlock
 from p2p.system.job_user import JobUser
 from p2p.worker.agent.outputs import denials
 from p2p.worker.confinement import layout, paths
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch import confined_launches
 from p2p.worker.launch.start_specs import StartSpecs
 from tests.support.platforms import kernels
@@ -233,7 +233,7 @@ def test_files_of_nccl_and_of_a_jetson_are_open(monkeypatch, tmp_path):
 
 def test_job_is_confined_by_the_nodes_own_code_while_the_runner_is_of_another_release(new_worker):
     worker = new_worker(abi=4)
-    worker.specs = StartSpecs(worker.allocations, Hooks(), "", is_runner_current=lambda: False)
+    worker.specs = StartSpecs(worker.allocations, WorkerHooks(), "", is_runner_current=lambda: False)
     spec = worker.specs.of(worker.job(command=["test", "-e", "/run/lock"]), worker.settings.work)
     assert spec.confinement == {"abi": 4, "is_in_command": True}
     assert subprocess.run(spec.argv, env=dict(spec.env), stdin=subprocess.DEVNULL, check=False).returncode == 1

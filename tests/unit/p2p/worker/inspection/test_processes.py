@@ -21,7 +21,7 @@ from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.runner.linux import processes
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import NO_MASK
-from p2p.worker.attempt.records import Progress
+from p2p.worker.attempt.records import AttemptProgress
 from p2p.worker.gpu.devices import NodeGpuReading
 from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, InspectedProcess, as_tree
 from p2p.worker.inspection.summary import story
@@ -110,7 +110,7 @@ def test_file_that_blocks_a_process_is_identified(tmp_path: Path) -> None:
 
 def watch_of(pid: int, folder: Path = Path("/nonexistent"), **more: Any) -> ProcessWatchLoop:
     job = SimpleNamespace(pid=pid, ended=False, key=("j", 1), gpus=(), spec=ClaimedSpec({}), mask=NO_MASK)
-    job.progress, job.folder = Progress(), folder
+    job.progress, job.folder = AttemptProgress(), folder
     jobs = SimpleNamespace(jobs={("j", 1): job}, gpu_grants=list, node="n1")
     worker: Any = SimpleNamespace(allocations=jobs, runner=SimpleNamespace(runner_pid=None))
     return ProcessWatchLoop(worker, NodeGpuReading, **more)

@@ -11,7 +11,7 @@ import p2p
 from coordination import job_warnings
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.records import Preparation
-from p2p.worker.hooks import AttemptHook, CannotStart, Hooks
+from p2p.worker.hooks import AttemptHook, CannotStart, WorkerHooks
 from p2p.worker.lifecycle import checks, finishing
 from p2p.worker.lifecycle.preparing import Preparer
 from p2p.worker.lifecycle.results import result_of
@@ -41,7 +41,9 @@ async def test_failed_preparing_step_skips_the_later_ones_and_keeps_the_findings
     warning, problem = job_warnings.OLD_IMAGE("the registry is down"), CannotStart("no room", "setup_failed")
     warns, fails, later = (Mock(AttemptHook) for _ in range(3))
     warns.prepare.return_value, fails.prepare.side_effect = Preparation([warning]), problem
-    preparer = Preparer(Mock(), Hooks([warns, fails, later]), fetch_secrets=AsyncMock(), record_restore=AsyncMock())
+    preparer = Preparer(
+        Mock(), WorkerHooks([warns, fails, later]), fetch_secrets=AsyncMock(), record_restore=AsyncMock()
+    )
     job, then = Machine().node.add({"id": "a", "attempt": 1, "requires": {}}), AsyncMock()
 
     preparer.begin(job, then)

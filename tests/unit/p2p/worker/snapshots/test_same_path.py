@@ -22,7 +22,7 @@ from p2p.runner.linux.processes import mark_of, read_stat
 from p2p.system.job_user import JobUser
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.folders import folder_paths, job_folders, overlays
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
@@ -61,7 +61,7 @@ class Hosts:
         return job
 
     def start(self, job):
-        spec, pipe = StartSpecs(self.allocations, Hooks(), "http://x").of(job, WorkerSettings()), subprocess.PIPE
+        spec, pipe = StartSpecs(self.allocations, WorkerHooks(), "http://x").of(job, WorkerSettings()), subprocess.PIPE
         cwd = spec.cwd or spec.directory
         return subprocess.Popen(spec.argv, cwd=cwd, env=dict(spec.env), stdin=pipe, stdout=pipe, text=True)
 

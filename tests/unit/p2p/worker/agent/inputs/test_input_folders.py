@@ -30,7 +30,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.folders import overlays
 from p2p.worker.folders.job_folders import INPUT_COPIES
-from p2p.worker.hooks import Hooks
+from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.workspace import input_notes
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
@@ -67,7 +67,7 @@ class Node:
 
     def restart(self) -> None:
         files: Any = self.files
-        self.start_specs = StartSpecs(self.allocations, hooks := Hooks(), "http://x")
+        self.start_specs = StartSpecs(self.allocations, hooks := WorkerHooks(), "http://x")
         self.work = work_folders(files, TreeCache(files), self.allocations, hooks)
         hooks.setup = JobSetup(files, self.work, self.start_specs, self.folder / "setup", WorkerSettings())
 
