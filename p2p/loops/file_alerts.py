@@ -205,9 +205,7 @@ class FileAlertsLoop(Loop):
         keys = [(short.version.name, short.version.version) for short in found]
         self._short_since = {key: self._short_since.get(key, first) for key in keys}
         return [
-            version
-            for version, key in zip(found, keys, strict=True)
-            if now - self._short_since[key] >= PATIENCE_SECONDS
+            short for short, key in zip(found, keys, strict=True) if now - self._short_since[key] >= PATIENCE_SECONDS
         ]
 
     async def _versions(self, after: tuple[str, int]) -> list[NameVersion]:

@@ -50,7 +50,7 @@ class ResumeReports:
             await asyncio.to_thread(self._checks.forget, gone)
         if pending := list(filter(self._checks.is_pending, jobs.values())):
             await asyncio.to_thread(self.update, pending)
-        await self._send([one for one in self._unsent(jobs.values()) if not self._waits_for_gang(one)])
+        await self._send([check for check in self._unsent(jobs.values()) if not self._waits_for_gang(check)])
 
     def update(self, jobs: Iterable[LocalJob]) -> None:
         """See `ResumeChecks.update`. Blocks."""
@@ -66,13 +66,13 @@ class ResumeReports:
         except Refused as error:
             if error.status not in NOT_STORED:
                 raise
-            checks = {(one.id, one.attempt): one for one in unsent if one.saved or one.steps}
+            checks = {(check.id, check.attempt): check for check in unsent if check.saved or check.steps}
             return tuple(_with_warning(item, checks.get((item.id, item.attempt))) for item in items)
         return items
 
     def _unsent(self, jobs: Iterable[LocalJob]) -> list[ResumeCheck]:
         worth_sending = filter(self._has_finding, jobs)
-        return [one for job in worth_sending if (one := self._report_of(job)) != self._sent.get(job.key)]
+        return [check for job in worth_sending if (check := self._report_of(job)) != self._sent.get(job.key)]
 
     def _has_finding(self, job: LocalJob) -> bool:
         has_lost_checkpoint = job.resumption.replaced_unread and self._checks.details(job).has_checkpoint
@@ -98,7 +98,7 @@ class ResumeReports:
     async def _send(self, checks: Sequence[ResumeCheck]) -> None:
         if checks:
             await self._dispatcher.keep_resume_checks(checks)
-            self._sent.update({(one.id, one.attempt): one for one in checks})
+            self._sent.update({(check.id, check.attempt): check for check in checks})
 
 
 def _with_warning(item: AttemptDone, check: ResumeCheck | None) -> AttemptDone:

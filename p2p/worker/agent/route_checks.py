@@ -68,7 +68,7 @@ class RouteProber:
         try:
             while left:
                 done, left = await asyncio.wait(left, return_when=asyncio.FIRST_COMPLETED)
-                await self._dispatcher.report_routes(self._node, [attempt.result() for attempt in done])
+                await self._dispatcher.report_routes(self._node, [task.result() for task in done])
         except NO_ANSWER as error:  # the leader asks again
             log.info("the results of a test of routes were not delivered: %s", error)
         finally:
@@ -89,13 +89,11 @@ async def probe(target: RouteProbe) -> ProbeResult:
     addresses = target.listener.addresses
     tries = [asyncio.ensure_future(_why_not(address, target.listener)) for address in addresses]
     try:
-        for attempt in tries:
-            if not await attempt:
+        for task in tries:
+            if not await task:
                 await asyncio.wait(tries, timeout=OTHERS_SECONDS)
                 break
-        problems = {
-            address: attempt.result() for address, attempt in zip(addresses, tries, strict=True) if attempt.done()
-        }
+        problems = {address: task.result() for address, task in zip(addresses, tries, strict=True) if task.done()}
     finally:
         await cancel_all(tries)
     if working := tuple(address for address, problem in problems.items() if not problem):

@@ -81,7 +81,7 @@ class HubCaches(AttemptHook):
         return view
 
     def watch(self, job: LocalJob) -> None:
-        if any(one.get("url", "").startswith("hf://") for one in job.spec.inputs.values()):
+        if any(job_input.get("url", "").startswith("hf://") for job_input in job.spec.inputs.values()):
             self._with_view.append(job)
 
     async def run(self) -> None:

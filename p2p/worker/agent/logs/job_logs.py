@@ -235,8 +235,8 @@ class JobLogs:
         return [_Found(task, folder, written_in(folder)) for task, folder in zip(tasks, folders, strict=True)]
 
     def _release(self, batch: list[_Found], _: asyncio.Task[None]) -> None:
-        for one in batch:
-            one.task.is_busy = False
+        for logs in batch:
+            logs.task.is_busy = False
         self._wake.set()
 
     async def _copy_periodically(self) -> None:
@@ -273,7 +273,7 @@ class JobLogs:
 
     async def _keep(self, batch: list[_Found]) -> None:
         try:
-            if written := [one for one in batch if one.files]:
+            if written := [logs for logs in batch if logs.files]:
                 await self._store(written)
         except Exception as error:
             is_expected = isinstance(error, OSError | Missing | Refused)
@@ -285,7 +285,7 @@ class JobLogs:
             batch = self._postpone(batch)
         if listed := [attempt.task.source for attempt in batch if attempt.task.source in self._pending]:
             await asyncio.to_thread(self._pending.remove, listed)
-        done = [one.task for one in batch if self._tasks.get(one.task.source.key) is one.task]
+        done = [logs.task for logs in batch if self._tasks.get(logs.task.source.key) is logs.task]
         for task in done:
             del self._tasks[task.source.key]
             _notify(task)
@@ -293,21 +293,21 @@ class JobLogs:
 
     def _warn(self, batch: list[_Found], problem: str) -> None:
         """Adds a warning to the results that wait for this batch. The leader warns about the others."""
-        for one in batch:
-            job = self._allocations.jobs.get(one.task.source.key)
-            if job is not None and one.files and one.task.waiters:
+        for logs in batch:
+            job = self._allocations.jobs.get(logs.task.source.key)
+            if job is not None and logs.files and logs.task.waiters:
                 job.log_warnings = [job_warnings.FEW_LOG_COPIES(f"{problem}. To free space, see p2pctl files usage")]
 
     def _postpone(self, batch: list[_Found]) -> list[_Found]:
         """Schedules a retry and releases the waiting results. Returns the attempts that are given up."""
         now = time.monotonic()
-        for one in batch:
-            one.task.due_at, one.task.failed_at = now + RETRY_SECONDS, min(one.task.failed_at, now)
-            if self._tasks.get(one.task.source.key) is one.task:
-                _notify(one.task)
-        given_up = [one for one in batch if now - one.task.failed_at >= GIVE_UP_SECONDS]
-        for one in given_up:
-            log.warning("the logs of job %s, attempt %d stay only in %s", *one.task.source.key, one.folder)
+        for logs in batch:
+            logs.task.due_at, logs.task.failed_at = now + RETRY_SECONDS, min(logs.task.failed_at, now)
+            if self._tasks.get(logs.task.source.key) is logs.task:
+                _notify(logs.task)
+        given_up = [logs for logs in batch if now - logs.task.failed_at >= GIVE_UP_SECONDS]
+        for logs in given_up:
+            log.warning("the logs of job %s, attempt %d stay only in %s", *logs.task.source.key, logs.folder)
         return given_up
 
     async def _store(self, batch: list[_Found]) -> None:
@@ -316,18 +316,18 @@ class JobLogs:
         await files.additions.add(addition)
         root = addition.tree.root
         files.on_change()
-        earlier = [last for one in batch if (last := self._periodic.get(one.task.source.key)) is not None]
+        earlier = [last for logs in batch if (last := self._periodic.get(logs.task.source.key)) is not None]
         near = {node for last in earlier for node in last.nodes}  # these have the segments already
         copies = min(files.settings.copies, 2)  # the leader adds more
-        nodes, _, refusals = await files.replicate(root, copies, near, of=[one.task.source.key for one in batch])
+        nodes, _, refusals = await files.replicate(root, copies, near, of=[logs.task.source.key for logs in batch])
         if refusals:
             self._warn(batch, f"they were only on {', '.join(nodes)} ({job_warnings.first_of(refusals)})")
         await self._record_patiently(root, items)
-        for one in batch:
-            if (last := self._periodic.get(one.task.source.key)) is not None:
+        for logs in batch:
+            if (last := self._periodic.get(logs.task.source.key)) is not None:
                 if last.root:
                     self._replaced[last.root] = last.nodes
-                last.files, last.root, last.nodes = one.files, root, nodes
+                last.files, last.root, last.nodes = logs.files, root, nodes
 
     def _write(self, batch: list[_Found]) -> tuple[TreeAddition, list[AttemptLog]]:
         now_ns, items = time.time_ns(), []
@@ -373,14 +373,14 @@ def _batches(found: list[_Found]) -> list[list[_Found]]:
     batches: list[list[_Found]] = []
     shared: list[_Found] = []
     total = 0
-    for one in found:
-        size = sum(OWN_TREE_BYTES if file.is_cut else file.size for file in one.files)
+    for logs in found:
+        size = sum(OWN_TREE_BYTES if file.is_cut else file.size for file in logs.files)
         if size >= OWN_TREE_BYTES:
-            batches.append([one])
+            batches.append([logs])
             continue
         if not shared or total + size > BATCH_BYTES:
             shared, total = [], 0
             batches.append(shared)
-        shared.append(one)
+        shared.append(logs)
         total += size
     return batches
