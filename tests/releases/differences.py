@@ -24,9 +24,9 @@ def _any_of(*patterns: str) -> str:
 WORDING = {
     "ec71545f": {
         r"reads_the_file_again_unless_it_is_invalid\n.*nothing publishes": "A new warning names a missing input.",
+        r"path_of_the_guide\nPath\(path\).read_bytes": "The guide for coding agents has a new text.",
     },
     "93d43de6": {
-        r"path_of_the_guide\nPath\(path\).read_bytes": "The guide for coding agents has a new text.",
         r"only_what_has_changed\n.*(P2P_CONTINUE=true|too many values)": "A new warning names withheld files.",
     },
     "2fa1dd11": {
@@ -131,6 +131,8 @@ SUPERSEDED = {
 # Replacements in the source of a test or page that would otherwise wait forever, or stop before its other checks.
 EDITS = {
     "ec71545f": {
+        # Only the leader knows the new field `diagnosis`, like the message `why_pending` whose code it gives.
+        '{"as_of", "why_pending", ': '{"as_of", "why_pending", "diagnosis", ',
         # Holes do not count towards the size of an upload.
         "file.truncate((1 << 30) + 1)": "__import__('os').posix_fallocate(file.fileno(), 0, (1 << 30) + 1)",
     },
