@@ -51,7 +51,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/transfer/sending/choose.py",
         "if self._is_archived and own is None and not takes:",
         "if False:",
-        "tests/unit/p2p/transfer/sending/test_archived.py::test_job_sees_what_tar_extracts[25]",
+        "tests/unit/p2p/transfer/sending/test_archived.py::test_job_sees_what_tar_extracts",
     ),
     "a schedule is due in the past": Fault(
         "068ca26b",
@@ -802,7 +802,7 @@ FAULTS: dict[str, Fault] = {
     "a gap in redirected output exits with 0": Fault(
         "58771cd5",
         "p2p/cli/run/streams.py",
-        "code = code or (Failed.code if errors else 0)",
+        "code = code or (CommandFailed.code if errors else 0)",
         "pass",
         "tests/unit/p2p/cli/test_redirected_output.py::test_bytes_that_are_dropped_between_two_connections_are_counted",
     ),
@@ -830,8 +830,8 @@ FAULTS: dict[str, Fault] = {
     "files outside the project are lost without a warning": Fault(
         "0cb49881",
         "p2p/worker/agent/job_files.py",
-        "*few_copies, *outside)",
-        "*few_copies)",
+        "*few_copies, *outside]",
+        "*few_copies]",
         "tests/cluster/cli/test_run_paths.py::test_files_outside_the_project_are_named_and_can_be_fetched",
     ),
     "a continued run writes into the folder of the first": Fault(
@@ -939,7 +939,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a running attempt that the runner does not know never ends": Fault(
         "b5da92dd",
-        "p2p/loops/worker_pull.py",
+        "p2p/worker/lifecycle/adoption.py",
         "elif not is_known and job.is_running:",
         "elif False:",
         "tests/unit/p2p/loops/test_worker_pull.py::test_running_attempt_that_a_new_runner_does_not_know_fails_and_is_not_started_again",
@@ -993,8 +993,8 @@ FAULTS: dict[str, Fault] = {
     "a member's container gets a mount whose source the member can swap": Fault(
         "77062cec",
         "p2p/features/containers/host_mounts.py",
-        "yield Mount(str(top), str(top))",
-        "yield Mount(str(real), str(real))",
+        "yield ContainerMount(str(top), str(top))",
+        "yield ContainerMount(str(real), str(real))",
         "tests/unit/p2p/worker/behalf/test_images.py::test_source_of_a_mount_has_no_part_that_a_job_can_swap",
     ),
     # Users and shared services
@@ -1128,7 +1128,7 @@ FAULTS: dict[str, Fault] = {
     # Overload
     "a leaving node's last snapshot waits for another job's result": Fault(
         "d5b383aa",
-        "p2p/loops/worker_pull.py",
+        "p2p/worker/lifecycle/leaving.py",
         "await self._outbox.start_saving()",
         "pass",
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_saves_files_while_a_result_waits_for_the_leader",
@@ -1313,8 +1313,8 @@ FAULTS: dict[str, Fault] = {
     # Jobs and their runner
     "a job that exits while its node restarts is forgotten": Fault(
         "badc694",
-        "p2p/loops/worker_pull.py",
-        "self._early[report.key] = report",
+        "p2p/worker/lifecycle/adoption.py",
+        "self._on_report(list(early.values()))",
         "pass",
         "tests/unit/p2p/loops/test_worker_pull.py::test_job_that_finishes_during_adoption_is_reported",
     ),
@@ -1327,8 +1327,8 @@ FAULTS: dict[str, Fault] = {
     ),
     "jobs lose their work when a machine is reclaimed while there is no leader": Fault(
         "96c23b4",
-        "p2p/loops/worker_pull.py",
-        'await asyncio.gather(*(self.end_attempt(key, "drained", TAKEN_AWAY) for key in running))',
+        "p2p/worker/lifecycle/leaving.py",
+        'await asyncio.gather(*(self._stopper.end_attempt(key, "drained", TAKEN_AWAY) for key in running))',
         "pass",
         "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_its_jobs_in_time_without_a_leader",
     ),
@@ -1669,13 +1669,6 @@ FAULTS: dict[str, Fault] = {
         "heads = lane.heads",
         "tests/unit/coordination/leader/test_endings.py::test_gang_restarts_after_its_first_member_has_checkpointed",
     ),
-    "a job that exits before its start is acknowledged stays running": Fault(
-        "c2f1681",
-        "p2p/worker/agent/job_files.py",
-        "self._begin(self._preparing,",
-        "self._begin(self._saving,",
-        "tests/unit/p2p/worker/agent/test_short_jobs.py::test_job_that_exits_before_its_start_is_acknowledged_is_saved",
-    ),
     "a tree counts as stored before its name is on the disk": Fault(
         "46794d3",
         "p2p/filestore/storing/store.py",
@@ -1951,7 +1944,7 @@ FAULTS: dict[str, Fault] = {
     "a released machine keeps its credential": Fault(
         "60281e0a",
         "p2p/features/pools/store.py",
-        "if machine.state in (State.RELEASING, State.RELEASED):",
+        "if machine.state in (MachineState.RELEASING, MachineState.RELEASED):",
         "if False:",
         "tests/cluster/access/test_untrusted_nodes.py::test_node_of_a_pool_stops_when_its_machine_is_released",
     ),
@@ -1982,7 +1975,7 @@ FAULTS: dict[str, Fault] = {
         "01fe080f",
         "coordination/leader/grants.py",
         "[reader.granted.place(node, *attempt) for attempt in rest]",
-        "[Place(0, 1) for attempt in rest]",
+        "[RankInAttempt(0, 1) for attempt in rest]",
         "tests/unit/p2p/api/routes/test_untrusted_calls.py::test_call_acts_only_on_the_callers_own_attempt",
     ),
     "a digest is enough to deposit another job's file": Fault(

@@ -102,6 +102,7 @@ def test_gpu_and_files_are_available_before_the_second_copy_and_merged_only_afte
     assert site.names == ["out"]
 
 
+@pytest.mark.campaign("variants")
 def test_files_of_an_attempt_that_is_lost_after_its_exit_are_replaced_by_those_of_the_next(site):
     job = site.p2pctl("run", "-d", "sh", "-c", TRAIN).id
     with site.attached(job) as run:

@@ -33,6 +33,7 @@ except BucketError as error:
 """
 
 
+@pytest.mark.campaign("variants")
 def test_node_and_p2pctl_start_without_importing_a_driver(tmp_path):
     profiled = {"PYTHONPROFILEIMPORTTIME": "1"}  # it also lists the imports that fail
     node = NodeProcess(tmp_path, ["--no-populate"])

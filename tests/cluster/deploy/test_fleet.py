@@ -162,6 +162,7 @@ def test_killed_node_is_restarted_by_a_single_keeper(fleet: FleetOfHosts) -> Non
     assert len([words for words in commands if b"keeper.py" in words and folder in words.split(b"\0")]) == 1
 
 
+@pytest.mark.campaign("variants")
 def test_down_waits_for_jobs_and_rejects_concurrent_commands(fleet: FleetOfHosts, tmp_path: Path) -> None:
     job = LongJob(fleet.ask, tmp_path)
     with fleet.start("down", "--drain") as draining:

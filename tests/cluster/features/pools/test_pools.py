@@ -145,13 +145,8 @@ def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
         assert machines(home) == []
 
 
-@pytest.mark.parametrize(
-    "kills",
-    [
-        1,
-        pytest.param(KILLS, marks=pytest.mark.campaign("pools")),
-    ],
-)
+@pytest.mark.campaign("pools")
+@pytest.mark.parametrize("kills", [1, KILLS])
 def test_leaders_die_while_a_pool_grows(home, kills):
     """The script kills the leader that calls it, before or after it creates the machine, or dies with that leader."""
     fates = ['trap "kill -9 $PPID" EXIT', "kill -9 $PPID; sleep 2", "kill -9 $PPID; exit", "kill -9 $PPID"]

@@ -29,6 +29,7 @@ EVERY_READER = (
 )
 
 
+@pytest.mark.campaign("components")
 def test_every_kind_of_reader_uses_each_game_once_after_a_loss_on_both_sides(tmp_path):
     compare(tmp_path, Plan(seed=0, players=EVERY_READER, faults=("lose_both",), has_replay_buffer=True))
 
