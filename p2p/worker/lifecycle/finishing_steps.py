@@ -6,7 +6,7 @@ import os
 from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 
-from coordination.queue.commands import AttemptDone
+from coordination.queue.commands import UNSPENT, AttemptDone
 from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.job_files import AttemptFiles, ran_to_end
@@ -130,6 +130,8 @@ async def store_outputs(
     if parts.files is None:
         return stored
     found = await parts.files.store_outputs(job, report)
+    if report.reason in UNSPENT:  # the job will run again, even if these files could not be stored
+        found = found._replace(owes_outputs=False)
     return found._replace(warnings=[*stored.warnings, *found.warnings], failure=stored.failure or found.failure)
 
 

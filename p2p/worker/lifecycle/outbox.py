@@ -40,7 +40,7 @@ class ResultOutbox:
         before_send: Callable[[], None] = lambda: None,
     ) -> None:
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
-        self._finisher, self._logs, self._metrics = finisher, finisher.parts.logs, finisher.parts.hooks.metrics
+        self._finisher, self._logs = finisher, finisher.parts.logs
         self._before_send = before_send
         self.cohorts = Cohorts()
         self._logs_seen: set[Key] = set()
@@ -149,7 +149,7 @@ class ResultOutbox:
             self._save_logs(self._logs, batch.logs, keys)
         for key in filter(self._reports.__contains__, batch.unread):
             self._reports[key] = self._reports.pop(key)  # behind the others
-        if any(item.metrics for item in items) and not self._metrics.is_stored():
+        if any(item.metrics for item in items) and not self._finisher.parts.hooks.metrics.is_stored():
             items = tuple(item._replace(metrics=None) for item in items)
         return items
 

@@ -435,7 +435,9 @@ async def test_result_waits_for_its_metrics_without_delaying_other_results(node,
     monkeypatch.setattr(metric_watch, "SLICE_SECONDS", 0)
     monkeypatch.setattr(source, "BLOCK_BYTES", 100)
     node.watch = MetricWatch(node.allocations, node, 1, voters_are_upgraded=lambda: is_stored)
-    outbox = ResultOutbox(node, node.allocations, Counter(), Finisher(FinishingParts(WorkerHooks(metrics=node.watch))))
+    hooks = WorkerHooks()
+    outbox = ResultOutbox(node, node.allocations, Counter(), Finisher(FinishingParts(hooks)))
+    hooks.metrics = node.watch  # a node adds its features after it has built the worker
     for id, file, text in (
         ("long", "reports.jsonl", '{"loss": 1}\n' * 100),
         ("short", "reports.jsonl", '{"loss": 3}\n'),
