@@ -43,6 +43,10 @@ class Unreadable(ValueError):
         return f"{path}:{self.line}: {self.sentence}" if self.line else f"{path}: {self.sentence}"
 
 
+class RepeatedKey(Unreadable):
+    """A YAML mapping has the same key twice."""
+
+
 class Document:
     """The values of a YAML file: mappings with text keys, lists, text, numbers, true, false and None."""
 
@@ -238,7 +242,7 @@ class _Builder:
                     merged |= mapping
                 continue
             if key.value in own:
-                raise Unreadable(f"{key.value} is there twice, first in line {lines[key.value]}", line)
+                raise RepeatedKey(f"{key.value} is there twice, first in line {lines[key.value]}", line)
             own[key.value], lines[key.value] = built, line
         return merged | own
 

@@ -6,8 +6,11 @@ rank. Released names and sources never change, because nodes of different versio
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from string import ascii_uppercase
 from typing import Literal, NamedTuple, NewType, get_args
+
+from coordination.findings.finding import Finding, Level
 
 AlertName = NewType("AlertName", str)  # comes from an entry, so that mypy rejects an undeclared name
 Severity = Literal["info", "warning", "critical"]
@@ -210,3 +213,14 @@ def entry_of(name: str) -> AlertType | None:
         if name == entry.pattern or (entry.name != entry.pattern and name.startswith(entry.name)):
             return entry
     return None
+
+
+def alert_finding(name: AlertName, says: str, fix: str = "") -> Finding:
+    """The result of a check that raises the alert `name`."""
+    return Finding(name, Level.PROBLEM, says, fix)
+
+
+def as_alerts(findings: Iterable[Finding]) -> dict[AlertName, str]:
+    """Maps each alert's name to its message, for `AlertBook.reconcile` and the API. The `findings` must come from
+    `alert_finding`."""
+    return {AlertName(finding.code): finding.as_alert() for finding in findings}

@@ -10,13 +10,14 @@ and clears a breach only when it has seen that the cause is gone.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Annotated, Any
 
 from typing_extensions import TypedDict
 
 from config.settings import HealthSettings
 from coordination import alert_catalogue as alerts
+from coordination.alert_catalogue import alert_finding
 from coordination.findings.finding import Finding
 from coordination.responses import says
 from coordination.wording import count, span
@@ -55,33 +56,20 @@ class QueueHealth(TypedDict):
     details: QueueHealthDetails
 
 
-@dataclass(frozen=True, slots=True)
-class HealthVerdict:
-    """The result of `judge`. `breaches` maps the name of each alert that should be active to its message."""
-
-    breaches: dict[alerts.AlertName, str] = field(default_factory=dict)
-
-    @property
-    def is_healthy(self) -> bool:
-        return not self.breaches
-
-    @property
-    def message(self) -> str:
-        return "; ".join(self.breaches.values()) or "healthy"
-
-    def as_json(self, figures: QueueHealthInputs) -> QueueHealth:
-        finished = figures.completed_hour + figures.failed_hour
-        return {
-            "is_healthy": self.is_healthy,
-            "message": self.message,
-            "details": {
-                "queue_depth": figures.pending,
-                "stuck_jobs": figures.stuck,
-                "failure_rate": round(figures.failed_hour / finished, 4) if finished else 0.0,
-                "time_since_completion": figures.since_completion,
-                "breaches": dict(self.breaches),
-            },
-        }
+def queue_health(findings: Iterable[Finding], figures: QueueHealthInputs) -> QueueHealth:
+    """The API's verdict on the queue, from the result of `judge`."""
+    breaches, finished = alerts.as_alerts(findings), figures.completed_hour + figures.failed_hour
+    return {
+        "is_healthy": not breaches,
+        "message": "; ".join(breaches.values()) or "healthy",
+        "details": {
+            "queue_depth": figures.pending,
+            "stuck_jobs": figures.stuck,
+            "failure_rate": round(figures.failed_hour / finished, 4) if finished else 0.0,
+            "time_since_completion": figures.since_completion,
+            "breaches": breaches,
+        },
+    }
 
 
 NEWS_SECONDS = 3600.0  # how long a dead node counts as a breach
@@ -122,46 +110,51 @@ def from_a_copy(health: QueueHealth, age: float | None) -> QueueHealth:
     return {"is_healthy": False, "message": message, "details": {**health["details"], "breaches": breaches}}
 
 
-def judge(figures: QueueHealthInputs, limits: HealthSettings, standing: Set[str] = frozenset()) -> HealthVerdict:
+def judge(figures: QueueHealthInputs, limits: HealthSettings, standing: Set[str] = frozenset()) -> list[Finding]:
     """Finds every threshold that is exceeded. `standing` has the names of the queue's active alerts."""
-    breaches: dict[alerts.AlertName, str] = {}
+    found = []
     deep_for, eligible = figures.depth_over_for, max(figures.pending - figures.over_quota, 0)
     if eligible > limits.queue_depth and deep_for >= limits.queue_depth_seconds:
-        breaches[alerts.QUEUE_DEPTH.name] = (
-            f"{figures.pending} jobs pending, over {limits.queue_depth} for {span(deep_for)}: {_pace(figures)}"
-        )
+        problem = f"{figures.pending} jobs pending, over {limits.queue_depth} for {span(deep_for)}: {_pace(figures)}"
+        found.append(alert_finding(alerts.QUEUE_DEPTH.name, problem, _how_to_add_a_node(figures)))
     elif eligible > limits.queue_depth and alerts.QUEUE_DEPTH.name in standing:
-        breaches[alerts.QUEUE_DEPTH.name] = (
-            f"{figures.pending} jobs pending, still over {limits.queue_depth}: {_pace(figures)}"
-        )
+        problem = f"{figures.pending} jobs pending, still over {limits.queue_depth}: {_pace(figures)}"
+        found.append(alert_finding(alerts.QUEUE_DEPTH.name, problem, _how_to_add_a_node(figures)))
     if figures.stuck > limits.stuck_jobs:
-        breaches[alerts.STUCK_JOBS.name] = (
-            f"{figures.stuck} jobs are inactive, more than {limits.stuck_jobs}: p2pctl jobs stuck"
-        )
+        problem = f"{figures.stuck} jobs are inactive, more than {limits.stuck_jobs}: p2pctl jobs stuck"
+        found.append(alert_finding(alerts.STUCK_JOBS.name, problem))
     elif alerts.STUCK_JOBS.name in standing and not _can_judge_stuck_jobs(figures, limits):
-        breaches[alerts.STUCK_JOBS.name] = f"more than {limits.stuck_jobs} jobs were inactive under the previous leader"
+        problem = f"more than {limits.stuck_jobs} jobs were inactive under the previous leader"
+        found.append(alert_finding(alerts.STUCK_JOBS.name, problem))
     finished = figures.completed_hour + figures.failed_hour
     if finished >= limits.failure_rate_least and figures.failed_hour / finished > limits.failure_rate:
-        breaches[alerts.FAILURE_RATE.name] = f"{figures.failed_hour} of {finished} jobs failed in the last hour"
+        problem = f"{figures.failed_hour} of {finished} jobs failed in the last hour"
+        found.append(alert_finding(alerts.FAILURE_RATE.name, problem))
     stood = alerts.TIME_SINCE_COMPLETION.name in standing
     idle = _idle_for(figures, stood)
     if eligible and idle > limits.idle_seconds:
-        breaches[alerts.TIME_SINCE_COMPLETION.name] = f"work is pending and nothing completed for {idle / 60:.0f} min"
+        problem = f"work is pending and nothing completed for {idle / 60:.0f} min"
+        found.append(alert_finding(alerts.TIME_SINCE_COMPLETION.name, problem))
     elif eligible and stood and figures.since_completion is None:
-        breaches[alerts.TIME_SINCE_COMPLETION.name] = "work is pending and nothing has ever completed"
-    return HealthVerdict(breaches)
+        problem = "work is pending and nothing has ever completed"
+        found.append(alert_finding(alerts.TIME_SINCE_COMPLETION.name, problem))
+    return found
 
 
 def _pace(figures: QueueHealthInputs) -> str:
-    """Estimates how long the pending jobs will take, and explains how to add a node."""
+    """Estimates how long the pending jobs will take."""
     ended = figures.completed_hour + figures.failed_hour
     pace = (
         f"at the last hour's rate they will take {span(3600 * figures.pending / ended)}"
         if ended
         else "none has finished"
     )
+    return f"{pace} on {count(figures.workers, 'node')}"
+
+
+def _how_to_add_a_node(figures: QueueHealthInputs) -> str:
     peers = f" --peers {figures.join_at}" if figures.join_at else ""
-    return f"{pace} on {count(figures.workers, 'node')}. To add a node, run on its machine: p2pctl node start{peers}"
+    return f"to add a node, run on its machine: p2pctl node start{peers}"
 
 
 def _can_judge_stuck_jobs(figures: QueueHealthInputs, limits: HealthSettings) -> bool:

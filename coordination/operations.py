@@ -25,7 +25,7 @@ from coordination.errors import InvalidInput, Refused
 from coordination.findings import pending
 from coordination.findings.checks import PendingJobs
 from coordination.findings.diagnosis import diagnosis_of
-from coordination.health import QueueHealthInputs, judge, with_dead_nodes
+from coordination.health import QueueHealthInputs, judge, queue_health, with_dead_nodes
 from coordination.job_warnings import FILES_MISSING
 from coordination.jobs.field_types import WORD
 from coordination.jobs.received import as_record
@@ -196,11 +196,12 @@ class Operations:
             stuck_seconds=DEFAULT_STUCK_SECONDS,
         )
         standing = self._alerts.standing()
-        verdict = judge(figures, self._limits, self._alerts.names(FAILURE_RATE.source))
-        if FAILURE_RATE.name in verdict.breaches:
-            verdict.breaches[FAILURE_RATE.name] += await self._commonest_error(hour_ago * 60_000)
-            verdict.breaches[FAILURE_RATE.name] += "; list them with: p2pctl jobs failures"
-        health = verdict.as_json(figures)
+        findings = judge(figures, self._limits, self._alerts.names(FAILURE_RATE.source))
+        for index, finding in enumerate(findings):
+            if finding.code == FAILURE_RATE.name:
+                errors = await self._commonest_error(hour_ago * 60_000)
+                findings[index] = finding.with_details(*errors, "list them with: p2pctl jobs failures")
+        health = queue_health(findings, figures)
         return {
             "pending": by_state["pending"],
             "in_progress": by_state["claimed"] + by_state["running"],
@@ -220,13 +221,13 @@ class Operations:
             "alerts": standing,
         }
 
-    async def _commonest_error(self, since_ms: int) -> str:
-        """The most common error of recent failures, as a suffix for the alert's message."""
+    async def _commonest_error(self, since_ms: int) -> list[str]:
+        """A clause for the alert's message that names the most common error of recent failures, if there is one."""
         failed = await self._dispatcher.ask(lambda reader: reader.failed_since(since_ms, FAILURES_NAMED))
         groups = error_groups(failed)
         if not groups or not groups[0].error:
-            return ""
-        return f"; {'all' if len(groups) == 1 else 'most'} of them with: {groups[0].error}"
+            return []
+        return [f"{'all' if len(groups) == 1 else 'most'} of them with: {groups[0].error}"]
 
     def _active_workers(self, worker_rows: list[WorkerAttemptCounts], now: int) -> list[results.ActiveWorker]:
         leases, rows = self._dispatcher.leases, {row.worker: row for row in worker_rows}

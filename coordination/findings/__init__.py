@@ -12,8 +12,19 @@ doctor`` all decide by its code. None of them searches the message, so it can be
 - `diagnosis` puts a code into a response, as an optional field beside the message, and `received` reads it in a client.
 - `older_nodes` guesses the code from the message if a node is too old to send one. Put any such guess there.
 
-The code of an alert is its name (`coordination.alert_catalogue`). The breaches in ``health`` are those same alerts
-(`coordination.health`). Warnings about a job have their own codes, because the journal stores them
-(`coordination.job_warnings`). The reasons and errors in a job's history are stored text, whose format
-`coordination.causes` and `coordination.jobs.error_text` define.
+The code of an alert is its name. A check that raises an alert builds its result with `alert_finding`, and `as_alerts`
+turns such results into the names and messages that nodes store and exchange (both are in
+`coordination.alert_catalogue`). The breaches in ``health`` are those same alerts (`coordination.health`). Other alerts,
+such as those about dead nodes and files, go to the alert book directly as a name and a message. Warnings about a job
+have their own codes, because the journal stores them (`coordination.job_warnings`).
+
+Some messages have no code and are still searched, so search the source for their words before you reword them:
+
+- The reasons and errors in a job's history are stored text, whose format `coordination.causes` and
+  `coordination.jobs.error_text` define. The same holds for the reasons of marks, the notes of schedules and the errors
+  of pools. A worker also looks for ``work.shared_paths`` in an attempt's error, so as not to repeat that advice.
+- A few refusals reach another process as text, with a status that other refusals share. The CLI looks for "there is no
+  job" and "is an array" to choose a hint, and `coordination.leader.files.lost.reports_loss` recognizes lost files.
+  Snapshots recognize a full disk by `p2p.filestore.freeing.keeper.NO_ROOM`.
+- The CLI omits a pool's limit below its table if the message is only "is limited to N nodes", which the table shows.
 """

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from coordination import alert_catalogue
+from coordination.alert_catalogue import FITS_NOWHERE, alert_finding
 from coordination.findings import pending
-from coordination.findings.finding import Finding, Level
+from coordination.findings.finding import Finding
 
 
 class PendingJobs(NamedTuple):
@@ -34,7 +34,7 @@ def fits_nowhere(groups: Sequence[PendingJobs], *, most_details: int | None = No
         fix = "see which nodes can confine: p2pctl cluster confinement"
     else:
         fix = f"add a suitable node, or cancel it and request less: p2pctl cancel {job}"
-    return Finding(alert_catalogue.FITS_NOWHERE.name, Level.PROBLEM, says, fix)
+    return alert_finding(FITS_NOWHERE.name, says, fix)
 
 
 def odd_ones(installed: Mapping[str, str]) -> dict[str, str]:

@@ -13,9 +13,17 @@ import signal
 from collections.abc import Callable
 from typing import Literal
 
-from coordination.alert_catalogue import GPU_ERROR, GPU_EXCESS, GPU_LEFTOVERS, GPU_UNHEALTHY, AlertName
+from coordination.alert_catalogue import (
+    GPU_ERROR,
+    GPU_EXCESS,
+    GPU_LEFTOVERS,
+    GPU_UNHEALTHY,
+    alert_finding,
+    as_alerts,
+)
 from coordination.alerts import AlertBook
 from coordination.causes import GPU_FAILED
+from coordination.findings.finding import Finding
 from coordination.wording import few
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -61,7 +69,7 @@ class GpuWatchLoop(Loop):
         self._worker.gpus_sampled()
         found = excesses(self._worker.allocations.gpu_grants(), reading)
         left = self._leftovers(reading)
-        breaches = _unhealthy(reading) | _excessive(found) | _left(left)
+        breaches = as_alerts(_unhealthy(reading) + _excessive(found) + _left(left))
         self._alerts.reconcile(GPU_ERROR.source, breaches, self._now_ms())
         await self._release_jobs(reading)
         await self._apply_policy(found)
@@ -117,20 +125,22 @@ class GpuWatchLoop(Loop):
                 self.stats["leftovers_ended"] += last_signal is None
 
 
-def _unhealthy(reading: NodeGpuReading) -> dict[AlertName, str]:
+def _unhealthy(reading: NodeGpuReading) -> list[Finding]:
     """One alert per GPU, or a single alert if no GPU can be read."""
     if reading.error is not None:
-        return {GPU_ERROR.name: f"no GPU of this node is offered: {reading.error}"}
-    return {
-        GPU_UNHEALTHY.about(gpu.uuid): f"GPU {gpu.uuid} ({gpu.model}) is not offered: {gpu.why}"
+        return [alert_finding(GPU_ERROR.name, f"no GPU of this node is offered: {reading.error}")]
+    return [
+        alert_finding(GPU_UNHEALTHY.about(gpu.uuid), f"GPU {gpu.uuid} ({gpu.model}) is not offered: {gpu.why}")
         for gpu in reading.gpus
         if not gpu.healthy
-    }
+    ]
 
 
-def _excessive(found: list[Excess]) -> dict[AlertName, str]:
-    return {GPU_EXCESS.about(f"{item.key[0]}.{item.key[1]}"): f"job {item.key[0]}: {item}" for item in found}
+def _excessive(found: list[Excess]) -> list[Finding]:
+    return [
+        alert_finding(GPU_EXCESS.about(f"{item.key[0]}.{item.key[1]}"), f"job {item.key[0]}: {item}") for item in found
+    ]
 
 
-def _left(left: list[Leftover]) -> dict[AlertName, str]:
-    return {GPU_LEFTOVERS.name: few(left, DETAILED, separator="; ")} if left else {}
+def _left(left: list[Leftover]) -> list[Finding]:
+    return [alert_finding(GPU_LEFTOVERS.name, few(left, DETAILED, separator="; "))] if left else []

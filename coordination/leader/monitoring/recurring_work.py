@@ -10,7 +10,15 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from coordination.alert_catalogue import KIND_FAILING, LOOP_FAILING, POPULATOR_STALLED, SCHEDULE_FAILING, AlertName
+from coordination.alert_catalogue import (
+    KIND_FAILING,
+    LOOP_FAILING,
+    POPULATOR_STALLED,
+    SCHEDULE_FAILING,
+    AlertName,
+    alert_finding,
+)
+from coordination.findings.finding import Finding
 from coordination.jobs.schedules import UNSUBMITTED, ScheduleRecord
 from coordination.jobs.training_loops import name_of
 from coordination.queue.tables.streaks import KIND, LOOP, SCHEDULE, SERIES
@@ -46,8 +54,8 @@ class RecurringWorkFacts:
     why_pending: Mapping[str, str] = field(default_factory=dict)  # by job; it only adds to a message
 
 
-def check(facts: RecurringWorkFacts) -> dict[AlertName, str]:
-    """Returns alert name -> message."""
+def check(facts: RecurringWorkFacts) -> list[Finding]:
+    """Returns one finding for each alert, however many causes it has."""
     causes: defaultdict[AlertName, list[str]] = defaultdict(list)
     for name, cause in (
         *_of_kinds(facts),
@@ -57,11 +65,10 @@ def check(facts: RecurringWorkFacts) -> dict[AlertName, str]:
         *_unstarted(facts),
     ):
         causes[name].append(cause)
-    found = {name: _listed(texts) for name, texts in causes.items()}
+    found = [alert_finding(name, _listed(texts)) for name, texts in causes.items()]
     if stalls := [*facts.obstacles, *unsubmitted(facts.schedules)]:
-        found[POPULATOR_STALLED.name] = (
-            f"the populator on {facts.leader} needs attention: {_listed(stalls)}. See: p2pctl jobs populator"
-        )
+        says = f"the populator on {facts.leader} needs attention: {_listed(stalls)}"
+        found.append(alert_finding(POPULATOR_STALLED.name, says, "see: p2pctl jobs populator"))
     return found
 
 

@@ -14,10 +14,11 @@ from coordination.alert_catalogue import (
     NODE_LACKS,
     SILENT_JOBS,
     SLOW_PLACEMENT,
-    AlertName,
+    alert_finding,
 )
 from coordination.findings import checks, pending
 from coordination.findings.checks import PendingJobs
+from coordination.findings.finding import Finding
 from coordination.leader.leases import Lease, LeaseVerdict
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
@@ -35,22 +36,25 @@ def work_alerts(
     lacking: Mapping[str, str] = MappingProxyType({}),
     slow: SlowPlacements | None = None,
     hung: Sequence[Lease] = (),
-) -> dict[AlertName, str]:
-    """Returns alert name -> message. `waiting` comes from `Operations.pending_jobs`. `stalled` starts with the
-    longest stalled job, whose name is `name`. `workers` counts the nodes that request work. `lacking` maps nodes to
-    what jobs miss there, and `slow` has the recent placements of the slow path."""
-    found = {}
+) -> list[Finding]:
+    """`waiting` comes from `Operations.pending_jobs`. `stalled` starts with the longest stalled job, whose name is
+    `name`. `workers` counts the nodes that request work. `lacking` maps nodes to what jobs miss there, and `slow` has
+    the recent placements of the slow path."""
+    found = []
     if waiting and (not workers or waiting[0].reason.code == pending.WORKERS_MARKED):
         jobs, why = _jobs_wait(sum(group.jobs for group in waiting)), waiting[0].reason.says
-        found[NO_WORKER.name] = f"{jobs} and no node accepts work: {why}. List the nodes: p2pctl nodes"
+        says = f"{jobs} and no node accepts work: {why}"
+        found.append(alert_finding(NO_WORKER.name, says, "list the nodes: p2pctl nodes"))
     elif never := checks.fits_nowhere(waiting, most_details=1):
-        found[AlertName(never.code)] = never.as_alert()
+        found.append(never)
     if slow is not None:
-        found[SLOW_PLACEMENT.name] = (
+        says = (
             f"the scheduler overlooked {count(slow.jobs, 'job')} for {OVERDUE_MS // 1000} s although a node had the "
             f"capacity. A fallback has started {'it' if slow.jobs == 1 else 'them, most recently'} on {slow.node}. "
-            f"This is a bug that delays jobs. Report it with the output of: p2pctl job {slow.job} --json"
+            "This is a bug that delays jobs"
         )
+        fix = f"report it with the output of: p2pctl job {slow.job} --json"
+        found.append(alert_finding(SLOW_PLACEMENT.name, says, fix))
     if stalled:
         lease, reason = stalled[0].lease, stalled[0].reason
         more = f", and {len(stalled) - 1} more (p2pctl jobs stuck)" if len(stalled) > 1 else ""
@@ -58,18 +62,15 @@ def work_alerts(
         could_start = [group for group in waiting if group.reason.code not in _HELD_BACK]
         wait = sum(group.jobs for group in could_start if pending.GPUS in group.reason.lacks)
         others = f", while {_jobs_wait(wait)} for GPUs" if wait and stalled[0].has_idle_gpus else ""
-        found[SILENT_JOBS.name] = (
-            f"{named} is inactive: {reason}{others}{more}. Look with p2pctl why {lease.job}; "
-            f"to stop it: p2pctl cancel {lease.job}"
-        )
+        fix = f"look with p2pctl why {lease.job}; to stop it: p2pctl cancel {lease.job}"
+        found.append(alert_finding(SILENT_JOBS.name, f"{named} is inactive: {reason}{others}{more}", fix))
     if hung:
         job, more = hung[0].job, f" ({len(hung) - 1} more may be hung)" if len(hung) > 1 else ""
-        found[HUNG_JOBS.name] = f"job {job}{more}: {hung[0].hang_warning}. Look with p2pctl why {job}"
+        says = f"job {job}{more}: {hung[0].hang_warning}"
+        found.append(alert_finding(HUNG_JOBS.name, says, f"look with p2pctl why {job}"))
     for node, what in lacking.items():
-        found[NODE_LACKS.about(node)] = (
-            f"jobs fail on {node} and run elsewhere: {what}. Install it there, or give that node no more work: "
-            f"p2pctl nodes cordon {node}"
-        )
+        fix = f"install it there, or give that node no more work: p2pctl nodes cordon {node}"
+        found.append(alert_finding(NODE_LACKS.about(node), f"jobs fail on {node} and run elsewhere: {what}", fix))
     return found
 
 

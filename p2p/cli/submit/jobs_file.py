@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from config import documents, json_text
-from config.documents import Document, Unreadable
+from config.documents import Document, RepeatedKey, Unreadable
 from coordination.jobs.received import as_batch
 from coordination.jobs.values.components import MAX_COMPONENTS
 from p2p.cli.client import CliClient
@@ -225,7 +225,7 @@ def _jobs(text: str, suffix: str) -> list[FileJob]:
     try:
         return list(_of_document(_Text(text)))
     except Unreadable as error:
-        if isinstance(why_not_json, json_text.DuplicateKey) and "twice" not in error.sentence:
+        if isinstance(why_not_json, json_text.DuplicateKey) and not isinstance(error, RepeatedKey):
             raise Unreadable(str(why_not_json)) from None
         if isinstance(why_not_json, json.JSONDecodeError) and _JSON.match(json_text.bare(text)):
             raise Unreadable(f"is not JSON: {why_not_json.msg}", why_not_json.lineno) from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from config.settings import Settings
-from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH
+from coordination.alert_catalogue import DAEMON_STOPPED, DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH, as_alerts
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
@@ -72,11 +72,11 @@ class HealthMonitorLoop(Loop):
         self._dead_nodes.look(now_ms)
         await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
         stopped = idle_fleet.stopped_daemons(self._node, await self._operations.daemons(), now_ms)
-        self._alerts.reconcile(DAEMON_STOPPED.source, stopped, now_ms)
+        self._alerts.reconcile(DAEMON_STOPPED.source, as_alerts(stopped), now_ms)
         disk = await asyncio.to_thread(disk_space.measure, self._data_dir)
         low = low_disk(self._node, self._data_dir, disk, self._min_free_disk_mb, leads=self._dispatcher.leads)
         self._dispatcher.submitter.disk_low = bool(low)
-        self._alerts.reconcile(DISK_LOW.source, low, now_ms)
+        self._alerts.reconcile(DISK_LOW.source, as_alerts(low), now_ms)
 
     async def _look_at_jobs(self, status: QueueFigures, now_ms: int) -> None:
         """Raises the alerts about individual jobs and recurring work, and reports stalled jobs."""
@@ -88,11 +88,11 @@ class HealthMonitorLoop(Loop):
         if self._dispatcher.leads:
             slow = self._dispatcher.rounds.planner.safety_net.recent(self._dispatcher.mono_ms())
             workers, hung = status["active_workers"], self._dispatcher.leases.suspected()
-            breaches = work_alerts(
+            of_jobs = work_alerts(
                 waiting, stalled, workers=workers, name=name, lacking=self._lacking(), slow=slow, hung=hung
             )
             undecided = takeover.undecided(self._dispatcher, self._alerts, populator, self._stuck_seconds)
-            self._alerts.reconcile(FITS_NOWHERE.source, breaches | recurring, now_ms, undecided=undecided)
+            self._alerts.reconcile(FITS_NOWHERE.source, as_alerts(of_jobs + recurring), now_ms, undecided=undecided)
         self._report(stalled, now_ms)
 
     async def _name_of(self, job: str) -> str:

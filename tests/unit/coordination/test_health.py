@@ -11,7 +11,7 @@ from coordination.alerts import AlertBook, emit_alert
 from coordination.errors import InvalidInput
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from coordination.health import QueueHealthInputs, from_a_copy, judge
+from coordination.health import QueueHealthInputs, from_a_copy, judge, queue_health
 
 CALM: dict[str, Any] = {
     "pending": 0, "stuck": 0, "completed_hour": 0, "failed_hour": 0,
@@ -39,10 +39,12 @@ CALM: dict[str, Any] = {
     ],
 )
 def test_threshold(figures: dict[str, Any], breach: str | None) -> None:
-    verdict = judge(QueueHealthInputs(**{**CALM, **figures}), HealthSettings())
-    assert list(verdict.breaches) == ([breach] if breach else [])
-    assert verdict.is_healthy is (breach is None)
-    assert verdict.message == (verdict.breaches[breach] if breach else "healthy")
+    seen = QueueHealthInputs(**{**CALM, **figures})
+    health = queue_health(judge(seen, HealthSettings()), seen)
+    breaches = health["details"]["breaches"]
+    assert list(breaches) == ([breach] if breach else [])
+    assert health["is_healthy"] is (breach is None)
+    assert health["message"] == (breaches[breach] if breach else "healthy")
 
 
 @pytest.mark.parametrize(
@@ -65,13 +67,13 @@ def test_inherited_breach_is_cleared_only_when_it_is_seen_to_be_over(
 ) -> None:
     """A new leader's timers start from zero, so none of these would be a breach without `standing`."""
     seen = QueueHealthInputs(**{**CALM, **figures})
-    assert judge(seen, HealthSettings()).is_healthy
-    assert list(judge(seen, HealthSettings(), {standing}).breaches) == ([standing] if stands else [])
+    assert judge(seen, HealthSettings()) == []
+    assert [finding.code for finding in judge(seen, HealthSettings(), {standing})] == ([standing] if stands else [])
 
 
 def test_verdict_as_json() -> None:
     figures = QueueHealthInputs(**{**CALM, "completed_hour": 1, "failed_hour": 2, "stuck": 11, "pending": 3})
-    body = judge(figures, HealthSettings()).as_json(figures)
+    body = queue_health(judge(figures, HealthSettings()), figures)
     assert body["is_healthy"] is False
     assert body["message"] == "11 jobs are inactive, more than 10: p2pctl jobs stuck"
     details = body["details"]
@@ -358,14 +360,14 @@ def test_emit_alert_escapes_and_truncates_the_message(monkeypatch: pytest.Monkey
     ],
 )
 def test_stale_copy_is_never_reported_as_healthy(age: float | None, said: str) -> None:
-    well = judge(QueueHealthInputs(**CALM), HealthSettings()).as_json(QueueHealthInputs(**CALM))
+    well = queue_health([], QueueHealthInputs(**CALM))
     told = from_a_copy(well, age)
     assert (told["is_healthy"], told["message"]) == (False, said)
     assert told["details"] == {**well["details"], "breaches": {"no_leader": said}}
 
 
 def test_fresh_copy_is_trusted_and_a_stale_one_keeps_its_breaches() -> None:
-    well = judge(QueueHealthInputs(**CALM), HealthSettings()).as_json(QueueHealthInputs(**CALM))
+    well = queue_health([], QueueHealthInputs(**CALM))
     assert from_a_copy(well, 5.0) == well
     ill = {
         **well,

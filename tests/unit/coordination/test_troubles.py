@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from coordination.alert_catalogue import as_alerts
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.findings import pending
@@ -56,17 +57,17 @@ def test_lasting_alert_escalates() -> None:
 def test_job_alerts_include_the_command_to_run() -> None:
     details = ["needs 2 TB of memory; the largest node has 16000 MB on n1", "needs 8 GPUs; the most on one node is 4"]
     never = PendingJobs("j1", 2, pending.reason(pending.FITS_NOWHERE, "any words", details=details))
-    assert work_alerts([never], [], workers=3) == {
+    assert as_alerts(work_alerts([never], [], workers=3)) == {
         "fits_nowhere": "2 jobs (such as j1) fit on no node: needs 2 TB of memory; the largest node has 16000 MB on "
         "n1. Add a suitable node, or cancel it and request less: p2pctl cancel j1"
     }
     no_worker, busy = (PendingJobs("j1", 2, pending.reason(code, "")) for code in (pending.NO_WORKER, pending.BUSY))
-    assert set(work_alerts([no_worker], [], workers=0)) == {"no_worker"}
-    assert work_alerts([busy], [], workers=3) == {}
+    assert set(as_alerts(work_alerts([no_worker], [], workers=0))) == {"no_worker"}
+    assert as_alerts(work_alerts([busy], [], workers=3)) == {}
     lease = Lease(
         job="j2", attempt=1, worker="n1", kind="k", timeout_ms=0, claimed_ms=0, started_ms=0, renewed_at=0, alive_at=0
     )
-    assert work_alerts([], [LeaseVerdict(lease, "no_sign_of_life", "no output for 3 h")], workers=3) == {
+    assert as_alerts(work_alerts([], [LeaseVerdict(lease, "no_sign_of_life", "no output for 3 h")], workers=3)) == {
         "silent_jobs": "job j2 on n1 is inactive: no output for 3 h. Look with p2pctl why j2; "
         "to stop it: p2pctl cancel j2"
     }

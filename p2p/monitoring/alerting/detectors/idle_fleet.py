@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from coordination.alert_catalogue import DAEMON_STOPPED, AlertName
+from coordination.alert_catalogue import DAEMON_STOPPED, alert_finding
 from coordination.daemon_manager import DaemonRecord
 from coordination.daemon_types import DaemonState, DaemonType
+from coordination.findings.finding import Finding
 
 STOPPED_SECONDS = 5.0  # daemons also stop briefly for a restart, and while their node shuts down
 EFFECTS = {
@@ -20,13 +21,13 @@ EFFECTS = {
 }
 
 
-def stopped_daemons(node: str, daemons: Mapping[str, DaemonRecord], now_ms: int) -> dict[AlertName, str]:
+def stopped_daemons(node: str, daemons: Mapping[str, DaemonRecord], now_ms: int) -> list[Finding]:
     """The alerts about this node's daemons that jobs depend on. The populator has its own."""
-    found = {}
+    found = []
     for name, effect in EFFECTS.items():
         daemon = daemons.get(name)
         if daemon and daemon["state"] is DaemonState.STOPPED and 0 < daemon["since"] <= now_ms / 1000 - STOPPED_SECONDS:
-            found[DAEMON_STOPPED.about(name)] = (
-                f"daemon {name} is stopped on {node}, so {effect}. Run there: p2pctl nodes daemons start {name}"
-            )
+            says = f"daemon {name} is stopped on {node}, so {effect}"
+            fix = f"run there: p2pctl nodes daemons start {name}"
+            found.append(alert_finding(DAEMON_STOPPED.about(name), says, fix))
     return found

@@ -4,24 +4,26 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from coordination.alert_catalogue import DISK_LOW, AlertName
+from coordination.alert_catalogue import DISK_LOW, alert_finding
+from coordination.findings.finding import Finding
 from coordination.space.amounts import Disk
 
 
-def low_disk(node: str, folder: Path, disk: Disk, min_free_mb: int, *, leads: bool) -> dict[AlertName, str]:
+def low_disk(node: str, folder: Path, disk: Disk, min_free_mb: int, *, leads: bool) -> list[Finding]:
     reserve = disk.reserve(min_free_mb << 20)
     lacking = reserve - disk.free
     if not lacking:
-        return {}
+        return []
     if lacking.bytes > 0:
         state, free, least, usage = "is nearly full", f"{disk.free.bytes >> 20} MB", f"{min_free_mb} MB", "du -shD"
     else:
         state, free, least = "is nearly out of inodes", f"{disk.free.inodes:,} inodes", f"{reserve.inodes:,}"
         usage = "du -sD --inodes"
     effect = ", so the populator is stopped" if leads else " while that node leads"
-    return {
-        DISK_LOW.name: f"the disk of {node} {state}: {free} are free under {folder}, and below {least} jobs are "
-        f"rejected{effect}. Look with p2pctl files usage, or with {usage} {folder}/* on the node. "
+    says = f"the disk of {node} {state}: {free} are free under {folder}, and below {least} jobs are rejected{effect}"
+    fix = (
+        f"look with p2pctl files usage, or with {usage} {folder}/* on the node. "
         f"Delete the folders of finished jobs: p2pctl nodes clean {node}; "
         "or delete a job with its outputs: p2pctl jobs rm JOB"
-    }
+    )
+    return [alert_finding(DISK_LOW.name, says, fix)]

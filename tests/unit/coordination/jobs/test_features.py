@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from coordination.alert_catalogue import as_alerts
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.findings.checks import PendingJobs
 from coordination.jobs import features
@@ -185,7 +186,7 @@ async def test_an_upgraded_node_with_an_old_runner_is_not_reported_as_needing_an
     why = leader.why(job)
     assert "waits for the old runner on busy to be replaced" in why
     assert "waits for an upgrade of old (" in why and "not offered by the external worker script (" in why
-    assert work_alerts([leader.waiting(job)], [], workers=3) == {}, "it fits once the node is idle"
+    assert as_alerts(work_alerts([leader.waiting(job)], [], workers=3)) == {}, "it fits once the node is idle"
 
 
 async def test_jobs_that_differ_only_in_their_command_have_their_own_features(leader: Leader) -> None:
@@ -197,7 +198,7 @@ async def test_a_gang_waits_until_enough_workers_have_its_feature(leader: Leader
     (gang,) = await leader.post({"nodes": 2, "stdin": "x"})
     assert await asyncio.gather(leader.claim("old", FIRST_RELEASE), leader.claim("new", SECOND_RELEASE)) == [[], []]
     assert "waits for an upgrade of old" in leader.why(gang)
-    (alert,) = work_alerts([leader.waiting(gang)], [], workers=2).values()
+    (alert,) = as_alerts(work_alerts([leader.waiting(gang)], [], workers=2)).values()
     assert alert.endswith(
         "waits for an upgrade of old (fails on 1 of 2 nodes). Finish the upgrade: p2pctl fleet upgrade"
     )

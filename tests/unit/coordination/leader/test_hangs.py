@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from coordination import causes
+from coordination.alert_catalogue import as_alerts
 from coordination.job_warnings import messages
 from coordination.leader.hangs import FRESH_MS, HangAnswer
 from coordination.leader.leases import HangReport
@@ -81,7 +82,7 @@ async def test_warning_says_why_there_is_no_restart_until_the_job_continues(
     assert not (await report(leader, "n1", doubt=doubt)).restart
     warning = f"it may be hung: no progress for 63 s: it spins. It is not restarted, because {because}"
     assert warnings(leader) == [warning]
-    assert warning in work_alerts([], [], workers=1, hung=leader.dispatcher.leases.suspected())["hung_jobs"]
+    assert warning in as_alerts(work_alerts([], [], workers=1, hung=leader.dispatcher.leases.suspected()))["hung_jobs"]
     await report(leader, "n1", "")
     assert warnings(leader) == []
 

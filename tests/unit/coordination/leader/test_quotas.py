@@ -106,4 +106,4 @@ async def test_lanes_name_no_user_while_a_voter_is_older(team: Team) -> None:
 def test_jobs_over_quota_raise_no_alert_about_a_stalled_queue(over_quota: int, is_healthy: bool) -> None:
     times: dict[str, Any] = dict.fromkeys(("since_completion", "since_pending", "depth_over_for"), 1e6)
     figures = QueueHealthInputs(pending=5_000, over_quota=over_quota, stuck=0, completed_hour=0, failed_hour=0, **times)
-    assert judge(figures, HealthSettings()).is_healthy == is_healthy
+    assert (not judge(figures, HealthSettings())) == is_healthy

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from coordination.alert_catalogue import as_alerts
 from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.leader.rounds import WorkerCapacity
@@ -163,7 +164,7 @@ async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
 
 async def alerts(leader: LeaderWithWorkers) -> set[str]:
     operations = leader.operations()
-    return set(work_alerts(await operations.pending_jobs(), [], workers=1))
+    return set(as_alerts(work_alerts(await operations.pending_jobs(), [], workers=1)))
 
 
 @pytest.mark.parametrize("requires", ['{"node":"frozen"}', '{"cpus":8.0}', '{"nodes":2}'])

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordination.alert_catalogue import as_alerts
 from coordination.alerts import AlertBook
 from coordination.daemon_types import DaemonState
 from coordination.leader.monitoring import recurring_facts, recurring_work, takeover
@@ -19,7 +20,7 @@ async def health(fleet, daemon=DaemonState.RUNNING):
 
 
 async def alerts(fleet, daemon=DaemonState.RUNNING):
-    return recurring_work.check(await recurring_facts.gather(fleet.dispatcher, await health(fleet, daemon)))
+    return as_alerts(recurring_work.check(await recurring_facts.gather(fleet.dispatcher, await health(fleet, daemon))))
 
 
 def fail(fleet, id):

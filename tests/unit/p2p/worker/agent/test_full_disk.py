@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from config.settings import FileSettings
+from coordination.alert_catalogue import as_alerts
 from coordination.scheduling.fit import Offer
 from coordination.space.amounts import Space
 from coordination.space.node_plan import free_for_jobs
@@ -150,5 +151,5 @@ def test_lack_of_inodes_is_reported_to_the_leader_and_named_in_disk_low(node, tm
         (node.folder / str(number)).touch()
     space = keeper.report()
     assert (space.lacking, space.is_full) == (Space(0, 11), True)
-    [message] = low_disk("n1", tmp_path, disk_space.measure(tmp_path), 1, leads=True).values()
+    [message] = as_alerts(low_disk("n1", tmp_path, disk_space.measure(tmp_path), 1, leads=True)).values()
     assert "30 inodes are free" in message and "the populator is stopped" in message
