@@ -25,8 +25,8 @@ if not os.fork():
     os.dup2(stdin, 0)
     if os.path.isfile(log):
         os.dup2(os.open(log, os.O_WRONLY | os.O_APPEND), 2)
-    for one in (3, stdin, order):
-        os.close(one)
+    for descriptor in (3, stdin, order):
+        os.close(descriptor)
     for number in (signal.SIGINT, signal.SIGQUIT, signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, signal.SIG_DFL)
     os.execve(argv[0], argv, env)

@@ -21,7 +21,7 @@ for step in (1, 2):
         pathlib.Path(os.environ["MARKS"], "halfway").touch()
         while not pathlib.Path(os.environ["MARKS"], "go").exists():
             time.sleep(0.05)
-result = json.dumps(sorted(one.read_text() for one in games.iterdir()))
+result = json.dumps(sorted(game.read_text() for game in games.iterdir()))
 pathlib.Path(os.environ["P2P_JOB_DIR"], "result.json").write_text(result)
 """
 PLAYER = """

@@ -45,7 +45,7 @@ state, (at_once, entries) = QueueState(":memory:"), msgpack.unpack(sys.stdin.buf
 done = []
 for at in range(0, len(entries), at_once):
     for answer, events in state.apply_batch(entries[at : at + at_once]):
-        single = [one for event in events for one in (event.each() if hasattr(event, "each") else [event])]
+        single = [part for event in events for part in (event.each() if hasattr(event, "each") else [event])]
         told = sorted((event.as_json() for event in single), key=lambda event: event["job"])
         done.append((repr(answer), [list(event.items()) for event in told]))
 run = state._db.execute
