@@ -107,7 +107,8 @@ UNPARSED_UUID = _kind("unparsed_uuid", "it cannot parse the UUIDs in CUDA_VISIBL
 # fmt: on
 SPLIT_AT = tuple(CATALOGUE.values())
 
-# A new kind goes here. If workers report it, it borrows a prefix, by which earlier releases find it in an error.
+# A new kind goes here, usually without a prefix. It may borrow that of a kind above, and a release that does not know
+# it then treats it as that kind. Borrow only if that is right: `OUTPUT_ABSENT`, for example, stops publishing.
 FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "`attempt` did not get `paths`.", Trait.URGENT)
 FILES_INEXACT = _kind(
     "files_inexact", SNAPSHOT_RESTORED.prefix, "`attempt` got an earlier or unproven version of `paths`.", Trait.URGENT

@@ -111,7 +111,9 @@ class AttemptFiles:
         """Whether a finished attempt has files that are not stored yet. Blocks."""
         if job.outcome.outputs is not None or not _is_worth_reading(job, report):
             return False
-        return self.snapshots.has_files(job) or (_publishes(job, report, None) and self.undeclared.has_any(job))
+        return self.snapshots.has_files(job) or (
+            _result_has_outputs(job, report, None) and self.undeclared.has_any(job)
+        )
 
     async def store_outputs(self, job: LocalJob, report: AttemptReport) -> StoredFiles:
         """Records the last snapshot, and adds the outputs to this node's store."""
@@ -237,7 +239,7 @@ class AttemptFiles:
                 warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
         owes_outputs = report.reason not in UNSPENT
-        if not _publishes(job, report, final):
+        if not _result_has_outputs(job, report, final):
             return StoredFiles(owes_outputs=owes_outputs, warnings=warnings)
         store, is_completed = self._files.store, ran_to_end(report)
         stored = outputs_of(job, final, self.undeclared, store, completed=is_completed, owes_outputs=owes_outputs)
@@ -274,10 +276,12 @@ def _too_few_copies(copies: TreeCopies) -> JobWarning:
 
 
 def completed(report: AttemptReport) -> bool:
+    """Whether the process has succeeded, or was stopped early by its array. Storing its outputs can still fail."""
     return ran_to_end(report) or report.reason == STOPPED_EARLY
 
 
 def ran_to_end(report: AttemptReport) -> bool:
+    """Whether the process has exited by itself, with code 0."""
     return report.reason == "exit" and report.exit_code == 0
 
 
@@ -288,9 +292,9 @@ def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
     return report.started_ms is not None and not (report.reason == "machine_restarted" and is_protected)
 
 
-def _publishes(job: LocalJob, report: AttemptReport, final: Final | None) -> bool:
-    """Whether an attempt's result includes outputs. A preempted attempt publishes only what its snapshot lacks. A stale
-    one publishes nothing, except in a gang, whose members become stale when one of them fails."""
+def _result_has_outputs(job: LocalJob, report: AttemptReport, final: Final | None) -> bool:
+    """Whether an attempt's result includes outputs. A preempted attempt includes only what its snapshot lacks. A stale
+    one includes nothing, except in a gang, whose members become stale when one of them fails."""
     if report.reason in UNSPENT and not job.is_session:
         return final is None or final.is_passed_over or not final.written
     return report.reason != "stale" or job.nodes > 1

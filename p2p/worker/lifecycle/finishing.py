@@ -1,8 +1,9 @@
 """The steps that finish an attempt, in order, from its exit to its result (docs/internals/attempts.md).
 
 The list at the top of this module has five stages, because steps differ in where they run and in what they can hold up.
-Most new steps belong in `CHECKS`. A step returns what it has found, and `Finisher` records that in `LocalJob.outcome`,
-which no other module writes. `outbox` decides when an attempt enters each stage.
+A new warning belongs in `CHECKS`, or in `STORE` if it concerns the outputs. A step returns what it has found, and
+`Finisher` records that in `LocalJob.outcome`, which no other module writes. `outbox` decides when an attempt enters
+each stage.
 
 A step must be safe to repeat. The runner reports an exit again after a reconnect or a restart of the node, and a result
 is built again if no leader has accepted it.
@@ -45,7 +46,7 @@ READ: Sequence[Callable[[FinishingParts, ExitBatch], ExitBatch]] = (
 )
 
 # 3. In a task of its own, for an attempt that has files to store. A step may wait for as long as it needs to. It gets
-# what the earlier steps have stored, and returns that with its own additions.
+# what the earlier steps have stored, and returns that with its own additions. It must not raise.
 STORE: Sequence[Callable[[FinishingParts, LocalJob, AttemptReport, StoredFiles], Awaitable[StoredFiles]]] = (
     steps.wait_for_upgraded_voters,
     steps.call_completion_hooks,
