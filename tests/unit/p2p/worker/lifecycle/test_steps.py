@@ -15,13 +15,15 @@ from p2p.worker.hooks import AttemptHook, CannotStart, WorkerHooks
 from p2p.worker.lifecycle import checks, finishing
 from p2p.worker.lifecycle.preparing import Preparer
 from p2p.worker.lifecycle.results import result_of
+from tests.support.sources.documents import Page
 from tests.unit.p2p.worker.attempt.test_occupancy import Machine
 
 ROOT = Path(p2p.__file__).parent.parent
 
 
 def test_check_from_the_documentation_adds_its_warning_to_the_result(tmp_path, monkeypatch):
-    kind, check = re.findall(r"```python\n(.*?)```", (ROOT / "docs/internals/attempts.md").read_text(), re.DOTALL)
+    with Page("docs/internals/attempts.md") as page:
+        kind, check = page.take("python")
     monkeypatch.setattr(job_warnings, "CATALOGUE", dict(job_warnings.CATALOGUE))
     names = vars(job_warnings) | vars(checks)
     exec(kind + check, names)
