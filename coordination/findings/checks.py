@@ -6,9 +6,8 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from coordination.alert_catalogue import FITS_NOWHERE, alert_finding
 from coordination.findings import pending
-from coordination.findings.finding import Finding
+from coordination.findings.finding import Finding, Level
 
 
 class PendingJobs(NamedTuple):
@@ -34,7 +33,7 @@ def fits_nowhere(groups: Sequence[PendingJobs], *, most_details: int | None = No
         fix = "see which nodes can confine: p2pctl cluster confinement"
     else:
         fix = f"add a suitable node, or cancel it and request less: p2pctl cancel {job}"
-    return alert_finding(FITS_NOWHERE.name, says, fix)
+    return Finding(pending.FITS_NOWHERE, Level.PROBLEM, says, fix)
 
 
 def odd_ones(installed: Mapping[str, str]) -> dict[str, str]:

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
 from coordination.alert_catalogue import (
+    FITS_NOWHERE,
     HUNG_JOBS,
     NO_WORKER,
     NODE_LACKS,
@@ -46,7 +47,7 @@ def work_alerts(
         says = f"{jobs} and no node accepts work: {why}"
         found.append(alert_finding(NO_WORKER.name, says, "list the nodes: p2pctl nodes"))
     elif never := checks.fits_nowhere(waiting, most_details=1):
-        found.append(never)
+        found.append(alert_finding(FITS_NOWHERE.name, never.says, never.fix))
     if slow is not None:
         says = (
             f"the scheduler overlooked {count(slow.jobs, 'job')} for {OVERDUE_MS // 1000} s although a node had the "
