@@ -133,6 +133,8 @@ EDITS = {
     "ec71545f": {
         # Only the leader knows the new field `diagnosis`, like the message `why_pending` whose code it gives.
         '{"as_of", "why_pending", ': '{"as_of", "why_pending", "diagnosis", ',
+        # An internal class, which one test runs in its own process, has a new name.
+        "tracing import Tracer": "tracing import TraceExporter as Tracer",
         # Holes do not count towards the size of an upload.
         "file.truncate((1 << 30) + 1)": "__import__('os').posix_fallocate(file.fileno(), 0, (1 << 30) + 1)",
     },

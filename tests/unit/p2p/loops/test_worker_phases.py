@@ -146,13 +146,13 @@ async def test_repeated_exit_is_answered_in_the_moment_after_its_files_were_stor
     """The first task has then finished, but its callbacks have not run yet."""
     finisher, job, answered = new_finisher(random_files(random.Random(0))), Mock(), Mock()
     job.spec.component = None
-    repeated = asyncio.Event()
+    report, repeated = AttemptReport("a", 1, "exited", reason="exit", exit_code=0), asyncio.Event()
 
     def repeat():
-        finisher.store(job, None, answered)
+        finisher.store(job, report, answered)
         repeated.set()
 
-    finisher.store(job, None, lambda: asyncio.get_running_loop().call_soon(repeat))
+    finisher.store(job, report, lambda: asyncio.get_running_loop().call_soon(repeat))
     await repeated.wait()
     await asyncio.gather(*finisher.tasks.values())
     answered.assert_called_once()
