@@ -51,7 +51,7 @@ def download(*requirements: str, wheels: Path = WHEELS, is_pinned: bool = True) 
     machines see only the default folder of `wheels`. Only a person at the lab's prompt downloads without pins.
     """
     constraints = ("--constraint", str(pins.constraints_for(*requirements))) if is_pinned else ()
-    key = _key(*requirements)
+    key = _key(*requirements) if is_pinned else _key("unpinned", *requirements)
     done = wheels / f".downloaded-{key}"
     with _locked(key), tempfile.TemporaryDirectory(dir=CACHE) as folder:
         if not done.exists():

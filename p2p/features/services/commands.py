@@ -195,7 +195,10 @@ class LocalCommandNotStarted(CliError):
 
 
 def _run_command(command: Sequence[str], url: str) -> int:
-    """Runs the command after ``--``. Returns its exit code, or 128 + N after signal N. Raises NotStarted."""
+    """Runs the command after ``--``. Returns its exit code, or 128 + N after signal N.
+
+    Raises LocalCommandNotStarted.
+    """
     # A terminal sends the signals of its keys to the command too.
     from_keys = ("SIGINT", "SIGQUIT") if any(map(os.isatty, (0, 1, 2))) or sys.platform == "win32" else ()
     process: subprocess.Popen[bytes] | None = None

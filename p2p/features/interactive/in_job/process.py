@@ -35,7 +35,7 @@ class CommandNotStarted(Exception):
 
 
 class InteractiveProcess:
-    """A command in a session of its own. The calling process must `processes.supervise`. Raises NotStarted.
+    """A command in a session of its own. The calling process must `processes.supervise`. Raises CommandNotStarted.
 
     `variables` are added to the job's, and `modes` are the terminal modes of an ssh client. Read each of `streams` to
     its end, because that closes it.
