@@ -65,7 +65,7 @@ class Node:
             self.games = FollowedFolder(self.job, GAMES, self.snapshots.members(self.job))
             writers = self.snapshots.writers(self.job)
             received = ReceivedFolders(self.job, {GAMES: self.games}, store, files.make_room, writers)
-        with patch.multiple(job_snapshots, Activity=self._activity, Watcher=self._watcher):
+        with patch.multiple(job_snapshots, FileActivity=self._activity, SnapshotWatcher=self._watcher):
             record(self.job, asyncio.run(self.snapshots.restore(self.job)))
         if self.games:
             self.job.act(self.games.prepare)
