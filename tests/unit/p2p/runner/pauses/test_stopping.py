@@ -120,11 +120,13 @@ async def test_process_that_is_stuck_in_the_kernel_is_an_obstacle_and_continues(
 async def test_process_whose_main_thread_has_exited_is_paused(job):
     program = """
 import ctypes, os, threading
-threading.Thread(target=lambda: (open("gate").readline(), os._exit(3))).start()
 print(os.getpid())
+open("gate").readline()
+threading.Thread(target=lambda: (open("gate").readline(), os._exit(3))).start()
 ctypes.CDLL(None).pthread_exit(None)
 """
     await job.start(*python(program))
+    os.write(job.gate, b"\n")  # only now, because a main thread that has exited cannot be moved to the job's cgroup
     await until(lambda: job.state == "Z")
     await job.pause_often(1)
     assert await job.finish() == (3, [])

@@ -20,7 +20,7 @@ from p2p.worker.snapshots.pausing import LIMIT_SECONDS, Pause
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.storing import file_copy, mirror
 from p2p.worker.snapshots.storing.capture import STAGING
-from p2p.worker.snapshots.timing import DEADLINE_SECONDS
+from p2p.worker.snapshots.timing import DEADLINE_SECONDS, LONGEST_QUIET_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import PID, Attempt, next_tick, read
 from tests.unit.p2p.worker.snapshots.test_watcher import during_the_next_copy
 
@@ -196,7 +196,7 @@ def test_job_that_cannot_be_paused_gets_an_unproven_snapshot_at_the_deadline(job
     job.write("model.pt", b"weights")
     job.run(DEADLINE_SECONDS - 1)
     assert not job.snapshots
-    job.run(10)
+    job.run(LONGEST_QUIET_SECONDS + 5)  # the longest wait after a try that could not pause the job, and the next scan
     assert read(job.next_attempt().out)["model.pt"] == b"weights"
     assert "'out/table' kept changing" in job.watcher.problem
     assert "debugger" in job.watcher.problem
