@@ -105,6 +105,7 @@ def tab_to(page: Page, name: str) -> list[str]:
     return passed
 
 
+@pytest.mark.campaign("interfaces")
 def test_everything_is_reached_by_keyboard_alone(tab: Watched, node: NodeProcess, pages: dict[str, str]) -> None:
     page = tab.go("#/cluster")
     tab.load()

@@ -92,6 +92,7 @@ def test_two_nodes_train_one_model(project, torch_python):
     train_one_model(project, torch_python)
 
 
+@pytest.mark.campaign("hosts")
 @as_member
 def test_a_gang_that_uses_torch_distributed_directly_finds_its_interfaces(project, torch_python):
     project.write({"sum.py": ALL_REDUCE})

@@ -6,6 +6,7 @@ import os
 import subprocess
 import urllib.request
 
+import pytest
 import uv
 
 from tests.support.nodes import NEVER, ROOT
@@ -14,6 +15,7 @@ from tests.support.platforms.programs import needs_packages
 GENERATOR = "openapi-python-client>=0.29.1,<0.30"  # not in the test extra, because it needs an older typer
 
 
+@pytest.mark.campaign("interfaces")
 def test_generated_client_submits_and_reads_jobs(running_node, tmp_path):
     def run(*command):
         done = subprocess.run(
