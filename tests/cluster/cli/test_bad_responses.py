@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import psutil
 import pytest
 
 from p2p.cli import follow
@@ -18,7 +19,7 @@ from p2p.cli.client import CliClient
 from tests.cluster.cli.test_errors import answering, http_answer
 from tests.support.cli import DONE, UNKNOWN, UNREACHABLE, USAGE, command, environment
 from tests.support.inside import p2pctl
-from tests.support.nodes import ROOT, NodeProcess
+from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.patience import HUNG, patient
 
 EVIL = "\x1b]0;x\x07\x9b2J\u202e"
@@ -212,6 +213,8 @@ def test_ctrl_c_during_a_write_reports_an_unknown_outcome(words: list[str]) -> N
         with connection:
             connection.settimeout(30)
             assert connection.recv(65_536)
+            # Python misses a signal that arrives just before it starts to wait for the response.
+            wait_until(lambda: psutil.Process(order.pid).status() == psutil.STATUS_SLEEPING)
             order.send_signal(signal.SIGINT)
             _, err = order.communicate(timeout=HUNG)
     assert order.returncode == 130
