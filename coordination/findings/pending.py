@@ -24,7 +24,10 @@ FITS_NOW = "fits_now"  # it only waits for its turn
 WAITS = "waits"  # for something else, such as an absent node, a reservation or a machine of a pool
 
 # What a node can lack for a job, in `Finding.lacks`. Other requirements, such as labels, have no code.
-CPUS, MEMORY, DISK, GPUS = "cpus", "memory", "disk", "gpus"
+CPUS = "cpus"
+MEMORY = "memory"
+DISK = "disk"
+GPUS = "gpus"
 UPGRADE = "upgrade"  # the node's release does not have a feature that the job needs
 CONFINEMENT = "confinement"  # the node cannot confine a member's job
 

@@ -20,7 +20,9 @@ from coordination.errors import InvalidInput, NodeUnreachable
 
 MAX_RESPONSE_BYTES = 256 << 20
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
-UNTRUSTED, NOT_TLS = "untrusted", "not_tls"  # the codes in `NodeUnreachable.tls_faults`
+# The codes in `NodeUnreachable.tls_faults`.
+UNTRUSTED = "untrusted"
+NOT_TLS = "not_tls"
 # Each system has some of these. The last is in milliseconds, and also limits how long sent data stays unacknowledged.
 _KEEPALIVE_OPTIONS = ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_USER_TIMEOUT")
 _QUICK_KEEPALIVE = (10, 10, 2, 5, 20_000)

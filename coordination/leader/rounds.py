@@ -168,8 +168,10 @@ class PlacementRounds:
     def _release_exited(self, worker: str) -> bool:
         """Frees the resources of a worker's exited attempts. Returns whether there were any, because a freed quota also
         concerns other workers."""
+        if worker not in self.capacities:
+            return False
         has_released = False
-        for exited in self.capacities[worker].exits if worker in self.capacities else ():
+        for exited in self.capacities[worker].exits:
             running = self.planner.running.get(worker, {}).get(exited.job)
             if running is not None and running.attempt == exited.attempt and not exited.holds_resources:
                 self.planner.ended(exited.job, worker, self._mono_ms())

@@ -20,7 +20,10 @@ _TELLING = ("failed", "claimed", "waiting", "pending")  # the states of the copy
 
 def rows_of(reader: QueueReader, id: str) -> Iterator[tuple[ComponentRow, JobRecord | None]]:
     """Each component of the job, with the record of a copy that has failed or does not run yet."""
-    for name, component in job.components.items() if (job := reader.component_job(id)) else ():
+    job = reader.component_job(id)
+    if not job:
+        return
+    for name, component in job.components.items():
         counts = _counts(reader, component)
         nodes = sorted({copy.worker for copy in component.copies if copy.worker})
         row = ComponentRow(name=name, id=component.id, counts=dict(counts.most_common()), nodes=nodes, warnings=[])

@@ -211,7 +211,8 @@ class FileReads:
         ]
         since = record["created_at"] * 1000
         until = ((None if "counts" in record else record["claimed_at"]) or record["finished_at"] or math.inf) * 1000
-        for path, job_input in record["inputs"].items() if record["depends_on"] else ():
+        inputs_of_dependent = record["inputs"] if record["depends_on"] else {}
+        for path, job_input in inputs_of_dependent.items():
             if "name" in job_input and "published_by" not in job_input and "choice" not in job_input:
                 rows = self._run(
                     "SELECT version, at_ms FROM files WHERE name = ? AND version > ? ORDER BY version LIMIT 1",
