@@ -6,6 +6,7 @@ differs from the snapshot is deleted. In a directory of the host it is moved asi
 
 from __future__ import annotations
 
+import errno
 import os
 import secrets
 import stat
@@ -173,6 +174,7 @@ class Restore:
     def __init__(self, places: SnapshotPlaces, store: Store, name: str, room: JobRoom | None = None) -> None:
         self._places, self._store, self._name, self._room = places, store, name, room
         self._large: list[Entry] = []  # restored, and not lent
+        self._written: list[tuple[Path, Entry]] = []  # the last one may be incomplete
         self._first_names: dict[tuple[bytes, bytes], bytes] = {}  # of the restored files that have hard links
         self._restored: set[bytes] = set()
         self.moved_to: set[Path] = set()  # the directories in which files of the host were put aside
@@ -202,7 +204,12 @@ class Restore:
                 with _writable(self._path(path).parent):
                     self._path(path).mkdir(exist_ok=True)
         paths = set(filter(place.holds, contents.entries))
-        self._write_all(paths - present, contents, aside)
+        try:
+            self._write_all(paths - present, contents, aside)
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                self._free_space()
+            raise
         self._restored |= paths.union(directories) - (present if only_missing else set())
         for leftover in (aside, aside.parent) if aside is not None else ():
             with suppress(OSError):
@@ -279,6 +286,7 @@ class Restore:
         elif self._room is not None and entry.size >= LARGE_BYTES:
             by_node(self._room.make, by_node(self._store.data_bytes, entry), [self._lend])
             self._large.append(entry)
+        self._written.append((draft, entry))
         with _writable(draft.parent):
             if entry.is_link:
                 draft.symlink_to(os.fsdecode(entry.content))
@@ -289,6 +297,14 @@ class Restore:
         if draft != target:
             with _writable(target.parent):
                 job_moves.move(draft, target)
+
+    def _free_space(self) -> None:
+        """Deletes what this restore has written. The attempt's folder is deleted only after the journal has recorded
+        the failure, and that needs space. A lent file stays, because the store has no other copy of it."""
+        for path, entry in self._written:
+            if not (entry.is_file and entry.object in self._store.loans):
+                with suppress(OSError), _writable(path.parent):
+                    path.unlink()
 
     def _lend(self) -> bool:
         job, large, self._large = self._places.job, self._large, []

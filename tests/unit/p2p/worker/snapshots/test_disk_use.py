@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import time
 
@@ -182,6 +183,37 @@ def test_restore_needs_no_room_for_two_copies(tmp_path, monkeypatch):
     assert host.store.verify(root)
     host.rotate(3)
     assert host.peak < 3.05
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
+@pytest.mark.parametrize(("room", "lent"), [(100, 0), (3.2, 1)])
+def test_restore_that_fills_the_disk_frees_what_it_took_and_keeps_the_snapshot(tmp_path, monkeypatch, room, lent, code):
+    first = Host(tmp_path, monkeypatch)
+    for number in (1, 2):
+        first.rotate(number)
+    taken = first.snapshot()
+    (tmp_path / "second").mkdir()
+    host = Host(tmp_path / "second", monkeypatch, saves=room)
+    for root in roots_of(taken):
+        copy_tree(first.store, host.store, root)
+    attempt, root = host.attempt, taken.snapshot.whole.root
+    attempt.job.spec.snapshots = [{"members": [{"rank": 0, "root": root, "trees": roots_of(taken)}]}]
+    contents = contents_of({0: host.store.tree(root)}, 0, host.store)
+    copy, models = host.store.copy_object, []
+
+    def fill_with_the_second_model(entry, target):
+        copy(entry, target)
+        models.extend([target] if entry.size == SAVE else [])
+        if len(models) == 2:
+            os.truncate(target, SAVE // 2)
+            raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(host.store, "copy_object", fill_with_the_second_model)
+    with pytest.raises(OSError, match=os.strerror(code)):
+        Restore(attempt.places, host.store, "a.2", host.room).place(attempt.places.declared[0], contents)
+    assert [path for path in attempt.out.rglob("*") if path.is_file()] == models[:lent]
+    host.guard()
+    assert host.store.verify(root)
 
 
 def test_copies_of_other_jobs_leave_room_for_the_next_save(tmp_path, monkeypatch):
