@@ -48,10 +48,9 @@ def test_connections_and_renames_succeed_under_a_fast_timer(project):
     assert lines == [f"outcomes: {json.dumps(dict.fromkeys(table, 'done'))}"] * 3
 
 
-@pytest.mark.parametrize(
-    ("epochs", "busy_processes"), [(2, 0), pytest.param(50, 1, marks=pytest.mark.campaign("workloads"))]
-)
-def test_data_loader_with_four_workers_completes_every_epoch(project, torch_python, epochs, busy_processes):
+@pytest.mark.campaign("workloads")
+def test_data_loader_with_four_workers_completes_every_epoch(project, torch_python):
+    epochs, busy_processes = 50, 1
     project.write({"loader.py": LOADER})
     assert on_every_host(project, f"{torch_python} loader.py {epochs} {busy_processes}") == [f"epochs: {epochs}"] * 3
 

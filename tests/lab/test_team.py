@@ -75,6 +75,7 @@ def team():
         yield Team(lab, capture)
 
 
+@pytest.mark.campaign("hosts")
 def test_every_route_with_every_role_on_a_follower(team):
     tokens = {OPEN: None, VIEWER: team.val.token, MEMBER: team.ann.token, ADMIN: team.ada.token}
     with closing(FromLaptop(team.lab, team.follower())) as connection:
@@ -135,6 +136,7 @@ def test_no_database_snapshot_backup_or_log_contains_a_secret(team):
     assert "/ada/backup/" in files_with(NOT_SECRET, lab.laptop) and files_with(SECRET, lab.laptop) == ""
 
 
+@pytest.mark.campaign("hosts")
 def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(team):
     lab, hosts, old = team.lab, list(team.lab.hosts.values()), team.lab.token
     bob, done, jobs = User(lab, "bob", "member"), threading.Event(), []
@@ -182,6 +184,7 @@ def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(t
     team.val.run(f"p2pctl wait {' '.join(jobs)}")
 
 
+@pytest.mark.campaign("hosts")
 def test_removed_host_that_starts_again_stays_out_and_raises_an_alert(team):
     """The host is off during the removal, so it keeps its token, its certificate and its copy of the queue."""
     lab, host = team.lab, team.follower()

@@ -20,9 +20,8 @@ print(queue.get_job(queue.add_job(command=["true"]))["command"])
 """
 
 
-@pytest.mark.parametrize(
-    "release", [*(pytest.param(older, marks=pytest.mark.campaign("hosts")) for older in RELEASES[2:-1]), RELEASES[-1]]
-)
+@pytest.mark.campaign("hosts")
+@pytest.mark.parametrize("release", RELEASES[2:])
 def test_recent_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_client(tmp_path, release):
     source = unpack(release, tmp_path / "source")
     with Lab(preinstalled=True) as lab:

@@ -13,9 +13,11 @@ from tests.support.nodes import ROOT
 PAGE = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md")
 RELEASED = pages.Page(Path(__file__).with_name("released_commands.md")).sections
 SECTIONS = [*(RELEASED | PAGE.sections)]
+IN_CI = ("First", "Stall or slow queue?", "Recovery 1: clear stuck jobs", "Restart a node", "Python API")
+CAMPAIGN = pytest.mark.campaign("runbooks")
 
 
-@pytest.mark.parametrize("section", SECTIONS)
+@pytest.mark.parametrize("section", [pytest.param(name, marks=[] if name in IN_CI else CAMPAIGN) for name in SECTIONS])
 def test_section_works_as_documented(section: str, tmp_path: Path) -> None:
     deployment = Deployment(tmp_path / "home", **scenes.SETTINGS[section])
     try:

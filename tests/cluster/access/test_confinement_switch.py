@@ -77,6 +77,7 @@ def test_empty_cluster_of_a_release_stays_off_after_an_upgrade_and_a_restore(clu
     assert not is_on(restored)
 
 
+@pytest.mark.campaign("variants")
 def test_node_of_a_release_in_a_new_cluster_runs_a_members_job_only_once_that_is_allowed(cluster, release):
     new, old = cluster.make("new", "--no-worker", "--priority", "100"), cluster.make("old", prefix=release)
     for node in (new, old):

@@ -107,7 +107,6 @@ def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitt
     team["n3"].wait_ready()
 
 
-@pytest.mark.campaign("variants")
 def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(team: Team) -> None:
     team.restore()
     old, running = team.token, [team["n1"], team["n3"], team["n4"]]

@@ -279,6 +279,7 @@ def test_moved_tag_is_pulled_again_and_an_unreachable_registry_gives_a_warning(s
     assert "may be outdated" in str(record["warnings"]) and "refused" in str(record["warnings"])
 
 
+@pytest.mark.campaign("variants")
 def test_cached_job_runs_again_once_its_private_tag_has_moved(site: Site, registries: Registries) -> None:
     """The first image is known to Podman by its own digest, before it is pulled through an index."""
     site.set_secret("REGISTRY_PASSWORD", registry.PASSWORD)

@@ -154,6 +154,7 @@ def test_changed_files_are_in_snapshots_and_survive_a_stop(node, project, tmp_pa
     assert fetched(node, id, tmp_path / "got") == {"a/b/first": "one\n", "code.txt": "two\n"}
 
 
+@pytest.mark.campaign("variants")
 def test_srun_pty_has_slurms_variables_and_can_start_steps(node, project):
     with terminal(node, project, "srun", "--gres=gpu:1", "-c", "2", "--time=10", "--pty", "bash") as screen:
         id = attached(screen)

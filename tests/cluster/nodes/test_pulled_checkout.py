@@ -6,6 +6,8 @@ import shutil
 import signal
 from pathlib import Path
 
+import pytest
+
 from tests.support.cli import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.platforms.builds import THIRD_RELEASE, node_prefix
@@ -27,6 +29,7 @@ def pull(checkout: Path) -> None:
         shutil.copytree(ROOT / package, checkout / package, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.pyc"))
 
 
+@pytest.mark.campaign("variants")
 def test_jobs_work_between_the_pull_and_the_restart_and_afterwards(tmp_path: Path) -> None:
     checkout, project, log = tmp_path / "checkout", tmp_path / "project", tmp_path / "log"
     project.mkdir()

@@ -21,9 +21,7 @@ from coordination.queue.commands import LEVEL
 from tests.support.cli import REFUSED, Said
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, node_prefix
-
-pytestmark = pytest.mark.campaign("variants")
+from tests.support.platforms.builds import FIRST_RELEASE, LATEST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, node_prefix
 
 SMALL = {"cpus": 0.1}
 WRITES_OUTPUT = ["sh", "-c", 'echo "$P2P_NODE_ID" > "${P2P_OUTPUT_DIR:?}/node"']
@@ -45,6 +43,20 @@ def project(tmp_path: Path) -> Path:
     return folder
 
 
+def test_cluster_of_the_latest_release_is_upgraded_node_by_node(project: Path, tmp_path: Path) -> None:
+    with cluster_of(node_prefix(LATEST_RELEASE, tmp_path / "release"), tmp_path) as cluster:
+        old, second, new = cluster.all
+        with upgraded_while_busy(cluster, new):
+            check_files_between(cluster, old, new, project)
+        earlier = submit_project(project, old, "--node", old.node_id).id
+        old.wait_for(earlier, "completed")
+        upgrade(cluster, second)
+        upgrade(cluster, old)
+        assert output_of(earlier, old) == old.node_id
+        assert earlier in cluster.wait_equal()
+
+
+@pytest.mark.campaign("variants")
 def test_cluster_of_the_first_release_is_upgraded_node_by_node(
     releases: Releases, project: Path, tmp_path: Path
 ) -> None:
@@ -66,6 +78,7 @@ def test_cluster_of_the_first_release_is_upgraded_node_by_node(
         assert cluster.wait_equal().keys() >= held.keys()
 
 
+@pytest.mark.campaign("variants")
 def test_cluster_of_the_second_and_third_release_is_upgraded_node_by_node(
     releases: Releases, project: Path, tmp_path: Path
 ) -> None:

@@ -31,12 +31,13 @@ from tests.support.nodes import NodeProcess, wait_until
 CAMPAIGN = pytest.mark.campaign("properties")
 SEEDS_PER_HOST = math.ceil(int(os.environ.get("P2P_CAMPAIGN", "60")) / len(Host))
 SEEDS = [0, *(pytest.param(seed, marks=CAMPAIGN) for seed in range(1, SEEDS_PER_HOST))]
+HOSTS = [Host.REMOTE, *(pytest.param(host, marks=CAMPAIGN) for host in Host if host is not Host.REMOTE)]
 ROUNDS = 5
 ROUNDS_IN_CI = 3
 SCRIPTS = ("train.py", "train.py", "train.py", "evaluate.py")
 
 
-@pytest.fixture(scope="module", params=Host, ids=lambda host: host.name.lower())
+@pytest.fixture(scope="module", params=HOSTS, ids=lambda host: host.name.lower())
 def host(request: pytest.FixtureRequest) -> Host:
     return request.param
 

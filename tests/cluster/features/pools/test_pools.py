@@ -177,6 +177,7 @@ def test_leaders_die_while_a_pool_grows(home, kills):
         print(f"{kills} leaders killed, {len(names)} machines, at most {max(counts)} at a time")
 
 
+@pytest.mark.campaign("pools")
 def test_the_guide(home):
     """test_nodes.py runs the second commands, and test_spot_notices.py the second settings."""
     with Page("docs/operating/pools.md") as page:

@@ -149,6 +149,7 @@ async def test_failures_name_their_cause(node):
         assert result_of(node.allocations, report, job).error.startswith(f"exit code 1: {start}")
 
 
+@pytest.mark.campaign("variants")
 async def test_conda_environment_works_at_another_path_on_another_node(make_node):
     needs("micromamba")
     code = "import ssl, sys; print(sys.prefix, ssl.get_default_verify_paths().openssl_cafile)"
