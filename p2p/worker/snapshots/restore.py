@@ -174,7 +174,7 @@ class Restore:
     def __init__(self, places: SnapshotPlaces, store: Store, name: str, room: JobRoom | None = None) -> None:
         self._places, self._store, self._name, self._room = places, store, name, room
         self._large: list[Entry] = []  # restored, and not lent
-        self._written: list[tuple[Path, Entry]] = []  # the last one may be incomplete
+        self._written: list[Path] = []  # the last one may be incomplete
         self._first_names: dict[tuple[bytes, bytes], bytes] = {}  # of the restored files that have hard links
         self._restored: set[bytes] = set()
         self.moved_to: set[Path] = set()  # the directories in which files of the host were put aside
@@ -182,6 +182,14 @@ class Restore:
     def place(self, place: SnapshotPlace, contents: Contents, *, only_missing: bool = False) -> None:
         """Makes a place equal to its part of the contents. With `only_missing`, what exists is left as it is. Raises
         Missing and OSError."""
+        try:
+            self._place(place, contents, only_missing=only_missing)
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                self._free_space()
+            raise
+
+    def _place(self, place: SnapshotPlace, contents: Contents, *, only_missing: bool) -> None:
         top = Path(os.path.realpath(place.path))
         aside = None if self._places.is_private(place) else top.parent / ASIDE / self._name
         present: set[bytes] = set()
@@ -204,12 +212,7 @@ class Restore:
                 with _writable(self._path(path).parent):
                     self._path(path).mkdir(exist_ok=True)
         paths = set(filter(place.holds, contents.entries))
-        try:
-            self._write_all(paths - present, contents, aside)
-        except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
-                self._free_space()
-            raise
+        self._write_all(paths - present, contents, aside)
         self._restored |= paths.union(directories) - (present if only_missing else set())
         for leftover in (aside, aside.parent) if aside is not None else ():
             with suppress(OSError):
@@ -268,6 +271,7 @@ class Restore:
             if path in groups and entry.is_file:
                 first = self._first_names.setdefault((groups[path], entry.content), path)
                 if first != path and self._link(first, path):
+                    self._written += [self._path(path)] if aside is None else []
                     continue
             self._write(entry, contents.times.get(path), aside)
 
@@ -286,7 +290,7 @@ class Restore:
         elif self._room is not None and entry.size >= LARGE_BYTES:
             by_node(self._room.make, by_node(self._store.data_bytes, entry), [self._lend])
             self._large.append(entry)
-        self._written.append((draft, entry))
+        self._written.append(draft)
         with _writable(draft.parent):
             if entry.is_link:
                 draft.symlink_to(os.fsdecode(entry.content))
@@ -299,11 +303,13 @@ class Restore:
                 job_moves.move(draft, target)
 
     def _free_space(self) -> None:
-        """Deletes what this restore has written. The attempt's folder is deleted only after the journal has recorded
-        the failure, and that needs space. A lent file stays, because the store has no other copy of it."""
-        for path, entry in self._written:
-            if not (entry.is_file and entry.object in self._store.loans):
-                with suppress(OSError), _writable(path.parent):
+        """Deletes the files that this restore has written. The attempt's folder is deleted only after the journal has
+        recorded the failure, and that needs space. A lent file stays, because the store has no other copy of it. So do
+        the complete files in a directory of the host, which another job may be using."""
+        lent = {loan.inode for loan in self._store.loans.all().values()}
+        for path in self._written:
+            with suppress(OSError), _writable(path.parent):
+                if path.lstat().st_ino not in lent:
                     path.unlink()
 
     def _lend(self) -> bool:

@@ -185,8 +185,26 @@ def test_restore_needs_no_room_for_two_copies(tmp_path, monkeypatch):
     assert host.peak < 3.05
 
 
-@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
-@pytest.mark.parametrize(("room", "lent"), [(100, 0), (3.2, 1)])
+def fail_at_the_second_model(store, monkeypatch, code=errno.ENOSPC):
+    """Returns the list of the models that a restore writes."""
+    copy, models = store.copy_object, []
+
+    def copy_or_fail(entry, target):
+        copy(entry, target)
+        models.extend([target] if entry.size == SAVE else [])
+        if len(models) == 2:
+            os.truncate(target, SAVE // 2)
+            raise OSError(code, os.strerror(code))
+
+    monkeypatch.setattr(store, "copy_object", copy_or_fail)
+    return models
+
+
+def files_in(folder):
+    return [path for path in folder.rglob("*") if path.is_file()]
+
+
+@pytest.mark.parametrize(("room", "lent", "code"), [(100, 0, errno.ENOSPC), (3.2, 1, errno.EDQUOT)])
 def test_restore_that_fills_the_disk_frees_what_it_took_and_keeps_the_snapshot(tmp_path, monkeypatch, room, lent, code):
     first = Host(tmp_path, monkeypatch)
     for number in (1, 2):
@@ -199,20 +217,32 @@ def test_restore_that_fills_the_disk_frees_what_it_took_and_keeps_the_snapshot(t
     attempt, root = host.attempt, taken.snapshot.whole.root
     attempt.job.spec.snapshots = [{"members": [{"rank": 0, "root": root, "trees": roots_of(taken)}]}]
     contents = contents_of({0: host.store.tree(root)}, 0, host.store)
-    copy, models = host.store.copy_object, []
-
-    def fill_with_the_second_model(entry, target):
-        copy(entry, target)
-        models.extend([target] if entry.size == SAVE else [])
-        if len(models) == 2:
-            os.truncate(target, SAVE // 2)
-            raise OSError(code, os.strerror(code))
-
-    monkeypatch.setattr(host.store, "copy_object", fill_with_the_second_model)
+    models = fail_at_the_second_model(host.store, monkeypatch, code)
     with pytest.raises(OSError, match=os.strerror(code)):
         Restore(attempt.places, host.store, "a.2", host.room).place(attempt.places.declared[0], contents)
-    assert [path for path in attempt.out.rglob("*") if path.is_file()] == models[:lent]
+    assert files_in(attempt.out) == models[:lent]
     host.guard()
+    assert host.store.verify(root)
+
+
+def test_restore_that_fills_the_disk_frees_hard_links_and_copies_of_an_earlier_attempts_loans(tmp_path, monkeypatch):
+    host = Host(tmp_path, monkeypatch).has_saved_before()
+    for number in (1, 2):
+        host.rotate(number)
+        os.link(host.attempt.out / MODEL.format(number), host.attempt.out / f"checkpoint-{number}/best.bin")
+    root = host.snapshot().snapshot.whole.root
+    assert len(host.store.loans) == 2
+    retry, contents = (
+        Attempt(tmp_path / "next", store=host.store),
+        contents_of({0: host.store.tree(root)}, 0, host.store),
+    )
+    writer = Restore(retry.places, host.store, "a.2")
+    write_all = writer._write_all
+    monkeypatch.setattr(writer, "_write_all", lambda paths, *rest: write_all(sorted(paths), *rest))  # link, then fail
+    fail_at_the_second_model(host.store, monkeypatch)
+    with pytest.raises(OSError, match="No space"):
+        writer.place(retry.places.declared[0], contents)
+    assert files_in(retry.out) == []
     assert host.store.verify(root)
 
 
