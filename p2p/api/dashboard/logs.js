@@ -15,7 +15,7 @@ export function logCard(job, onmember) {
   const ranks = h("select", { class: "push", "aria-label": "Rank", hidden: true, onchange: () => showMember(Number(ranks.value)) });
   const [showAttempts, showRanks] = [attempts, ranks].map(optionsOf);
   const panes = ["stdout", "stderr"].map((stream) => pane(stream, (more) => path({ stream, ...more })));
-  const node = h("section", { class: "card log-card", "aria-labelledby": "log-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "log-title" }, "Log"), attempts), h("div", { class: "logs" }, panes.map((member) => member.node)));
+  const node = h("section", { class: "card log-card", "aria-labelledby": "log-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "log-title" }, "Log"), attempts), h("div", { class: "logs" }, panes.map((shown) => shown.node)));
   let newest = 0;
 
   function path(query) {
