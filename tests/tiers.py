@@ -28,7 +28,7 @@ SYSTEM_FOLDERS = tuple(
 QUICK, SYSTEM = "quick", "system"
 PARTS = {
     "variants": "further cases with real processes of the features that the system tier tests",
-    "runbooks": "every command of the runbooks on operations, failover, GPUs and models",
+    "runbooks": "every command of the runbooks on stalls, operations, failover, GPUs and models",
     "simulation": "more seeds of the simulators, and the bugs planted in the protocol cores",
     "year": "a simulated year without an operator, and the bugs planted in it",
     "properties": "many new examples for every property test, and queues with thousands of jobs",

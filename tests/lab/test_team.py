@@ -6,7 +6,7 @@ import itertools
 import json
 import secrets
 import threading
-from collections import Counter
+from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
@@ -51,7 +51,7 @@ class Team:
     """`confidential` has every value that must not appear on the network."""
 
     def __init__(self, lab, capture):
-        self.lab, self.capture = lab, capture
+        self.lab, self.capture, self.flows = lab, capture, defaultdict(bytearray)
         self.val, self.ann, self.ada = User(lab, "val", "viewer"), User(lab, "ann", "member"), User(lab, "ada", "admin")
         (context,) = lab.laptop.path(".config/p2p").glob("context-*.json")
         tokens = (lab.token, json.loads(context.read_text())["token"], self.val.token, self.ann.token)
@@ -97,12 +97,13 @@ def test_leader_applies_the_role_of_a_request_that_a_follower_forwards(team):
 
 def test_only_the_owner_and_admins_enter_a_job_and_each_entry_is_audited(team):
     lab, ann, cy = team.lab, team.ann, User(team.lab, "cy", "member")
-    job = ann.run(f"p2pctl submit --no-cwd --node {team.follower().name} -- sh -c 'echo up; sleep 100000'").strip()
+    script = "printf %s $P2P_TOKEN > ~/job-token; echo up; sleep 100000"
+    job = ann.run(f"p2pctl submit --no-cwd --node {team.follower().name} -- sh -c '{script}'").strip()
     lab.wait_for(job, "running")
     lab.wait_for_log(job, "up")
     assert "ann" in cy.run(f"p2pctl exec {job} -- true 2>&1", code=1)
     assert "needs the role member" in team.val.run(f"p2pctl shell {job} 2>&1", code=1)
-    ann.run(f"p2pctl exec {job} -- true")
+    team.confidential.add(ann.run(f"p2pctl exec {job} -- sh -c 'cat ~/job-token'"))
     team.ada.run(f"p2pctl exec {job} -- true")
 
     def both_entries():
@@ -209,11 +210,15 @@ def test_removed_host_that_starts_again_stays_out_and_raises_an_alert(team):
     assert team.ann.run("p2pctl submit --wait --no-cwd -- hostname").strip() in lab.hosts
 
 
-def test_capture_of_all_the_above_contains_no_token_and_no_secret(team):
-    """The controls are a header that is sent without TLS, and the TLS records between all pairs of machines."""
+@pytest.mark.parametrize("tier", ["system", pytest.param("hosts", marks=pytest.mark.campaign("hosts"))])
+def test_capture_of_all_the_above_contains_no_token_and_no_secret(team, tier):
+    """The controls are a header that is sent without TLS, and the TLS records between all pairs of machines. Each
+    tier runs other tests above, so each checks its own capture."""
     lab, control = team.lab, f"control_{secrets.token_hex(16)}"
     lab.laptop.run(f"curl -s -H 'X-Control: {control}' http://{team.follower().address}:{PORT}/health")
-    flows = team.capture.read()
+    flows = team.flows
+    for flow, data in team.capture.read().items():
+        flows[flow] += data
     everything = b"\n".join(flows.values())
     assert {value for value in (control, *team.confidential) if value.encode() in everything} == {control}
     handshakes = [flow for flow, data in flows.items() if flow and flow.target_port == PORT and data[:2] == b"\x16\x03"]
