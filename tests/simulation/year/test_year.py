@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from coordination.space.amounts import Space
 from tests.simulation.learning.bugs import planted
 from tests.simulation.world import Violation
 from tests.simulation.year.bugs import BUGS
@@ -13,7 +14,8 @@ from tests.simulation.year.simulation import Plan, Simulation
 LONG = pytest.mark.campaign("year")
 DAYS = Plan(months=1, month_days=8, faults=("broken size, loop and schedule", "lost machine", "clock ahead"))
 PLAIN_DAYS = Plan(months=1, month_days=5, has_keep=False, capacity=disk_for(4, "inodes"), faults=("new leaders",))
-WEEKS = Plan(months=3, month_days=10, faults=("short outages",))
+# The slowest planted leak adds 8 % in ten days. The fastest would fill smaller disks before the months are compared.
+WEEKS = Plan(months=4, month_days=10, capacity=Space(1 << 40, 10_000_000), faults=("short outages",))
 PLANS = {
     "keeps_due_time": Plan(months=1, month_days=4, faults=("clock ahead",)),
     "warns_when_full": PLAIN_DAYS,
