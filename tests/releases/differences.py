@@ -135,6 +135,8 @@ EDITS = {
         '{"as_of", "why_pending", ': '{"as_of", "why_pending", "diagnosis", ',
         # An internal class, which one test runs in its own process, has a new name.
         "tracing import Tracer": "tracing import TraceExporter as Tracer",
+        # The test calls every route in the schema, and this new one needs a name that exists.
+        'ABSENT = {"getFiles", ': 'ABSENT = {"getFiles", "downloadFiles", ',
         # Holes do not count towards the size of an upload.
         "file.truncate((1 << 30) + 1)": "__import__('os').posix_fallocate(file.fileno(), 0, (1 << 30) + 1)",
     },
