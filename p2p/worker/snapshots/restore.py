@@ -6,7 +6,6 @@ differs from the snapshot is deleted. In a directory of the host it is moved asi
 
 from __future__ import annotations
 
-import errno
 import os
 import secrets
 import stat
@@ -19,6 +18,7 @@ from pathlib import Path
 from p2p.filestore.freeing.job_room import JobRoom
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
+from p2p.raft.storage.room import is_full
 from p2p.runner.confinement.behalf import by_node
 from p2p.transfer import project_manifest
 from p2p.transfer.content import hash_file
@@ -185,7 +185,7 @@ class Restore:
         try:
             self._place(place, contents, only_missing=only_missing)
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if is_full(error):
                 self._free_space()
             raise
 
@@ -271,7 +271,8 @@ class Restore:
             if path in groups and entry.is_file:
                 first = self._first_names.setdefault((groups[path], entry.content), path)
                 if first != path and self._link(first, path):
-                    self._written += [self._path(path)] if aside is None else []
+                    if aside is None:
+                        self._written.append(self._path(path))
                     continue
             self._write(entry, contents.times.get(path), aside)
 

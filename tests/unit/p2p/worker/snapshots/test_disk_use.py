@@ -163,18 +163,25 @@ def test_outputs_that_cannot_be_linked_or_copied_are_lent_until_there_is_room(tm
     assert host.store.verify(root)
 
 
-def test_restore_needs_no_room_for_two_copies(tmp_path, monkeypatch):
+def retry_on_a_second_host(tmp_path, monkeypatch, room):
+    """The second host has a snapshot with two saves, and has not restored it yet."""
     first = Host(tmp_path, monkeypatch)
     for number in (1, 2):
         first.rotate(number)
     taken = first.snapshot()
     (tmp_path / "second").mkdir()
-    host = Host(tmp_path / "second", monkeypatch, saves=3.2)
+    host = Host(tmp_path / "second", monkeypatch, saves=room)
     for root in roots_of(taken):
         copy_tree(first.store, host.store, root)
     attempt, root = host.attempt, taken.snapshot.whole.root
     attempt.job.spec.snapshots = [{"members": [{"rank": 0, "root": root, "trees": roots_of(taken)}]}]
     contents = contents_of({0: host.store.tree(root)}, 0, host.store)
+    return first, host, taken, contents
+
+
+def test_restore_needs_no_room_for_two_copies(tmp_path, monkeypatch):
+    first, host, taken, contents = retry_on_a_second_host(tmp_path, monkeypatch, 3.2)
+    attempt, root = host.attempt, taken.snapshot.whole.root
     Restore(attempt.places, host.store, "a.2", host.room).place(attempt.places.declared[0], contents)
     attempt.watcher.start_from(contents)
     host.own.note(roots_of(taken), taken.large)
@@ -206,17 +213,8 @@ def files_in(folder):
 
 @pytest.mark.parametrize(("room", "lent", "code"), [(100, 0, errno.ENOSPC), (3.2, 1, errno.EDQUOT)])
 def test_restore_that_fills_the_disk_frees_what_it_took_and_keeps_the_snapshot(tmp_path, monkeypatch, room, lent, code):
-    first = Host(tmp_path, monkeypatch)
-    for number in (1, 2):
-        first.rotate(number)
-    taken = first.snapshot()
-    (tmp_path / "second").mkdir()
-    host = Host(tmp_path / "second", monkeypatch, saves=room)
-    for root in roots_of(taken):
-        copy_tree(first.store, host.store, root)
+    _, host, taken, contents = retry_on_a_second_host(tmp_path, monkeypatch, room)
     attempt, root = host.attempt, taken.snapshot.whole.root
-    attempt.job.spec.snapshots = [{"members": [{"rank": 0, "root": root, "trees": roots_of(taken)}]}]
-    contents = contents_of({0: host.store.tree(root)}, 0, host.store)
     models = fail_at_the_second_model(host.store, monkeypatch, code)
     with pytest.raises(OSError, match=os.strerror(code)):
         Restore(attempt.places, host.store, "a.2", host.room).place(attempt.places.declared[0], contents)
