@@ -46,7 +46,7 @@ def test_job_that_fills_the_disk_of_a_single_node_fails_and_the_next_one_runs(tm
         wait_until(lambda: not Ballast(node.data / "files/quota-ballast").missing_bytes())
         job = node.submit(command=["sh", "-c", f"cd $P2P_JOB_DIR; {script}"], max_attempts=1)
         assert "the disk of n1 was full" in node.wait_for(job, "failed")["error"]
-        # A leader that was out of inodes at its last health check rejects submissions until the next one.
-        wait_until(lambda: node.request("POST", "/jobs", {"command": ["true"], "not_before": "+1h"})[0] != 507)
+        if "touch" in script:  # a leader without inodes at its last health check rejects submissions until the next
+            wait_until(lambda: node.request("POST", "/jobs", {"command": ["true"], "not_before": "+1h"})[0] != 507)
         job = node.submit(command=["true"], max_attempts=1)
         assert node.wait_for(job, "completed", "failed")["error"] is None
