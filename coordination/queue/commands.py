@@ -24,8 +24,8 @@ import msgpack
 from coordination import causes
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
-from coordination.jobs.features import FEATURES
 from coordination.queue.rows import rows_as
+from coordination.releases import LEVEL as LEVEL
 
 COMMANDS_VERSION = 1
 BOUNDED = 3  # the level of `Submit.bounded` and `Submit.lists`
@@ -67,8 +67,6 @@ SERIES = 32  # `coordination.queue.versions`
 FILE_TIMES = 33  # `Finish.times` and `PutFiles.times`
 STREAKS = 34  # `Watch`, `RunSchedule.corrects` and `RunSchedule.is_counted`
 HISTORY = 35  # the history of the fleet, and of its definitions
-# The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(HISTORY, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},

@@ -16,6 +16,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventType as E
 from coordination.job_warnings import first_of
 from coordination.queue.commands import KEEPING
+from coordination.releases import PREVIOUS_LEVEL
 from coordination.responses import At, says
 from p2p.cluster import autopilot, autopilot_facts, fault_tolerance
 from p2p.cluster.autopilot_facts import AutopilotPolicy, Follower
@@ -334,8 +335,9 @@ class VoterAdmin:
         return min(own, *(levels[node_of(voter)] for voter in voters if voter != self._me))
 
     def least_level(self, own: int) -> int:
-        """The lowest journal level of the nodes with a copy of the queue, `own` among them."""
-        return min([own, *self._levels_of_others().values()])
+        """The lowest journal level of the nodes with a copy of the queue, `own` among them. A node below the previous
+        release's level does not lower it, because that node must be upgraded before it receives any entry."""
+        return max(min([own, *self._levels_of_others().values()]), PREVIOUS_LEVEL)
 
     async def note_levels(self) -> None:
         """Stores the levels of the other nodes with a copy, if they have changed. Raises OSError."""
