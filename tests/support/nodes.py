@@ -35,6 +35,11 @@ UNKNOWN = (ConnectionError, http.client.HTTPException, TimeoutError, OSError)
 QUICK = {"cluster": {"young_steady_seconds": 0.3}}  # promote a member to voter as soon as it joins
 # Record fields that do not come from the journal, so nodes need not agree on them.
 SOFT = frozenset({"as_of", "why_pending", "diagnosis", "progress", "how_far", "last_sign_of_life_seconds", "at_risk"})
+SHIFTED_CLOCK = """import time
+_time, _ns = time.time, time.time_ns
+time.time = lambda: _time() + {seconds}
+time.time_ns = lambda: _ns() + {seconds} * 10**9
+"""
 
 
 def overdue(began: float, seconds: float = NEVER) -> bool:
@@ -165,6 +170,12 @@ class NodeProcess:
                 )
         if wait:
             self.wait_ready()
+
+    def shift_clock(self, seconds: float) -> None:
+        """Moves the node's time of day, from its next start on."""
+        (site := self.folder / "site").mkdir(parents=True, exist_ok=True)
+        (site / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(seconds=round(seconds)))
+        self.environment["PYTHONPATH"] = os.pathsep.join(filter(None, [str(site), os.environ.get("PYTHONPATH")]))
 
     def _folder_flags(self) -> Iterator[str]:
         """Names only the folders that a test has moved: users start nodes with the relative defaults."""

@@ -3,7 +3,6 @@ tests/unit/p2p/cluster/test_bootstrap.py."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -12,11 +11,6 @@ import pytest
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 LOCAL = ("--host", "127.0.0.1")
-SHIFTED = """import time
-_time, _ns = time.time, time.time_ns
-time.time = lambda: _time() + {seconds}
-time.time_ns = lambda: _ns() + {seconds} * 10**9
-"""
 
 
 def give_token(node: NodeProcess, token: str) -> None:
@@ -139,10 +133,9 @@ def test_wrong_token_is_rejected_with_a_hint(cluster: ClusterProcesses, extra_no
         assert "the-secret-of" not in node.log_text
 
 
-def test_skewed_clock_is_rejected_with_a_hint(extra_node: Callable[..., NodeProcess], tmp_path: Path) -> None:
+def test_skewed_clock_is_rejected_with_a_hint(extra_node: Callable[..., NodeProcess]) -> None:
     late = extra_node("n6")
-    (tmp_path / "sitecustomize.py").write_text(SHIFTED.format(seconds=90))
-    late.environment["PYTHONPATH"] = os.pathsep.join([str(tmp_path), os.environ.get("PYTHONPATH", "")])
+    late.shift_clock(90)
     late.start(wait=False)
     wait_until(lambda: "s off from this node's: set both by NTP" in reason(late))
 
