@@ -75,8 +75,8 @@ def with_home(path: Path) -> Path:
     """Expands ``~``, ``$HOME`` and other variables as a shell does. Raises ValueError with a message to append to the
     path.
 
-    Earlier releases used such a path literally. If that directory still exists, this is an error, so that its data is
-    not left behind unnoticed.
+    If only a directory with the literal name exists, this is an error, so that its data is not left behind
+    unnoticed.
     """
     text = str(path)
     if "\0" in text:
@@ -90,9 +90,7 @@ def with_home(path: Path) -> Path:
     if _is_there(path):
         if not _is_there(full):
             old = Path.cwd() / path
-            raise ValueError(
-                f"now means {full}, but an earlier version used {old}, which still exists; run: mv '{old}' '{full}'"
-            )
+            raise ValueError(f"means {full}, but only {old} exists; run: mv '{old}' '{full}'")
     elif unknown := _VARIABLE.search(str(full)):
         raise ValueError(f"has the variable {unknown[0]}, which is not set")
     return full

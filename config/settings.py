@@ -32,6 +32,7 @@ from config import documents, email_address, typed
 from config.access import DEFAULT_PORT, WORKER_PREFIX, SettingsError, read_secrets, read_token, with_home
 from config.documents import Document, Unreadable
 from config.typed import InvalidField
+from coordination.migrations.settings import upgraded
 
 ROOT = Path(__file__).resolve().parent.parent
 WRITABLE = ":rw"  # after an entry of `work.shared_paths`
@@ -45,7 +46,7 @@ MAX_WEBHOOKS = 8
 
 # Flags that are settings of the same name.
 FLAGS = (
-    "node_id", "host", "port", "advertise", "peers", "voter", "priority", "adopt", "data_dir", "log_dir", "journal",
+    "node_id", "host", "port", "advertise", "peers", "voter", "priority", "adopt", "data_dir", "log_dir",
     "resources", "worker", "spot", "tls_cert", "tls_key", "tls_ca",
 )  # fmt: skip
 
@@ -483,7 +484,6 @@ class Settings(Section):
     adopt: bool = Field(False, description="allow starting from a copied data directory, under a new disk id")
     data_dir: OwnFolder = Field(description="directory for the journal, queue and jobs; default: data/<node_id>")
     log_dir: OwnFolder = Field(Path("logs"), validate_default=True, description="directory for the node's logs")
-    journal: str = Field("raft:", description="ignored; accepted for compatibility")
     jobs_file: OwnPath | None = Field(None, description="file that defines job kinds; default: config/jobs.yaml")
     resources: OwnPath | None = Field(None, description="YAML file that overrides the detected resources")
     worker: bool = Field(True, description="whether this node runs jobs")
@@ -532,18 +532,6 @@ class Settings(Section):
             if len(peers) > MAX_PEERS:
                 raise ValueError(f"must have at most {MAX_PEERS} addresses; one live node is enough to join")
         return peers
-
-    @field_validator("journal")
-    @classmethod
-    def _known_journal(cls, value: str) -> str:
-        if value != "raft:":
-            raise ValueError("this version has the journal 'raft:' only")
-        return value
-
-    def without_effect(self) -> list[str]:
-        """Returns a warning for each given setting that has no effect."""
-        given = "journal" in self.model_fields_set
-        return ["the setting 'journal' has no effect and may be left out"] if given else []
 
     @model_validator(mode="after")
     def _outbound_only_joins(self) -> Settings:
@@ -668,7 +656,6 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument("--log-dir", type=Path, help="directory for the node's logs (default: logs)")
     flags.add_argument("--config", type=Path, help="settings file (default: config/cluster.yaml, if it exists)")
     flags.add_argument("--jobs-file", type=Path, help="file that defines job kinds (default: config/jobs.yaml)")
-    flags.add_argument("--journal", help="ignored; accepted for compatibility")
     flags.add_argument("--auth-token-file", type=Path, help="file with the cluster token, with mode 600")
     flags.add_argument("--tls-cert", type=Path, help="this node's certificate, PEM (docs/operating/tls.md)")
     flags.add_argument("--tls-key", type=Path, help="private key of --tls-cert, PEM, with mode 600")
@@ -783,18 +770,8 @@ def _add_smtp_password(values: dict[str, Any]) -> None:
 
 def build(values: dict[str, Any]) -> Settings:
     """Settings from plain values. Raises SettingsError naming the setting."""
-    return _fitted(values)[0]
-
-
-def plain(values: dict[str, Any]) -> dict[str, Any]:
-    """Converts settings for older releases, which support neither units nor anchors: ``2m`` becomes 120. Raises
-    SettingsError."""
-    return _fitted(values)[1]
-
-
-def _fitted(values: dict[str, Any]) -> tuple[Settings, dict[str, Any]]:
     try:
-        return typed.fit_and_mend(Settings, values)
+        return typed.fit(Settings, upgraded(values))
     except InvalidField as error:
         raise SettingsError(str(error), error.where) from None
 

@@ -1,7 +1,6 @@
 """The header in which a client reports the login name of a job's submitter.
 
-It is a header because nodes of earlier releases reject unknown job fields, but forward headers. The name is not
-authenticated, and is used for display only.
+The name is not authenticated, and is used for display only.
 """
 
 from __future__ import annotations

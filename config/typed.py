@@ -82,16 +82,11 @@ def parse(text: str, model: type[Model]) -> tuple[Model, Document]:
 
 def fit(model: type[Model], value: Any) -> Model:
     """Returns `value` as an instance of the model. None counts as an empty mapping. Raises InvalidField."""
-    return fit_and_mend(model, value)[0]
-
-
-def fit_and_mend(model: type[Model], value: Any) -> tuple[Model, Any]:
-    """Like `fit`, but also returns the converted value, such as 120 for ``2m``."""
     value = {} if value is None else value
     converted: set[Place] = set()
     while True:
         try:
-            return model.model_validate(value), value
+            return model.model_validate(value)
         except ValidationError as error:
             problems = error.errors(include_url=False)
         better = {
@@ -126,7 +121,7 @@ def _read_again(problem: Any, where: Place) -> Any:
         return _SWITCHES.get(given.lower(), _KEEP)
     if type_name in ("int", "float") or (type_name == "value" and name.endswith("_seconds")):
         if _SWITCHES.get(given.lower()) is False and str(problem["type"]).endswith("_parsing"):
-            return 0  # the first release accepted `min_free_disk_mb: off`
+            return 0  # as in `min_free_disk_mb: off`
         return next(_numbers(given, name), _KEEP)
     if type_name == "literal" and f"'{given.lower()}'" in str(problem["ctx"]["expected"]):
         return given.lower()
@@ -159,7 +154,7 @@ def _fraction(word: str) -> float:
 
 
 def _clock(word: str) -> int:
-    """YAML 1.1 reads 1:30:00 as 5400, so files written for the first release may contain it."""
+    """Reads 1:30:00 as 5400, as YAML 1.1 does."""
     if _CLOCK.fullmatch(word) is None:
         raise ValueError
     return sum(int(part) * 60**n for n, part in enumerate(reversed(word.split(":"))))

@@ -2,7 +2,7 @@
 attempt. Pure.
 
 Programs decide by a warning's code and fields. Its message is for people, and the text after its kind's prefix may be
-reworded. The prefixes are a format of earlier releases, which know no codes (`coordination.jobs.error_text`).
+reworded. The prefixes identify the warnings that were stored without codes (`coordination.migrations.warnings`).
 """
 
 from __future__ import annotations
@@ -105,10 +105,8 @@ GPU_NAMES = _kind("gpu_names", "its CUDA_VISIBLE_DEVICES: ", "The GPUs or their 
 UNPARSED_UUID = _kind("unparsed_uuid", "it cannot parse the UUIDs in CUDA_VISIBLE_DEVICES: ",
     "The program needs GPU indexes. With `node_lacks_indexes`, its node cannot give it any.", _HINT)
 # fmt: on
-SPLIT_AT = tuple(CATALOGUE.values())
 
-# A new kind goes here, usually without a prefix. It may borrow that of a kind above, and a release that does not know
-# it then treats it as that kind. Borrow only if that is right: `OUTPUT_ABSENT`, for example, stops publishing.
+# A new kind goes at the end, without a prefix.
 FILES_LEFT_OUT = _kind("files_left_out", SNAPSHOT_RESTORED.prefix, "`attempt` did not get `paths`.", Trait.URGENT)
 FILES_INEXACT = _kind(
     "files_inexact", SNAPSHOT_RESTORED.prefix, "`attempt` got an earlier or unproven version of `paths`.", Trait.URGENT
@@ -184,7 +182,7 @@ FOLLOWED_NOT_KEPT = _kind(
 NOT_PUBLISHED = _kind("not_published", "", "The job has not published `name`. `reason`: publish_if, stale or dropped.")
 STALE_PUBLICATION = _kind("stale_publication", "", "The job has published `name`, although what it read is outdated.")
 MORE_MEMBERS = _kind("more_members", "", "More ranks or runs have warnings than are listed.")
-OTHER = _kind("other", "", "An earlier release reported a text that has no code.")
+OTHER = _kind("other", "", "The warning was stored without a code.")
 LISTED_EXIT_CODE = _kind("listed_exit_code", "", "The exit code is final, by `rule`.", Trait.ENDS_RETRIES)
 NOT_RETRIED = _kind("not_retried", "not tried again: ", "The retry `rule` has failed the job.", Trait.ENDS_RETRIES)
 

@@ -100,8 +100,6 @@ async def _run(settings: Settings, flags: Sequence[str] = (), founding_objection
             node.url,
         )
 
-    for sentence in settings.without_effect():
-        log.warning("%s", sentence)
     if warning := unencrypted_warning(settings):
         log.warning("%s", warning)
     if warning := new_cluster_warning(settings.data_dir, settings.peers):

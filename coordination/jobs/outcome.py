@@ -188,13 +188,8 @@ def choices(record: AnyRecord) -> list[str]:
 
 
 def _parts(record: AnyRecord) -> error_text.ErrorParts:
-    if "warning_details" in record:
-        return error_text.ErrorParts(record.get("failure"), record.get("not_retried", []), record["warning_details"])
-    # A leader of an earlier release sends only text, and the first one has its warnings only in "error".
-    error = record.get("error") or ""
-    parts = error_text.split(error, error_text.parse_stored(error, completed=record.get("state") == "completed"))
-    sent = record.get("warnings")
-    return parts if sent is None else parts._replace(warnings=list(map(error_text.parse_message, sent)))
+    warnings = record.get("warning_details", [])
+    return error_text.ErrorParts(record.get("failure"), record.get("not_retried", []), warnings)
 
 
 def code_name(code: int | None) -> str | None:

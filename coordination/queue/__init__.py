@@ -6,7 +6,7 @@ committed entries in the same order with `state_machine`. Applying an entry yiel
 Three rules keep the replicas identical:
 
 - The state machine reads no clock and draws no random numbers. Times and ids are part of the command.
-- The effect of an existing entry never changes. New behaviour needs a new command field and a new `commands.LEVEL`.
+- The effect of an existing entry never changes. New behaviour needs a new command field (`commands.LATER`).
 - One entry does a bounded amount of work. Later entries finish large batches (`parts`), `arrays` and `dependencies`.
 
 Start with `commands`, then read `EDGES` in `state_machine` and ``schema.sql``. Most other modules own one table or one

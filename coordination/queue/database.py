@@ -19,8 +19,6 @@ CACHED_STATEMENTS = 512  # of a connection; jobs that feed each other use more t
 KEPT_LOG_BYTES = 32 << 20  # a WAL file up to this size is reused, and a larger one is truncated
 _FAILED_SYNC = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
 _NAME = re.compile(r"^-- name: (\w+)", re.MULTILINE)
-_ALSO = "-- also:"
-_TO = re.compile(r"^-- to: (\d+)$", re.MULTILINE)
 
 
 class QueueFile:
@@ -136,19 +134,6 @@ def statements() -> dict[str, str]:
         assert name not in named, f"queries.sql names {name} twice"
         named[name] = " ".join(statement.split())
     return named
-
-
-@cache
-def migrations() -> dict[int, str]:
-    """The migration scripts: version -> the script that leads to it from the version before."""
-    parts = _TO.split(_script("migrations.sql").partition(_ALSO)[0])[1:]
-    return {int(version): script for version, script in zip(parts[::2], parts[1::2], strict=True)}
-
-
-@cache
-def additions() -> str:
-    """The script that creates any missing tables that were added without a new schema version."""
-    return _script("migrations.sql").partition(_ALSO)[2]
 
 
 @cache

@@ -133,7 +133,7 @@ class Dependencies:
         """`run` executes a statement once, and `many` once per row. `new` has the rows of jobs that have not been
         written yet, by id (`QueueState._write_new`)."""
         self._run, self._many, self._q, self._arrays, self._new = run, many, statements, arrays, new
-        # Entries from earlier versions are unbounded, and their effect must not change (see `commands`).
+        # Entries before the first with `Submit.bounded` are unbounded, and their effect must not change.
         self.bounded = run("SELECT 1 FROM meta WHERE key = 'bounded'").fetchone() is not None
         self.unsettled: list[int] = [seq for (seq,) in run(self._q["dependents"], (UNSETTLED, -1))]
         self._unread = bool(run(self._q["dependents"], (UNREAD, 1)).fetchall())

@@ -113,7 +113,7 @@ def _restores(job: Claimed, mark: UntrustedAttempts) -> bool:
 
 
 def _up_to(run: RunStatement, seq: int, spec: bytes, attempt: int) -> UntrustedAttempts | None:
-    """The job's mark. Attempts that were claimed while a voter was older count as descendants of untrusted ones."""
+    """The job's mark. Attempts that were claimed without `Claim.origins` count as descendants of untrusted ones."""
     if ANY in spec and (mark := specs.parsed(spec).get(ATTEMPTS)):
         return mark if mark["seen"] >= attempt else mark | {"last": attempt}
     for first, node in run(_FIRST_UNTRUSTED, (seq, attempt, UNTRUSTED_NODE)).fetchall() if attempt else ():

@@ -117,6 +117,5 @@ def _note_outcome(run: RunStatement, seq: int, spec: bytes, version: int | None,
 
 
 def _warned(item: c.AttemptDone, warning: job_warnings.JobWarning) -> c.AttemptDone:
-    """The warnings of an older worker have no codes yet."""
     details: c.Details = item.details or {"warnings": warning_table.of_result(item, completed=True)}
     return item._replace(details=details).with_warning(warning)

@@ -2,8 +2,8 @@
 array. It also notes in a job's spec what `coordination.leader.retry_decision` needs to know later.
 
 A service has `max_attempts` 0 and the unique key ``service:USER/NAME``. An interactive job has one attempt, and fails
-where another job would be released. A spec lists under ``given`` the retry fields that are not defaults. The jobs of
-earlier releases lack that key, and keep their limit and backoff.
+where another job would be released. A spec lists under ``given`` the retry fields that are not defaults. A job that
+was stored without that key keeps its limit and backoff.
 """
 
 from __future__ import annotations

@@ -95,7 +95,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     indirect: bool
     definition_version: int
     image_batch: str  # see `tables.image_pins`
-    given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; absent in jobs of earlier releases
+    given: list[str]  # those of `kinds.RETRY_FIELDS` that are no defaults; if absent, all of them
     uncounted: list[int]  # this and `checkpointed`: see `retry`
     checkpointed: Checkpointed
     passed_over: PassedOver  # this and `fallback`: see `tables.ranked_snapshots`

@@ -30,13 +30,14 @@ from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.lane import UNTRUSTED_CODE
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
+from coordination.migrations import journal_entries, queue_file
 from coordination.queue import commands as c
 from coordination.queue import origins, publishing, retry, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.claimed import Claimed
 from coordination.queue.components import Change, Components
-from coordination.queue.database import QueueFile, additions, fold_in, migrations, schema, statements
+from coordination.queue.database import QueueFile, fold_in, schema, statements
 from coordination.queue.dependencies import (
     DID_NOT_FAIL,
     LIST,
@@ -66,7 +67,7 @@ from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables import warnings as warning_table
 from coordination.queue.tables.changed_roots import ChangedRoots
-from coordination.queue.tables.files import FileTable, PutAnswer, without_project, without_times
+from coordination.queue.tables.files import FileTable, PutAnswer
 from coordination.queue.tables.notifications import NotificationTable
 from coordination.queue.tables.schedules import ScheduleTable
 from coordination.queue.tables.snapshots import SnapshotTable
@@ -176,7 +177,7 @@ class QueueState:
                         "INSERT INTO meta VALUES ('schema', ?), ('applied', 0), ('term', 0), ('now', 0), ('seq', 0)",
                         (SCHEMA_VERSION,),
                     )
-            self._migrate()
+            queue_file.upgrade(self._db, path, SCHEMA_VERSION)
         self.changed_roots = ChangedRoots(self._db)
         self._q = statements()
         self._change_numbers = count(1)  # of lanes; see `PendingLanes`
@@ -266,19 +267,6 @@ class QueueState:
         self._held: dict[str, _Row] = {}  # cached rows of jobs in progress; see `_row`
         self.is_behind = self._has_deferred_work()  # as of the last commit, because other threads wait for it
         self._clear_deltas()
-
-    def _migrate(self) -> None:
-        """Migrates the file from an earlier schema, step by step. Raises Refused for a later schema."""
-        version = int(_single(self._run("SELECT value FROM meta WHERE key = 'schema'")))
-        steps = migrations()
-        if version > SCHEMA_VERSION or any(step not in steps for step in range(version + 1, SCHEMA_VERSION + 1)):
-            raise Refused(409, f"{self._path} has queue schema {version}; this build reads {SCHEMA_VERSION}")
-        if version < SCHEMA_VERSION:
-            with self._db:
-                for step in range(version + 1, SCHEMA_VERSION + 1):
-                    self._run(steps[step])
-                self._run("UPDATE meta SET value = ? WHERE key = 'schema'", (SCHEMA_VERSION,))
-        self._run(additions())
 
     def _count(self, state: str) -> int:
         row = self._run("SELECT coalesce(sum(n), 0) FROM counts WHERE state = ?", (state,)).fetchone()
@@ -1064,7 +1052,7 @@ class QueueState:
                     retry.note_checkpoint(self._run, row.seq, item, self._ran(row).get("ran_ms", 0))
                 self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
             if item.saved is not None and member[0] <= 0:
-                self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
+                journal_entries.add_checkpoint(self._run, row.seq, item.attempt, item.saved, self.now_ms)
         return returned
 
     def _repeated_for(self, seq: int) -> tuple[str, ...]:
@@ -1072,14 +1060,12 @@ class QueueState:
 
     def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> list[str]:
         given_up = set[str]()
+        add = ranked_snapshots.add if command.ranks else journal_entries.add_unranked_snapshot
         for item in command.items:
             row = self._row(item.id)
             if row is None or row.attempt != item.attempt or row.state == S.COMPLETED:
                 continue
-            if command.ranks:
-                given_up |= ranked_snapshots.add(self._run, row.seq, item, command)
-            else:
-                given_up |= self._snapshots.add(row.seq, item, by_attempt=command.by_attempt)
+            given_up |= add(self._run, row.seq, item, command)
         return sorted(given_up)
 
     def _on_keep_resume_checks(self, index: int, command: c.KeepResumeChecks) -> None:
@@ -1140,8 +1126,7 @@ class QueueState:
         metric_table.add(self._run, command.items)
         results: list[Refused | None] = []
         plain: dict[str, tuple[_Row, c.AttemptDone]] = {}  # consecutive completions that are written together
-        items = command.items if command.projects else map(without_project, command.items)
-        for item in items if command.times else map(without_times, items):
+        for item in journal_entries.upgraded_finish(command).items:
             row = self._row(item.id) if item.id not in plain else None
             if row is not None and self._ends_plainly(row, item):
                 plain[item.id] = (row, item)
@@ -1204,7 +1189,7 @@ class QueueState:
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
-            self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
+            journal_entries.add_checkpoint(self._run, row.seq, item.attempt, item.saved, self.now_ms)
         ruling = retry.ruling_for(item, command.rulings)
         if not item.ok and (item.cause in c.UNSPENT or (ruling.is_unspent and row.state == S.CLAIMED)):
             self._release(row._replace(failures=0) if ruling.renews else row, item.cause)
@@ -1295,7 +1280,7 @@ class QueueState:
         if item.checkpoint is not None:
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if item.saved is not None:
-            self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
+            journal_entries.add_checkpoint(self._run, row.seq, item.attempt, item.saved, self.now_ms)
 
     def _publish_late(self, row: _Row, item: c.AttemptDone) -> None:
         """Records the outputs of an attempt that was cancelled, or stopped because another gang member failed."""

@@ -1,4 +1,4 @@
-"""The owners of jobs and arrays. The owner is the `user` of the spec, which is also where earlier releases stored it.
+"""The owners of jobs and arrays. The owner is the `user` of the spec.
 
 There is no index, because it would slow down every submission. A filter costs about a microsecond per job.
 """

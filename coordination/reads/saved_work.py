@@ -148,9 +148,9 @@ def _has_used_fallback(run: RunStatement, seq: int, spec: StoredSpec, first: sna
 
 
 def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -> JobRetryChoices:
-    """Decodes the stored fields. ``p2pctl run`` of every release states its policy as `restart_crashes` together with
+    """Decodes the stored fields. ``p2pctl run`` states its policy as `restart_crashes` together with
     the range of a program's own exit codes. Only ranges that start above 128 match signals, so ``1-255`` does not."""
-    given = spec.get("given", RETRY_FIELDS)  # an earlier release did not record which were defaults
+    given = spec.get("given", RETRY_FIELDS)
     renews = "max_attempts" not in given and not traits.is_service(max_attempts)
     restarts_crashes = renews and bool(spec.get("restart_crashes"))
     spans = no_retry.split(",") if no_retry else []

@@ -84,7 +84,7 @@ class StoredJobs:
                     found[f"inputs.{path}"] = f"its input {deleted}"
             elif "root" in job_input:
                 version = self._files.find(job_input["name"], job_input["version"])
-                # Older releases reuse the numbers of dropped versions.
+                # Without `PutFiles.numbers_once`, other content may have got the number of a dropped version.
                 if version is None or version.root != job_input["root"]:
                     found[f"inputs.{path}"] = f"its input {job_input['name']}@{job_input['version']} was deleted"
         for path, received in carried.get("from", {}).items():

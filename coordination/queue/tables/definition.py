@@ -1,8 +1,7 @@
 """The stored form of the applied jobs.yaml and of its history (`coordination.leader.definitions`).
 
 They are records in the table ``access``. The entry that replaces or deletes the definition in force moves its record to
-the history, and deletes the oldest one there. The folders of all these records are kept, copied and backed up alike,
-also by a leader of release 0.5.0, because the records have the same kind.
+the history, and deletes the oldest one there. The folders of all these records are kept, copied and backed up alike.
 """
 
 from __future__ import annotations
@@ -27,8 +26,8 @@ FOLDERS = (
 
 
 class Applied(NamedTuple):
-    """`folders` has the fields of a job that runs in each uploaded folder, by the folder's name in `text`. Release
-    0.5.0 has stored none of the fields after that."""
+    """`folders` has the fields of a job that runs in each uploaded folder, by the folder's name in `text`. A stored
+    record may lack the fields after that."""
 
     version: int
     at_ms: int
@@ -47,8 +46,8 @@ class Applied(NamedTuple):
 
 
 def versions_in(records: Mapping[str, str]) -> list[Applied]:
-    """Newest first. `records` has the bodies of the kind `DEFINITION` by name. A leader of release 0.5.0 may have
-    used a number again, and the definition in force then stands for that number."""
+    """Newest first. `records` has the bodies of the kind `DEFINITION` by name. If the history has the number of
+    the definition in force too, the one in force stands for that number."""
     found = [Applied.of(body) for _, body in sorted(records.items(), key=lambda record: record[0] == NAME)]
     by_version = {applied.version: applied for applied in found}
     return [by_version[version] for version in sorted(by_version, reverse=True)]

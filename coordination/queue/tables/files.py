@@ -85,25 +85,12 @@ class Outputs(NamedTuple):
 
 
 class Saved(NamedTuple):
-    """The tree of a job's $P2P_CHECKPOINT_DIR, as it is recorded where some node predates snapshots."""
+    """The tree of a job's $P2P_CHECKPOINT_DIR, from `coordination.migrations.journal_entries.add_checkpoint`."""
 
     name: str  # for display
     root: str
     size: int
     files: int
-
-    def packed(self) -> bytes:
-        return json.dumps(self._asdict(), separators=(",", ":")).encode()
-
-    @classmethod
-    def unpacked(cls, raw: bytes) -> Self:
-        """As `Outputs.unpacked`."""
-        value = json.loads(raw)
-        tree = _tree(value)
-        name = value.get("name")
-        if not isinstance(name, str) or not 0 < len(name.encode()) <= MAX_SAVED_NAME:
-            raise ValueError(f"name: a text of at most {MAX_SAVED_NAME} bytes")
-        return cls(name, *tree)
 
 
 def _tree(value: Any) -> tuple[str, int, int]:
@@ -116,17 +103,6 @@ def _tree(value: Any) -> tuple[str, int, int]:
     if type(size) is not int or type(files) is not int or not (0 <= size < 1 << 63 and 0 <= files < 1 << 63):
         raise ValueError("size, files: integers >= 0")
     return root, size, files
-
-
-def without_project(item: c.AttemptDone) -> c.AttemptDone:
-    """The result as a voter below `commands.PROJECTS` reads it."""
-    return item if item.outputs is None else item._replace(outputs=Outputs.unpacked(item.outputs).packed())
-
-
-def without_times(item: c.AttemptDone) -> c.AttemptDone:
-    """The result as a voter below `commands.FILE_TIMES` reads it."""
-    raw = item.outputs
-    return item if raw is None else item._replace(outputs=Outputs.unpacked(raw).packed(Outputs.project_in(raw)))
 
 
 def owner_of(run: Callable[..., Any], name: str) -> str:
@@ -157,7 +133,7 @@ class FileTable:
             version = max(version, self._last_dropped(command.name) + 1)
         if is_new and not self._has_room():
             return Refused(409, f"there are {MAX_VERSIONS} versions of files already; drop some first", field="name")
-        if not command.numbers_once:  # an older voter has returned, and gives the number again
+        if not command.numbers_once:  # the number of a dropped version is given again
             self._run("DELETE FROM dropped_versions WHERE name = ? AND version = ?", (command.name, version))
         self._run(
             "INSERT OR REPLACE INTO files VALUES (?,?,?,?,?,?,?,?,?)",
@@ -254,16 +230,6 @@ class FileTable:
         attempt_snapshots.forget_completed(self._run, seq)
         for table in ("saved_files", "snapshots", "snapshot_trees"):
             self._run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - a constant
-
-    def save(self, seq: int, attempt: int, packed: bytes, now_ms: int) -> None:
-        """Records a checkpoint as the newest of its job, unless it is that already."""
-        saved = Saved.unpacked(packed)
-        newest = self._run("SELECT n, root FROM saved_files WHERE seq = ? ORDER BY n DESC LIMIT 1", (seq,)).fetchone()
-        if newest is not None and newest[1] == saved.root:
-            return
-        n = newest[0] + 1 if newest is not None else 1
-        self._run("INSERT INTO saved_files VALUES (?,?,?,?,?,?,?,?)", (seq, n, attempt, *saved, now_ms))
-        self._run("DELETE FROM saved_files WHERE seq = ? AND n <= ?", (seq, n - KEPT))
 
     def saved_by(self, seq: int) -> tuple[Saved, ...]:
         """The checkpoints of job number `seq`, the newest first."""

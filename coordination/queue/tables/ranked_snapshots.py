@@ -1,4 +1,4 @@
-"""Applies `snapshot_ranking` to the tables of `snapshots`, for entries of the level `RANKING`.
+"""Applies `snapshot_ranking` to the tables of `snapshots`.
 
 The rows are numbered in the order of the ranking, so the highest `n` of a job is the snapshot that it resumes from.
 The job's spec notes when another one was passed over, for `coordination.reads.older_snapshots` and the retry rules.
@@ -41,7 +41,7 @@ def add(run: RunStatement, seq: int, item: c.JobSnapshot, command: c.KeepSnapsho
     ranking = snapshot_ranking.with_new(ranking, new.ranked_with_flaws if command.knows_flaws else new.ranked)
     ranking += _also_kept(before, ranking, command.also_keeps)
     displaced = _store(run, seq, ranking)
-    if before and not before[0].marks:  # it is from before an upgrade
+    if before and not before[0].marks:  # it has never been ranked
         attempt_snapshots.note(run, seq, before[0].attempt, before[0].at_ms, before[0].as_json())
     first = snapshot_ranking.first_of(ranking)
     if first is not None and first.n == new.n:

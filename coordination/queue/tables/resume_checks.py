@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from coordination.job_warnings import JobWarning
-from coordination.jobs import error_text
+from coordination.migrations import warnings as stored_warnings
 from coordination.queue import specs
 from coordination.queue.commands import NoteResume, ResumeCheck
 from coordination.queue.rows import RunStatement
@@ -87,4 +87,4 @@ def add_note(run: RunStatement, command: NoteResume) -> None:
 
 
 def noted_warnings(note: specs.Resumed) -> list[JobWarning]:
-    return note["details"] if "details" in note else error_text.parse(note["warnings"], completed=True)
+    return note["details"] if "details" in note else stored_warnings.of_result(note["warnings"], completed=True)

@@ -7,7 +7,7 @@ than the work of one deadline. An undoubted snapshot of an earlier save is kept 
 A *flawed* snapshot lacks a file, or has one that is not proven to be a real state. It never displaces a complete one,
 and outranks one that has state only if its other files have new work. If it is unproven, it must also be much newer.
 
-Voters apply these rules, so a change needs a new entry level.
+Voters apply these rules, so a change needs a new field of `KeepSnapshots`.
 """
 
 from __future__ import annotations

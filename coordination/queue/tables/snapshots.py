@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Self
 from coordination.jobs.records import FileTree, JobSnapshot
 from coordination.queue import commands as c
 from coordination.queue.tables import attempt_snapshots, snapshot_ranking
-from coordination.queue.tables.files import KEPT, MAX_SAVED_NAME, Outputs
+from coordination.queue.tables.files import MAX_SAVED_NAME, Outputs
 from coordination.queue.tables.snapshot_ranking import DOUBTED, Ranked
 
 # How the process had ended when a snapshot was taken. STOPPED: it was released, preempted or drained.
@@ -47,7 +47,7 @@ class Snapshot(NamedTuple):
     snapshots of a gang's members have no moment in common.
 
     `flaw` names the files that were not captured as they were. With `is_unproven`, not all of them are merely
-    unreadable. A flawed snapshot that has no other doubt repeats its flaw as an overdue `doubt`, for older voters. With
+    unreadable. A flawed snapshot that has no other doubt repeats its flaw as an overdue `doubt`. With
     `has_new_state`, a file that is neither flawed, a log nor a setting has new content: since the attempt's start, or
     for a flawed snapshot since its last complete one."""
 
@@ -82,7 +82,7 @@ class Snapshot(NamedTuple):
 
     @property
     def needs_ranking(self) -> bool:
-        """Releases that always restore the newest snapshot must not record the state of a doubtful exit."""
+        """Whether it is the state of a doubtful exit, which may rank below an earlier snapshot."""
         return self.may_be_in_save and self.ending in (STOPPED, FAILED)
 
     def packed(self) -> bytes:
@@ -132,7 +132,7 @@ class Recorded(NamedTuple):
     members: dict[int, Snapshot]
     n: int = 0
     marks: object = None  # see `marks_of`
-    reports_work: bool = True  # workers before 0.3.0 do not set `Snapshot.saved_after_ms`
+    reports_work: bool = True  # whether the stored body has `Snapshot.saved_after_ms`
 
     @property
     def ranked(self) -> Ranked:
@@ -158,7 +158,7 @@ class Recorded(NamedTuple):
 
     @property
     def ranked_with_flaws(self) -> Ranked:
-        """For a new snapshot, from the level `FLAWS` on. Only then do its marks say that it is flawed."""
+        """For a new snapshot with `KeepSnapshots.knows_flaws`. Only then do its marks say that it is flawed."""
         members = self.members.values()
         is_result = all(member.ending == COMPLETED for member in members)
         ranked = self.ranked._replace(has_new_state=is_result or any(member.has_new_state for member in members))
@@ -251,28 +251,12 @@ def restorable(snapshots: Sequence[Recorded]) -> list[Recorded]:
 
 
 def without_flaws(members: Mapping[int, Snapshot]) -> dict[int, Snapshot]:
-    """Without the fields that voters below the level `FLAWS` ignore, so that all find the same duplicates."""
+    """A snapshot that differs from another only in its flaws counts as a repetition of it."""
     return {rank: member._replace(**_ABOUT_FLAWS) for rank, member in members.items()}
 
 
 def _shown(tree: Outputs | None) -> FileTree | None:
     return None if tree is None else {"root": tree.root, "size": tree.size, "files": tree.files}
-
-
-def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
-    """Without the fields that voters of earlier releases ignore, so that all find the same duplicates."""
-    return {
-        rank: member._replace(
-            saved_after_ms=0,
-            is_only_model=False,
-            has_project=False,
-            doubt="",
-            is_overdue=False,
-            has_state=True,
-            is_mixed=False,
-        )
-        for rank, member in without_flaws(members).items()
-    }
 
 
 class _Row(NamedTuple):
@@ -302,24 +286,6 @@ class SnapshotTable:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
 
-    def add(self, seq: int, item: c.JobSnapshot, *, by_attempt: bool) -> set[str]:
-        """Records a snapshot as the newest of its job, unless it is the newest already. Returns the trees of the
-        snapshots that it displaces. From the level `RANKING` on, `ranked_snapshots.add` takes its place."""
-        _, attempt, at_ms, members = item
-        new = {rank: Snapshot.unpacked(body) for rank, body in enumerate(members) if body is not None}
-        newest = recorded(self._run, seq)[:1]
-        if not new or (newest and (newest[0].attempt, _compared(newest[0].members)) == (attempt, _compared(new))):
-            return set()
-        n = self.insert(seq, item)
-        self._run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
-        displaced = self._drop_up_to(seq, n - KEPT)
-        if by_attempt:
-            ended = [snapshot for snapshot in newest if snapshot.attempt != attempt]  # it may be from before an upgrade
-            for snapshot in (*ended, Recorded(attempt, at_ms, new)):
-                attempt_snapshots.note(self._run, seq, snapshot.attempt, snapshot.at_ms, snapshot.as_json())
-            displaced |= attempt_snapshots.trim(self._run, seq)
-        return displaced
-
     def insert(self, seq: int, item: c.JobSnapshot) -> int:
         """Writes the rows of a snapshot, and returns its number, which is the highest of its job."""
         _, attempt, at_ms, members = item
@@ -345,10 +311,10 @@ class SnapshotTable:
                 if attempt:
                     dropped |= attempt_snapshots.drop(self._run, seq, attempt, command.reason)
                 elif n < newest:
-                    dropped |= self._drop_up_to(seq, n, indispensable(recorded(self._run, seq)))
+                    dropped |= self.drop_up_to(seq, n, indispensable(recorded(self._run, seq)))
         return sorted(dropped)
 
-    def _drop_up_to(self, seq: int, n: int, spared: Collection[int] = ()) -> set[str]:
+    def drop_up_to(self, seq: int, n: int, spared: Collection[int] = ()) -> set[str]:
         chosen = seq, n, json.dumps(sorted(spared))
         self._run(f"DELETE FROM snapshots WHERE {_UP_TO}", chosen)  # noqa: S608 - a constant
         rows = self._run(f"DELETE FROM snapshot_trees WHERE {_UP_TO} RETURNING root", chosen)  # noqa: S608

@@ -1,7 +1,7 @@
 """The table ``warnings``: the codes and fields of the warnings in a job's ``error``.
 
 A row applies only while the job has the error whose checksum it holds, so the statements that clear an error need not
-know this table. Without such a row, the error is from an entry below the level `WARNINGS`, and its text is parsed.
+know this table. Without such a row, the error came without `details`, and its text is searched for warnings.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from zlib import crc32
 from coordination import job_warnings
 from coordination.job_warnings import JobWarning, Trait
 from coordination.jobs import error_text
+from coordination.migrations import warnings as stored_warnings
 from coordination.queue.commands import AttemptDone
 from coordination.queue.rows import RunStatement
 
@@ -20,7 +21,7 @@ MOST_OF_GANG = 20  # warnings of all members together
 
 def of_result(item: AttemptDone, *, completed: bool) -> list[JobWarning]:
     if item.details is None:
-        return error_text.parse(item.error, completed=completed)
+        return stored_warnings.of_result(item.error, completed=completed)
     return list(item.details["warnings"])
 
 
@@ -29,11 +30,11 @@ def of_job(run: RunStatement, seq: int, error: str | None, *, completed: bool) -
     if not error:
         return []
     row = run("SELECT body FROM warnings WHERE seq = ? AND checksum = ?", (seq, crc32(error.encode()))).fetchone()
-    return json.loads(row[0]) if row is not None else error_text.parse_stored(error, completed=completed)
+    return json.loads(row[0]) if row is not None else stored_warnings.of_job(error, completed=completed)
 
 
 def put(run: RunStatement, seq: int, error: str | None, warnings: list[JobWarning]) -> None:
-    """Call this only for a result that has `details`, because voters of earlier releases apply the others too."""
+    """Call this only for a result that has `details`. The others have never added a row."""
     if error:
         run("INSERT OR REPLACE INTO warnings VALUES (?, ?, ?)", (seq, crc32(error.encode()), json.dumps(warnings)))
 

@@ -1,7 +1,6 @@
 """Follows the jobs that belong to a series or choose their inputs late, through the table ``tracked_jobs``.
 
-Only a leader whose voters all have the level `commands.SERIES` creates such jobs. Other jobs pay for a search of their
-spec when they are created, and for a lookup in `unfinished` at each transition.
+Other jobs pay for a search of their spec when they are created, and for a lookup in `unfinished` at each transition.
 """
 
 from __future__ import annotations

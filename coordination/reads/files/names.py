@@ -141,7 +141,7 @@ _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
 _WITH_TIMES = f"{_COLUMNS}, {file_times.OF_VERSION}"
 # An unfinished job needs its snapshots, and so does a failed one, whose retry may fall back. A cancelled job needs the
 # first and any newer ones, and a completed job its last checkpoints.
-# Earlier releases, which ranked nothing, have deleted all but the first snapshot of a failed job.
+# If the snapshots of a failed job were never ranked, the files of all but the first are already deleted.
 _SNAPSHOT_TREES = (
     "snapshot_trees s JOIN jobs j ON j.seq = s.seq AND (j.finished_ms IS NULL "  # noqa: S608 - constants
     f"OR (j.state = 'failed' AND {SET_ASIDE} IS NOT NULL) OR (j.state = 'cancelled' AND {SET_ASIDE} <> '') "

@@ -135,9 +135,7 @@ class History(TypedDict):
     since: Annotated[float, says("the requested start, rounded down to a step, in unix seconds")]
     until: At
     step_seconds: int
-    recorded_since: Annotated[
-        float | None, says("when the records begin, in unix seconds; null until every voter's release keeps them")
-    ]
+    recorded_since: Annotated[float | None, says("when the records begin, in unix seconds; null until the first one")]
     work: list[WorkHistory]
     capacity: CapacityHistory
     names: list[NameHistory]

@@ -78,9 +78,7 @@ class Summary(TypedDict):
     since: Annotated[float, says("start of the period or of the records, rounded down to a step, in unix seconds")]
     requested_since: Annotated[float, says("the start that the request named, in unix seconds")]
     until: At
-    recorded_since: Annotated[
-        float | None, says("when the records begin, in unix seconds; null until every voter's release keeps them")
-    ]
+    recorded_since: Annotated[float | None, says("when the records begin, in unix seconds; null until the first one")]
     use: Annotated[ResourceUse | None, says("null if no worker was recorded")]
     kinds: Annotated[list[KindSummary], says("those that ran, and those of the populator")]
     names: Annotated[list[NameSummary], says("promoted models first, and data last; the oldest first among equals")]

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from coordination.reads.timeline.attempts import AttemptPeriod
 
-FIRST_NOTE_MS = 10_000  # an attempt without a note by then runs on an older release
+FIRST_NOTE_MS = 10_000  # an attempt without a note by then is not expected to send one
 # Each follows "attempt 2" or "attempts 2, 3".
 EXPECTED = "assumed to resume from the last snapshot, which is not confirmed yet"
 UNSEEN = "not seen to read a checkpoint, so it is unknown whether earlier work was repeated"

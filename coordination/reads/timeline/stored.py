@@ -83,7 +83,7 @@ class TimelineReads:
         if not any(step.state == "claimed" for step in steps):
             return None
         notes = attempt_notes.of_job(self._run, seq)
-        for check in resume_checks.failed(self._run, seq):  # this knows all members of a gang, and older workers
+        for check in resume_checks.failed(self._run, seq):  # this knows all members of a gang
             notes.setdefault(check.attempt, {})["resumed"] = "restarted"
         snapshots = dict(self._run("SELECT attempt, at_ms FROM attempt_snapshots WHERE seq = ?", (seq,)).fetchall())
         max_attempts, folders = self._run(_JOB, (seq,)).fetchone()

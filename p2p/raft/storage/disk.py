@@ -19,6 +19,7 @@ from typing import Any, cast
 
 import apsw
 
+from coordination.migrations import journal_store
 from coordination.queue.database import found_no_room
 from p2p.raft.effects import CONFIG, Config, Entry, HardState
 from p2p.raft.storage import (
@@ -114,7 +115,7 @@ class DiskLog:
         self._state: meta.Meta = {str(key): value for key, value in self._run("SELECT key, value FROM meta")}
         if self._state.pop("seal", None) != meta.seal(self._state):
             raise CorruptLog(f"{self._path}: its term and vote do not match their checksum. {NOTHING_CHANGED}")
-        if self._state["format"] not in (1, meta.FORMAT):
+        if self._state["format"] not in (journal_store.FORMAT_1, meta.FORMAT):
             raise WrongStore(f"{self._path} has journal format {self._state['format']}; this build reads {meta.FORMAT}")
         theirs = self._state["node"]
         if theirs != node:
@@ -160,7 +161,7 @@ class DiskLog:
     def _load(self, applied: Index) -> Loaded:
         base = int(self._state["base"])
         floor = max(int(self._state["acked_floor"]), applied)
-        kind = "kind" if self._state["format"] == meta.FORMAT else "0"
+        kind = "kind" if self._state["format"] == meta.FORMAT else journal_store.KIND_OF_ENTRIES
         last_row = cast(Any, self._run("SELECT max(idx) FROM log").fetchone())[0]
         rows = self._run(f"SELECT idx, term, crc, chain, body, {kind} FROM log ORDER BY idx")  # noqa: S608 - no input
         end = last_row if isinstance(last_row, int) else base
@@ -193,8 +194,8 @@ class DiskLog:
     def _finish_opening(self, changes: meta.Meta, *, configs_in_log: bool) -> None:
         """Applies a pending migration, adoption or change of location, within a transaction."""
         if self._state["format"] != meta.FORMAT:
-            self._run(meta.FROM_FORMAT_1)
-            changes |= meta.from_format_1(self._state, self._place)
+            self._run(journal_store.ADD_KINDS)
+            changes |= meta.upgraded(self._state, self._place)
         if self._adopt:
             changes |= meta.adopted(self._state | changes, self._place, configs_in_log=configs_in_log)
             self._moved = False

@@ -1,14 +1,11 @@
-"""The ``meta`` table of ``raft.db``: the store's identity, term, vote and log base, and their migrations.
-
-Format 2 added entry kinds, the term and configuration at the base, and the file's location. These can be derived for
-format 1, whose clusters always had one voter.
-"""
+"""The ``meta`` table of ``raft.db``: the store's identity, term, vote and log base."""
 
 from __future__ import annotations
 
 from typing import Any
 from zlib import crc32
 
+from coordination.migrations import journal_store
 from p2p.raft.effects import Config, HardState
 from p2p.raft.storage import CHAIN_BYTES, Identity, adopted_config
 from p2p.raft.storage.identity import FileLocation, new_disk_id
@@ -20,7 +17,6 @@ CREATE TABLE meta (key TEXT PRIMARY KEY, value) WITHOUT ROWID;
 CREATE TABLE log (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, crc INTEGER NOT NULL, chain BLOB NOT NULL,
                   body BLOB NOT NULL, kind INTEGER NOT NULL DEFAULT 0);
 """
-FROM_FORMAT_1 = "ALTER TABLE log ADD COLUMN kind INTEGER NOT NULL DEFAULT 0"
 Meta = dict[str, Any]
 
 
@@ -33,16 +29,10 @@ def blank(node: NodeId, place: FileLocation) -> Meta:
     }  # fmt: skip
 
 
-def from_format_1(meta: Meta, place: FileLocation) -> Meta:
-    """The rows that change when migrating from format 1. A `base_term` of 0 means unknown."""
+def upgraded(meta: Meta, place: FileLocation) -> Meta:
+    """The rows that change when a store of format 1 is opened."""
     alone = _voter(meta)
-    return {
-        "format": FORMAT,
-        "voted_for": alone if meta["voted_for"] is not None else None,
-        "base_term": 0,
-        "base_config": Config(voters=(alone,)).encode(),
-        **place._asdict(),
-    }
+    return journal_store.upgraded(meta, alone, Config(voters=(alone,)).encode()) | place._asdict()
 
 
 def adopted(meta: Meta, place: FileLocation, *, configs_in_log: bool) -> Meta:
@@ -55,7 +45,7 @@ def adopted(meta: Meta, place: FileLocation, *, configs_in_log: bool) -> Meta:
 
 
 def made_at(meta: Meta) -> FileLocation | None:
-    """The file's location when its identity was created. Format 1 lacks it, and older builds omit the boot id."""
+    """The file's location when its identity was created. Format 1 lacks it, and the boot id is optional."""
     return (
         FileLocation(meta["machine"], meta["device"], meta["inode"], meta.get("boot", "")) if "inode" in meta else None
     )

@@ -10,7 +10,6 @@ import re
 from collections.abc import Sequence
 
 from coordination.job_warnings import GPU_NAMES, UNPARSED_UUID, JobWarning
-from coordination.jobs.error_text import NO_INDEXES
 from coordination.jobs.names import model_pattern
 from coordination.scheduling.fit import is_unasked_instance
 from coordination.scheduling.gpu_uuids import is_unparsed_uuid, needs_index
@@ -57,7 +56,8 @@ def explain(spec: ClaimedSpec, reading: NodeGpuReading | None, output: str) -> l
     """The warning for a failed attempt whose `output` shows that the names of its GPUs were the cause."""
     if is_unparsed_uuid(output):
         if why := _why_no_indexes(spec.gpus, reading):
-            return [UNPARSED_UUID(f"it needs indexes, which {NO_INDEXES}, because {why}", node_lacks_indexes=True)]
+            text = f"it needs indexes, which --cuda-devices index cannot give it here, because {why}"
+            return [UNPARSED_UUID(text, node_lacks_indexes=True)]
         option = spec.spelling.option("--cuda-devices", "index")
         return [UNPARSED_UUID(f"it needs indexes, which it gets with {option}", node_lacks_indexes=False)]
     if _NO_SLOT.search(output):

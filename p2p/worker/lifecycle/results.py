@@ -80,7 +80,8 @@ def result_of(
     if warnings or not ok:
         disk = f"; the disk of {allocations.node} was full" if job.met_full_disk and cause not in NO_FAILURE else ""
         failure = None if ok else job.reportable(_with_advice(ending, job, report, has_failed=has_failed) + disk)
-        error, warnings = error_text.compose(failure, job.masked(warnings))
+        warnings = job.masked(warnings)
+        error = error_text.joined([failure, *job_warnings.messages(warnings)])
         details = failure_signs.details_of(job.reportable(ending), warnings)
         if summary := _summary(ending, job, report):
             details["summary"] = job.reportable(_with_advice(summary, job, report, has_failed=has_failed) + disk)

@@ -128,7 +128,7 @@ def test_start_reports_a_port_in_use(inside: NodeProcess, capsys: pytest.Capture
     assert f"port {inside.port} is still in use" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("wrong", "names"), [(["--port", "0"], "--port"), (["--journal", "x"], "journal")])
+@pytest.mark.parametrize(("wrong", "names"), [(["--port", "0"], "--port"), (["--priority", "5000"], "priority")])
 def test_start_rejects_a_bad_flag_like_the_node_does(
     wrong: list[str], names: str, capsys: pytest.CaptureFixture[str]
 ) -> None:

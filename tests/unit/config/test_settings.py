@@ -39,7 +39,6 @@ def test_no_flags_is_one_node_on_loopback() -> None:
     settings = load(["--node-id", "n1"], {})
     assert (settings.host, settings.port, settings.worker, settings.auth_token) == ("127.0.0.1", 8770, True, None)
     assert (settings.data_dir, settings.log_dir) == (Path.cwd() / "data/n1", Path.cwd() / "logs")
-    assert settings.journal == "raft:"
     assert (settings.queue.lease_seconds, settings.queue.heartbeat_seconds) == (30, 5)
     assert settings.jobs_file is not None and settings.jobs_file.name == "jobs.yaml"
 
@@ -90,7 +89,7 @@ def test_absent_boolean_flag_does_not_override_the_file(tmp_path: Path) -> None:
         ({"node_id": "a b"}, "node_id: use letters"),
         ({"node_id": "n1\n"}, "node_id: use letters"),
         ({"node_id": "x" * 64}, "node_id: use letters"),
-        ({"journal": "etcd:"}, "journal: this version has the journal 'raft:' only"),
+        ({"journal": "etcd:"}, "journal"),
         ({"auth_token": SECRET}, "auth_token does not belong in this file; use auth_token_file"),
     ],
 )
@@ -217,9 +216,7 @@ def test_data_in_a_literal_tilde_directory_is_not_left_behind(tmp_path: Path, mo
     with pytest.raises(SettingsError) as error:
         load(["--data-dir", "~/p2p"], {})
     old, new = tmp_path / "~/p2p", tmp_path / "home/p2p"
-    assert str(error.value) == (
-        f"data_dir: now means {new}, but an earlier version used {old}, which still exists; run: mv '{old}' '{new}'"
-    )
+    assert str(error.value) == (f"data_dir: means {new}, but only {old} exists; run: mv '{old}' '{new}'")
     (tmp_path / "home/p2p").mkdir(parents=True)
     assert load(["--data-dir", "~/p2p"], {}).data_dir == tmp_path / "home/p2p"
 
@@ -422,11 +419,6 @@ def test_the_example_file_names_every_setting_with_its_default() -> None:
         section = field.annotation
         for inner in getattr(section, "model_fields", {}):
             assert f"  {inner}:" in text, f"{name}.{inner}"
-
-
-def test_ignored_setting_is_accepted_with_a_warning() -> None:
-    assert load([], {}).without_effect() == []
-    assert "'journal'" in load(["--journal", "raft:"], {}).without_effect()[0]
 
 
 @pytest.mark.parametrize("advertise", ["foo", "foo:", ":8770", "foo:bar", "a b:1"])

@@ -8,7 +8,7 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field
 
 from config.documents import parse
-from config.typed import InvalidField, fit, fit_and_mend
+from config.typed import InvalidField, fit
 
 
 class Inner(BaseModel):
@@ -65,9 +65,8 @@ def test_scalar_is_converted_to_the_field_type(text: str, field: str, value: Any
 
 def test_one_anchor_is_text_in_one_place_and_a_number_in_another() -> None:
     told = parse("inner: {labels: &all {whole: 7}}\nnamed: {a: *all}").value
-    found, plain = fit_and_mend(Outer, told)
+    found = fit(Outer, told)
     assert (found.inner.labels, found.named["a"].whole) == ({"whole": "7"}, 7)
-    assert plain == {"inner": {"labels": {"whole": "7"}}, "named": {"a": {"whole": 7}}}
     assert told["inner"]["labels"] == {"whole": 7}, "the input is not modified"
 
 

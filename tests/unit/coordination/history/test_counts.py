@@ -8,13 +8,10 @@ import pytest
 
 from coordination.queue import commands as c
 from coordination.queue.history.steps import TIERS
-from coordination.queue.state_machine import QueueState
-from tests.support.platforms.builds import SIXTH_RELEASE, unpack
 from tests.support.queues import open_queue
 from tests.support.seeds import seeds
 from tests.unit.coordination.drive import DAY, MINUTE, T0, Queue, dump, new_job
 from tests.unit.coordination.history.recorded import RecordingQueue, history_of, populated
-from tests.unit.coordination.leader.test_first_copies import written_by_release
 
 LANES = {'{"cpus":1.0}': 0, '{"gpus":2}': 2, '{"gpu_share":0.5,"gpus":1}': 0.5}
 COUNTERS = ("completed", "failed", "retried", "run_seconds", "gpu_seconds")
@@ -172,24 +169,17 @@ def test_wrong_clock_deletes_nothing():
     assert queue.read(DAY)["work"][0]["total"]["completed"] == 3
 
 
-@pytest.mark.system
-def test_folder_of_the_last_release_opens_and_records_from_the_first_observation(tmp_path):
-    old, path = Queue(), str(tmp_path / "state.db")
-    old.submit(new_job("before"), new_job("running"))
-    old.claim("before", "running")
-    old.begin("running")
-    old.finish("before")
-    entries = [(index, 1, c.encode(c.decode(body), c.OPEN_HOSTS)) for index, _, body in old.entries]
-    written_by_release(unpack(SIXTH_RELEASE, tmp_path / "build"), path, entries)
-
-    upgraded = QueueState(path)
-    assert history_of(upgraded, T0)["recorded_since"] is None
-    assert not any(rows for table, rows in dump(old.state).items() if table.startswith("history_"))
-    now = T0 + MINUTE
-    done = c.AttemptDone("running", 1, "w1", True, None, None, 0, True, T0, "exit")
-    later = enumerate([c.Observe(now, (), (), None), c.Finish(now, (done,))], len(entries) + 1)
-    upgraded.apply_batch([(index, 1, c.encode(command)) for index, command in later])
-    history = history_of(upgraded, now)
+def test_queue_without_a_history_records_from_the_first_observation():
+    queue = Queue()
+    queue.submit(new_job("before"), new_job("running"))
+    queue.claim("before", "running")
+    queue.begin("running")
+    queue.finish("before")
+    assert history_of(queue.state, T0)["recorded_since"] is None
+    assert not any(rows for table, rows in dump(queue.state).items() if table.startswith("history_"))
+    queue.now += MINUTE
+    queue.apply(c.Observe(queue.now, (), (), None))
+    queue.finish("running", started_ms=T0)
+    history = history_of(queue.state, queue.now)
     total = history["work"][0]["total"]
-    assert (history["recorded_since"], total["completed"], total["run_seconds"]) == (now / 1000, 1, 60)
-    upgraded.close()
+    assert (history["recorded_since"], total["completed"], total["run_seconds"]) == (queue.now / 1000, 1, 60)

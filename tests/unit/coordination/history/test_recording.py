@@ -7,7 +7,6 @@ from coordination.alerts import AlertBook
 from coordination.errors import OutcomeUnknown
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.rounds import WorkerCapacity
-from coordination.queue import commands as c
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.monitoring.history.recorder import IDLE_MS, FleetHistoryLoop
 from p2p.monitoring.history.troubles import CurrentTroubles, NodeAlerts
@@ -254,12 +253,7 @@ async def test_idle_gpus_have_a_cause(fleet):
     assert (total["busy_gpu_seconds"], total["busy_cpu_seconds"]) == (12, 12)
 
 
-async def test_idle_leader_writes_rarely_and_nothing_while_a_voter_is_older(fleet):
+async def test_idle_leader_writes_rarely(fleet):
     before = fleet.state.applied_index
     await fleet.wait(IDLE_MS // 1000)
-    assert fleet.state.applied_index == before + 1
-    fleet.dispatcher.level = lambda: c.HISTORY - 1
-    fleet.alerts.raise_alert("backup", "it failed", fleet.clock.now)
-    await fleet.wait(IDLE_MS // 1000)
-    await fleet.recorder.flush()
     assert fleet.state.applied_index == before + 1

@@ -57,7 +57,7 @@ class FileQueue(Queue):
 
 
 def saved(root: str) -> bytes:
-    return Saved("step", root, 5, 1).packed()
+    return json.dumps(Saved("step", root, 5, 1)._asdict()).encode()
 
 
 def outputs(root: str) -> bytes:
@@ -247,32 +247,6 @@ def test_wanted_copies_lists_the_needed_trees(running: FileQueue) -> None:
 
 
 # -- builds ------------------------------------------------------------------------------------------------------------
-
-
-def test_entries_for_an_earlier_build_have_no_files() -> None:
-    began, done = c.Began("a", 1, 2, b"1", saved(A)), c.AttemptDone("a", 1, "w", True, None, None, 0, True, 3, "exit")
-    entries: list[tuple[c.Command, c.Command]] = [
-        (c.Begin(5, "w", (began,)), c.Begin(5, "w", (began._replace(saved=None),))),
-        (c.Finish(5, (done._replace(outputs=outputs(A), saved=saved(B)),)), c.Finish(5, (done,))),
-        (c.Submit(5, (new_job("a", files=(A,)),), "", ""), c.Submit(5, (new_job("a"),), "", "")),
-    ]
-    for entry, without in entries:
-        assert c.decode(c.encode(entry, c.FILES)) == entry
-        assert c.decode(c.encode(entry, c.FILES - 1)) == without
-
-
-async def test_checkpoint_files_are_rejected_until_every_voter_supports_them(tmp_path: Path) -> None:
-    """Otherwise the worker would consider them saved although the journal omits them."""
-    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await leader.dispatcher.begin_term()
-    leader.give("a", "w")
-    leader.dispatcher.level = lambda: c.FILES - 1
-    with pytest.raises(Refused, match="earlier version"):
-        await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, saved=saved(A)),))
-    leader.dispatcher.level = lambda: c.FILES
-    await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, saved=saved(A)),))
-    assert leader.reader.job("a")["checkpoints"][0]["root"] == A  # type: ignore[index]
-    leader.close()
 
 
 @pytest.mark.parametrize(

@@ -9,15 +9,10 @@ import pytest
 
 from coordination.leader.snapshots.offers import GANG_INTERVAL_MS, CandidateSnapshot, OfferedSnapshots, SnapshotOffers
 from coordination.queue import commands as c
-from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.snapshot_ranking import MAX_KEPT, WORTH_A_RISK_MS, Ranked, first_of, switched, with_new
 from coordination.queue.tables.snapshots import COMPLETED, recorded
 from coordination.reads.files.live_snapshots import live_trees
-from tests.support.platforms.builds import LATEST_RELEASE, unpack
-from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
-from tests.unit.coordination.leader.test_first_copies import written_by_release
-from tests.unit.coordination.queue.test_earlier_builds import applied
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, D
 from tests.unit.coordination.queue.test_snapshot_ranking import DOUBT, NO_STATE, OVERDUE, keeping, state
 from tests.unit.coordination.queue.test_snapshots import Job
@@ -171,21 +166,13 @@ def check_arrival(before, new, after, seed):
         assert first_of(after).n == new.n, seed
 
 
-@pytest.mark.system
-def test_release_agrees_below_the_level_and_its_snapshots_survive_flawed_ones_after_the_upgrade(tmp_path):
-    now, path = Queue().now, str(tmp_path / "state.db")
+def test_snapshots_that_were_ranked_without_their_flaws_survive_flawed_ones():
+    queue = Queue()
+    queue.submit(new_job("a"))
+    queue.claim("a")
     flawed = state(B, 2, **UNPROVEN)
-    snapshots = [state(A, 1), flawed, state(B, 2, **UNPROVEN, **NEW_STATE), state(C, 3, **UNPROVEN)]
-    before = [c.Submit(now, (new_job("a"),), "", ""), c.Claim(now, "w1", (c.Pick(1, None),))]
-    before += [with_flaws(now, 1, snapshot) for snapshot in snapshots]
-    entries = [(index, 1, c.encode(command, c.FLAWS - 1)) for index, command in enumerate(before, 1)]
-    _, tables = written_by_release(unpack(LATEST_RELEASE, tmp_path / "build"), path, entries)
-    assert tables.items() <= applied(ROOT, entries, at_once=7)[1].items()
-
-    upgraded = QueueState(path)
-    after = [
-        with_flaws(now + WORTH_A_RISK_MS, 1, state(root, save, **UNPROVEN)) for save, root in enumerate((B, D, E), 4)
-    ]
-    upgraded.apply_batch((index, 1, c.encode(command)) for index, command in enumerate(after, len(entries) + 1))
-    assert [kept.members[0].whole.root for kept in recorded(connection(upgraded).execute, 1)] == [E, D, A, C]
-    upgraded.close()
+    for snapshot in (state(A, 1), flawed, state(B, 2, **UNPROVEN, **NEW_STATE), state(C, 3, **UNPROVEN)):
+        queue.apply(keeping(queue.now, 1, snapshot))
+    for save, root in enumerate((B, D, E), 4):
+        queue.apply(with_flaws(queue.now + WORTH_A_RISK_MS, 1, state(root, save, **UNPROVEN)))
+    assert [kept.members[0].whole.root for kept in recorded(connection(queue.state).execute, 1)] == [E, D, A, C]

@@ -12,7 +12,7 @@ from coordination.queue import commands as c
 from p2p.monitoring.prometheus.parts import EventCounts
 from tests.support.queues import open_queue
 from tests.unit.coordination.drive import T0, Queue, new_job
-from tests.unit.coordination.queue.test_earlier_builds import Journal
+from tests.unit.coordination.queue.test_previous_release import Journal
 
 IDS = [f"j{n}" for n in range(120)]
 

@@ -20,7 +20,7 @@ from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, Queue, dump, new_job
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
-from tests.unit.coordination.queue.test_earlier_builds import Journal
+from tests.unit.coordination.queue.test_previous_release import Journal
 
 T = TypeVar("T")
 IDS = [f"j{n}" for n in range(10)]

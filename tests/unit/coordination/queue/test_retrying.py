@@ -236,22 +236,22 @@ def test_late_preemption_report_changes_nothing(queue: Queue) -> None:
 
 
 @pytest.mark.parametrize(
-    ("level", "started_ms", "attempts", "expected"),
+    ("is_ruled", "started_ms", "attempts", "expected"),
     [
-        (c.RULINGS, 1, 3, ("pending", "retry: gpu_failed", {})),
-        (c.RULINGS, 1, 1, ("failed", "gpu_failed", {})),
-        (c.RULINGS, 0, 1, ("pending", "released: gpu_failed", {})),
-        (c.RULINGS - 1, 1, 3, ("waiting", "retry: gpu_failed", {"avoid": ["w1"]})),
+        (True, 1, 3, ("pending", "retry: gpu_failed", {})),
+        (True, 1, 1, ("failed", "gpu_failed", {})),
+        (True, 0, 1, ("pending", "released: gpu_failed", {})),
+        (False, 1, 3, ("waiting", "retry: gpu_failed", {"avoid": ["w1"]})),
     ],
-    ids=["retried", "last attempt", "never started", "older voter"],
+    ids=["retried", "last attempt", "never started", "no ruling"],
 )
 def test_failed_gpu_causes_no_backoff_and_spares_its_node(
-    queue: Queue, level: int, started_ms: int, attempts: int, expected: Any
+    queue: Queue, is_ruled: bool, started_ms: int, attempts: int, expected: Any
 ) -> None:
     queue.submit(new_job("a", max_attempts=attempts, backoff_ms=10_000))
     queue.claim("a")
     done = c.AttemptDone("a", 1, "w1", False, None, "GPU G1 failed", -9, True, started_ms, "gpu_failed")
     ruling = c.Ruling("a", 1, "w1", is_unspent=True, at_once=True, spares=True)
-    queue.apply(c.decode(c.encode(c.Finish(queue.now, (done,), rulings=(ruling,)), level)))
+    queue.apply(c.Finish(queue.now, (done,), rulings=(ruling,) if is_ruled else ()))
     found = record(queue, "a")
     assert (found["state"], found["reason"], found.get("placement_hints", {})) == expected

@@ -2,23 +2,14 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from random import Random
 
-import msgpack
 import pytest
 
 from coordination.queue import commands as c
-from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshot_ranking import MAX_KEPT, Ranked, first_of, with_new
-from coordination.queue.tables.snapshots import COMPLETED, MAX_DOUBT_CHARS, STOPPED, Snapshot, recorded
-from tests.support.platforms.builds import FIFTH_RELEASE, unpack
-from tests.support.repository import ROOT
-from tests.unit.coordination.drive import Queue, connection, new_job
-from tests.unit.coordination.queue.test_earlier_builds import APPLY, applied
+from coordination.queue.tables.snapshots import COMPLETED, MAX_DOUBT_CHARS, STOPPED, Snapshot
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, D
 from tests.unit.coordination.queue.test_snapshots import Job
 
@@ -119,28 +110,3 @@ def test_random_doubts_lose_no_more_than_the_work_since_the_previous_snapshot():
                 assert len({kept.n for kept in ranking}) == len(ranking) <= MAX_KEPT, seed
                 assert max(steps[kept.n] for kept in ranking) >= step, seed
                 assert any(kept.is_sound for kept in ranking) or not had_sound, seed
-
-
-@pytest.mark.system
-def test_release_agrees_below_the_level_and_its_queue_is_ranked_after_the_upgrade(tmp_path):
-    def failure(attempt):
-        done = c.AttemptDone("a", attempt, "w1", False, None, None, 1, True, 1, "exit")
-        return c.Finish(now, (done,), rulings=(c.Ruling("a", attempt, "w1", at_once=True, switches_snapshot=True),))
-
-    now, path, release = Queue().now, str(tmp_path / "state.db"), unpack(FIFTH_RELEASE, tmp_path / "build")
-    claim = c.Claim(now, "w1", (c.Pick(1, None),))
-    saves = [keeping(now, 1, snapshot) for snapshot in (state(A, 1), state(B, 2), state(C, 3, **OVERDUE))]
-    before = [c.Submit(now, (new_job("a"),), "", ""), claim, *saves, failure(1), claim]
-    entries = [(index, 1, c.encode(command, c.RANKING - 1)) for index, command in enumerate(before, 1)]
-    written = subprocess.check_output(
-        [sys.executable, "-P", "-c", APPLY.replace('":memory:"', repr(path))],
-        input=msgpack.packb((1, entries)),
-        env={**os.environ, "PYTHONPATH": str(release)},
-    )
-    assert msgpack.unpackb(written, use_list=False)[1].items() <= applied(ROOT, entries, at_once=7)[1].items()
-
-    upgraded = QueueState(path)
-    after = enumerate([keeping(now, 2, state(D, 0)), failure(2)], len(entries) + 1)
-    upgraded.apply_batch((index, 1, c.encode(command)) for index, command in after)
-    assert [kept.members[0].whole.root for kept in recorded(connection(upgraded).execute, 1)] == [B, D]
-    upgraded.close()

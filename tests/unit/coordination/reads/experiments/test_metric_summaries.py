@@ -110,11 +110,6 @@ def test_best_member_is_the_first_completed_one_with_the_best_value(tmp_path):
     assert runs[5]["metrics"] == {"val": {"last": None, "min": 1, "max": 1, "step": 2}}
 
 
-def test_older_voters_get_results_without_the_summary():
-    item = c.AttemptDone("a", 1, "w", True, None, None, 0, True, 1, "exit", metrics=packed(loss=[1]))
-    assert c.decode(c.encode(c.Finish(1, (item,)), c.METRICS - 1)).items == (item._replace(metrics=None),)
-
-
 @pytest.mark.parametrize(
     ("text", "words"),
     [

@@ -1,4 +1,4 @@
-"""The effect of an entry never changes: this build and earlier ones produce equal tables, results and events.
+"""The effect of an entry never changes: this build and the previous release produce equal tables, results and events.
 
 ``P2P_CAMPAIGN=100`` compares 100 journals.
 """
@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgpack
 import pytest
@@ -22,8 +21,8 @@ from coordination import job_warnings
 from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
-from coordination.reads.files.names import FileReads
-from tests.support.platforms.builds import SECOND_RELEASE, THIRD_RELEASE, unpack
+from coordination.queue.tables.snapshots import Snapshot
+from tests.support.platforms.builds import PREVIOUS_RELEASE, unpack
 from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
 
@@ -32,20 +31,17 @@ pytestmark = pytest.mark.system
 SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "2")))
 STEPS = 80
 WORKERS = ("w1", "w2", "w3")
-# Runs with the modules of any build. Applies the entries in batches and outputs each entry's result and events, and
+# Runs with the modules of either build. Applies the entries in batches and outputs each entry's result and events, and
 # then all rows.
 APPLY = """
 import sys
 import msgpack
-try:
-    from coordination.queue.state_machine import QueueState
-except ImportError:  # where it was before
-    from coordination.queue_state import QueueState
+from coordination.queue.state_machine import QueueState
 state, (at_once, entries) = QueueState(":memory:"), msgpack.unpack(sys.stdin.buffer, use_list=False)
 done = []
 for at in range(0, len(entries), at_once):
     for answer, events in state.apply_batch(entries[at : at + at_once]):
-        single = [part for event in events for part in (event.each() if hasattr(event, "each") else [event])]
+        single = [part for event in events for part in event.each()]
         told = sorted((event.as_json() for event in single), key=lambda event: event["job"])
         done.append((repr(answer), [list(event.items()) for event in told]))
 run = state._db.execute
@@ -55,23 +51,9 @@ msgpack.pack((done, tables), sys.stdout.buffer)
 """
 
 
-class Build(NamedTuple):
-    commit: str
-    later: bool  # whether it reads fields that the first release did not have
-    events: bool  # whether its events have all current fields
-    answers: bool  # whether its results have all current fields
-
-
-BUILDS = {
-    "first release": Build("0afae84", later=False, events=False, answers=False),
-    "a statement a row": Build("01e4a34", later=True, events=True, answers=False),
-    "an event a job": Build("a81e044a", later=True, events=True, answers=True),
-    "0.3.0": Build("2fa1dd11", later=True, events=True, answers=True),
-}
-
-
 class Journal:
-    """A seeded random journal, with entries like a leader's and batches of every size."""
+    """A seeded random journal, with entries like a leader's and batches of every size. Without `later`, its entries
+    have none of the flags that were added after the first release."""
 
     def __init__(self, seed: int, *, later: bool) -> None:
         self.dice, self.later, self.queue, self.made = Random(seed), later, Queue(), 0
@@ -221,81 +203,78 @@ def applied(build: Path, entries: list[tuple[int, int, bytes]], at_once: int) ->
     return done, tables
 
 
-@pytest.mark.parametrize("name", BUILDS)
-def test_earlier_build_applies_the_same_entries_identically(name: str, tmp_path: Path) -> None:
-    build = BUILDS[name]
-    theirs = unpack(build.commit, tmp_path / "build")
-    for seed in SEEDS:
-        entries = Journal(seed, later=build.later).queue.entries
-        done, tables = applied(theirs, entries, at_once=1)
-        mine, now = applied(ROOT, entries, at_once=7)
-        for table, rows in tables.items():
-            assert now[table] == rows, f"{table}, after journal {seed}"
-        for (answer, events), (their_answer, their_events) in zip(mine, done, strict=True):
-            assert events == their_events or not build.events
-            released = answer.replace(", repeated_for=()", "").replace(", windows=None", "")
-            # These journals have no snapshots, and an earlier build has neither of these fields.
-            shortened = re.sub(r", snapshots=\(\)|, (array_seq|needs_gpu_indexes)=\d+", "", released)
-            assert their_answer in (answer, released, shortened) or not build.answers
+def journal_with_files(seed: int) -> list[tuple[int, int, bytes]]:
+    """Snapshots, checkpoints and results with warnings, each with a random choice of its flags.
+    The jobs publish, run as gangs, are cancelled or preempted, and print lines that look like warnings."""
+    dice, queue, kinds = Random(seed), Queue(), list(job_warnings.CATALOGUE.values())
 
+    def flags(*names: str) -> dict[str, Any]:
+        return dict.fromkeys(names[: dice.randint(0, len(names))], True)
 
-def warned_journal(seed: int, level: int, kinds: list[job_warnings.WarningKind]) -> list[tuple[int, int, bytes]]:
-    """Results with these kinds of warnings, as a leader writes them for voters of this level. The jobs publish, run as
-    gangs, are cancelled or preempted, and print lines that look like warnings."""
-    dice, queue = Random(seed), Queue()
+    def tree() -> Outputs:
+        return Outputs(dice.choice("abcd") * 64, 1, 1)
+
+    def save(id: str, attempt: int, workers: Sequence[str]) -> None:
+        saved = json.dumps({"name": "step", **tree()._asdict()}).encode()
+        queue.apply(c.Begin(queue.now, workers[0], (c.Began(id, attempt, queue.now, saved=saved),)))
+        for _ in range(dice.randrange(4)):
+            doubt, after_ms = dice.choice(["", "", "a file is open"]), dice.randrange(3)
+            members = (Snapshot(tree(), resumes=True, doubt=doubt, saved_after_ms=after_ms).packed() for _ in workers)
+            item = c.JobSnapshot(id, attempt, queue.now, tuple(members))
+            queue.apply(c.KeepSnapshots(queue.now, (item,), **flags("by_attempt", "ranks", "knows_flaws")))
+
+    def finish(id: str, attempt: int, worker: str) -> None:
+        ok = dice.random() < 0.6
+        warnings = [kind(f"text {dice.randrange(3)}") for kind in dice.sample(kinds, dice.choice([0, 1, 3, 12]))]
+        printed = dice.choice(["", "\n", "; rank 1 of attempt 1: "]).join(["x", dice.choice(kinds).prefix, ""])
+        error = error_text.joined([None if ok else f"exit code 1: {printed}", *job_warnings.messages(warnings)])
+        cause = "exit" if ok else dice.choice(["exit", "preempted"])
+        done = c.AttemptDone(id, attempt, worker, ok, None, error, 0 if ok else dice.choice([1, 2]), True, 1, cause)
+        details = dice.choice([None, c.Details(warnings=warnings)])
+        done = done._replace(outputs=tree().packed(dice.choice([None, tree()]), "TIMES"), details=details)
+        rulings = (c.Ruling(id, attempt, worker, is_last=dice.random() < 0.2, ending="it would recur"),)
+        chosen = flags("inherits", "gang_warnings", "late_outputs", "projects", "lineage", "times")
+        queue.apply(c.Finish(queue.now, (done,), rulings=rulings, **chosen))
+
     spec = b'{"command":["true"],"publish":"model","publisher":{"user":"","only_own":false}}'
-    outputs = Outputs("a" * 64, 1, 1).packed()
     for seq in range(1, 150):
         id, workers = f"j{seq}", WORKERS[: dice.choice([1, 3])]
         needs = {"nodes": len(workers)} if len(workers) > 1 else {}
-        needs |= {"features": ["publish_outputs"]} if level >= c.SNAPSHOTS and dice.random() < 0.5 else {}
+        needs |= {"features": ["publish_outputs"]} if dice.random() < 0.5 else {}
         queue.submit(new_job(id, spec=spec, requires=json.dumps(needs, separators=(",", ":")), no_retry="2"))
         for attempt in (1, 2):
             gang = c.ClaimGang(queue.now, seq, tuple(c.Place(worker, None) for worker in workers))
             queue.apply(gang if len(workers) > 1 else c.Claim(queue.now, workers[0], (c.Pick(seq, None),)))
+            save(id, attempt, workers)
             if dice.random() < 0.1:
                 queue.apply(c.Cancel(queue.now, (id,), "by hand"))
             for worker in workers:
-                ok = dice.random() < 0.6
-                warnings = [
-                    kind(f"text {dice.randrange(3)}") for kind in dice.sample(kinds, dice.choice([0, 1, 3, 12]))
-                ]
-                printed = dice.choice(["", "\n", "; rank 1 of attempt 1: "]).join(["x", dice.choice(kinds).prefix, ""])
-                error, warnings = error_text.compose(None if ok else f"exit code 1: {printed}", warnings)
-                cause = "exit" if ok else dice.choice(["exit", "preempted"])
-                done = c.AttemptDone(
-                    id, attempt, worker, ok, None, error, 0 if ok else dice.choice([1, 2]), True, 1, cause
-                )
-                done = done._replace(outputs=outputs, details={"warnings": warnings})
-                rulings = (c.Ruling(id, attempt, worker, is_last=dice.random() < 0.2, ending="it would recur"),)
-                finish = c.Finish(queue.now, (done,), True, gang_warnings=True, late_outputs=True, rulings=rulings)
-                queue.apply(c.decode(c.encode(finish, level)))
+                finish(id, attempt, worker)
+        if dice.random() < 0.3:
+            queue.apply(c.DropFiles(queue.now, "model", dice.randrange(9), **flags("by_hand")))
+            put = c.PutFiles(queue.now, "model", *tree(), "data", (), 0, dice.choice([0, 3]), **flags("numbers_once"))
+            queue.apply(put)
     return queue.entries
 
 
-@pytest.mark.parametrize(("commit", "level"), [(SECOND_RELEASE, 6), (THIRD_RELEASE, 15), ("2fa1dd11", 19)])
-def test_release_applies_results_with_warnings_identically(commit: str, level: int, tmp_path: Path) -> None:
-    theirs = unpack(commit, tmp_path / "build")
-    source = "".join(path.read_text() for path in theirs.rglob("*.py"))
-    known = [kind for kind in job_warnings.CATALOGUE.values() if f'"{kind.prefix}' in source]
+JOURNALS: dict[str, Callable[[int], list[tuple[int, int, bytes]]]] = {
+    "without flags": lambda seed: Journal(seed, later=False).queue.entries,
+    "with flags": lambda seed: Journal(seed, later=True).queue.entries,
+    "with files": journal_with_files,
+}
+
+
+@pytest.fixture(scope="module")
+def previous_release(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return unpack(PREVIOUS_RELEASE, tmp_path_factory.mktemp("release"))
+
+
+@pytest.mark.parametrize("journal", JOURNALS)
+def test_previous_release_applies_the_same_entries_identically(journal: str, previous_release: Path) -> None:
     for seed in SEEDS:
-        entries = warned_journal(seed, level, known)
-        their_results, their_tables = applied(theirs, entries, at_once=1)
+        entries = JOURNALS[journal](seed)
+        their_results, their_tables = applied(previous_release, entries, at_once=1)
         results, tables = applied(ROOT, entries, at_once=7)
-        assert {name: tables[name] for name in their_tables} == their_tables
-        assert [events for _, events in results] == [events for _, events in their_results]
-        assert not tables["warnings"]
-
-
-@pytest.mark.parametrize("level", [c.PROJECTS - 1, c.PROJECTS])
-def test_project_tree_is_recorded_only_once_every_voter_reads_it(level: int) -> None:
-    queue, project = Queue(), Outputs("b" * 64, 2, 2)
-    queue.submit(new_job("j1"))
-    queue.apply(c.Claim(queue.now, WORKERS[0], (c.Pick(1, None),)))
-    done = c.AttemptDone("j1", 1, WORKERS[0], True, None, None, 0, True, 1, "exit")
-    finish = c.Finish(queue.now, (done._replace(outputs=Outputs("a" * 64, 1, 1).packed(project)),), projects=True)
-    queue.apply(c.decode(c.encode(finish, level)))
-    files, is_read = FileReads(connection(queue.state).execute), level == c.PROJECTS
-    assert [left.as_json().get("project") for left in files.left_by(1)] == [project._asdict() if is_read else None]
-    assert bool(files.needed([project.root])) == is_read
-    assert files.left_between(0, 2) == {"jobs": 1, "files": 1, "size": 1}
+        for table, rows in their_tables.items():
+            assert tables[table] == rows, f"{table}, after journal {seed}"
+        assert results == their_results

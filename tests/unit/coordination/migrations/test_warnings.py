@@ -6,8 +6,9 @@ from zlib import crc32
 
 import pytest
 
-from coordination.job_warnings import SPLIT_AT, Trait, has
-from coordination.jobs import error_text, outcome
+from coordination.job_warnings import CATALOGUE, UNPARSED_UUID, Trait, has, messages
+from coordination.jobs import error_text
+from coordination.migrations import warnings as stored
 from coordination.queue import commands as c
 from coordination.queue.tables.warnings import MOST_OF_GANG
 from tests.unit.coordination.drive import T0, Queue, new_job
@@ -28,16 +29,17 @@ NOT_RETRIED = " (exit code 2 is one of no_retry_exit_codes)"
         ("exit code 1; result.json is not a file", "exit code 1", ["result.json is not a file"]),
         (f"exit code 1: x; {LINK}\nKeyError", f"exit code 1: x; {LINK}\nKeyError", []),
         ("exit code 1: x\nresult.json is missing", "exit code 1: x\nresult.json is missing", []),
-        (f"exit code 2; {LINK}{NOT_RETRIED}", "exit code 2 (not tried again: this exit code is final)", [LINK]),
+        (f"exit code 2; {LINK}{NOT_RETRIED}", "exit code 2", [LINK]),
     ],
 )
 def test_warnings_are_separated_from_the_cause(error: str | None, cause: str, warnings: list[str]) -> None:
-    record = {"state": "failed", "error": error}
-    assert (outcome.cause(record), outcome.warnings(record)) == (cause, warnings)
+    parts = error_text.split(error or "", stored.of_job(error, completed=False))
+    assert (parts.failure or "", messages(parts.warnings)) == (cause, warnings)
+    assert [ending["code"] for ending in parts.not_retried] == ["listed_exit_code"] * (NOT_RETRIED in (error or ""))
 
 
 def test_whole_error_of_a_completed_job_is_warnings() -> None:
-    warnings = error_text.parse(f"it used 9 MB; too much; {CHANGED}; {LINK}", completed=True)
+    warnings = stored.of_result(f"it used 9 MB; too much; {CHANGED}; {LINK}", completed=True)
     assert [warning["message"] for warning in warnings] == ["it used 9 MB; too much", CHANGED, LINK]
     assert [has(warning, Trait.DROPS_RESULTS) for warning in warnings] == [False, False, True]
 
@@ -46,32 +48,32 @@ def test_whole_error_of_a_completed_job_is_warnings() -> None:
     ("message", "code", "fields"),
     [
         (f"rank 2 of attempt 3: {LINK}", "some_outputs_dropped", {"rank": 2, "attempt": 3}),
-        ("abc.7: it may be hung: no progress", "may_hang", {"job": "abc.7"}),
+        ("it may be hung: no progress", "may_hang", {}),
         ("attempt 2 did not resume: it wrote 'last.pt'", "not_resumed", {}),
         ("something else", "other", {}),
     ],
 )
-def test_warning_from_an_older_node_gets_a_code(message: str, code: str, fields: dict[str, object]) -> None:
-    assert outcome.warning_details({"warnings": [message]}) == [{"code": code, "fields": fields, "message": message}]
+def test_stored_warning_gets_a_code(message: str, code: str, fields: dict[str, object]) -> None:
+    assert stored.of_job(message, completed=True) == [{"code": code, "fields": fields, "message": message}]
 
 
 def test_prefixes_and_traits_that_old_entries_depend_on_are_unchanged() -> None:
-    """A new kind belongs after `SPLIT_AT`."""
+    kinds = list(CATALOGUE.values())
+    split_at = kinds[: kinds.index(UNPARSED_UUID) + 1]
     fixed = sorted(
-        (kind.prefix, Trait.DROPS_RESULTS in kind.traits, Trait.ABOUT_FILES in kind.traits) for kind in SPLIT_AT
+        (kind.prefix, Trait.DROPS_RESULTS in kind.traits, Trait.ABOUT_FILES in kind.traits) for kind in split_at
     )
     assert crc32(repr(fixed).encode()) == 626523588
 
 
-@pytest.mark.parametrize(("level", "kept"), [(c.LEVEL, f"rank 0 of attempt 1: {LINK}"), (6, None)])
-def test_gang_keeps_the_warning_of_a_member_that_completes_before_the_others(tmp_path, level, kept) -> None:
-    """An entry that older voters read must have the same effect here as it has there."""
+@pytest.mark.parametrize(("flag", "kept"), [(True, f"rank 0 of attempt 1: {LINK}"), (False, None)])
+def test_gang_keeps_the_warning_of_a_member_that_completes_before_the_others(tmp_path, flag, kept) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     queue.submit(new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}'))
     queue.apply(GANG)
     for worker, error in (("w0", LINK), ("w1", None)):
         done = c.AttemptDone("g", 1, worker, True, None, error, 0, True, 1, "exit")
-        queue.apply(c.decode(c.encode(c.Finish(T0, (done,), gang_warnings=True), level)))
+        queue.apply(c.Finish(T0, (done,), gang_warnings=flag))
     assert (queue.column("g", "state"), queue.column("g", "error")) == ("completed", kept)
 
 
@@ -94,7 +96,7 @@ def test_gang_forgets_earlier_attempts_and_keeps_dropped_results_when_it_has_too
     queue.apply(claim)
     for rank in range(100):
         report(3, rank, LINK if rank == 70 else CHANGED)
-    warnings = error_text.parse_stored(queue.column("g", "error"), completed=True)
+    warnings = stored.of_job(queue.column("g", "error"), completed=True)
     assert len(warnings) == MOST_OF_GANG + 1
     dropped = [warning["message"] for warning in warnings if has(warning, Trait.DROPS_RESULTS)]
     assert dropped == [f"rank 70 of attempt 3: {LINK}"]

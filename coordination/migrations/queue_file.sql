@@ -1,4 +1,4 @@
--- Migrations between versions of schema.sql. `-- to: N` starts the step to version N.
+-- Migrations between versions of coordination/queue/schema.sql. `-- to: N` starts the step to version N.
 -- A step gives new columns their defaults. It is applied once, in one transaction, when the file is opened.
 
 -- to: 2
@@ -60,7 +60,8 @@ CREATE TABLE schedules (
 CREATE INDEX schedules_due ON schedules (due_ms, name) WHERE due_ms > 0;
 
 -- also:
--- Tables and indexes that were added without a new version, which earlier builds ignore. Run at every opening.
+-- Tables and indexes that were added without a new version, because a voter rejects a later schema.
+-- Run at every opening.
 CREATE INDEX IF NOT EXISTS jobs_of_loops ON jobs (grp) WHERE grp >= 'loops/' AND grp < 'loops0';
 CREATE INDEX IF NOT EXISTS jobs_cached ON jobs (unique_key) WHERE unique_key >= 'cache:' AND unique_key < 'cache;';
 CREATE INDEX IF NOT EXISTS arrays_cached ON arrays (unique_key) WHERE unique_key >= 'cache:' AND unique_key < 'cache;';
