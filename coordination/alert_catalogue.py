@@ -59,7 +59,7 @@ DISK_LOW = AlertType("disk_low", "disk", 3, CRITICAL, None,
     "disk). While the node leads, submissions are rejected.",
     "Free space with `p2pctl jobs rm` or `p2pctl nodes clean`.")
 NODE_REFUSED = AlertType("node_refused:NODE", "members", 4, WARNING, None,
-    "A node cannot join because it was removed, or because its token, clock or protocol differs.",
+    "A node cannot join because it was removed, or because of its token, its clock or an old release.",
     "Stop a removed node, or run `p2pctl nodes readmit`. Correct any other cause on that node.")
 CLOCK_OFF = AlertType("clock_off:NODE", "members", 4, WARNING, None,
     "A node's clock differs from that of most other nodes by more than 10 s.", "Set the clock.")

@@ -8,9 +8,24 @@ any release has stored still opens (`coordination.migrations`).
 LEVEL = 36
 PREVIOUS_LEVEL = 35
 PREVIOUS_RELEASE = "0.6.0"
-UPGRADE_STEP = "Stop all nodes, upgrade them and their clients, and start them again"
+LEVEL_HEADER = "X-P2P-Level"  # of our own clients' requests
+UPGRADE_STEP = "stop all nodes, upgrade them and their clients, and start them again"
 
 
 def too_old(subject: str) -> str:
     """The message for a node, runner or client that is older than the previous release."""
-    return f"{subject} is older than {PREVIOUS_RELEASE}, and cannot run beside this release. {UPGRADE_STEP}"
+    return f"{why_too_old(subject)}; {UPGRADE_STEP}"
+
+
+def why_too_old(subject: str) -> str:
+    return f"{subject} is older than {PREVIOUS_RELEASE}, the oldest release that can run beside this one"
+
+
+def is_too_old(version: str) -> bool:
+    """Whether a version such as ``0.5.0`` precedes the previous release, as ``0.6.0.dev0`` does too."""
+    return _order(version) < _order(PREVIOUS_RELEASE)
+
+
+def _order(version: str) -> tuple[list[int], bool]:
+    numbers = [int(part) for part in version.partition("+")[0].split(".") if part.isdecimal()]
+    return numbers, ".dev" not in version

@@ -189,7 +189,7 @@ def _wait_for_voters(settings: Settings) -> str | None:
     while tolerance.get("pending") and time.monotonic() < deadline:
         response = _ask(settings, "/admin/voters")
         if response is not None and response[0] == 200:
-            tolerance = response[1].get("fault_tolerance", {})  # leaders of older releases do not report it
+            tolerance = response[1]["fault_tolerance"]
         if tolerance.get("pending"):
             time.sleep(LOOK_SECONDS)
     return tolerance.get("warning")

@@ -40,7 +40,7 @@ def find_last() -> None:
     """Lets this process import our modules, after all others of the same name. Python may call this twice.
 
     In an environment that `p2pctl fleet` has made for this project alone, our modules come first: with
-    ``reuse_packages`` it also sees the packages of another Python, which may contain an older release
+    ``reuse_packages`` it also sees the packages of another Python, which may contain another version
     (`p2p.deploy.onhost`)."""
     _guard_node()
     if _IS_WHOLE and os.path.exists(_REUSED):

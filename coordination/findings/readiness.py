@@ -13,7 +13,7 @@ NO_CLUSTER = "no_cluster"  # for any other reason, such as a peer that does not 
 OUTSIDE_CLUSTER = frozenset({JOINING, WRONG_TOKEN, WRONG_CLOCK, WRONG_CLUSTER, NO_CLUSTER})
 
 STOPPING = "stopping"
-REJECTED = "rejected"  # its peers no longer accept its credentials
+REJECTED = "rejected"  # its peers no longer accept its credentials, or run a release that is too old
 NO_LEADER = "no_leader"
 CATCHING_UP = "catching_up"
 DISK = "disk"  # its disk is full, or fails

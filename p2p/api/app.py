@@ -60,6 +60,7 @@ from p2p.api.server.security import (
     Gate,
     check_name_is_trusted,
     check_not_removed,
+    check_release,
     has_workers_credential,
     host_names,
 )
@@ -90,6 +91,7 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
             check_not_removed(request, context)
             policy = policy_for(request)
             CALLER.set(caller := await _check_access(request, policy))
+            check_release(request, context)
             if ASKER in request.headers and not has_workers_credential(request):
                 check_name_is_trusted(request, context)
                 context.cluster.clocks.note(request.headers, context.cluster.knows)

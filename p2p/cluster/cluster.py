@@ -27,6 +27,7 @@ from coordination.clock import Clock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.releases import too_old
 from coordination.retries import STEADY
 from p2p.cluster import bootstrap
 from p2p.cluster.address_book import AddressBook, own_address
@@ -199,6 +200,7 @@ class Cluster:
         self.gossip.on_joined = self._on_joined
         self.gossip.on_rotated = peers.on_rotated
         self.gossip.on_removed = callbacks.removed
+        self.gossip.on_outdated = self._on_outdated
         self.gossip.on_broken = lambda error: callbacks.broken(f"gossip has stopped: {error!r}")
         self.gossip.on_turned_away = lambda turned_away: self.refused.note(
             str(turned_away.node), f"{turned_away.detail}; {turned_away.fix}"
@@ -409,6 +411,10 @@ class Cluster:
         self.links.lock_out(self.lock_out.nodes)
         for node in before - self.lock_out.nodes:
             self.refused.admit(node)
+
+    def _on_outdated(self, node: NodeId) -> None:
+        self.refused.note(node, too_old("it"))
+        self.links.reject_outdated(self.gossip.outdated)
 
     def _on_member_changed(self, member: Member, old: Member | None) -> None:
         self._durations.changed(member)

@@ -1,6 +1,6 @@
 """A file that says that this node has founded its cluster, and has yet to journal the defaults of a new cluster.
 
-An empty journal does not show which release founded it, and a cluster of an earlier release must keep its behaviour.
+An empty journal does not show whether its cluster is new, and an existing cluster must keep its behaviour.
 The file is written before the cluster exists. The founder serves no request and adds no voter until it is deleted, so
 the defaults precede everything else, however often the founder dies.
 """

@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 from p2p.cluster.cluster import Cluster
-from p2p.cluster.membership.member import Member
-from p2p.cluster.voter_admin import announced_number
+from p2p.cluster.outdated_nodes import level_of as level_of
 from p2p.system.ids import NodeId, node_of
-
-
-def level_of(member: Member) -> int:
-    return announced_number(member, "entries")
 
 
 def is_below(cluster: Cluster, node: str | None, level: int) -> bool:

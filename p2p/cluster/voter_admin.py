@@ -15,7 +15,6 @@ from config.settings import ClusterSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventType as E
 from coordination.job_warnings import first_of
-from coordination.queue.commands import KEEPING
 from coordination.releases import PREVIOUS_LEVEL
 from coordination.responses import At, says
 from p2p.cluster import autopilot, autopilot_facts, fault_tolerance
@@ -25,6 +24,7 @@ from p2p.cluster.formation import Formation
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.membership.untrusted import is_marked
+from p2p.cluster.outdated_nodes import level_of
 from p2p.cluster.sites import SiteMap
 from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.transport.gossip import Gossip
@@ -77,8 +77,8 @@ class Voters(TypedDict):
     learners: list[VoterRecord]
     voter_target: int
     autopilot: Annotated[str, says("the autopilot's current action, or why it is idle")]
-    sites: NotRequired[Annotated[dict[str, list[str]], says("the live nodes of each site; absent in older releases")]]
-    fault_tolerance: NotRequired[Annotated[FaultTolerance, says("absent if the leader runs an older release")]]
+    sites: Annotated[dict[str, list[str]], says("the live nodes of each site")]
+    fault_tolerance: FaultTolerance
 
 
 class Led(TypedDict):
@@ -311,8 +311,8 @@ class VoterAdmin:
         members, sites = [], self.sites()
         for member in known:
             facts = self._durations.facts(member, sites.get(member.node, ""))
-            # An earlier build would halt at the first entry that it cannot read.
-            wish = facts.wish if announced_number(member, "entries") >= written else False
+            # A node of a lower level would halt at the first entry that it cannot read.
+            wish = facts.wish if level_of(member) >= written else False
             if member.node in self.locked_out:
                 wish = False
             if facts.voter == self._me:
@@ -328,7 +328,7 @@ class VoterAdmin:
         With three or more voters only they count, so that an outdated standby is dropped and does not block new
         entries.
         """
-        own, voters = announced_number(self._gossip.member(node_of(self._me)), "entries"), self._view.config.voters
+        own, voters = level_of(self._gossip.me), self._view.config.voters
         if len(voters) < fault_tolerance.FEWEST_VOTERS:
             return self.least_level(own)
         levels = self._levels_of_others()
@@ -345,11 +345,11 @@ class VoterAdmin:
             await asyncio.to_thread(self._levels.note, levels)
 
     def _levels_of_others(self) -> dict[NodeId, int]:
-        """A node that announces no level counts as 1. One unknown to gossip keeps its last stored level."""
+        """A node that is unknown to gossip keeps its last stored level."""
         levels = {}
         for node in (node_of(voter) for voter in self._view.config.everyone if voter != self._me):
             member = self._gossip.member(node)
-            levels[node] = announced_number(member, "entries") if member is not None else self._levels.last(node)
+            levels[node] = level_of(member) if member is not None else self._levels.last(node)
         return levels
 
     def vote_needed(self) -> VoteNeeded:
@@ -366,9 +366,6 @@ class VoterAdmin:
         if not self.is_leaving(self._me):
             return VoteNeeded(f"{holds} and has not announced that it is leaving")
         known = {member.voter: member for member in self._members()}
-        if announced_number(self._gossip.member(leader), "entries") < KEEPING:
-            advice = f"run p2pctl cluster voters remove {node_of(self._me)}"
-            return VoteNeeded(f"{holds}, and the leader runs an older release: {advice}", blocked=True)
         staying = [v for v in view.config.everyone if v in known and known[v].alive_for > 0 and not known[v].leaving]
         if not staying and not autopilot.eligible(view.config, known):
             why, advice = _why_no_successor(known.values()), "start a node that may vote"
@@ -472,12 +469,6 @@ def _state_of(voter: VoterId, member: Member | None) -> str:
     if member is None:
         return "unknown"
     return str(member.state) if member.disk == disk_of(voter) else "another disk"
-
-
-def announced_number(member: Member | None, key: str) -> int:
-    """The number that a member announces under `key`; 1 if it announces none."""
-    number = member.meta.get(key) if member is not None else None
-    return number if type(number) is int and number else 1
 
 
 def _why_no_successor(members: Iterable[autopilot_facts.GossipedMember]) -> str:

@@ -1,7 +1,7 @@
-"""A file with the journal level (`commands.LEVEL`) that each voter announced last.
+"""A file with the journal level (`coordination.releases`) that each voter announced last.
 
 Gossip knows nothing of a voter that has been down since this node started. Without the file such a voter would count as
-one of the first release, and the cluster could not record files until it returned.
+one of the previous release, and the cluster could not use what this release has added until it returned.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from coordination.releases import PREVIOUS_LEVEL
 from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
 
@@ -26,8 +27,8 @@ class VoterLevels:
                 self._levels = {NodeId(node): int(level) for node, level in json.loads(path.read_bytes()).items()}
 
     def last(self, node: NodeId) -> int:
-        """The level that a voter announced last; 1, that of the first release, if it was never seen."""
-        return self._levels.get(node, 1)
+        """The level that a voter announced last, or that of the previous release if it was never seen."""
+        return self._levels.get(node, PREVIOUS_LEVEL)
 
     def knows(self, levels: Mapping[NodeId, int]) -> bool:
         return levels.items() <= self._levels.items()

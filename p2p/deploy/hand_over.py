@@ -29,16 +29,8 @@ async def hand_over(
     if not nodes:
         return []
     body: JsonObject = {"reason": REASON, "remove": True} | ({"deadline_seconds": 0} if move_jobs else {})
-    try:
-        for node in nodes:
-            await _ask(via, "POST", f"/nodes/{node}/drain", body)
-    except CommandFailed as error:
-        if error.status != 422:  # the field "remove" is unknown
-            raise
-        unsafe = ["the leader runs an older release, so the files of a removed node are not copied first"]
-        if force:
-            return unsafe
-        raise CommandFailed(f"{unsafe[0]}; nothing was stopped", f"first: p2pctl fleet upgrade; {FORCE}") from None
+    for node in nodes:
+        await _ask(via, "POST", f"/nodes/{node}/drain", body)
     unsafe = await _wait(via, nodes, say, seconds)
     if unsafe and not force:
         raise CommandFailed(
@@ -75,12 +67,7 @@ async def lost_with(via: FleetHost, nodes: Collection[str]) -> list[JsonObject] 
     until = time.monotonic() + removal.LOSS_SECONDS
     while nodes:
         rows = (await _ask(via, "GET", "/nodes"))["nodes"]
-        try:
-            report = await _ask(via, "GET", "/missing-files")
-        except CommandFailed as error:
-            if error.status != 404:  # an older release
-                raise
-            return None
+        report = await _ask(via, "GET", "/missing-files")
         lost = removal.lost_with(nodes, rows, report)
         if lost is not None or time.monotonic() > until:
             return lost
@@ -104,7 +91,7 @@ async def mark_removed(via: FleetHost, nodes: Collection[str]) -> list[str]:
         try:
             row = await _ask(via, "POST", f"/nodes/{node}/drain", {"reason": REASON + removal.DONE, "remove": True})
         except CommandFailed as error:
-            if error.status not in (404, 422):  # the cluster has forgotten the node, or runs an older release
+            if error.status != 404:  # the cluster has forgotten the node
                 raise
         else:
             locked += [node] if row.get("lock_out", {}).get("locked") else []

@@ -19,7 +19,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_valida
 from config import contexts, documents, typed
 from config.access import DEFAULT_PORT, SettingsError, read_token, with_home
 from config.documents import Document, Unreadable
-from config.settings import MAX_PEERS, NODE_ID, NodeName, Settings, build, is_address, plain
+from config.settings import MAX_PEERS, NODE_ID, NodeName, Settings, build, is_address
 from config.typed import InvalidField, Place, nearest
 from p2p.system.errors import Usage
 from p2p.worker.machine.resources import ResourcesFile
@@ -202,8 +202,8 @@ class Inventory(BaseModel):
 
     def settings_of(self, host: HostPlan) -> dict[str, Any]:
         """The content of the host's cluster.yaml, without its folders. Raises SettingsError."""
-        values = self._values(host)
-        return {key: value for key, value in plain(self._complete(values)).items() if key in values}
+        self.checked(host)
+        return self._values(host)
 
     def checked(self, host: HostPlan) -> Settings:
         """The settings as the node will read them. Raises SettingsError."""

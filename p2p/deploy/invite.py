@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import shlex
-import zipfile
 from collections.abc import Collection
 from pathlib import Path
 
@@ -88,17 +87,10 @@ def contents(
     return {"install": install, "files": {path: [text.decode(), mode] for path, (text, mode) in files.items()}}
 
 
-def check_runs_untrusted(wheel: Path) -> None:
-    """Raises Usage for a release that would take a worker's credential for the cluster token."""
-    with zipfile.ZipFile(wheel) as archive:
-        if not any(name.endswith("p2p/access/untrusted.py") for name in archive.namelist()):
-            raise Usage(f"--package: {wheel.name} cannot run as an untrusted node", "use a newer release, or --trusted")
-
-
 def untrusted_notes(inventory: Inventory, plan: HostPlan) -> list[str]:
     """What an untrusted node does not get or use of its settings, and what it gets that may be secret."""
     settings, notes = inventory.settings_of(plan), []
-    unused = [key for key, is_set in (("advertise", plan.dialable), ("voter", settings.get("voter"))) if is_set]
+    unused = [key for key, is_set in (("advertise", plan.dialable), ("voter", inventory.checked(plan).voter)) if is_set]
     if unused:
         notes.append(f"an untrusted node accepts no connections and cannot vote, so it ignores {', '.join(unused)}")
     if withheld := [key for key in WITHHELD if key in settings]:

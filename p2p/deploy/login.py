@@ -21,23 +21,21 @@ from p2p.deploy.inventory import Inventory
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.system.errors import CliError, CommandFailed
 
-NOT_UPGRADED = "not all nodes support users; after `p2pctl fleet upgrade`, run `p2pctl fleet up` again"
 
-
-async def log_in(via: FleetHost, inventory: Inventory, nodes: JsonObject) -> JsonObject:
-    """``{"context", "urls", "user", "role", "created", "reason"}``. `nodes` has the rows of ``/nodes``.
+async def log_in(via: FleetHost, inventory: Inventory) -> JsonObject:
+    """``{"context", "urls", "user", "role", "created", "reason"}``.
 
     Without a `user`, `reason` says why the context has the cluster token. Without a `context`, it says what failed: the
     cluster is running, so a failed login is no reason for the command to fail.
     """
     result: JsonObject = {"context": None, "urls": [], "user": None, "role": None, "created": False, "reason": None}
     try:
-        return result | await _log_in(via, inventory, nodes)
+        return result | await _log_in(via, inventory)
     except (CliError, SettingsError) as error:
         return result | {"reason": str(error)}
 
 
-async def _log_in(via: FleetHost, inventory: Inventory, nodes: JsonObject) -> JsonObject:
+async def _log_in(via: FleetHost, inventory: Inventory) -> JsonObject:
     name, cluster, user = await _context_name(via), await via.order("credentials"), _login_name()
     ca = cluster["ca"] if cluster["scheme"] == "https" else None
     urls = await addresses.urls_of(inventory, ca)
@@ -45,7 +43,7 @@ async def _log_in(via: FleetHost, inventory: Inventory, nodes: JsonObject) -> Js
     # Saving first shows that the folder is writable, before a token is issued that could not be issued again.
     await asyncio.to_thread(contexts.save, name, urls, token or cluster["token"], ca)
     if token is None:
-        token, identity = await _create_user(via, user, nodes)
+        token, identity = await _create_user(via, user)
         await asyncio.to_thread(contexts.save, name, urls, token or cluster["token"], ca)
     return {"context": name, "urls": urls, **identity}
 
@@ -67,7 +65,7 @@ async def _stored_login(via: FleetHost, name: str, ca: str | None, user: str) ->
         try:
             who = await via.ask("GET", "/whoami", token=context.token)
         except CommandFailed as error:
-            if error.status not in (401, 404):  # the token may well be valid, so it must not be replaced
+            if error.status != 401:  # the token may well be valid, so it must not be replaced
                 raise
             continue
         if who["via"] == "token" and (context.name == name or who["user"] == user):
@@ -89,11 +87,8 @@ def _contexts_of_cluster(name: str, ca: str | None) -> list[ClusterContext]:
     return found
 
 
-async def _create_user(via: FleetHost, user: str, nodes: JsonObject) -> tuple[str | None, JsonObject]:
+async def _create_user(via: FleetHost, user: str) -> tuple[str | None, JsonObject]:
     """The new user's token, or None and the reason."""
-    builds = {(row["version"], row.get("code")) for row in nodes.values() if row["state"] == "alive" and row["version"]}
-    if len(builds) > 1:  # the cluster checks only its voters, but any older node would reject the token
-        return None, {"reason": NOT_UPGRADED}
     if not user:
         return None, {"reason": f"your login has no usable name; set {submitter.VARIABLE}"}
     try:
@@ -102,7 +97,7 @@ async def _create_user(via: FleetHost, user: str, nodes: JsonObject) -> tuple[st
             return None, {"reason": f"the user {user} exists already; {yours}"}
         issued = await via.ask("POST", "/users", {"name": user, "role": "admin"})
     except CommandFailed as error:
-        return None, {"reason": NOT_UPGRADED if error.status == 404 else f"the user {user} was not created: {error}"}
+        return None, {"reason": f"the user {user} was not created: {error}"}
     return issued["token"], {"user": user, "role": "admin", "created": True}
 
 

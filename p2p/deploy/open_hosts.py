@@ -37,17 +37,13 @@ async def install_profiles(pool: HostPool, changes: dict[str, list[str]]) -> lis
 async def _remedy_if_open(host: FleetHost) -> JsonObject | None:
     if not host.settings.worker:
         return None
-    report = await _confinement_report(host)
-    is_open = report.get("open", bool(report.get("ways_out")))  # release 0.4.0 only reports the sockets that it sees
-    if report and "open" not in report and not is_open:
-        raise CommandFailed(f"{host.name}: its release does not check that; run p2pctl fleet upgrade")
-    if not is_open:
+    if not (await _confinement_report(host)).get("open"):
         return None
     return {"node": host.plan.node_id, **await host.order("examine_profile")}
 
 
 async def _confinement_report(host: FleetHost) -> JsonObject:
-    """A node can be ready before its worker has started. The report is empty for a release without confinement."""
+    """A node can be ready before its worker has started."""
     until = time.monotonic() + REPORT_SECONDS
     while time.monotonic() < until:
         status = await host.ask("GET", "/status?consistency=stale")

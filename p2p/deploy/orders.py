@@ -16,6 +16,7 @@ from pathlib import Path
 
 from coordination import confinement_gaps, removal
 from coordination.leader.files.departures import FOR_REMOVAL
+from coordination.releases import UPGRADE_STEP, is_too_old, why_too_old
 from p2p.deploy import hand_over, lock_out, login, open_hosts
 from p2p.deploy import package as packages
 from p2p.deploy.credentials import secrets_of, survey_of
@@ -81,6 +82,7 @@ async def up(
         returning = lock_out.returning(pool, survey, looks, readmit)
         shut_out = {*returning, *(name for name, look in looks.items() if _missed_a_rotation(look))}
         looks |= {name: looks[name] | {"node_pid": None, "speaks": None} for name in shut_out}  # they are stopped below
+        _check_releases(looks)
         _check_same_cluster(fleet, pool, looks, secrets)
         _check_ports(pool, looks)
         changes: dict[str, list[str]] = {name: ["readmitted"] * (name in returning) for name in pool.hosts}
@@ -97,7 +99,7 @@ async def up(
         await _cancel_drains(pool, nodes, changes)
         notes += _version_notes({host.plan.node_id for host in pool.hosts.values()}, nodes)
         await _wait_for_voters(fleet, pool)
-        logged_in = await login.log_in(via, fleet.inventory, nodes)
+        logged_in = await login.log_in(via, fleet.inventory)
         table = await _status_table(pool) | await open_hosts.find(pool)
     changed = {name: what for name, what in changes.items() if what}
     return {"hosts": changes, "changed": bool(changed), "notes": notes, "login": logged_in, **table}
@@ -449,8 +451,19 @@ async def _look_at_installed(fleet: Fleet, pool: HostPool) -> tuple[FleetSecrets
         raise CommandFailed(
             f"{', '.join(missing)}: there is no node yet; nothing was changed", "first: p2pctl fleet up"
         )
+    _check_releases(looks)
     _check_same_cluster(fleet, pool, looks, secrets)
     return secrets, looks, notes
+
+
+def _check_releases(looks: dict[str, JsonObject]) -> None:
+    """Raises CliError if a node runs a release that is too old to run beside this one."""
+    running = {name: look["runs"] or look["release"] for name, look in looks.items() if look["node_pid"]}
+    if old := sorted(name for name, release in running.items() if release and is_too_old(release.partition("-")[0])):
+        raise CommandFailed(
+            f"{why_too_old(f'the node on {old[0]}')}; nothing was changed",
+            f"{UPGRADE_STEP}: p2pctl fleet down (without --keep-jobs), then p2pctl fleet up",
+        )
 
 
 def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], secrets: FleetSecrets) -> None:

@@ -4,7 +4,7 @@ A release is named by version and content hash, such as ``0.1.0-1f2e3d4c5b``, so
 requirement is named by its version alone, and each host fetches it. That needs a private index, so no message suggests
 it.
 
-A checkout may be of any release, so its own build backend makes its wheel. The backend gets a copy of the shipped
+A checkout may be of another release, so its own build backend makes its wheel. The backend gets a copy of the shipped
 files, so that ``config/hosts.yaml`` and tokens are never uploaded.
 """
 
@@ -22,6 +22,7 @@ import zipfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from coordination.releases import is_too_old, why_too_old
 from p2p.deploy import wheels
 from p2p.system.errors import CommandFailed, Usage
 
@@ -59,6 +60,7 @@ def find(named: str | None) -> Package:
         return of_tree(wheels.ROOT) if wheels.is_checkout() else _of_installation()
     exact = _EXACT.fullmatch(named.strip())
     if exact:
+        _check_release(exact[1])
         return Package(release=exact[1], version=exact[1], requirement=f"{NAME}=={exact[1]}")
     path = Path(named).expanduser()
     if path.is_dir() and (path / "pyproject.toml").exists():
@@ -74,12 +76,19 @@ def find(named: str | None) -> Package:
 def of_tree(root: Path) -> Package:
     try:
         version = str(tomllib.loads((root / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"])
+        _check_release(version)
+        sources = list(wheels.sources(root))
     except (OSError, KeyError, tomllib.TOMLDecodeError) as error:
         raise Usage(f"--package: {root}/pyproject.toml: {error}") from None
     digest = hashlib.sha256()
-    for name in wheels.sources(root):
+    for name in sources:
         digest.update(f"{name}\0".encode() + hashlib.sha256((root / name).read_bytes()).digest())
     return Package(release=f"{version}-{digest.hexdigest()[:10]}", version=version, root=root)
+
+
+def _check_release(version: str) -> None:
+    if is_too_old(version):
+        raise Usage(f"--package: {why_too_old(version)}", "install it with the p2pctl of that release")
 
 
 def _of_installation() -> Package:
@@ -99,6 +108,7 @@ def of_wheel(path: Path) -> Package:
     named = _WHEEL.fullmatch(path.name)
     if named is None:
         raise Usage(f"--package: {path.name} is not a wheel of {NAME}")
+    _check_release(named[1])
     digest = hashlib.sha256()
     try:
         with zipfile.ZipFile(path) as wheel:  # hash only the content, since dates differ between builds

@@ -24,14 +24,6 @@ DISTRIBUTION = "p2p_orchestrator"
 # Other files in the .dist-info directory, such as INSTALLER and direct_url.json, describe the local installation.
 _METADATA = ("METADATA", "WHEEL", "entry_points.txt", "licenses")
 _WHEEL = b"Wheel-Version: 1.0\nGenerator: p2p-orchestrator\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
-# For a checkout of the first release, which has no such table.
-_FIRST_RELEASE = {
-    "only-include": ["p2p", "coordination", "config", "scripts", "examples"],
-    "exclude": [
-        "/config/*", "!/config/*.py", "!/config/jobs.yaml", "!/config/*.example.yaml", "!/config/systemd",
-        "!/config/monitoring",
-    ],
-}  # fmt: skip
 
 
 class Wheel(NamedTuple):
@@ -101,8 +93,8 @@ def _came_from_wheel(path: PurePosixPath, info: str) -> bool:
 
 
 def _build_table(root: Path) -> dict[str, Any]:
-    tools = tomllib.loads((root / "pyproject.toml").read_text(encoding="utf-8")).get("tool", {})
-    return _FIRST_RELEASE | dict(tools.get("hatch", {}).get("build", {}).get("targets", {}).get("wheel", {}))
+    tools = tomllib.loads((root / "pyproject.toml").read_text(encoding="utf-8"))["tool"]
+    return dict(tools["hatch"]["build"]["targets"]["wheel"])
 
 
 def _files(root: Path, name: str) -> Iterator[str]:

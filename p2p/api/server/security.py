@@ -28,6 +28,7 @@ from aiohttp import web
 from config import submitter
 from config.access import JOB_TOKEN_PREFIX
 from coordination.access.callers import Caller, Role, Via
+from coordination.releases import LEVEL_HEADER, PREVIOUS_LEVEL, too_old
 from coordination.wording import clock
 from p2p.access import untrusted, users
 from p2p.access.cluster_token import ClusterToken
@@ -43,6 +44,7 @@ from p2p.api.server.open_reads import OpenReads
 from p2p.api.server.policy import NODE, OPEN, VIEWER, Permission
 from p2p.api.server.socket_owner import socket_owner
 from p2p.cluster.lock_out import REMOVED
+from p2p.cluster.outdated_nodes import OUTDATED
 from p2p.cluster.refused_nodes import ASKER, ROTATED, UNTRUSTED
 from p2p.system.tls import certificate_id
 
@@ -51,6 +53,7 @@ SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 # Headers that proxies add (RFC 7239). With one of these, a loopback connection says nothing about the real client.
 PROXY_HEADERS, PROXY_HEADER_PREFIX = frozenset({"forwarded", "via", "x-real-ip"}), "x-forwarded-"
 OPEN_BODY_BYTES = 1_024
+_BEFORE_JOINING = ("/peer/hello", "/peer/gossip")
 _UNWATCHED = nullcontext()
 _ELSEWHERE = "it only runs jobs, so use the URL of one of the cluster's own nodes"
 
@@ -360,6 +363,17 @@ def check_not_removed(request: web.Request, context: Context) -> None:
     if why := lock_out.why_rejected(node, certificate):
         context.cluster.refused.note(node, why)
         raise ProblemError(403, f"node {node[:80]} is locked out: {why}", field=REMOVED)
+
+
+def check_release(request: web.Request, context: Context) -> None:
+    """Raises Problem (403) for a client or a node that is older than the previous release. Gossip stays open, because
+    it is where a node shows that it has been upgraded."""
+    level = request.headers.get(LEVEL_HEADER, "")
+    if level.isdecimal() and len(level) < 9 and int(level) < PREVIOUS_LEVEL:
+        raise ProblemError(403, too_old("the client"), field=LEVEL_HEADER)
+    node = request.headers.get(ASKER)
+    if node is not None and node in context.cluster.gossip.outdated and request.path not in _BEFORE_JOINING:
+        raise ProblemError(403, too_old(f"node {node[:80]}"), field=OUTDATED)
 
 
 def check_name_is_trusted(request: web.Request, context: Context) -> None:

@@ -67,8 +67,6 @@ def invite(
     trusted = _is_trusted(call, plan.node_id, trusted, listed, nodes)
     versions = {row["version"] for row in nodes.values() if row["state"] == "alive" and row["version"]}
     wheel = what.wheel()
-    if not trusted:
-        invitation.check_runs_untrusted(wheel)
     with transfers.sending(client) as sender, tempfile.TemporaryDirectory() as folder:
         shutil.copy(wheel, folder)  # a tree of a single file has no path to download it by
         tree = sender.send(Path(folder)).tree

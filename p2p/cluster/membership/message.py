@@ -112,7 +112,7 @@ class Message:
     hint: LeaderHint
     updates: tuple[Member, ...]
     body: Body
-    links: LinkReport | None = None  # ignored by the protocol, and by nodes before 0.5.0
+    links: LinkReport | None = None  # ignored by the protocol
 
 
 def encode(message: Message) -> bytes:

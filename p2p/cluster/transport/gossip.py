@@ -29,6 +29,7 @@ from typing import Any
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from coordination.links import FAR_SECONDS
+from coordination.releases import UPGRADE_STEP, why_too_old
 from p2p.cluster.lock_out import REMOVED, RemovedNodeGuard
 from p2p.cluster.membership import events
 from p2p.cluster.membership.config import MembershipConfig
@@ -50,6 +51,7 @@ from p2p.cluster.membership.message import (
 from p2p.cluster.membership.probe_order import Draw
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.network import Network
+from p2p.cluster.outdated_nodes import OutdatedNodes
 from p2p.cluster.refused_nodes import ROTATED
 from p2p.cluster.transport import ignore
 from p2p.cluster.transport.gossip_capabilities import Capabilities
@@ -120,11 +122,13 @@ class Gossip:
         self.on_joined: Callable[[events.Joined], None] = ignore
         self.on_rotated: Callable[[str], None] = ignore  # the peer at this address rejected the token as rotated
         self.on_removed: Callable[[], None] = ignore  # a peer reports that this node is locked out or released
+        self.on_outdated: Callable[[NodeId], None] = ignore  # this node has turned away a peer of an old release
         self.on_broken: Callable[[BaseException], None] = ignore
         self.refusals: dict[str, JoinRefused] = {}  # by address: the newest refusal of a join
         self.unreachable: dict[str, str] = {}  # by address: why there was no response
         self.rejection = ""  # why peers reject this node's credentials; empty once a peer responds
         self._lock_out = lock_out or RemovedNodeGuard()
+        self.outdated = OutdatedNodes(self.member)
         self.network = Network(node)
         self._config = figures or MembershipConfig()
         self._unix_ms = unix_ms
@@ -314,11 +318,14 @@ class Gossip:
         except WrongVersion as error:
             self._step(events.Garbled(str(error)))
             self._warn(("version",), "a peer was refused: %s", error)
-            return encode(self._version_refusal(core, str(error)))
+            fix = f"run a version that speaks gossip {VERSION} on both nodes"
+            return encode(self._refusal(core, Refuse("version", str(error), fix)))
         except MalformedMessage as error:
             self._step(events.Garbled(str(error)))
             raise
         message = self._check_sender(message if limit is None else limit(message))
+        if self.outdated.has_sent(message):
+            return encode(self._refusal(core, self._turn_away_outdated(message.sender)))
         if len(self._tickets) >= MAX_REQUESTS:
             raise GossipBusy("this node has too many peer requests in progress")
         self._ticket += 1
@@ -341,8 +348,13 @@ class Gossip:
             raise MalformedMessage(f"{message.sender} was removed from the cluster")
         return message
 
-    def _version_refusal(self, core: MembershipCore, detail: str) -> Message:
-        body = Refuse("version", detail, f"run a version that speaks gossip {VERSION} on both nodes")
+    def _turn_away_outdated(self, node: NodeId) -> Refuse:
+        reason, fix = why_too_old(f"node {node}"), UPGRADE_STEP
+        self._warn(("outdated", node), "%s; %s", reason, fix)
+        self._call(self.on_outdated, node)
+        return Refuse("outdated", reason, fix)
+
+    def _refusal(self, core: MembershipCore, body: Refuse) -> Message:
         return Message(core.node, core.me.boot, core.me.cluster, None, core.leader_hint, (), body)
 
     # --- the network model ----------------------------------------------------------------------------------------
@@ -521,6 +533,8 @@ class Gossip:
             on_late=lambda: self._fail(send.id, f"no response within {send.timeout_seconds:.1f} s"),
         )
         reply = self._check_sender(decode(response.body))
+        if self.outdated.has_sent(reply):
+            raise ExchangeFailed(self._turn_away_outdated(reply.sender).detail)
         self._learn_links(reply)
         if reply.sender != request.sender and not isinstance(request.body, Probe):  # that waits for a third node
             self.network.observe_round_trip(reply.sender, *response.timing)

@@ -17,6 +17,7 @@ from aiohttp import WSMsgType, web
 from yarl import URL
 
 from coordination.http.endpoint import bearer
+from coordination.releases import why_too_old
 from p2p.cluster.slow_peers import Connector, Patience
 from p2p.cluster.transport import MAX_FRAME_BYTES
 from p2p.cluster.transport.dialer import DialTiming, race
@@ -67,6 +68,7 @@ class Handshake:
         self.cluster, self.voter, self._boot = cluster, voter, boot
         self.refused: Counter[str] = Counter()  # by `HelloRefused.kind`
         self.removed: Container[str] = ()  # the nodes that are locked out
+        self.outdated: Container[str] = ()
         self._headers = bearer(token)
         self._tls = tls
         self._timing = timing
@@ -214,6 +216,8 @@ class Handshake:
             raise
         if peer.node in self.removed:
             raise HelloRefused("removed", f"{peer.node} was removed from the cluster")
+        if peer.node in self.outdated:
+            raise HelloRefused("version", why_too_old(peer.node))
 
     async def _ensure_only_one(self, peer: LinkHello, is_alive: Callable[[], Awaitable[bool]]) -> None:
         """Displaces the links of the peer's previous process. Nothing is awaited after the last check.

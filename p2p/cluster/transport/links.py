@@ -6,7 +6,7 @@ import asyncio
 import logging
 import ssl
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 from functools import partial
 from typing import Any, Protocol
 
@@ -160,6 +160,14 @@ class PeerLinks:
     def lock_out(self, nodes: Collection[str]) -> None:
         """Cuts all links with exactly these nodes, and accepts no new ones."""
         self._handshake.removed = nodes
+        self._cut(nodes)
+
+    def reject_outdated(self, nodes: Container[str]) -> None:
+        """Like `lock_out`, for the nodes of old releases."""
+        self._handshake.outdated = nodes
+        self._cut(nodes)
+
+    def _cut(self, nodes: Container[str]) -> None:
         for link in self._table.links:
             if link.node in nodes:
                 link.disown()

@@ -93,7 +93,7 @@ def _allows_namespaces() -> bool:
 
 def _attaches(host: LocalHost) -> bool:
     script = _script(host)
-    if b"--label" not in script.read_bytes():  # the script of an earlier release would start a node
+    if b"--label" not in script.read_bytes():  # a stored script without this option would start a node
         return False
     return _run([str(script), "--label"]).stdout.startswith(_name(host))
 

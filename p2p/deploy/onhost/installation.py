@@ -55,7 +55,7 @@ def complete_releases(host: LocalHost) -> Iterator[str]:
 
 
 def extras_of(folder: Path) -> list[str]:
-    """The extras that a release was installed with. Earlier versions did not record them."""
+    """The extras that a release was installed with. Its marker may be empty."""
     try:
         return list(json.loads((folder / ".complete").read_bytes()).get("extras", []))
     except (OSError, ValueError):

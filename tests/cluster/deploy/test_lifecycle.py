@@ -106,7 +106,7 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> str:
         shutil.copy(ROOT / name, folder / name)
     project = folder / "pyproject.toml"
     text = project.read_text()
-    project.write_text(text.replace(f'version = "{package.of_tree(ROOT).version}"', 'version = "0.1.1"', 1))
+    project.write_text(text.replace(f'version = "{package.of_tree(ROOT).version}"', 'version = "1.1.1"', 1))
     with (folder / "scripts/__init__.py").open("a") as first:  # the first module that a node imports
         first.write('\nimport os, sys\nif "BROKEN" in os.environ:\n    sys.exit("this release is broken here")\n')
     return str(folder)
@@ -123,14 +123,14 @@ def test_upgrade_that_fails_on_one_host_resumes_after_the_fix_without_loss(
         said = fleet("upgrade", "--package", release, code=1)
         assert f"{second} did not come back" in said and "this release is broken here" in said
         after = rows(fleet.json("status"))
-        assert after[first]["version"] == "0.1.1" and all(row["ready"] for row in after.values())
+        assert after[first]["version"] == "1.1.1" and all(row["ready"] for row in after.values())
         assert after[second]["release"] == before[second]["release"]
         del fleet.body["hosts"][second]["env"]
         told = fleet.json("upgrade", "--package", release)
         count = len(writer.acknowledged)
         wait_until(lambda: len(writer.acknowledged) > count)
     assert second in told["done"] and first not in told["done"]
-    assert {(row["version"], row["release"]) for row in told["nodes"]} == {("0.1.1", told["release"])}
+    assert {(row["version"], row["release"]) for row in told["nodes"]} == {("1.1.1", told["release"])}
     assert count and writer.lost() == []
     assert job.end()["attempt"] == 1
 

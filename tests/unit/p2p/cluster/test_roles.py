@@ -18,7 +18,7 @@ from config.settings import build
 from coordination.clock import SystemClock
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventBus
-from coordination.queue.commands import KEEPING
+from coordination.releases import LEVEL, PREVIOUS_LEVEL
 from p2p.cluster import cluster as module
 from p2p.cluster import formation, voter_admin
 from p2p.cluster.address_book import AddressBook
@@ -112,9 +112,8 @@ class FakeGossip:
 
     @staticmethod
     def _record(name: str) -> Any:
-        return SimpleNamespace(
-            node=NodeId(name), disk=DiskId(name), address=f"{name}:1", state=State.ALIVE, meta={}, via=(), started_ms=0
-        )
+        place = {"node": NodeId(name), "disk": DiskId(name), "address": f"{name}:1", "via": ()}
+        return SimpleNamespace(**place, state=State.ALIVE, meta={"entries": LEVEL}, started_ms=0)
 
     def members(self) -> dict[str, Any]:
         return self.records
@@ -212,7 +211,7 @@ class LocalNode(Cluster):
         )
         self.driver.view.followers = (*self.driver.view.followers, follower)
         if wish is not None:
-            self.gossip.records[name].meta = {"voter": wish}
+            self.gossip.records[name].meta |= {"voter": wish}
         return follower
 
     async def end(self) -> None:
@@ -558,14 +557,13 @@ async def test_state_history_of_a_forgotten_member_is_dropped() -> None:
     assert set(local._durations._histories) == {A, B, C}
 
 
-@pytest.mark.parametrize(("reads", "votes"), [(1, False), (2, True), (3, True)])
+@pytest.mark.parametrize(("reads", "votes"), [(PREVIOUS_LEVEL, False), (LEVEL, True), (LEVEL + 1, True)])
 async def test_older_build_that_cannot_read_the_journal_gets_no_vote(
     reads: int, votes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     local = LocalNode(voters="a", members="abc")
     local._leads = True
     monkeypatch.setattr(local._durations, "seconds", lambda member: (3600.0, 0.0))
-    local.gossip.records["a"].meta = {"entries": 2}
     for name in "bc":
         local.gossip.records[name].meta = {"entries": reads}
     assert (local._voter_admin.next_change() is not None) == votes
@@ -598,7 +596,7 @@ async def test_leaving_leader_lets_its_jobs_save_first_unless_the_cluster_needs_
     for name in voters.split()[1:]:
         local.heard(name)
     for name in leaving:
-        local.gossip.records[name].meta = {"leaving": True}
+        local.gossip.records[name].meta |= {"leaving": True}
 
     def hands_over() -> bool:
         local.refresh()
@@ -720,31 +718,30 @@ def test_copy_is_blamed_only_if_a_majority_disagrees_with_it(copies: dict[NodeId
     assert bool(told) == bool(said)
 
 
-def test_least_level_is_the_minimum_over_copies_and_defaults_to_one() -> None:
+def test_least_level_is_the_minimum_over_copies_but_not_below_the_previous_release() -> None:
     local = LocalNode(voters="a b", learners="c")
-    assert local.least_level(3) == 1
-    local.gossip.records["b"].meta, local.gossip.records["c"].meta = {"entries": 4}, {"entries": 2}
-    assert local.least_level(3) == 2  # d has no copy, so its level does not count
-    local.gossip.records["c"].meta = {"entries": 4}
-    assert local.least_level(3) == 3
+    local.gossip.records["b"].meta = {}
+    assert local.least_level(LEVEL) == PREVIOUS_LEVEL
+    local.gossip.records["b"].meta, local.gossip.records["c"].meta = {"entries": LEVEL + 1}, {"entries": PREVIOUS_LEVEL}
+    assert local.least_level(LEVEL) == PREVIOUS_LEVEL
+    local.gossip.records["c"].meta, local.gossip.records["d"].meta = {"entries": LEVEL}, {"entries": PREVIOUS_LEVEL}
+    assert local.least_level(LEVEL) == LEVEL  # d has no copy, so its level does not count
     del local.gossip.records["c"]
-    assert local.least_level(3) == 1
+    assert local.least_level(LEVEL) == PREVIOUS_LEVEL
 
 
 async def test_a_voter_that_is_unknown_after_a_restart_counts_with_its_last_level(tmp_path: Path) -> None:
     before, after = LocalNode(voters="a b"), LocalNode(voters="a b", members="a")
     before._voter_admin._levels = VoterLevels(tmp_path / "levels.json")
-    before.gossip.records["b"].meta = {"entries": 2}
     await before._voter_admin.note_levels()
     after._voter_admin._levels = VoterLevels(tmp_path / "levels.json")
-    assert after.least_level(3) == 2
+    assert after.least_level(LEVEL) == LEVEL
 
 
 async def test_leader_notifies_live_nodes_that_hold_a_copy_after_removal() -> None:
     local = LocalNode(voters="a b")
-    local.gossip.records["b"].meta = {"copy": True}
-    local.gossip.records["c"].meta = {"copy": True}
-    local.gossip.records["d"].meta = {}
+    local.gossip.records["b"].meta |= {"copy": True}
+    local.gossip.records["c"].meta |= {"copy": True}
     await local._turn()
     assert local.driver.removal_notices == []  # not the leader yet
     local.role("leader", 2, A, established=True)
@@ -759,7 +756,7 @@ async def test_leader_notifies_live_nodes_that_hold_a_copy_after_removal() -> No
 async def test_leaving_node_cannot_become_leader_or_voter() -> None:
     local = LocalNode()
     for name in "bd":
-        local.gossip.records[name].meta = {"leaving": True}
+        local.gossip.records[name].meta |= {"leaving": True}
     with pytest.raises(Refused, match="b is leaving"):
         await local.transfer("b")
     with pytest.raises(Refused, match="d is leaving"):
@@ -768,24 +765,22 @@ async def test_leaving_node_cannot_become_leader_or_voter() -> None:
 
 def test_vote_is_needed_until_the_removal_is_committed() -> None:
     local = LocalNode("a", "", "a")
-    view, leaving = local.driver.view, {"leaving": True, "entries": KEEPING}
+    view, leaving = local.driver.view, {"leaving": True, "entries": LEVEL}
     local.gossip.records["a"].meta = leaving
     assert "no leader" in local.vote_needed().reason
     local.leadership.learn(KnownLeader(Term(1), NodeId("a"), "a:1"))
     assert "no other node can take over" in local.vote_needed().reason
     local.gossip.records["b"] = FakeGossip._record("b")
     local.leadership.learn(KnownLeader(Term(2), NodeId("b"), "b:1"))
-    assert "older release" in local.vote_needed().reason and local.vote_needed().blocked
     view.config, view.config_index, view.leader = Config((B,)), 1, B
     assert "not committed" in local.vote_needed().reason
     view.commit_index = 1
     assert local.vote_needed() == ("", False)
 
 
-async def test_standby_of_an_older_release_is_dropped() -> None:
+async def test_standby_of_the_previous_release_is_dropped() -> None:
     local = LocalNode(learners="d")
-    for name in "abc":
-        local.gossip.records[name].meta = {"entries": KEEPING}
+    local.gossip.records["d"].meta = {"entries": PREVIOUS_LEVEL}
     await local._voter_admin.run_autopilot()
     assert local.driver.view.config == Config((A, B, C))
 
@@ -810,7 +805,7 @@ def test_address_book_lists_living_members_before_replaced_ones(tmp_path: Path) 
 async def test_replica_is_given_the_round_trips_and_the_spot_nodes() -> None:
     local = LocalNode()
     local.gossip.network.observe_round_trip("b", 0.2)
-    local.gossip.records["c"].meta = {"spot": True}
+    local.gossip.records["c"].meta |= {"spot": True}
     await local._turn()
     assert local.driver.spot == {C}
     assert local.driver.distances.between(A, B) == 0.2

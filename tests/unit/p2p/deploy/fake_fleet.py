@@ -104,19 +104,21 @@ class FakeFleet:
         self.missing: list[Json] = []
         self.with_gaps: list[str] = []  # the nodes that confine jobs only in part
         self.access: Json = {"version": 0, "records": {}}
-        self.users: dict[str, str] | None = {}  # token: user; None for a release without users
+        self.users: dict[str, str] = {}  # token: user
         self.did: list[tuple[str, str]] = []  # (host, operation), excluding read-only operations
         self.commands: list[str] = []  # command lines, which any user of a host can see
         self.during: Callable[[str, str], Any] = lambda host, op: None
         self._numbers = itertools.count(NO_PROCESS)
-        self.checkout("0.1.0")
+        self.checkout("1.1.0")
         self._patch(patch)
 
     def checkout(self, version: str) -> str:
         """Writes the local checkout that commands install, and returns its release name."""
         tree = self.folder / "checkout"
         tree.mkdir(exist_ok=True)
-        (tree / "pyproject.toml").write_text(f'[project]\nname = "p2p-orchestrator"\nversion = "{version}"\n')
+        project = f'[project]\nname = "p2p-orchestrator"\nversion = "{version}"\n'
+        table = "[tool.hatch.build.targets.wheel]\nonly-include = []\nexclude = []\n"
+        (tree / "pyproject.toml").write_text(project + table)
         return package.of_tree(tree).release
 
     def _patch(self, patch: pytest.MonkeyPatch) -> None:
@@ -334,10 +336,8 @@ class FakeFleet:
         return 200, {}
 
     def _respond_about_users(self, method: str, path: str, body: Any, token: str | None) -> tuple[int, Any]:
-        if token not in (None, self.token, *(self.users or ())):
+        if token not in (None, self.token, *self.users):
             return 401, {}
-        if self.users is None:
-            return 404, {}
         if path == "/whoami":
             return 200, {"user": self.users.get(token), "role": "admin", "via": "token" if token in self.users else ""}
         if method == "GET":

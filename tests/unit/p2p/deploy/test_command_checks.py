@@ -84,6 +84,4 @@ def test_new_host_with_different_code_of_the_same_version_gets_a_note() -> None:
     rows = {name: {"version": "0.1", "state": "alive", "code": code} for name, code in (("new", "bb"), ("a", "aa"))}
     (told,) = orders._version_notes({"new"}, rows)
     assert told.startswith("new: 0.1 with code bb, while the other nodes have 0.1 with code aa;")
-    assert not orders._version_notes({"new"}, {**rows, "a": {**rows["a"], "code": None}}), (
-        "older releases report no code hash"
-    )
+    assert not orders._version_notes({"new"}, {**rows, "a": {**rows["a"], "code": None}})

@@ -6,8 +6,10 @@ import stat
 from pathlib import Path
 
 import pytest
+import yaml
 
-from config.settings import ROOT
+from config import documents
+from config.settings import ROOT, build
 from p2p.deploy import inventory
 from p2p.system.errors import Usage
 
@@ -218,19 +220,16 @@ def test_an_address_may_have_an_ssh_port(
     assert (host.address, host.port, host.advertise) == (dialled, port, advertise)
 
 
-def test_host_settings_use_plain_values_that_older_releases_can_read(tmp_path: Path) -> None:
+def test_host_reads_settings_with_units_and_anchors(tmp_path: Path) -> None:
     made = load(
         tmp_path,
         "x-box: &box {memory_mb: 16G, cpus: 4}\n"
         "settings: {queue: {lease_seconds: 2m}, work: {max_jobs: 4}, x-note: ours}\n"
         "hosts: {a: {resources: *box, settings: {work: }}}\n",
     )
-    settings = made.settings_of(made.hosts[0])
-    assert (settings["queue"], settings["work"], "x-note" in settings) == (
-        {"lease_seconds": 120},
-        {"max_jobs": 4},
-        False,
-    )
+    written = documents.parse(yaml.safe_dump(made.settings_of(made.hosts[0]))).value
+    settings = build(written | {"host": "127.0.0.1", "data_dir": "data"})
+    assert (settings.queue.lease_seconds, settings.work.max_jobs) == (120, 4)
     assert made.hosts[0].resources == {"memory_mb": 16_384, "cpus": 4}
 
 

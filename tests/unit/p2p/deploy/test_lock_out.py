@@ -65,13 +65,6 @@ def test_unreachable_host_is_reported_and_can_be_erased_when_it_returns(fleet: F
     assert "h3: deleted the token" in fleet("remove", "h3") and not (host.folder / "config/token").exists()
 
 
-def test_older_cluster_warns_that_the_node_is_not_locked_out(fleet: FakeFleet) -> None:
-    fleet.users = None
-    assert "warning: h3: not locked out" in fleet("remove", "h3")
-    assert "h3: there is no node yet" in fleet("restart", code=1)
-    assert fleet.rows(fleet.json("up"))["h3"]["ready"]
-
-
 def test_forgotten_inventory_line_does_not_readmit_a_host(fleet: FakeFleet) -> None:
     fleet("remove", "h3")
     for words in (["up"], ["up", "--limit", "h3"], ["restart"], ["upgrade"]):

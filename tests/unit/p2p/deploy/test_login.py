@@ -40,17 +40,6 @@ def test_own_login_to_the_same_cluster_is_reused(fleet: FakeFleet) -> None:
     assert "logged in as dev" in fleet("up") and current() == first
 
 
-def test_cluster_token_is_used_until_all_nodes_support_users(bare: FakeFleet) -> None:
-    bare.users = None
-    assert "because not all nodes support users" in bare("up") and current().token == bare.token
-    bare.users = {}
-    bare.checkout("0.2.0")
-    bare("upgrade", "--limit", "h1")
-    assert "because not all nodes support users" in bare("up") and bare.users == {}
-    bare("upgrade")
-    assert "created the admin user dev" in bare("up") and bare.users == {current().token: "dev"}
-
-
 def test_no_token_is_issued_if_it_cannot_be_stored(bare: FakeFleet) -> None:
     (bare.folder / "laptop").write_text("a file in place of the configuration folder")
     assert "warning: you were not logged in: cannot write" in bare("up") and bare.users == {}

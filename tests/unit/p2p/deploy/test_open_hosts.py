@@ -46,9 +46,8 @@ def paste(output):
     subprocess.run(["sh", "-c", command], check=True)
 
 
-@pytest.mark.parametrize("report", [{"open": True, "ways_out": []}, {"ways_out": ["systemd"]}], ids=["new", "0.4.0"])
-def test_up_names_the_open_host_and_only_prints_the_command(bare, ubuntu, report):
-    bare.machines["h2"].confinement = report
+def test_up_names_the_open_host_and_only_prints_the_command(bare, ubuntu):
+    bare.machines["h2"].confinement = {"open": True, "ways_out": []}
     output = bare("up")
     assert "warning: h2 is open" in output and "p2pctl fleet up --apparmor" in output
     assert not ubuntu.profiles()

@@ -17,7 +17,8 @@ from p2p.system.errors import CommandFailed, Usage
 def tree(tmp_path: Path) -> Path:
     """A small checkout."""
     files = {
-        "pyproject.toml": '[project]\nname = "p2p-orchestrator"\nversion = "9.8.7"\n',
+        "pyproject.toml": '[project]\nname = "p2p-orchestrator"\nversion = "9.8.7"\n'
+        '[tool.hatch.build.targets.wheel]\nonly-include = ["p2p"]\nexclude = []\n',
         "p2p/__init__.py": "",
         "config/__init__.py": "",
         "config/jobs.yaml": "kinds: {}\n",
@@ -39,10 +40,8 @@ def test_a_release_is_named_by_its_content(tree: Path) -> None:
     assert package.of_tree(tree).release != first.release
 
 
-@pytest.mark.parametrize("is_first_release", [False, True])
-def test_private_config_files_are_not_packaged(tree: Path, is_first_release: bool) -> None:
-    if not is_first_release:
-        (tree / "pyproject.toml").write_bytes((wheels.ROOT / "pyproject.toml").read_bytes())
+def test_private_config_files_are_not_packaged(tree: Path) -> None:
+    (tree / "pyproject.toml").write_bytes((wheels.ROOT / "pyproject.toml").read_bytes())
     before = package.of_tree(tree).release
     (tree / "config/tls").mkdir()
     for name in ("hosts.yaml", "cluster.yaml", "token", "resources.yaml", "tls/ca.key", "tls/ca.pem"):
@@ -52,8 +51,8 @@ def test_private_config_files_are_not_packaged(tree: Path, is_first_release: boo
 
 
 def test_shipped_files_are_those_that_the_checkout_lists(tree: Path) -> None:
-    with (tree / "pyproject.toml").open("a") as project:
-        project.write('[tool.hatch.build.targets.wheel]\nonly-include = ["config"]\nexclude = ["*.yaml"]\n')
+    table = '[tool.hatch.build.targets.wheel]\nonly-include = ["config"]\nexclude = ["*.yaml"]\n'
+    (tree / "pyproject.toml").write_text(table)
     assert list(wheels.sources(tree)) == ["pyproject.toml", "config/__init__.py"]
 
 

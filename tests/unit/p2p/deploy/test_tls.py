@@ -23,7 +23,7 @@ def secure(bare: FakeFleet) -> FakeFleet:
 
 @pytest.fixture
 def plain(bare: FakeFleet) -> FakeFleet:
-    """A cluster without TLS whose inventory does not mention it, as earlier releases create."""
+    """A cluster without TLS whose inventory does not mention it."""
     bare.body["tls"] = False
     bare("up")
     del bare.body["tls"]
@@ -57,7 +57,7 @@ def test_own_certificates_need_no_ca(bare: FakeFleet) -> None:
 
 def test_existing_cluster_stays_without_tls_on_any_laptop(plain: FakeFleet) -> None:
     token, files = plain.token, plain.written()
-    plain.checkout("0.2.0")
+    plain.checkout("1.2.0")
     for orders in (["up"], ["restart"], ["upgrade"], ["down", "up"]):
         move_to_another_laptop(plain)
         for order in orders:

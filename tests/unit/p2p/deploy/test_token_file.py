@@ -63,7 +63,6 @@ def test_token_of_an_unfinished_rotation_is_kept(fleet: FakeFleet) -> None:
     old = fleet.token
     rotate(fleet, finished=False)
     fleet.token_file.write_text(NEW)
-    fleet.users = None
     assert "is not finished; repeat it" in fleet("up")
     assert (fleet.token, on_hosts(fleet)) == (NEW, [old] * 3)
 

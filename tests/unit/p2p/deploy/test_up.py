@@ -18,7 +18,7 @@ EACH = ["h1", "h2", "h3"]
 def test_up_makes_a_cluster_of_three_from_nothing(bare: FakeFleet) -> None:
     result = bare.json("up")
     assert result["changed"] is True
-    assert [did[0] for did in result["hosts"].values()] == [f"installed {bare.checkout('0.1.0')}"] * 3
+    assert [did[0] for did in result["hosts"].values()] == [f"installed {bare.checkout('1.1.0')}"] * 3
     assert all(did[-1] == "started" for did in result["hosts"].values())
     rows = bare.rows(result)
     assert all((row["ready"], row["service"], row["state"]) == (True, "nohup", "alive") for row in rows.values())
@@ -141,7 +141,7 @@ def test_full_disk_is_reported_before_anything_is_installed(bare: FakeFleet, mon
 
 def test_up_keeps_the_installed_release_unless_all_nodes_are_down(fleet: FakeFleet) -> None:
     old = fleet.rows()["h1"]["release"]
-    new = fleet.checkout("0.2.0")
+    new = fleet.checkout("1.2.0")
     fleet("down", "--limit", "h1")
     result = fleet.json("up")
     assert {row["release"] for row in result["nodes"]} == {old} and result["hosts"]["h1"] == ["started"]
@@ -151,7 +151,7 @@ def test_up_keeps_the_installed_release_unless_all_nodes_are_down(fleet: FakeFle
 
 
 def test_up_does_not_wait_for_a_node_that_crashes_on_startup(bare: FakeFleet) -> None:
-    bare.machines["h2"].broken = frozenset({bare.checkout("0.1.0")})
+    bare.machines["h2"].broken = frozenset({bare.checkout("1.1.0")})
     output = bare("up", code=1)
     assert "h2: the node exits before it is ready" in output and "its log ends: this release is broken here" in output
 

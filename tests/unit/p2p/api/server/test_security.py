@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.releases import LEVEL, LEVEL_HEADER, PREVIOUS_LEVEL, too_old
 from tests.unit.p2p.api.boxes import TOKEN, boxes
 
 
@@ -45,3 +46,11 @@ async def test_node_without_a_token_rejects_proxied_requests(tmp_path: Path, met
     async with boxes(tmp_path, "a") as nodes:
         refused = await nodes.a.ask(method, path, headers={"X-Forwarded-For": "203.0.113.7"})
         assert (refused.status, "--auth-token-file" in refused.detail) == (401, True)
+
+
+async def test_client_below_the_previous_release_gets_the_upgrade_step(tmp_path: Path) -> None:
+    async with boxes(tmp_path, "a") as nodes:
+        for level in (str(PREVIOUS_LEVEL), str(LEVEL + 1), "", "none", "9" * 5_000):
+            assert (await nodes.a.ask("GET", "/health", headers={LEVEL_HEADER: level})).status == 200
+        response = await nodes.a.ask("GET", "/health", headers={LEVEL_HEADER: str(PREVIOUS_LEVEL - 1)})
+        assert (response.status, response.detail) == (403, too_old("the client"))
