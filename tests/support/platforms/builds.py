@@ -13,6 +13,8 @@ import pytest
 from tests.support.platforms.programs import lack
 from tests.support.repository import GIT
 
+PREVIOUS_RELEASE = "20296193"  # 0.6.0
+TOO_OLD_RELEASE = "ec71545f"  # 0.5.0
 # CHANGELOG.md has their versions.
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "0afae84", "cbc1c88c", "75a3d704", "5a01ac4f"
 FIFTH_RELEASE = "61fb0272"  # 0.4.0
