@@ -106,6 +106,29 @@ def test_closed_pipe_is_not_an_error_and_the_job_finishes(node: NodeProcess, tmp
     assert code == 0 and err.count("closed by its reader") == 1 and "\nend\n" in err and "incomplete" not in err, err
 
 
+def test_program_writes_to_dev_stdout_in_a_pipe(node: NodeProcess, tmp_path: Path) -> None:
+    script = f"echo training; {until(tmp_path / 'gate')}; echo ok > /dev/stdout"
+    process = start(node, *RUN, "--max-attempts", 1, "--", "sh", "-c", script)
+    assert process.stdout.readline() == b"training\n"
+    (tmp_path / "gate").touch()
+    code, out, err = finish(process)
+    assert (code, out) == (0, b"ok\n"), err
+
+
+def test_program_whose_output_is_redirected_to_a_file_can_sync_it(node: NodeProcess, tmp_path: Path) -> None:
+    program = "import os; os.write(1, b'row\\n'); os.fsync(1)"
+    with (tmp_path / "out").open("w") as out:
+        code, _, err = finish(start(node, *RUN, "--max-attempts", 1, "--", sys.executable, "-c", program, stdout=out))
+    assert (code, (tmp_path / "out").read_text()) == (0, "row\n"), err
+
+
+def test_program_that_syncs_its_output_in_a_pipe_gets_log_files(node: NodeProcess) -> None:
+    program = "import os; print('header', flush=True); os.fsync(1); print('row')"
+    code, out, err = finish(start(node, *RUN, "--", sys.executable, "-c", program))
+    assert (code, out) == (0, b"header\nrow\n"), err
+    assert "it was run again with log files" in err
+
+
 def test_program_that_wants_typed_input_gets_a_pointer_to_a_shell(node: NodeProcess) -> None:
     said = inside.p2pctl(*RUN, "--", "sh", "-c", f"{sys.executable} -c 'input()' 2>&1 | tail -1 >&2; exit 1", via=node)
     assert said.code == 1 and "p2pctl jobs shell " in said.err.splitlines()[-1], said.err
