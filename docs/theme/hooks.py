@@ -1,8 +1,7 @@
-"""MkDocs hooks that add the package's guide for coding agents, redirects for moved pages, and llms.txt to the site."""
+"""MkDocs hooks that add the package's guide for coding agents and llms.txt to the site."""
 
 from __future__ import annotations
 
-import posixpath
 import re
 import textwrap
 from collections.abc import Iterator
@@ -16,21 +15,10 @@ from mkdocs.structure.pages import Page
 
 AGENT_GUIDE = Path(__file__).parents[2] / "p2p/cli/skills/p2pctl/SKILL.md"
 NESTED_FENCE = re.compile(r"^ {4}```(\w*)\n(.*?)^ {4}```$", re.MULTILINE | re.DOTALL)
-REDIRECT = """<!DOCTYPE html>
-<html lang="en">
-<meta charset="utf-8">
-<title>This page has moved</title>
-<meta http-equiv="refresh" content="0; url={url}">
-<a href="{url}">This page has moved.</a>
-</html>
-"""
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
     files.append(File.generated(config, "guides/agents.md", abs_src_path=str(AGENT_GUIDE)))
-    for old, new in config.extra["redirects"].items():
-        url = posixpath.relpath(_html(new), posixpath.dirname(old) or ".")
-        files.append(File.generated(config, _html(old), content=REDIRECT.format(url=url)))
 
 
 def on_page_markdown(markdown: str, **_: object) -> str:
@@ -64,7 +52,3 @@ def _pages(item: StructureItem) -> Iterator[Page]:
     elif isinstance(item, Section):
         for child in item.children:
             yield from _pages(child)
-
-
-def _html(page: str) -> str:
-    return page.removesuffix(".md") + ".html"

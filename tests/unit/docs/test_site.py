@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from bench.pictures_diagrams import DIAGRAMS
 from p2p.api.app import routes
@@ -22,12 +21,13 @@ from p2p.features.slurm.commands.options import SBATCH, SRUN
 from p2p.features.slurm.in_job.getopt import ValueRule
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
-from tests.support.platforms import builds
 from tests.support.sources.documents import Page
 
 SITE = sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))
 PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "p2p/cli/skills/p2pctl/SKILL.md", *SITE]
+MANUAL = [name for name in PAGES if name != "CHANGELOG.md"]  # the changelog also names what was removed
 LINK = re.compile(r"\]\((?!https?://|mailto:)([^)#\s]*)(?:#([^)\s]*))?\)")
+IMPORT = re.compile(r"from ((?:p2p|coordination|config|scripts|app)\b[\w.]*) import (\w+(?:, \w+)*)")
 
 
 @pytest.fixture(scope="module")
@@ -57,20 +57,6 @@ def test_no_block_is_shown_as_running_text(site: Path) -> None:
     """Unlike GitHub, Python-Markdown does not recognize an indented fence."""
     for page in site.rglob("*.html"):
         assert not re.search(r"<code>(bash|python|yaml|console|text|json)\n", page.read_text(encoding="utf-8")), page
-
-
-@pytest.mark.system
-def test_every_released_page_still_exists_or_redirects_to_one_that_does(site: Path, tmp_path: Path) -> None:
-    docs = builds.unpack(builds.THIRD_RELEASE, tmp_path) / "docs"
-    released = [str(page.relative_to(docs)) for page in docs.rglob("*.md")]
-    moved = yaml.safe_load((ROOT / "mkdocs.yml").read_text(encoding="utf-8"))["extra"]["redirects"]
-    assert not [name for name in moved if f"docs/{name}" in SITE]
-    for name in {*released, *moved}:
-        page = (site / name).with_suffix(".html")
-        if name in moved:
-            (url,) = re.findall(r'content="0; url=([^"]+)"', page.read_text(encoding="utf-8"))
-            page = page.parent / url
-        assert "<main>" in page.read_text(encoding="utf-8"), name
 
 
 @pytest.mark.system
@@ -204,6 +190,16 @@ def _options(order: Any) -> dict[str, bool]:
     slurm = {"sbatch": SBATCH, "srun": SRUN}.get(order.name, {})  # these commands parse their own options
     names |= {f"--{name}": option.value is not ValueRule.REQUIRED for name, option in slurm.items()}
     return {"--help": True, **names}
+
+
+@pytest.mark.system
+def test_every_mentioned_import_works() -> None:
+    examples = [path.read_text(encoding="utf-8") for path in (ROOT / "examples").rglob("*.py")]
+    statements = set(IMPORT.findall("\n".join([*(Page(name).text for name in MANUAL), *examples])))
+    assert statements
+    for module, names in statements:
+        for name in names.split(", "):
+            assert hasattr(__import__(module, fromlist=[name]), name), f"from {module} import {name}"
 
 
 def test_every_mentioned_endpoint_exists() -> None:

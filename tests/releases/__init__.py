@@ -1,1 +1,0 @@
-"""Runs the black-box tests and documented examples of the earlier releases against this build (docs/testing.md)."""
