@@ -1,6 +1,6 @@
 """A host as the runbooks assume it: a home, a checkout in ``~/p2p-orchestrator``, a node, ``python`` and ``ssh``.
 
-Three things are simulated. Only the released commands use the first two.
+Three things are simulated:
 
 ``pkill``  The real one would kill the nodes of every other test on this machine, and a PID namespace needs privileges.
            The substitute matches with the real ``pgrep``, but signals only processes that run in this home or have it
@@ -33,7 +33,7 @@ import yaml
 from tests.runbook import interpreter
 from tests.runbook.blocks import PYTHON, SETTINGS, SHELL, Block
 from tests.support.nodes import NEVER, ROOT, wait_until
-from tests.support.patience import HUNG, patient
+from tests.support.patience import HUNG
 from tests.support.ports import free_port
 from tests.support.processes import words_of
 
@@ -125,7 +125,6 @@ class Deployment:
             "P2P_CONTAINER_ENGINE": "none",
             "NODE": name,
             "LANG": "C.UTF-8",
-            "WATCH_SECONDS": f"{patient(1):.1f}",
         }
         self.token: str | None = None
         self._blocks = 0
@@ -178,10 +177,10 @@ class Deployment:
     def shell(self, command: str) -> None:
         subprocess.run(["bash", "-e", "-c", command], cwd=self.project, env=self.environment, check=True)
 
-    def pass_time(self, left: float = 0.0) -> None:
-        """Advance the running node's clocks to `left` seconds before the real time."""
+    def pass_time(self) -> None:
+        """Advance the running node's clocks to the real time."""
         staged = self.clock.with_suffix(".new")
-        staged.write_text(str(left))
+        staged.write_text("0")
         staged.replace(self.clock)
 
     def ready(self) -> bool:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import enum
 import re
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from dataclasses import replace
 from pathlib import Path
 from typing import Protocol, TypeVar
@@ -23,14 +22,8 @@ class Place(Protocol):
     def run(self, block: Block) -> Outcome: ...
 
 
-class Source(enum.Enum):
-    RELEASED = "released_commands.md"
-
-
-RELEASED = Source.RELEASED
-# A scene yields once per block and is sent the block's outcome. It yields None for the next block of the page, a host
-# to run that block there, or RELEASED for the next released block.
-Steps = Generator[Place | Source | None, Outcome, None]
+# A scene yields once per block and is sent the block's outcome. It may yield the host on which to run that block.
+Steps = Generator[Place | None, Outcome, None]
 P = TypeVar("P", bound=Place)
 
 
@@ -40,27 +33,23 @@ class Page:
         self.all = blocks.read(path)
         self.sections = blocks.sections([block for block in self.all if block.language != OUTPUT])
 
-    def play(self, section: str, scene: Callable[[P], Steps], place: P, released: Sequence[Block] = ()) -> None:
-        """Runs the scene, which must consume all blocks of the section and all `released` blocks. The page's shell
-        blocks run after the preamble."""
-        current = [
+    def play(self, section: str, scene: Callable[[P], Steps], place: P) -> None:
+        """Runs the scene, which must consume all blocks of the section. Shell blocks run after the preamble."""
+        left = [
             replace(block, text=PREAMBLE + block.text) if block.language == SHELL else block
             for block in self.sections.get(section, ())
         ]
-        old = list(released)
         steps = scene(place)
-        wanted = next(steps)
+        host = next(steps)
         while True:
-            left = old if wanted is RELEASED else current
             assert left, f"the scene of {section!r} expects more blocks than there are"
             block = left.pop(0)
-            host = place if wanted is None or isinstance(wanted, Source) else wanted
-            outcome = host.run(block).check(block)
+            outcome = (host or place).run(block).check(block)
             try:
-                wanted = steps.send(outcome)
+                host = steps.send(outcome)
             except StopIteration:
                 break
-        assert not current + old, f"the scene of {section!r} does not run the block on line {(current + old)[0].line}"
+        assert not left, f"the scene of {section!r} does not run the block on line {left[0].line}"
 
     def check(self) -> None:
         """Checks that the page uses p2pctl, assumes no checkout path, shows little output and has valid links."""

@@ -133,6 +133,7 @@ def test_failures_come_newest_first_with_their_error(used: NodeProcess) -> None:
     assert [failure.failed_at for failure in failures] == sorted((f.failed_at for f in failures), reverse=True)
     assert len(q.get_recent_failures(limit=1)) == 1
     assert "second" in next(failure["error"] for failure in failures if failure.id == jobs[1])
+    assert {(failure.kind, failure.worker) for failure in failures} == {("command", "n1")}
     assert q.purge_failed_jobs(max_age_hours=0) == 2
     assert q.get_recent_failures() == []
     with pytest.raises(Refused):
@@ -145,6 +146,28 @@ def test_health_has_a_verdict_a_message_and_every_metric(used: NodeProcess) -> N
     assert {"queue_depth", "stuck_jobs", "failure_rate", "time_since_completion"} <= set(health.details)
     with pytest.raises(AttributeError, match="no field 'nonsense'; the fields are: details, is_healthy, message"):
         _ = health.nonsense
+
+
+def test_health_names_pending_work_that_does_not_complete(
+    start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = start_node("--no-worker", "--no-populate", health={"idle_seconds": 0.01})
+    monkeypatch.setenv("P2P_URL", node.url)
+    q = get_work_queue()
+    q.add_job(command=["true"])
+    wait_until(lambda: not q.health_check().is_healthy)
+    health = q.health_check()
+    assert health.message.startswith("work is pending and nothing completed")
+    assert health.details["queue_depth"] == 1
+    q.clear_all()
+    assert q.health_check().message == "healthy"
+
+
+def test_variable_of_the_node_sets_the_timeout_of_a_kind(tmp_path: Path) -> None:
+    node = NodeProcess(tmp_path, ["--no-worker", "--no-populate", "--jobs-file", str(ROOT / "config/jobs.yaml")])
+    node.environment = {"RINGRIFT_SELFPLAY_TIMEOUT": "5400"}
+    with node:
+        assert node.job(node.submit(kind="selfplay", command=["true"]))["timeout_seconds"] == 5400
 
 
 def test_clear_all_keeps_running_jobs_by_default(used: NodeProcess) -> None:
@@ -168,7 +191,7 @@ def test_populator_health_reports_its_last_run_and_a_stopped_daemon(
     wait_until(lambda: pop.health_check().details["last_populate_time"])
     health = pop.health_check()
     assert health.is_healthy
-    assert health.details["items_added_hour"] == 12
+    assert health.details["items_added_hour"] == 12 and health.details["kinds"]
     assert abs(health.details["last_populate_time"] - time.time()) < 60
     get_daemon_manager().stop_daemon(DaemonType.QUEUE_POPULATOR)
     health = pop.health_check()
@@ -268,6 +291,7 @@ def test_vanished_workers_job_is_stuck_because_its_lease_expired(
     assert (status, [claimed["id"] for claimed in told["jobs"]]) == (200, [job])
     (found,) = wait_until(lambda: q.get_stuck_jobs(threshold_seconds=0))
     assert found.reason.startswith("lease lapsed: worker ghost silent")
+    assert found.worker == "ghost" and found.claimed_at > 0 and found.seconds_in_progress > 0
     assert q.get_stuck_jobs() == [], "not in progress for the threshold yet"
     assert q.release_stuck_jobs(threshold_seconds=0) == 1
     assert q.get_job(job).state == "pending"

@@ -1,4 +1,4 @@
-"""Runs WORK_QUEUE_STALLS.md and its released commands, each block in its section's situation, on a real node."""
+"""Runs WORK_QUEUE_STALLS.md with each block in its section's situation, on a real node."""
 
 from __future__ import annotations
 
@@ -8,26 +8,25 @@ import pytest
 
 from tests.runbook import pages, scenes
 from tests.runbook.deployment import Deployment
-from tests.support.nodes import ROOT
+from tests.runbook.scenes import PAGE
 
-PAGE = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md")
-RELEASED = pages.Page(Path(__file__).with_name("released_commands.md")).sections
-SECTIONS = [*(RELEASED | PAGE.sections)]
-IN_CI = ("First", "Stall or slow queue?", "Recovery 1: clear stuck jobs", "Restart a node", "Python API")
+IN_CI = ("Recovery 1: clear stuck jobs", "Restart a node", "Python API")
 CAMPAIGN = pytest.mark.campaign("runbooks")
 
 
-@pytest.mark.parametrize("section", [pytest.param(name, marks=[] if name in IN_CI else CAMPAIGN) for name in SECTIONS])
+@pytest.mark.parametrize(
+    "section", [pytest.param(name, marks=[] if name in IN_CI else CAMPAIGN) for name in PAGE.sections]
+)
 def test_section_works_as_documented(section: str, tmp_path: Path) -> None:
     deployment = Deployment(tmp_path / "home", **scenes.SETTINGS[section])
     try:
-        PAGE.play(section, scenes.SCENES[section], deployment, RELEASED.get(section, ()))
+        PAGE.play(section, scenes.SCENES[section], deployment)
     finally:
         deployment.destroy()
 
 
 def test_every_scene_has_its_section() -> None:
-    assert set(scenes.SCENES) == set(SECTIONS)
+    assert set(scenes.SCENES) == set(PAGE.sections)
 
 
 def test_page_follows_the_runbook_rules() -> None:
