@@ -21,6 +21,7 @@ import uv
 import yaml
 
 from coordination.pools.records import MachinePool, OfferedResources
+from p2p.features.pools.joining import MAX_COMMAND_CHARS
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.command import CommandProvider
 from tests.support.nodes import ROOT
@@ -35,6 +36,7 @@ AWKWARD = """it's "$HOME" `x` \\ ; {a}"""
 REPORT = "import json, os, sys; print(json.dumps([sys.argv[1:], [name for name in os.environ if 'P2P' in name]]))"
 JOIN = shlex.join([sys.executable, "-I", "-c", REPORT, AWKWARD])
 OFFER = {"dph_total": 0.5, "inet_down_cost": 0.001, "inet_up_cost": 0.001, "cuda_max_good": 13.0}
+VAST_START_CHARS = 4_048  # the limit of `onstart` in Vast.ai's API specification
 VENDORS = {"skypilot": "sky", "vast": "vastai"}  # recipe: program
 PACKAGES = {"sky": "skypilot", "vastai": "vastai"}
 
@@ -253,6 +255,12 @@ async def test_vast_shuffles_the_five_cheapest_offers(cloud: Cloud) -> None:
     cloud.change(offers=[OFFER | {"id": id, "dph_total": id / 100} for id in range(1, 9)])
     await cloud.provider.up(NAME, JOIN)
     assert cloud.requests("up") == [5]
+
+
+@recipes("vast", real=False)
+async def test_vast_accepts_the_longest_join_command(cloud: Cloud) -> None:
+    await cloud.provider.up(NAME, "x" * MAX_COMMAND_CHARS)
+    assert len(shlex.join(cloud.account.machines[-1]["argv"])) < VAST_START_CHARS
 
 
 @recipes("runpod")
