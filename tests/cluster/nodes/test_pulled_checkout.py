@@ -1,4 +1,4 @@
-"""``git pull`` replaces the code under a released node, which starts programs from the checkout until its restart."""
+"""``git pull`` replaces the code under a node of the previous release, which starts programs from its checkout."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.cli import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
-from tests.support.platforms.builds import THIRD_RELEASE, node_prefix
+from tests.support.platforms.builds import PREVIOUS_RELEASE, node_prefix
 from tests.support.repository import ROOT
 
 SCRIPT = """#!/bin/sh
@@ -36,7 +36,7 @@ def test_jobs_work_between_the_pull_and_the_restart_and_afterwards(tmp_path: Pat
     (project / "train.sh").write_text("test -e built")
     (tmp_path / "batch.sh").write_text(SCRIPT.format(folder=tmp_path))
     node = NodeProcess(tmp_path / "node", ["--no-populate"])
-    node.prefix = node_prefix(THIRD_RELEASE, checkout)
+    node.prefix = node_prefix(PREVIOUS_RELEASE, checkout)
     with node:
         batch = p2pctl("sbatch", "--parsable", tmp_path / "batch.sh", via=node).out.strip()
         wait_until(lambda: log.exists() and "before" in log.read_text())

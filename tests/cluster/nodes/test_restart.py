@@ -16,9 +16,9 @@ from p2p.cli.doctor import asking
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.patience import HUNG
-from tests.support.platforms.builds import RELEASES, unpack
+from tests.support.platforms.builds import PREVIOUS_RELEASE, unpack
 
-OLD = [pytest.param(release, marks=pytest.mark.campaign("crashes")) for release in RELEASES]
+CAMPAIGN = pytest.mark.campaign("crashes")
 
 
 def start(node, checkout, folder):
@@ -28,13 +28,16 @@ def start(node, checkout, folder):
     node.wait_ready()
 
 
-@pytest.mark.parametrize("release", [None, *OLD])
+@pytest.mark.parametrize("release", [None, pytest.param(PREVIOUS_RELEASE, marks=CAMPAIGN)])
 def test_killed_node_returns_to_its_checkout_from_the_home(tmp_path, release):
+    """The other build runs from outside the checkout, so it leaves data without a record of its start."""
     checkout, home, link = tmp_path / "checkout", tmp_path / "home", tmp_path / "link"
     for name in ("scripts", "p2p", "coordination", "config"):
         shutil.copytree(ROOT / name, checkout / name)
     (checkout / "config/cluster.yaml").write_text("node_id: n1")
-    (checkout / "config/jobs.yaml").write_text("kinds: {}")  # the earlier releases cannot read the shipped one
+    (checkout / "config/jobs.yaml").write_text(
+        "kinds: {}"
+    )  # the previous release may be unable to read the shipped one
     home.mkdir()
     link.symlink_to(checkout)
     node = NodeProcess(checkout)
