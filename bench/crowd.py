@@ -24,6 +24,7 @@ import aiohttp
 import msgpack
 from aiohttp import web
 
+from coordination.releases import LEVEL
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.events import Reply, Requested, SetMeta
@@ -31,8 +32,10 @@ from p2p.cluster.membership.hint import NO_LEADER
 from p2p.cluster.membership.member import Member, first_record
 from p2p.cluster.membership.message import Message, News, decode, encode
 from p2p.cluster.transport.gossip import Gossip
+from p2p.node.parts import version
 from p2p.system.ids import ClusterId, DiskId, NodeId
 
+META: dict[str, Any] = {"version": version(), "entries": LEVEL, "priority": 0, "voter": False, "protocol": 1}
 ANNOUNCE_SECONDS = 30.0  # between a member's GPU announcements (`node_info.GPU_META_SECONDS`)
 MODELS = (("NVIDIA H100 80GB HBM3", 81_559, "9.0"), ("NVIDIA A100-SXM4-40GB", 40_960, "8.0"))
 
@@ -79,7 +82,7 @@ class Crowd:
 
     def _meta(self, n: int) -> dict[str, Any]:
         digest = hashlib.sha256(json.dumps(capabilities(n), sort_keys=True).encode()).hexdigest()[:16]
-        told = {"version": "0.1.0", "priority": 0, "voter": False, "protocol": 1, "draining": False, "caps": digest}
+        told = {**META, "draining": False, "caps": digest}
         used = self._draw.randrange(0, 101, 10)
         return {
             **told,
@@ -107,7 +110,7 @@ class Crowd:
             await web.TCPSite(runner, host, self._port).start()
         self._herald = Gossip(
             NodeId("herald"), DiskId("f" * 32), address=f"127.3.0.1:{self._port}", cluster=self.cluster,
-            meta={"version": "0.1.0", "priority": 0, "voter": False, "protocol": 1},
+            meta=META,
         )  # fmt: skip
         await self._herald.start()
         assert self._herald._core is not None

@@ -61,7 +61,7 @@ def cluster(members: int, seed: int, watch: Watch | None = None, *, lifeguard: b
 
 
 def _record(n: int) -> Member:
-    meta: Meta = {"version": "0.1.0", "role": "worker", "priority": 0, "caps": "0f3a9c", "running_jobs": 3, "zone": "a"}
+    meta: Meta = {"version": "x.y.z", "role": "worker", "priority": 0, "caps": "0f3a9c", "running_jobs": 3, "zone": "a"}
     address = f"10.{n >> 16}.{n >> 8 & 255}.{n & 255}:8770"
     node, disk, boot = NodeId(f"gpu-box-{n:04}"), DiskId(f"{n:032x}"), f"{n:016x}"
     return first_record(

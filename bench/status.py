@@ -21,8 +21,10 @@ from typing import Any
 from aiohttp import web
 
 from bench.harness import node, report
+from coordination.releases import LEVEL
 from p2p.cluster.membership.member import first_record
 from p2p.cluster.transport.gossip import Gossip
+from p2p.node.parts import version
 from p2p.system.ids import ClusterId, DiskId, NodeId
 
 GPU = {"model": "H100", "memory_mb": 81_559, "compute_capability": "9.0"}
@@ -59,11 +61,11 @@ async def crowd(url: str, members: int, requests: int, ask: Callable[[str], Any]
     site = web.TCPSite(server, "127.0.0.1", 0)
     await site.start()
     address = f"127.0.0.1:{server.addresses[0][1]}"
-    gossip = Gossip(NodeId("crowd"), DiskId("d" * 32), address=address, cluster=cluster)
+    gossip = Gossip(NodeId("crowd"), DiskId("d" * 32), address=address, cluster=cluster, meta={"entries": LEVEL})
     await gossip.start()
     core = gossip._core
     assert core is not None
-    meta: dict[str, Any] = {"version": "0.1.0", "priority": 0, "running_jobs": 3, "caps": "c"}
+    meta: dict[str, Any] = {"version": version(), "entries": LEVEL, "priority": 0, "running_jobs": 3, "caps": "c"}
     for n in range(members - 2):
         name, disk, boot = NodeId(f"m{n:04}"), DiskId(f"{n:032x}"), f"{n:016x}"
         record = first_record(name, disk, boot, started_ms=1, address=address, cluster=cluster, meta=meta)

@@ -1,4 +1,4 @@
-"""How long does p2pctl take to submit a project that has not changed, compared with the latest release?
+"""How long does p2pctl take to submit a project that has not changed, compared with the previous release?
 
 The project is a git checkout with the small files of `bench.files`. Each build has its own client, node and copy of the
 project, and they take turns. The jobs fit on no node, so only their submission is measured. Each figure is a median.
@@ -23,7 +23,7 @@ from typing import NamedTuple
 from bench.file_jobs import PACKAGES
 from bench.files import make_small
 from bench.harness import ROOT, BenchNode, client_environment, new_folder, node, report
-from tests.support.platforms.builds import LATEST_RELEASE, unpacked
+from tests.support.platforms.builds import PREVIOUS_RELEASE, unpacked
 
 COMMANDS = {"run -d": ["run", "-d"], "submit": ["submit", "--working-dir", "."]}
 WARM_UP_ROUNDS = 3  # p2pctl does not trust the times of files that are only seconds old
@@ -63,7 +63,7 @@ def submitter(tree: Path, bench_node: BenchNode, files: int) -> Callable[[list[s
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("commit", nargs="?", default=LATEST_RELEASE, help="build to compare with")
+    parser.add_argument("commit", nargs="?", default=PREVIOUS_RELEASE, help="build to compare with")
     parser.add_argument("--files", type=int, default=5_000, help="number of files")
     parser.add_argument("--rounds", type=int, default=15, help="submissions per build and command")
     options = parser.parse_args()

@@ -54,30 +54,29 @@ def install(lab: Lab, release: str | None) -> None:
 
 
 class Training:
-    """A submitted job. A release that has no ``p2pctl run`` gets the equivalent options of ``submit``.
+    """A submitted job.
 
     Under ``use-gpu``, the driver shows the program at full utilization until it exits, even while it hangs.
     """
 
     def __init__(self, lab: Lab, job: Job, steps: int) -> None:
         self.job, self._laptop = job, lab.laptop
-        self._has_run = lab.laptop.attempt("p2pctl run --help").returncode == 0
         self._arguments = f"{job.program} {job.name} {steps} {job.megabytes} {job.seconds_per_save}"
         self._project = Folder(lab.laptop, job.name)
         self._project.write(SOURCES)
-        submit = "run -d" if self._has_run else "submit --working-dir . --output out --gpus 1 --max-attempts 100"
+        submit = "run -d"
         python = f"{packages.frameworks()}/bin/python"
         if job.nodes > 1:
             submit += f" --nodes {job.nodes}"
         if job.installs_packages:
             packages.download(*pins.PYTORCH)
             self._project.write({"requirements.txt": "\n".join(pins.PYTORCH)})
-            submit, python = submit + ("" if self._has_run else " --environment requirements.txt"), "python"
+            python = "python"
         self.id = self._project.run(f"p2pctl {submit} -- use-gpu {python} {self._arguments}").strip()
 
     def fetched_weights(self) -> str:
         """The hash of the weights that the user gets from the completed job."""
-        self._project.run(f"p2pctl run --attach {self.id}" if self._has_run else f"p2pctl fetch {self.id} .")
+        self._project.run(f"p2pctl run --attach {self.id}")
         return _hash(self._project.path(WEIGHTS))
 
     def undisturbed_weights(self) -> str:

@@ -1,4 +1,4 @@
-"""Runs a node of any build, and appends a line to ``work.log`` for each piece of its work.
+"""Runs a node, and appends a line to ``work.log`` for each piece of its work.
 
 Usage: python -P counted_node.py PYTHON PROGRAM [FLAG ...]
 
@@ -15,7 +15,6 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from typing import Any
@@ -24,6 +23,7 @@ from aiohttp import web
 
 from p2p.raft.driver import Driver
 from p2p.system import syscalls
+from p2p.system.batched_threads import BatchedThreads
 
 LOG = "work.log"
 BATCH = "_Batch._work"  # its calls are counted instead
@@ -56,16 +56,13 @@ def main() -> None:
     count = partial(_count, os.open(LOG, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600))
     count("requests", web.BaseRequest, "__init__", lambda request, message, *_: _route_of(message))
     count("thread hops", ThreadPoolExecutor, "submit", lambda pool, work, *_: _name_of(work))
+    count("thread hops", BatchedThreads, "run", lambda threads, work, *_: _name_of(work))
     count("new threads", threading.Thread, "start", lambda thread: thread.name.rstrip("0123456789"))
     count("fsyncs", os, "fsync", lambda _: "fsync")
     count("fsyncs", os, "fdatasync", lambda _: "fdatasync")
     count("fsyncs", syscalls, "sync_file_system", lambda _: "syncfs")
     count("new connections", socket.socket, "connect", lambda *_: "connect")
     count("journal entries", Driver, "propose", lambda *_: "entry")
-    with suppress(ImportError):  # releases up to 0.4.0 have no batches
-        from p2p.system.batched_threads import BatchedThreads
-
-        count("thread hops", BatchedThreads, "run", lambda threads, work, *_: _name_of(work))
     sys.argv = sys.argv[2:]
     runpy.run_path(sys.argv[0], run_name="__main__")
 

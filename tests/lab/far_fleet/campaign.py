@@ -7,11 +7,8 @@ import json
 import random
 import shutil
 import tempfile
-import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass, field
 from http.client import HTTPException
 from pathlib import Path
@@ -19,14 +16,13 @@ from typing import Any
 
 import psutil
 
-from tests.lab.far_fleet import records, workload
+from tests.lab.far_fleet import records
 from tests.lab.far_fleet.fleet import HOME, HOSTS, NAMES, Fleet, prepare_checkout
 from tests.lab.far_fleet.workload import Workload
 from tests.lab.lab import Lab, eventually
 
 VICTIMS = ("leader", "other", "leader", HOME, "leader", "other")
 LONGEST_WARM_UP_SECONDS = 120
-POPULATOR_SECONDS = 10
 FETCH_ROUNDS = 3
 FETCH_PAUSE_SECONDS = 8
 FETCH_THREADS = 16
@@ -49,15 +45,13 @@ def run(plan: Plan, folder: Path) -> None:
         Path(shutil.copy(Path(__file__).with_name("program.py"), folder)).chmod(0o644)
         checkout = Path(scratch, "p2p")
         prepare_checkout(plan.commit, checkout)
-        kinds_have_files = (checkout / "coordination/leader/definitions").exists()
         fleet = Fleet(lab)
-        fleet.install(checkout, plan.workload.jobs_file(kinds_have_files=kinds_have_files))
+        fleet.install(checkout, plan.workload.jobs_file())
         campaign = Campaign(plan, fleet, folder)
         with fleet.far_apart(plan.seed, plan.congestion_control):
             campaign.start()
-            with nullcontext() if kinds_have_files else campaign.populating():
-                campaign.warm_up()
-                campaign.measure()
+            campaign.warm_up()
+            campaign.measure()
         campaign.fetch_games()
 
 
@@ -111,31 +105,6 @@ class Campaign:
             self._boot(HOME)
             self._fetch(missing, rounds=2 * FETCH_ROUNDS)
         self._note("checked")
-
-    @contextmanager
-    def populating(self) -> Iterator[None]:
-        stop = threading.Event()
-
-        def populate() -> None:
-            while not stop.wait(POPULATOR_SECONDS):
-                self._top_up()
-
-        threading.Thread(target=populate, daemon=True).start()
-        try:
-            yield
-        finally:
-            stop.set()
-
-    def _top_up(self) -> None:
-        page = self._try("GET", "/jobs?limit=60")
-        if page is None:
-            return
-        unfinished = [job["kind"] for job in page["jobs"] if job["state"] not in ("completed", "failed", "cancelled")]
-        jobs = []
-        for kind, count in workload.UNFINISHED.items():
-            jobs += [workload.job(kind)] * (count - unfinished.count(kind))
-        if jobs:
-            self._try("POST", "/jobs", {"jobs": jobs})
 
     def _victim(self, role: str) -> str:
         elected = [event for event in records.read_events(self._folder) if event.name == "LEADER_ELECTED"]

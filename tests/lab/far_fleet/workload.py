@@ -1,8 +1,4 @@
-"""The loop of docs/operating/self-play.md, with a GPU for each job, and more self-play so that work is always queued.
-
-The kinds of 0.4.0 cannot name inputs or outputs. For such a build, the campaign submits the jobs of `UNFINISHED` at the
-populator's pace. The loop and the jobs themselves are the same for every build.
-"""
+"""The loop of docs/operating/self-play.md, with a GPU for each job, and enough self-play to keep work queued."""
 
 from __future__ import annotations
 
@@ -24,13 +20,12 @@ class Workload:
     games_mb: float = 1  # of one job; incompressible
     model_mb: float = 4  # a million parameters
 
-    def jobs_file(self, *, kinds_have_files: bool) -> dict[str, Any]:
+    def jobs_file(self) -> dict[str, Any]:
         kinds: dict[str, dict[str, Any]] = {
             kind: {"command": self._command(kind, self.job_seconds), "requires": {"gpus": 1}} for kind in FILES
         }
-        if kinds_have_files:
-            for kind, count in UNFINISHED.items():
-                kinds[kind] |= {**FILES[kind], "populate": {"pending": count}}
+        for kind, count in UNFINISHED.items():
+            kinds[kind] |= {**FILES[kind], "populate": {"pending": count}}
         iteration = [
             {**job("selfplay"), "priority": 60, "array": "1-3"},
             {**job("training"), "priority": 60, "from": {"games": "#0"}},
