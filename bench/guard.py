@@ -1,10 +1,14 @@
-"""Compare this build's speed with the previous release, or with a commit. Exits with 1 if this build is too slow.
+"""Compare this build's speed with the best release, or with given commits. Exits with 1 if this build is too slow.
 
-Usage: python -m bench.guard [COMMIT]
+Usage: python -m bench.guard [COMMIT ...]
 
-The two builds take turns at the same work, so that other load on the machine affects both alike. The ratio of the
-medians must be at least `NOISE_MARGIN`. A measure that fails is repeated, up to `TRIES` times in all, because noise
-passes and a slow build stays slow. The array with files (`bench.file_jobs`) is compared by CPU time.
+Each measure first finds the release that is fastest at it, so that small losses cannot add up over releases. That
+release and this build then take turns at the same work, so that other load on the machine affects both alike.
+The ratio of the medians must be at least `NOISE_MARGIN`, less the measure's allowance. A measure that fails is
+repeated, up to `TRIES` times in all, because noise passes and a slow build stays slow.
+
+The array with files (`bench.file_jobs`) is compared by CPU time. Releases up to 0.4.0 were far slower at it, so this
+build must also keep its gain over that release.
 
 The cost of authentication is measured the same way: this build with tokens against itself without. It leaves
 confinement off, which `bench.confinement` measures.
@@ -19,7 +23,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -33,7 +37,7 @@ from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.peers.file_tasks import cpu_seconds
 from bench.throughput import noop, real
-from tests.support.platforms.builds import PREVIOUS_RELEASE, unpacked
+from tests.support.platforms.builds import RELEASES, unpacked
 
 NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5
@@ -41,7 +45,8 @@ BATCH = 1_000
 STARTS, START_ROUNDS = 10, 30  # short turns: the speed of a shared machine changes within a second
 REST_SECONDS = 10
 ARRAY_JOBS = 300
-TOKEN_ALLOWANCE = 0.05  # of the rate without tokens
+ARRAY_BASE = "61fb0272"  # 0.4.0
+ARRAY_GAIN = 6.0
 
 
 def noops(bench_node: BenchNode) -> float:
@@ -77,28 +82,30 @@ def resident_mb(tree: Path) -> float:
 
 
 class Measure(NamedTuple):
-    """A rate (higher is better), the nodes' flags, and the number of turns."""
+    """A rate (higher is better), the nodes' flags, the number of turns, and the allowance."""
 
     rate: Callable[[BenchNode], float]
     flags: tuple[str, ...] = ()
     rounds: int = ROUNDS
+    allowed_fraction: float = 0.0  # of the other build's rate
+
+    @property
+    def least_ratio(self) -> float:
+        """The lowest ratio to the other build's rate that passes."""
+        return NOISE_MARGIN * (1 - self.allowed_fraction)
 
 
-class Comparison(NamedTuple):
-    """How many times as fast the tested node is, and the lowest ratio that passes."""
-
-    ratio: float
-    least_ratio: float
-
-
+# The allowances are what 0.3.0 lost (docs/internals/benchmarks.md). Do not raise them for a later release's losses.
 # Starts come first: ext4 creates files slowly for a while after thousands were deleted.
 MEASURES = {
-    "the start of a single job": Measure(starts, rounds=START_ROUNDS),
+    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_fraction=0.27),
     "no-op jobs": Measure(noops, ("--no-worker",)),
     "jobs that run /bin/true": Measure(processes),
-    "idle nodes, by CPU time": Measure(rest),
+    "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.35),
 }
-WITH_TOKENS = {name: measure for name, measure in MEASURES.items() if measure.rate is not rest}
+WITH_TOKENS = {
+    name: measure._replace(allowed_fraction=0.05) for name, measure in MEASURES.items() if measure.rate is not rest
+}
 
 Starter = Callable[..., AbstractContextManager[BenchNode]]
 
@@ -108,47 +115,66 @@ def median_rates(measure: Measure, nodes: Sequence[BenchNode]) -> list[float]:
     return [median(rates) for rates in zip(*turns, strict=True)]
 
 
-def compare(measure: Measure, tested: Starter, reference: Starter, least_ratio: float = NOISE_MARGIN) -> Comparison:
-    """The first try that passes, or the last."""
+def fastest(measure: Measure, builds: dict[str, Starter]) -> str:
+    """The commit with the highest rate. `compare` measures it afresh, because the winner has probably been lucky."""
+    if len(builds) == 1:
+        return next(iter(builds))
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(start(*measure.flags)) for start in builds.values()]
+        return max(zip(median_rates(measure, nodes), builds, strict=True))[1]
+
+
+def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[float, float]:
+    """How many times as fast the tested node is, and the lowest ratio that passes: of the first try that passes, or
+    of the last."""
     with tested(*measure.flags) as ours, reference(*measure.flags) as theirs:
         for bench_node in (ours, theirs):
             measure.rate(bench_node)  # warm up
         for _ in range(TRIES):
             mine, its = median_rates(measure, (ours, theirs))
-            if mine / its >= least_ratio:
+            if mine / its >= measure.least_ratio:
                 break
-        return Comparison(mine / its, least_ratio)
+        return mine / its, measure.least_ratio
 
 
-def compare_arrays(tree: Path) -> Comparison:
+def compare_arrays(tree: Path, gain: float) -> tuple[float, float]:
     """As `compare`, for the array with files. Only one cluster runs at a time."""
+    least_ratio = NOISE_MARGIN * gain
     for _ in range(TRIES):
         mine, its = (file_jobs.one_round(build, ["files"], ARRAY_JOBS)["files"].cpu_ms for build in (ROOT, tree))
-        if its / mine >= NOISE_MARGIN:
+        if its / mine >= least_ratio:
             break
-    return Comparison(its / mine, NOISE_MARGIN)
+    return its / mine, least_ratio
 
 
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("commit", nargs="?", metavar="COMMIT", default=PREVIOUS_RELEASE, help="build to compare with")
-    commit = flags.parse_args().commit
+    flags.add_argument("commits", nargs="*", metavar="COMMIT", default=RELEASES, help="compare without allowances")
+    commits = flags.parse_args().commits
+    found = {}
     with tempfile.TemporaryDirectory() as folder:
-        if not unpacked(commit, other := Path(folder)):
-            flags.error(f"this clone does not have {commit}")
-        for tree, package in product((ROOT, other), file_jobs.PACKAGES):
+        trees = {commit: Path(folder, str(number)) for number, commit in enumerate(commits)}
+        if missing := [commit for commit, tree in trees.items() if not unpacked(commit, tree)]:
+            flags.error(f"this clone does not have {', '.join(missing)}")
+        for tree, package in product((ROOT, *trees.values()), file_jobs.PACKAGES):
             compileall.compile_dir(tree / package, quiet=2)  # a node that compiles at startup uses 15 MB more
-        memory = {"this build": resident_mb(ROOT), commit: resident_mb(other)}
-        other_node = partial(node, tree=other)
-        found = {(name, commit): compare(measure, node, other_node) for name, measure in MEASURES.items()}
-        found["an array with files, by CPU time", commit] = compare_arrays(other)
-    with_tokens, least_ratio = partial(team_node, confines=False), NOISE_MARGIN * (1 - TOKEN_ALLOWANCE)
+        memory = {name: resident_mb(tree) for name, tree in {"this build": ROOT, **trees}.items()}
+        builds: dict[str, Starter] = {commit: partial(node, tree=tree) for commit, tree in trees.items()}
+        for name, measure in MEASURES.items():
+            best = fastest(measure, builds)
+            allowed = measure.allowed_fraction if commits is RELEASES else 0.0
+            found[name, best] = compare(measure._replace(allowed_fraction=allowed), node, builds[best])
+        before_base = RELEASES[: RELEASES.index(ARRAY_BASE)]
+        for commit in commits:
+            if commit not in before_base:
+                gain = ARRAY_GAIN if commit == ARRAY_BASE else 1.0
+                found["an array with files, by CPU time", commit] = compare_arrays(trees[commit], gain)
     for name, measure in WITH_TOKENS.items():
-        found[f"{name}, with tokens", "without"] = compare(measure, with_tokens, node, least_ratio)
-    for (name, reference), (ratio, least) in found.items():
-        print(f"{name}: {ratio:.2f} times as fast as {reference} (minimum: {least:.2f})")
+        found[f"{name}, with tokens", "without"] = compare(measure, partial(team_node, confines=False), node)
+    for (name, other), (times, least) in found.items():
+        print(f"{name}: {times:.2f} times as fast as {other} (minimum: {least:.2f})")
     print("a node with its runner takes", ", ".join(f"{size:.1f} MB in {name}" for name, size in memory.items()))
-    return int(any(ratio < least for ratio, least in found.values()))
+    return int(any(times < least for times, least in found.values()))
 
 
 if __name__ == "__main__":
