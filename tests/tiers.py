@@ -45,7 +45,7 @@ PARTS = {
     "cpython": "CPython's tests of sockets, processes and files, confined and unconfined",
     "qemu": "a member's jobs on Debian's real Linux 6.1, in a virtual machine",
     "hosts": "in the lab: guides and features that CI tests on one machine, repeated on separate hosts",
-    "churn": "in the lab: machines are replaced at a fixed pace, and an upgrade from the previous release",
+    "churn": "in the lab: machines are replaced at a fixed pace",
     "unattended": "in the lab: a self-play fleet gets a new definition, loses its leader, and stalls in five ways",
     "small-disks": "in the lab: a learning fleet passes 20 times its disks through them in an hour",
     "far-apart": "in the lab: a self-play fleet at three distant sites, with packet loss and power cuts",
