@@ -11,7 +11,7 @@ import json
 import re
 from typing import Any
 
-from config import fast_json
+import pydantic_core
 
 _TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|//[^\r\n]*|/\*.*?\*/|#[^\r\n]*', re.DOTALL)
 _COMMA = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|,(?=\s*[\]}])', re.DOTALL)
@@ -39,19 +39,19 @@ class LiteralFloat(float):
 
 
 def compact(value: Any) -> bytes:
-    """Encodes compact ASCII JSON like `json.dumps`, but five times faster. ``NaN`` becomes ``null``."""
+    """Encodes compact ASCII JSON like `json.dumps`, but several times faster. ``NaN`` becomes ``null``."""
     try:
-        text = fast_json.dumps(value)
-    except fast_json.ERRORS:  # an integer beyond 64 bits, a lone surrogate, or a key that is not a string
+        text = pydantic_core.to_json(value, inf_nan_mode="null")
+    except ValueError:  # a lone surrogate, or very deep nesting
         text = b"\xff"
     return text if text.isascii() else json.dumps(value, separators=(",", ":")).encode("ascii")
 
 
 def read(text: bytes | str) -> Any:
-    """Decodes JSON that `compact` or an earlier release wrote."""
+    """Decodes JSON that a node wrote."""
     try:
-        return fast_json.loads(text)
-    except ValueError:  # a lone surrogate
+        return pydantic_core.from_json(text)
+    except ValueError:  # a lone surrogate, or very deep nesting
         return json.loads(text)
 
 

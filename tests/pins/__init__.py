@@ -19,6 +19,7 @@ _PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8")
 NODE = ("pip", *_PYPROJECT["project"]["dependencies"])
 PROJECT = (
     *(*NODE, "setuptools", "wheel", "editables", *_PYPROJECT["build-system"]["requires"]),
+    "orjson",  # for 0.6.0, which the upgrade tests install
     *_PYPROJECT["project"]["optional-dependencies"]["examples"],
 )
 PYTORCH = ("torch==2.13.0", "numpy")

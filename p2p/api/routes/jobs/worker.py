@@ -198,6 +198,8 @@ def _json_bytes(name: str, value: Any, limit: int) -> bytes | None:
         encoded = json_text.compact(value)
         if b"N" in encoded or b"null" in encoded:  # it may have been NaN
             encoded = json.dumps(value, separators=(",", ":"), allow_nan=False).encode("ascii")
+        elif b'"' in encoded:  # it may have been bytes, which only this call rejects
+            json.dumps(value)
     except (TypeError, ValueError) as error:
         raise InvalidInput(name, f"is not JSON: {error}") from None
     if len(encoded) > limit:
