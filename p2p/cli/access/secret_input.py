@@ -6,19 +6,14 @@ may be the start of a value in base 64.
 
 from __future__ import annotations
 
+import io
 import re
 from typing import NamedTuple
 
 from config.secret_names import SHORTEST_MASKED
 
-_START = r"[ \t]*(?:(?:export|set|declare -x)[ \t]+|\$env:)?(?P<name>[A-Za-z_][\w.-]*)[ \t]*="
-_ASSIGNMENT = re.compile(
-    _START + r"""(?:[ \t]*(?:"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>[^']*)')[ \t;]*(?:#[^\n]*)?"""
-    r"""|(?![ \t]*["'])(?P<bare>[^\n]*))(?:\n|\Z)""",
-    re.DOTALL,
-)
-_BLANK = re.compile(r"[ \t]*(?:#[^\n]*)?(?:\n|\Z)")  # or a comment
-_ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "$", "`": "`"}
+_NAME = re.compile(r"[A-Za-z_][\w.-]*")
+_ASSIGNS = r"(?m)^[ \t]*(?:(?:export|set|declare -x)[ \t]+|\$env:)?{}[ \t]*="  # also in the syntax of a shell
 
 
 class SecretInput(NamedTuple):
@@ -28,22 +23,29 @@ class SecretInput(NamedTuple):
 
 class _Variable(NamedTuple):
     line: int
-    found: re.Match[str]
+    name: str
+    value: str
+    written: str  # the value in the file, with its quotes and comment
+
+    @property
+    def is_quoted(self) -> bool:
+        return self.written.startswith(("'", '"'))
 
 
 def value_in(text: str, name: str) -> SecretInput:
     """The value of the secret `name`. Raises ValueError with a message that continues "the value"."""
     lines = text.replace("\r", "\n")
     variables, bad_line = _variables(lines)
-    if bad_line is None and (own := [variable for variable in variables if variable.found["name"] == name]):
+    if bad_line is not None and re.search(_ASSIGNS.format(re.escape(name)), lines):
+        raise ValueError(
+            f"looks like a .env file that sets {name}, but line {bad_line} is not NAME=VALUE with matching quotes; "
+            "correct that line, or give the secret another name to store the whole input"
+        )
+    if own := [variable for variable in variables if variable.name == name]:
         value = _of_variable(own[-1])  # as in a shell
     else:
         value = _verbatim(text)
-        if any((start := re.match(_START, line)) and start["name"] == name for line in lines.split("\n")):
-            if "\n" not in value.text:
-                raise ValueError(f"starts with {name}=, but the quotes after that do not enclose the rest")
-            value.notes.append(f"the whole input was stored, not only {name}: line {bad_line} is not NAME=VALUE")
-        elif bad_line is None and any(map(_is_typical, variables)):
+        if any(map(_is_typical, variables)):
             value.notes.append(
                 f"the input looks like NAME=VALUE but does not set {name}, so all of it was stored; "
                 "to store one variable, give the secret that variable's name"
@@ -52,38 +54,37 @@ def value_in(text: str, name: str) -> SecretInput:
 
 
 def _variables(text: str) -> tuple[list[_Variable], int | None]:
-    """The assignments up to the first line that does not belong in a ``.env`` file, and the number of that line."""
-    variables: list[_Variable] = []
-    at, line = 0, 1
-    while at < len(text):
-        if (found := _BLANK.match(text, at) or _ASSIGNMENT.match(text, at)) is None:
-            return variables, line
-        if found.re is _ASSIGNMENT:
-            variables.append(_Variable(line, found))
-        at, line = found.end(), line + found[0].count("\n")
+    """The assignments of a ``.env`` file, or none and the number of the first line that does not belong in one."""
+    from dotenv.parser import parse_stream  # lazy, for the start time of `p2pctl`; unlike `dotenv_values`, it has lines
+
+    variables = []
+    for name, value, (source, start), is_invalid in parse_stream(io.StringIO(text)):
+        line = start + source.removesuffix(source.lstrip()).count("\n")  # the source includes blank lines above it
+        if is_invalid or (name is not None and (value is None or not _NAME.fullmatch(name))):
+            return [], line
+        if name is not None and value is not None:
+            variables.append(_Variable(line, name, value, source.partition("=")[2].strip()))
     return variables, None
 
 
 def _is_typical(variable: _Variable) -> bool:
     """Whether this looks like an environment variable, unlike ``YWJj==`` or ``host=db user=ann``."""
-    name, bare = variable.found["name"], variable.found["bare"]
-    return bare is None or (name.isupper() and bare.strip("=") != "")
+    return variable.is_quoted or (variable.name.isupper() and variable.value.strip("=") != "")
 
 
 def _of_variable(variable: _Variable) -> SecretInput:
-    line, found = variable
-    note = f"stored only the value of {found['name']} in line {line}"
-    if found["double"] is not None:
-        text = re.sub(r"\\(.)", lambda escape: _ESCAPES.get(escape[1], escape[0]), found["double"])
-        note += ", without its quotes" + " and with its backslash escapes resolved" * (text != found["double"])
-    elif found["single"] is not None:
-        text, note = found["single"], f"{note}, without its quotes"
-    else:
-        text, *comment = re.split(r"[ \t]#", found["bare"], maxsplit=1)
-        text, note = text.strip(), note + ", without the comment after it" * bool(comment)
+    line, name, text, written = variable
     if not text:
-        raise ValueError(f"of {found['name']} in line {line} is empty")
-    if found["single"] is None and re.search(r"\$[{(]|^\$[A-Z_]+$", text):
+        raise ValueError(f"of {name} in line {line} is empty")
+    note = f"stored only the value of {name} in line {line}"
+    if variable.is_quoted:
+        is_as_written = written[1:].startswith(text + written[0])
+        note += ", without its quotes" + " and with its backslash escapes resolved" * (not is_as_written)
+    elif text != written:
+        note += ", without the comment after it"
+    if written.startswith('"') and re.search(r"\\[$`]", text):
+        note += "; a backslash before $ or ` was kept"
+    if not written.startswith("'") and re.search(r"\$[{(]|^\$[A-Z_]+$", text):
         note += "; it seems to refer to a variable or a command, which was not expanded"
     return SecretInput(text, [note])
 
