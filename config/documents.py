@@ -7,7 +7,7 @@ text can always be recovered. Keys are always strings. `config.typed` then conve
 
 from __future__ import annotations
 
-import codecs
+import json
 import os
 import re
 from pathlib import Path
@@ -16,13 +16,7 @@ from typing import Any, BinaryIO
 MOST_REPEATED = 1_000_000  # maximum number of values that aliases may add
 MOST_LEVELS = 64
 MOST_BYTES = 16 << 20  # default limit on the size of a file
-_MARKS = (  # UTF-32 first, because its BOM starts with that of UTF-16
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+_ZERO_BYTES = "contains zero bytes, like binary data or text that is partly UTF-16: save it as UTF-8"
 _WHOLE = re.compile(r"-?(?:0|[1-9][0-9]{0,17})")
 _DECIMAL = re.compile(r"-?(?:0|[1-9][0-9]{0,17})\.[0-9]{1,17}")
 _NOTHING = ("", "~", "null", "Null", "NULL")
@@ -109,20 +103,20 @@ def _too_large(limit: int) -> Unreadable:
     return Unreadable(f"is too large: a file of this kind has at most {size}")
 
 
-def decode(raw: bytes) -> str:
-    """Decodes UTF-8, or another Unicode encoding with a byte order mark. Raises Unreadable."""
-    encoding = next((name for mark, name in _MARKS if raw.startswith(mark)), "utf-8")
+def decode(raw: bytes, *, may_be_binary: bool = False) -> str:
+    """Decodes UTF-8, UTF-16 or UTF-32. Raises Unreadable. Input that `may_be_binary` needs a byte order mark unless it
+    is UTF-8, because other data with zero bytes, such as the output of ``find -print0``, passes for UTF-16."""
+    encoding = json.detect_encoding(raw)
+    if may_be_binary and encoding.endswith(("-le", "-be")):
+        raise Unreadable(_ZERO_BYTES)
     try:
-        text = raw.decode(encoding).removeprefix("\ufeff")
+        text = raw.decode(encoding).lstrip("\ufeff")  # a conversion may have added a second mark
     except UnicodeDecodeError as error:
-        line = raw[: error.start].count(b"\n") + 1 if encoding == "utf-8" else 0
-        found = f"byte 0x{raw[error.start]:02x}" if error.start < len(raw) else "its end"
-        raise Unreadable(f"is not {encoding.upper()} ({found}): save it as UTF-8", line) from None
+        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
+        found = f"{error.encoding.upper()} (byte 0x{error.object[error.start]:02x})"
+        raise Unreadable(f"is not {found}: save it as UTF-8", line) from None
     if "\0" in text:
-        raise Unreadable(
-            "contains zero bytes, like UTF-16 without a byte order mark: save it as UTF-8",
-            text.count("\n", 0, text.index("\0")) + 1,
-        )
+        raise Unreadable(_ZERO_BYTES, text.count("\n", 0, text.index("\0")) + 1)
     return text
 
 

@@ -45,7 +45,7 @@ These rules apply to `cluster.yaml`, `jobs.yaml`, the `--resources` file and [`h
 | `x-small: &small {cpus: 1}` | ignored: keys that start with `x-` can hold anchors |
 | `~/p2p`, `$HOME/p2p`, `$SCRATCH/p2p` | a path, expanded as in a shell |
 
-Files are UTF-8, or UTF-16 or UTF-32 with a byte-order mark. Text needs quotes if it starts with `@`, `*`, `&` or `%`,
+Files are UTF-8, UTF-16 or UTF-32. Text needs quotes if it starts with `@`, `*`, `&` or `%`,
 or contains a colon followed by a space. Errors, including duplicate keys, are reported with their file and line. In
 token and webhook files, blank lines and lines that start with `#` are skipped.
 """

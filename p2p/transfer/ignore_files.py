@@ -2,12 +2,18 @@
 
 A ``.gitignore`` means exactly what it means to git. A ``.p2pignore`` also accepts what people often type and git would
 silently never match: CR line ends, indentation, a leading ``./`` and a comment after the pattern.
+
+Git cannot read the lines that PowerShell writes or appends in UTF-16. They exclude files all the same, because a missed
+pattern could upload a secret.
 """
 
 from __future__ import annotations
 
+import codecs
+import json
 import os
 import re
+import sys
 import warnings
 from collections.abc import Iterable
 from functools import cached_property
@@ -39,18 +45,19 @@ class IgnoreLine(NamedTuple):
 
 
 class IgnoreFile:
-    """One ignore file. It is not `is_known_to_git` if it is in UTF-16, as some Windows tools write it."""
+    """One ignore file, in one or more readings. It is not `is_known_to_git` if it has zero bytes."""
 
-    def __init__(self, text: str, *, name: str = "", is_known_to_git: bool = True, is_lenient: bool = False) -> None:
+    def __init__(self, *texts: str, name: str = "", is_known_to_git: bool = True, is_lenient: bool = False) -> None:
         self.name, self.is_known_to_git = name, is_known_to_git
-        self._rows = re.split(r"\r\n|\r|\n" if is_lenient else r"\r?\n", text.removesuffix("\r"))
+        ends = re.compile(r"\r\n|\r|\n" if is_lenient else r"\r?\n")
+        self._rows = [row for text in texts for row in enumerate(ends.split(text.removesuffix("\r")), 1)]
         self._is_lenient = is_lenient
         self._used: set[IgnoreLine] = set()
 
     @cached_property
     def _lines(self) -> list[IgnoreLine]:
         """The last one first."""
-        numbered = list(enumerate(self._rows, 1))
+        numbered = self._rows
         if self._is_lenient:
             numbered = [(number, reading) for number, row in numbered for reading in _readings(row)]
         return [line for number, row in numbered if (line := _line(row, number)) is not None][::-1]
@@ -58,7 +65,9 @@ class IgnoreFile:
     @property
     def warnings(self) -> list[str]:
         """``LINE: message`` for each line that probably does not do what its author meant."""
-        doubts = ((number, row, _doubt(row, self._is_lenient)) for number, row in enumerate(self._rows, 1))
+        if not self.is_known_to_git:
+            return ["1: the file is wholly or partly UTF-16, which git cannot read; save it as UTF-8"]
+        doubts = ((number, row, _doubt(row, self._is_lenient)) for number, row in self._rows)
         return [f"{number}: {row[:80]!r} {doubt}" for number, row, doubt in doubts if doubt]
 
     @cached_property
@@ -128,6 +137,8 @@ def _doubt(row: str, is_lenient: bool) -> str:
     pattern = _as_meant(row)
     if not pattern or pattern.startswith("#"):
         return ""
+    if "\ufffd" in os.fsencode(pattern).decode(errors="replace"):
+        return "is not UTF-8, and matches only names in the same encoding; save the file as UTF-8"
     if not is_lenient and pattern != row.rstrip(" ") and not pattern.endswith("\\ "):
         return f"is taken literally, as by git; did you mean {pattern[:80]!r}?"
     if is_lenient and _POSSIBLE_COMMENT.search(pattern):
@@ -165,20 +176,31 @@ def _any_of(lines: Iterable[IgnoreLine]) -> re.Pattern[str]:
 
 
 def read(path: Path, name: str, *, is_lenient: bool = False) -> IgnoreFile:
-    """Reads a Unicode ignore file, or else compares bytes as git does. Raises BadTree if it is not text."""
+    """Raises BadTree if the file cannot be read, or if a lenient one is not Unicode text."""
     try:
         raw = documents.read_bytes(path)
+        if not is_lenient:
+            return _of_git(raw, name)
+        return IgnoreFile(_as_names(documents.decode(raw).encode()), name=name, is_lenient=True)
     except documents.Unreadable as error:
         raise BadTree(f"{shown(os.fsencode(name))} {error.sentence}") from None
     except OSError as error:
         raise BadTree(f"{shown(os.fsencode(name))} cannot be read: {error.strerror}") from None
-    try:
-        text = documents.decode(raw)
-    except documents.Unreadable as error:
-        if b"\0" in raw:
-            raise BadTree(f"{shown(os.fsencode(name))} {error.sentence}") from None
-        text = os.fsdecode(raw)
-    return IgnoreFile(text, name=name, is_known_to_git=b"\0" not in raw, is_lenient=is_lenient)
+
+
+def _of_git(raw: bytes, name: str) -> IgnoreFile:
+    """Accepts any content."""
+    text = _as_names(raw.removeprefix(codecs.BOM_UTF8))
+    if "\0" not in text:
+        return IgnoreFile(text, name=name)
+    # The first reading has the ASCII patterns even of a file that mixes encodings.
+    readings = text.replace("\0", ""), raw.decode(json.detect_encoding(raw), "replace")
+    return IgnoreFile(*readings, name=name, is_known_to_git=False)
+
+
+def _as_names(raw: bytes) -> str:
+    """Decodes patterns as file names are decoded, so that matching compares bytes, as git does."""
+    return raw.decode(sys.getfilesystemencoding(), "surrogateescape")
 
 
 class IgnoreLevel(NamedTuple):
@@ -202,7 +224,8 @@ class IgnoreLevel(NamedTuple):
         level: IgnoreLevel | None = self
         while level is not None:
             line = level.file.line_for(path[level.length :], name, is_folder=is_folder)
-            if line is not None:
+            # A `!` line that git cannot read must not include what another file excludes.
+            if line is not None and (line.leaves_out or level.file.is_known_to_git):
                 return level.file, line
             level = level.above
         return None

@@ -4,7 +4,7 @@ The submitter reads the files from its disk and the node from its store, and bot
 
 from __future__ import annotations
 
-import codecs
+import json
 import posixpath
 import re
 import tomllib
@@ -32,9 +32,8 @@ class ProjectFileReader(Protocol):
 
 
 def decoded(raw: bytes) -> str:
-    """PowerShell writes UTF-16."""
-    is_wide = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return raw.decode("utf-16" if is_wide else "utf-8-sig", errors="replace").replace("\r\n", "\n")
+    """Never fails: an invalid file is left for its installer to report."""
+    return raw.decode(json.detect_encoding(raw), "replace").replace("\r\n", "\n")
 
 
 class Toml:

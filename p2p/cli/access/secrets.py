@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import getpass
 import sys
 from typing import Annotated
@@ -10,7 +9,7 @@ from urllib.parse import urlencode
 
 import typer
 
-from config import secret_names
+from config import documents, secret_names
 from coordination.wording import clock
 from p2p.cli.access import secret_input
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
@@ -20,7 +19,7 @@ from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage the secrets that jobs get with --secret.")
 
-MOST_READ = 4 * secret_names.MAX_VALUE_BYTES  # enough for the largest value in UTF-16 with Windows line endings
+MOST_READ = 8 * secret_names.MAX_VALUE_BYTES  # more than the largest value needs in any encoding
 Name = Annotated[str, argument("NAME", "Name of the secret.")]
 Shared = Annotated[bool, flag("--shared", "The secret that every member's jobs may use (admins only).")]
 User = Annotated[str | None, option("--user", "USER", "Owner, if that is not you (admins only).")]
@@ -69,12 +68,11 @@ def set_it(
     """
     path = _path(name, shared=shared, user=user)
     client = call.client()
-    if terminal.is_terminal(sys.stdin):
+    is_typed = terminal.is_terminal(sys.stdin)
+    if is_typed:
         client.check_listens()  # before the user types anything
-        value = _prompt(name)
-    else:
-        value = _text_of(sys.stdin.buffer.read(MOST_READ))
     try:
+        value = _prompt(name) if is_typed else _text_of(sys.stdin.buffer.read(MOST_READ))
         secret_names.check_value(value)
         value, notes = secret_input.value_in(value, name)
     except ValueError as error:
@@ -127,13 +125,13 @@ def _prompt(name: str) -> str:
 
 
 def _text_of(data: bytes) -> str:
-    """Decodes standard input. Windows PowerShell writes UTF-16. A value of several lines keeps its last line ending,
-    because OpenSSH rejects a private key without it."""
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    """Decodes standard input. Raises ValueError. A value of several lines keeps its last line ending, because OpenSSH
+    rejects a private key without it."""
+    if len(data) == MOST_READ:
+        raise ValueError(f"is larger than {secret_names.MAX_VALUE_BYTES >> 10} KiB")
     try:
-        text = data.decode("utf-16" if is_wide else "utf-8-sig").replace("\r\n", "\n")
-    except UnicodeDecodeError:
-        # `check_value` rejects either result. Input that was too long may have been cut within a character.
-        return data.decode("ascii", "replace" if len(data) == MOST_READ else "surrogateescape")
+        text = documents.decode(data, may_be_binary=True).replace("\r\n", "\n")
+    except documents.Unreadable:  # its message shows a byte of the value
+        raise ValueError("is not UTF-8 text; save it as UTF-8, or encode binary data with base64") from None
     line = text.rstrip("\r\n")
     return text if "\n" in line else line

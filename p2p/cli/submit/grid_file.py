@@ -3,9 +3,9 @@
 The header names the columns, and each further row is one run. Cells stay text. The one exception is a decimal comma,
 which becomes a point because programs expect one. Whatever the reader changes or skips is reported as a note.
 
-The separator may be a comma, a semicolon, a tab or ``|``, and a first line ``sep=;`` overrides its detection. The
-encoding may be UTF-8, UTF-16 or Windows-1252. Blank rows and columns, titles above the header and the index column
-of pandas are skipped. A workbook must be saved as CSV first.
+The separator may be a comma, a semicolon, a tab or ``|``, and a first line ``sep=;`` overrides its detection. Blank
+rows and columns, titles above the header and the index column of pandas are skipped. A workbook must be saved as CSV
+first.
 """
 
 from __future__ import annotations
@@ -33,9 +33,11 @@ MOST_BYTES = 4 << 20
 SEPARATORS = ",;\t|"
 LOOKED_AT = 20  # rows that decide the separator
 _WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx, .ods and .numbers are ZIP files; the other is .xls
+_IN_EXCEL = '(in Excel, choose "CSV UTF-8")'
 _SEP_LINE = re.compile(r'"?sep=(.)"?[,;\t]*(?=[\r\n])', re.IGNORECASE)
 _AS_TEXT = re.compile(r'="(.*)"')  # the formula that keeps Excel from turning 007 into 7
 _COLOUR = re.compile(r"#[0-9a-fA-F]{6}")
+_TOTAL = re.compile(r"(grand )?totals?:?", re.IGNORECASE)
 _INDEX = re.compile(r"[0-9]+")
 _SPACED = re.compile("[+-]?[0-9]{1,3}(?:[\u00a0\u202f][0-9]{3})+(?:[,.][0-9]+)?")
 
@@ -54,7 +56,7 @@ class _Row(NamedTuple):
 
 def read(path: Path, note: Note) -> Rows:
     """The runs in a file. Raises OSError and Unreadable."""
-    text = _decode(documents.read_bytes(path, MOST_BYTES), note)
+    text = _decode(documents.read_bytes(path, MOST_BYTES))
     if declared := _SEP_LINE.match(text):
         text = text[declared.end() :]
     separator = declared[1] if declared else _separator(text)
@@ -66,6 +68,8 @@ def read(path: Path, note: Note) -> Rows:
         note(f"line {title.line} is above the header and was skipped")
     runs = _without_comments(runs, note)
     columns = _columns(header, runs, note)
+    if _TOTAL.fullmatch(runs[-1].cells[0]):
+        note(f"line {runs[-1].line} looks like a row of totals, and is a run; to skip it, start it with #")
     decimal_marks.use_points(columns, [run.line for run in runs], separator, note)
     for name, cells in columns.items():
         if "" in cells:
@@ -82,20 +86,13 @@ def read(path: Path, note: Note) -> Rows:
     return grid
 
 
-def _decode(raw: bytes, note: Note) -> str:
+def _decode(raw: bytes) -> str:
     if raw.startswith(_WORKBOOKS):
-        raise Unreadable("is a spreadsheet workbook; save the sheet as CSV")
-    if b"\0" in raw[:2] and raw[:4].count(0) == 2:  # UTF-16 without a byte order mark
-        with suppress(UnicodeDecodeError):
-            return raw.decode("utf-16-le" if raw[0] else "utf-16-be")
+        raise Unreadable(f"is a spreadsheet workbook; save the sheet as CSV {_IN_EXCEL}")
     try:
-        return documents.decode(raw).lstrip("\ufeff").removesuffix("\x1a")
-    except Unreadable:
-        with suppress(UnicodeDecodeError):
-            if "\0" not in (text := raw.decode("cp1252")):
-                note("is not UTF-8, and was read as Windows-1252")
-                return text
-        raise
+        return documents.decode(raw).removesuffix("\x1a")
+    except Unreadable as error:
+        raise Unreadable(f"{error.sentence} {_IN_EXCEL}", error.line) from None
 
 
 def _rows(text: str, separator: str, limit: int | None = None) -> list[_Row]:

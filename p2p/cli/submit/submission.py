@@ -211,7 +211,7 @@ def standard_input(command: Sequence[str], *, wanted: bool | str, source: IO[byt
         if len(raw) > MAX_STDIN_BYTES:
             raise Usage(f"--stdin: takes at most {MAX_STDIN_BYTES >> 10} KiB", "put it into a file that the job reads")
         try:
-            return decode(raw)
+            return decode(raw, may_be_binary=True)
         except Unreadable as error:
             raise Usage(f"--stdin: {error.sentence}", "put other data into a file that the job reads") from None
     name, words = Path(command[0]).name if command else "", list(command[1:])

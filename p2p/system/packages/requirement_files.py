@@ -5,7 +5,7 @@ https://pip.pypa.io/en/stable/reference/requirements-file-format/
 
 from __future__ import annotations
 
-import codecs
+import json
 import posixpath
 import re
 import shlex
@@ -24,7 +24,6 @@ _SWITCHES = {"no-index", "pre", "prefer-binary", "require-hashes"}
 _ARCHIVES = (".whl", ".tar.gz", ".tgz", ".tar.bz2", ".zip")
 _EDITABLE = re.compile(r"(?:-e|--editable[\s=])\s*(.*)")
 _NAME = re.compile(r"([A-Za-z0-9][\w.-]*)\s*(?:\[[^\]]*\])?\s*(?:$|[<>=!~;@(]|--)")
-_BOMS = {codecs.BOM_UTF32_LE: "utf-32", codecs.BOM_UTF32_BE: "utf-32", b"\xff\xfe": "utf-16", b"\xfe\xff": "utf-16"}
 
 
 class RequirementLine(NamedTuple):
@@ -68,8 +67,8 @@ def normalized(name: str) -> str:
 
 def decoded(raw: bytes) -> str:
     """Bytes that are not UTF-8 can only be in comments and paths, so they are kept as they are."""
-    encoding = next((name for mark, name in _BOMS.items() if raw.startswith(mark)), None)
-    return raw.decode(encoding, "replace") if encoding else raw.decode("utf-8-sig", "surrogateescape")
+    encoding = json.detect_encoding(raw)
+    return raw.decode(encoding, "surrogateescape" if encoding.startswith("utf-8") else "replace")
 
 
 def expanded(text: str, env: Mapping[str, str]) -> str:

@@ -335,6 +335,7 @@ class _Choice:
                     self._warn_of(path + GITS, file)  # in a checkout, `git status` shows what its lines do
                 judge = judge._replace(level=IgnoreLevel(file, len(judge.before + path), judge.level))
             elif judge is not NOTHING and not file.is_known_to_git:
+                self._warn_of(path + GITS, file)
                 level = IgnoreLevel(file, len(path), level)
         if OWN in entries and entries[OWN].is_file():
             file = ignore_files.read(self._top / path / OWN, path + OWN, is_lenient=True)

@@ -11,7 +11,7 @@ from config import documents
 from config.documents import Unreadable, decode, parse
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32", "utf-16-le", "utf-32-be"])
 def test_any_unicode_encoding_is_read(encoding: str) -> None:
     assert decode("name: Jürgen\r\n".encode(encoding)) == "name: Jürgen\r\n"
 
@@ -20,10 +20,11 @@ def test_any_unicode_encoding_is_read(encoding: str) -> None:
     ("raw", "line", "sentence"),
     [
         ("a: 1\nb: Jürgen\n".encode("cp1252"), 2, "is not UTF-8 (byte 0xfc): save it as UTF-8"),
-        ("a: 1\n".encode("utf-16-le"), 1, "contains zero bytes"),
-        (b"\xff\xfea\x00b", 0, "is not UTF-16"),
+        (b"\xef\xbb\xbfa: 1\n\xfc", 2, "is not UTF-8 (byte 0xfc)"),
+        (b"a: 1\n" + "b: 2\n".encode("utf-16-le"), 2, "contains zero bytes"),
+        ("a\nb".encode("utf-16")[:-1], 2, "is not UTF-16"),
     ],
-    ids=["Windows-1252", "UTF-16 without its mark", "cut off"],
+    ids=["Windows-1252", "after a mark", "partly UTF-16", "cut off"],
 )
 def test_undecodable_file_is_reported_with_its_line(raw: bytes, line: int, sentence: str) -> None:
     with pytest.raises(Unreadable) as error:

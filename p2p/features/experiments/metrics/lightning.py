@@ -79,7 +79,7 @@ class MetricsCsv:
     kind = "csv"
 
     def __init__(self, path: str) -> None:
-        self._lines = GrowingFileLines(path, may_be_utf_16=True)
+        self._lines = GrowingFileLines(path, any_unicode=True)
         self.problems: dict[str, None] = {}
         self._kinds: set[str] = set()  # of the problems
         self._header: CsvHeader | None = None
@@ -110,7 +110,9 @@ class MetricsCsv:
                 raise UnreadableSource(f"was not read, because its header is longer than {LONGEST_LINE >> 20} MiB")
             self.problems[TOO_LONG] = None
         samples, cut = [], len(lines) - 1 if self._lines.is_unterminated else None
-        for n, line in enumerate(map(_decoded, lines)):
+        for n, line in enumerate(raw.decode().removeprefix("\ufeff") for raw in lines):
+            if "\ufffd" in line:
+                self._warn("encoding", "has bytes that are not UTF-8, which were replaced; write it as UTF-8")
             if not line.strip(" \t,;"):
                 continue
             if self._header is None:
@@ -214,10 +216,3 @@ class MetricsCsv:
 
 def _duplicate(names: list[str]) -> str | None:
     return next((name for name, count in Counter(names).items() if name and count > 1), None)
-
-
-def _decoded(line: bytes) -> str:
-    try:
-        return line.decode().removeprefix("\ufeff")
-    except UnicodeDecodeError:
-        return line.decode("cp1252", "replace")

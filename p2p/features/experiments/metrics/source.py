@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import codecs
+import json
 import os
 from typing import Protocol
 
@@ -13,7 +13,6 @@ from p2p.worker.reports.small_files import opened
 BLOCK_BYTES = 128 << 10  # read in one step, which takes some tens of milliseconds at most
 LONGEST_LINE = 1 << 20
 TOO_LONG = f"has a line of more than {LONGEST_LINE >> 20} MiB, which was skipped"
-_UTF_16 = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 
 
 class MetricSource(Protocol):
@@ -32,10 +31,10 @@ class UnreadableSource(Exception):
 class GrowingFileLines:
     """The lines of a growing file. If the file is rewritten, reading starts again from its beginning."""
 
-    def __init__(self, path: str, *, may_be_utf_16: bool = False) -> None:
-        self._path, self._offset, self._may_be_utf_16 = path, 0, may_be_utf_16
+    def __init__(self, path: str, *, any_unicode: bool = False) -> None:
+        self._path, self._offset, self._any_unicode = path, 0, any_unicode
         self._checked = b""  # the bytes before the offset
-        self._utf_16: str | None = None
+        self._encoding = "utf-8"
         self._is_cut = False  # the offset is inside a line that is too long
         self.at_start = True  # whether the last block was the first of the file
         self.is_unterminated = False  # the last line of that block
@@ -43,13 +42,13 @@ class GrowingFileLines:
         self.written_at = 0.0  # the latest unix time at which the last block can have been written
 
     def read(self, *, final: bool) -> list[bytes] | None:
-        """The next complete lines, or None if there are none. UTF-16 is converted to UTF-8."""
+        """The next complete lines, or None if there are none. With `any_unicode`, they are converted to UTF-8."""
         with opened(self._path) as handle:
             if handle is None:
                 return None
             data = self._after_offset(handle, length := BLOCK_BYTES)
             if self._offset == 0:
-                self._utf_16, self._is_cut = _UTF_16.get(data[:2]) if self._may_be_utf_16 else None, False
+                self._encoding, self._is_cut = _encoding_of(data) if self._any_unicode else "utf-8", False
             if len(data) == BLOCK_BYTES and not self._complete(data):
                 data = self._after_offset(handle, length := LONGEST_LINE)
             self.written_at = os.fstat(handle).st_mtime
@@ -61,14 +60,14 @@ class GrowingFileLines:
             return None
         self.at_start, self.is_unterminated = self._offset == 0, complete < len(data)
         self._offset, self._checked = self._offset + len(data), (self._checked + data)[-CHECKED_BYTES:]
-        lines = (data.decode(self._utf_16, "replace").encode() if self._utf_16 else data).splitlines()
+        lines = (data.decode(self._encoding, "replace").encode() if self._any_unicode else data).splitlines()
         skipped, self._is_cut = self._is_cut or is_too_long, is_too_long
         self.has_skipped |= skipped
         return lines[skipped:]
 
     def _complete(self, data: bytes) -> int:
         """The length of the lines that have their line end."""
-        ends = ["\n".encode(self._utf_16 or "ascii"), "\r".encode(self._utf_16 or "ascii")]
+        ends = ["\n".encode(self._encoding), "\r".encode(self._encoding)]
         last = max(map(data.rfind, ends))
         while last > 0 and last % len(ends[0]):  # the halves of two characters
             last = max(data.rfind(end, 0, last + 1) for end in ends)
@@ -81,3 +80,9 @@ class GrowingFileLines:
             return data[len(self._checked) :]
         self._offset, self._checked = 0, b""
         return os.pread(handle, length, 0)
+
+
+def _encoding_of(start: bytes) -> str:
+    """The encoding of a file with its byte order, because later blocks have no mark."""
+    encoding = json.detect_encoding(start).removesuffix("-sig")
+    return f"{encoding}-{'le' if start[0] == 0xFF else 'be'}" if encoding in ("utf-16", "utf-32") else encoding

@@ -72,7 +72,7 @@ def piped_input() -> str | None:
     if len(raw) > MAX_STDIN_BYTES:
         raise Usage(f"standard input is larger than the limit of {MAX_STDIN_BYTES >> 10} KiB", _HINT)
     try:
-        return decode(raw) or None
+        return decode(raw, may_be_binary=True) or None
     except Unreadable as error:
         raise Usage(f"standard input {error.sentence}", _HINT) from None
 

@@ -24,8 +24,14 @@ def test_value_is_read_as_people_write_it(data, value):
 
 @pytest.mark.parametrize(
     ("data", "message"),
-    [(b"\x80\x81", "base64"), (("€" * MOST_READ).encode()[:MOST_READ], "larger than 64 KiB")],
-    ids=["binary", "cut within a character"],
+    [
+        (b"\x80\x81", "base64"),
+        (b"k\0ey", "base64"),
+        ("pässword".encode("cp1252"), "^is not UTF-8 text; save it as UTF-8"),
+        (("€" * MOST_READ).encode()[:MOST_READ], "larger than 64 KiB"),
+        (("x" * MOST_READ).encode("utf-32")[:MOST_READ], "larger than 64 KiB"),
+    ],
+    ids=["binary", "binary that passes for UTF-16", "Windows-1252", "cut within a character", "cut after one"],
 )
 def test_invalid_value_is_rejected(data, message):
     with pytest.raises(ValueError, match=message):
@@ -40,12 +46,14 @@ def test_invalid_value_is_rejected(data, message):
         (b"A=1\rHF=hf#x1==\r", "hf#x1==", "line 2"),
         (b"HF='a\\n ${b}'", "a\\n ${b}", "without its quotes"),
         (b'A="1\nHF=2"\nHF="a\\nb\n\\"c" # key\n', 'a\nb\n"c', "escapes resolved"),
-        (b'$env:HF = "${OTHER}"', "${OTHER}", "not expanded"),
+        (b'OTHER=1\nHF = "${OTHER}"', "${OTHER}", "not expanded"),
+        (b"HF='hf_\\\\x1'", "hf_\\x1", "escapes resolved"),
+        (b'HF="hf_\\$x1"', "hf_\\$x1", "backslash before $ or ` was kept"),
         (b"\nhf_x1\n  \n", "hf_x1", "blank lines"),
         (b'"hf_x1"\r\n', '"hf_x1"', "quotes, which were kept"),
         (b"hf_x1 \r\n", "hf_x1 ", "white space"),
         (b"A=hf_x1\nB=2\n", "A=hf_x1\nB=2\n", "does not set HF, so all of it was stored"),
-        (b"[client]\nHF=hf_x1\n", "[client]\nHF=hf_x1\n", "line 1 is not NAME=VALUE"),
+        (b"[client]\nKEY=hf_x1\n", "[client]\nKEY=hf_x1\n", ""),
         (b"JBSWY3DP====\n", "JBSWY3DP====", ""),
         (b"host=db user=ann\n", "host=db user=ann", ""),
         (b"\n-----BEGIN\nYWJj==\n\n", "\n-----BEGIN\nYWJj==\n\n", ""),
@@ -58,10 +66,21 @@ def test_value_is_taken_from_a_dotenv_file_and_other_text_is_kept(data, value, n
     assert note in notes and value not in notes if note else not notes
 
 
-@pytest.mark.parametrize(("text", "message"), [("A=1\nHF= # later", "line 2 is empty"), ('HF="hf_x1', "quotes")])
-def test_unusable_assignment_is_rejected(text, message):
-    with pytest.raises(ValueError, match=message):
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("A=hf_x1\nHF= # later", "line 2 is empty"),
+        ('HF="hf_x1', "line 1 is not NAME=VALUE"),
+        ("HF=hf_x1\n\n\nhf_x1 more\n", "line 4 is not NAME=VALUE"),
+        ("[client]\nHF=hf_x1\n", "line 1 is not NAME=VALUE"),
+        ("set HF=hf_x1", "line 1 is not NAME=VALUE"),
+        ('$env:HF = "hf_x1"', "line 1 is not NAME=VALUE"),
+    ],
+)
+def test_unusable_assignment_is_rejected_without_showing_a_value(text, message):
+    with pytest.raises(ValueError, match=message) as error:
         value_in(text, "HF")
+    assert "hf_x1" not in str(error.value)
 
 
 def test_job_passes_its_secrets_on_by_name(monkeypatch):

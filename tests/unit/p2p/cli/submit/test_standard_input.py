@@ -35,7 +35,13 @@ def test_stdin_is_decoded_and_passed_on() -> None:
 
 
 @pytest.mark.parametrize(
-    ("raw", "why"), [(b"\xff\x00", "--stdin: is not UTF-8"), (b"x" * (MAX_STDIN_BYTES + 1), "at most 256 KiB")]
+    ("raw", "why"),
+    [
+        (b"\xff\xff", "--stdin: is not UTF-8"),
+        (b".\0./a\0", "zero bytes"),
+        (b"x" * (MAX_STDIN_BYTES + 1), "at most 256 KiB"),
+    ],
+    ids=["binary", "find -print0", "large"],
 )
 def test_binary_or_oversized_stdin_is_rejected(raw: bytes, why: str) -> None:
     with pytest.raises(Usage, match=why):

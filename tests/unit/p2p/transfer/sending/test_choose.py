@@ -198,15 +198,44 @@ def test_ignore_files_mean_what_they_mean_to_git(folder: Path) -> None:
 def test_an_ignore_file_works_however_it_was_saved(folder: Path, encoding: str) -> None:
     write(folder, "a.log", "data/x", "code", "caf\udce9" if encoding == "latin-1" else "café")
     (folder / ".gitignore").write_bytes("*.log\r\ndata/\r\ncafé\r\n".encode(encoding))
-    assert names(choose(folder)) == {"code"}
+    assert names(chosen := choose(folder)) == {"code"}
+    assert ("as UTF-8" in "".join(chosen.warnings)) != encoding.startswith("utf-8")
     git(folder, "init")
     assert names(choose(folder)) == {"code"}
 
 
-def test_binary_ignore_file_is_rejected_by_name(folder: Path) -> None:
-    write(folder, ".env")
-    (folder / ".gitignore").write_bytes(".env\n".encode("utf-16-le"))
-    with pytest.raises(BadTree, match=r"'\.gitignore' contains zero bytes.*save it as UTF-8"):
+@pytest.mark.parametrize(
+    "content",
+    [
+        "a.log\r\n.env\r\n".encode("utf-16-le"),
+        b"a.log\n" + ".env\r\n".encode("utf-16-le"),
+        "a.log\r\n".encode("utf-16") + b"old\n.env\n",
+        b"\0\xd8\xff\na.log\n.env\n",
+    ],
+    ids=["no mark", "PowerShell appended", "PowerShell created", "binary"],
+)
+def test_gitignore_with_zero_bytes_excludes_its_patterns_with_a_warning(folder: Path, content: bytes) -> None:
+    write(folder, "a.log", ".env", "code")
+    (folder / ".gitignore").write_bytes(content)
+    outside = choose(folder)
+    git(folder, "init")
+    for chosen in (outside, choose(folder)):
+        assert names(chosen) == {"code"}
+        assert "save it as UTF-8" in chosen.warnings[0]
+
+
+def test_gitignore_with_zero_bytes_includes_nothing_that_git_ignores(folder: Path) -> None:
+    write(folder, "sub/.env", "sub/code")
+    (folder / ".gitignore").write_bytes(b"!.env\n" + "x\r\n".encode("utf-16-le"))
+    (folder / "sub/.gitignore").write_text(".env\n")
+    git(folder, "init")
+    assert "sub/.env" not in names(choose(folder))
+
+
+def test_p2pignore_in_an_ambiguous_encoding_is_rejected_by_name(folder: Path) -> None:
+    write(folder, "café")
+    (folder / ".p2pignore").write_bytes("café\n".encode("cp1252"))
+    with pytest.raises(BadTree, match=r"'\.p2pignore' is not UTF-8.*save it as UTF-8"):
         choose(folder)
 
 
