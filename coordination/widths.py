@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 from os.path import commonprefix
-from unicodedata import category, east_asian_width
 
 MORE = "…"
 
 
 def width(text: str) -> int:
     """Terminal columns of the text: two for East Asian wide characters, none for combining ones."""
-    if text.isascii():
+    if text.isascii() or text.replace(MORE, "").isascii():
         return len(text)
-    wide, none = ("W", "F"), ("Mn", "Me")
-    return sum(0 if category(c) in none else 1 + (east_asian_width(c) in wide) for c in text)
+    from rich.cells import cell_len  # lazy, for the start time of `p2pctl`
+
+    return cell_len(text)
 
 
 def beginning(text: str, room: int) -> str:

@@ -248,7 +248,7 @@ async def mark(request: web.Request, body: MarkBody) -> Json[Mark]:
 @routes.get("/metrics", Policy(VIEWER, LOCAL))
 @operation("metrics", METRICS, query=None)
 async def metrics(request: web.Request) -> web.Response:
-    """Returns this node's metrics as Prometheus text, or as OpenMetrics if the Accept header prefers it."""
+    """Returns this node's metrics as Prometheus text, or as OpenMetrics if the Accept header requests it."""
     body, kind = await context(request).metrics(request.headers.get("Accept", ""))
     return web.Response(body=body, headers={"Content-Type": kind, "Vary": "Accept"})
 

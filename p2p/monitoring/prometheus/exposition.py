@@ -13,13 +13,14 @@ from collections.abc import Callable, Mapping
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import Metric
+from prometheus_client.exposition import choose_encoder
 from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
 
 from coordination.reads.reader import QueueReader
 from p2p.monitoring.prometheus import consensus, machine, work
 from p2p.monitoring.prometheus.parts import MeasuredParts
-from p2p.monitoring.prometheus.renderer import Renderer, prefers_openmetrics, text_of
+from p2p.monitoring.prometheus.renderer import Encoder, Renderer, text_of
 from p2p.system.tasks import cancel_all
 
 log = logging.getLogger(__name__)
@@ -57,25 +58,25 @@ class Exposition:
         self._process_collectors = (ProcessCollector(registry=None), GCCollector(registry=registry))
         self.errors = dict.fromkeys((*self._on_the_loop, *IN_A_THREAD, QUEUE, ATTEMPTS), 0)
         self._logged_at: dict[str, float] = {}
-        self._rendering: dict[bool, asyncio.Task[tuple[bytes, str]]] = {}
+        self._rendering: dict[str, asyncio.Task[bytes]] = {}  # by content type
 
     async def page(self, accept: str = "") -> tuple[bytes, str]:
-        """(text, content type), in OpenMetrics if the ``Accept`` header prefers it."""
-        openly = prefers_openmetrics(accept)
-        rendering = self._rendering.get(openly)
+        """(text, content type), in the first format of the ``Accept`` header that is supported."""
+        encoder, kind = choose_encoder(accept)
+        rendering = self._rendering.get(kind)
         if rendering is None:
-            rendering = self._rendering[openly] = asyncio.create_task(self._render(openly), name="metrics")
-            rendering.add_done_callback(lambda done: self._rendering.pop(openly, None))
-        return await asyncio.shield(rendering)
+            rendering = self._rendering[kind] = asyncio.create_task(self._render(encoder), name="metrics")
+            rendering.add_done_callback(lambda done: self._rendering.pop(kind, None))
+        return await asyncio.shield(rendering), kind
 
-    async def _render(self, openly: bool) -> tuple[bytes, str]:
+    async def _render(self, encoder: Encoder) -> bytes:
         whole_page = Renderer()
         for name, part in self._on_the_loop.items():
             self._add(whole_page, name, part)
         if self._parts.votes():
             self._add(whole_page, ATTEMPTS, work.add_attempts)
             await self._add_queue(whole_page)
-        return await asyncio.to_thread(self._finish, whole_page, openly)
+        return await asyncio.to_thread(self._finish, whole_page, encoder)
 
     async def stop(self) -> None:
         """Cancels the pages that are being rendered."""
@@ -109,7 +110,7 @@ class Exposition:
             self._logged_at[name] = now
             log.warning("the metrics omit %s: %s: %s", name, type(error).__name__, error)
 
-    def _finish(self, whole_page: Renderer, openly: bool) -> tuple[bytes, str]:
+    def _finish(self, whole_page: Renderer, encoder: Encoder) -> bytes:
         """Runs in a thread."""
         for name, part in IN_A_THREAD.items():
             self._add(whole_page, name, part)
@@ -117,4 +118,4 @@ class Exposition:
         metrics: list[Metric] = whole_page.families()
         for collector in self._process_collectors:
             metrics.extend(collector.collect())
-        return text_of(metrics, openly=openly)
+        return text_of(metrics, encoder)

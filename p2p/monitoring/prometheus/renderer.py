@@ -1,5 +1,4 @@
-"""Collects the samples of one scrape, checks them against the catalogue, and renders them as text 0.0.4 or
-OpenMetrics."""
+"""Collects the samples of one scrape, checks them against the catalogue, and renders them as text."""
 
 from __future__ import annotations
 
@@ -7,17 +6,14 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
-from prometheus_client.openmetrics import exposition as openmetrics
 from prometheus_client.utils import floatToGoString
 
 from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, OTHER, Family
 from p2p.system.histograms import HistogramSnapshot
 
-PLAIN = "text/plain; version=0.0.4; charset=utf-8"
-OPEN = "application/openmetrics-text; version=1.0.0; charset=utf-8"
-MAX_ACCEPT = 1_000
+Encoder = Callable[[CollectorRegistry], bytes]
 
 
 class KnownLabels:
@@ -112,25 +108,7 @@ class _Collected:
         return self._metrics
 
 
-def prefers_openmetrics(accept: str) -> bool:
-    """Whether an ``Accept`` header prefers OpenMetrics to plain text."""
-    best = {"application/openmetrics-text": 0.0, "text/plain": 0.0}
-    for wanted in accept[:MAX_ACCEPT].split(","):
-        kind, *parameters = (part.strip() for part in wanted.split(";"))
-        weight = next((p[2:] for p in parameters if p.startswith("q=")), "1")
-        try:
-            q = float(weight)
-        except ValueError:
-            q = 0.0
-        if kind in best and 0.0 <= q <= 1.0:
-            best[kind] = max(best[kind], q)
-    return best["application/openmetrics-text"] > best["text/plain"]
-
-
-def text_of(metrics: Sequence[Metric], *, openly: bool) -> tuple[bytes, str]:
-    """(the page, its content type)."""
+def text_of(metrics: Sequence[Metric], encoder: Encoder) -> bytes:
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Collected(metrics))
-    if openly:
-        return openmetrics.generate_latest(registry), OPEN  # type: ignore[no-untyped-call]
-    return generate_latest(registry), PLAIN
+    return encoder(registry)

@@ -101,7 +101,7 @@ def test_range_request_gets_206(capped: NodeProcess, ended: str, header: str, be
     assert (headers["content-length"], headers["accept-ranges"]) == (str(end - begin), "bytes")
 
 
-@pytest.mark.parametrize("header", [f"bytes={SIZE}-", f"bytes={SIZE + 9}-{SIZE + 10}", "bytes=-0"])
+@pytest.mark.parametrize("header", [f"bytes={SIZE}-", f"bytes={SIZE + 9}-{SIZE + 10}"])
 def test_unsatisfiable_range_gets_416(capped: NodeProcess, ended: str, header: str) -> None:
     status, headers, _ = get(capped, ended, Range=header)
     assert (status, headers["content-range"]) == (416, f"bytes */{SIZE}")

@@ -129,12 +129,10 @@ def _check_content(store: Store, entry: Entry) -> None:
 
 def _span(request: web.Request, size: int, etag: str) -> ByteSpan:
     """Returns the requested range. If an If-Range header does not match, that is the whole file."""
-    wanted = range_of(request.headers.get("Range"))
+    wanted = range_of(request)
     if wanted is None or request.headers.get("If-Range", etag) != etag:
         return ByteSpan(0, size, is_part=False)
-    first, last = wanted
-    begin = max(0, size - (last or 0)) if first is None else first
-    end = size if first is None or last is None else min(size, last + 1)
+    begin, end, _ = wanted.indices(size)
     if begin >= end:
         raise ProblemError(416, f"it has {size} bytes", field="Range", headers={"Content-Range": f"bytes */{size}"})
     return ByteSpan(begin, end, is_part=True)

@@ -47,7 +47,6 @@ MAX_TAIL = 1_000_000
 MAX_OFFSET = 1 << 59
 JOB_ID = re.compile(r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?")  # a member of an array is <array>.<index>
 COPIED_AT, INCOMPLETE = "X-P2P-Log-Copied-At", "X-P2P-Log-Incomplete"
-_RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 STREAM = string("stream", "output stream", ("stdout", "stderr"), default="stdout")
 TAIL = integer("tail", "number of lines to return from the end", least=0, most=MAX_TAIL)
 OFFSET = integer(
@@ -95,25 +94,25 @@ _CONTENT_RANGE = Header("Content-Range", "the byte range of this response")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogRequest:
-    """Which part of a log is requested. `range` is (first, last) of a Range header; (None, n): the last n bytes."""
+    """Which part of a log is requested. `range` is that of a Range header."""
 
     stream: str
     follow: bool
     tail: int | None
     offset: int | None
     limit: int | None
-    range: tuple[int | None, int | None] | None
+    range: slice | None
 
     @classmethod
     def of(cls, request: web.Request) -> LogRequest:
-        """Parses a request. Raises InvalidInput. An invalid Range header is ignored (RFC 9110 §14.2)."""
+        """Parses a request. Raises InvalidInput."""
         wanted = cls(
             stream=STREAM.of(request),
             follow=FOLLOW.of(request),
             tail=TAIL.of(request),
             offset=OFFSET.of(request),
             limit=LIMIT.of(request),
-            range=range_of(request.headers.get("Range")),
+            range=range_of(request),
         )
         if wanted.tail is not None and wanted.offset is not None:
             raise InvalidInput("tail", "cannot be combined with offset")
@@ -185,7 +184,7 @@ async def logs(request: web.Request) -> web.StreamResponse:
         job = await find_job(node_context, job_id)
         if "counts" in job:
             raise Refused(409, f"{job_id} is an array; request a run's log: /jobs/{job_id}.INDEX/logs", field="id")
-        if not job.get("folder", True):  # an older leader omits the field
+        if not job["folder"]:
             raise Refused(404, f"job {job['id']} has no logs: it was submitted without a folder", field="id")
         if job.get("files_deleted", {}).get("logs"):
             why = deleted_files.describe(job["files_deleted"])
@@ -350,11 +349,8 @@ def _part_of(wanted: LogRequest, stream: CapturedStream, recent_bytes: int = MAX
     kept = stream.look()
     begin, end = max(kept.start, kept.size - recent_bytes), kept.size
     if wanted.range is not None:
-        first, last = wanted.range
-        if first is None:
-            begin = max(kept.start, kept.size - (last or 0))
-        else:
-            begin, end = max(kept.start, first), min(kept.size, MAX_OFFSET if last is None else last + 1)
+        first, end, _ = wanted.range.indices(kept.size)
+        begin = max(kept.start, first)
         if begin >= end:
             raise _out_of_range(kept, "Range")
     elif wanted.offset is not None:
@@ -380,14 +376,12 @@ def _out_of_range(kept: KeptRange, field: str) -> ProblemError:
     )  # fmt: skip
 
 
-def range_of(header: str | None) -> tuple[int | None, int | None] | None:
-    """Parses a Range header into (first, last), or (None, n) for the last n bytes. Returns None if the header is
-    absent, invalid or has several ranges (RFC 9110 §14.2)."""
-    match = _RANGE.fullmatch(header.strip()) if header else None
-    if match is None or match[0] == "bytes=-":
+def range_of(request: web.Request) -> slice | None:
+    """The bytes of the Range header. None if it is absent, invalid or has several ranges (RFC 9110 §14.2)."""
+    try:
+        return request.http_range if "Range" in request.headers else None
+    except ValueError:
         return None
-    first, last = (int(text) if text else None for text in match.groups())
-    return None if first is not None and last is not None and last < first else (first, last)
 
 
 def id_in_path(request: web.Request) -> str:

@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from aiohttp.test_utils import make_mocked_request
 
 from coordination.errors import Refused
 from p2p.api.routes.jobs import logs
@@ -52,18 +53,18 @@ def test_unknown_rank_is_rejected(job: dict[str, Any], attempt: int, rank: int) 
     ("header", "range_"),
     [
         (None, None),
-        ("bytes=0-9", (0, 9)),
-        (" bytes=5- ", (5, None)),
-        ("bytes=-5", (None, 5)),
+        ("bytes=0-9", slice(0, 10, 1)),
+        ("bytes=5-", slice(5, None, 1)),
+        ("bytes=-5", slice(-5, None, 1)),
         ("bytes=-", None),
         ("bytes=9-0", None),
         ("bytes=0-1,3-4", None),
-        ("Bytes=0-1", None),
-        ("bytes=" + "9" * 30 + "-", None),
+        ("lines=0-1", None),
+        pytest.param("bytes=" + "9" * 5_000 + "-", None, id="too long"),
     ],
 )
-def test_a_range_header_is_read_or_ignored(header: str | None, range_: tuple[int | None, int | None] | None) -> None:
-    assert range_of(header) == range_
+def test_a_range_header_is_read_or_ignored(header: str | None, range_: slice | None) -> None:
+    assert range_of(make_mocked_request("GET", "/", {"Range": header} if header else {})) == range_
 
 
 async def test_followed_log_ends_with_an_attempt_that_never_got_a_folder(

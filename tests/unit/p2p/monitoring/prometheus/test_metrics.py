@@ -11,6 +11,8 @@ from concurrent.futures import Future
 from typing import Any
 
 import pytest
+from prometheus_client import generate_latest
+from prometheus_client.openmetrics.exposition import generate_latest as generate_open
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_open
 from prometheus_client.parser import text_string_to_metric_families as parse
 
@@ -21,7 +23,7 @@ from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, MAX_KINDS, 
 from p2p.monitoring.prometheus.exposition import Exposition
 from p2p.monitoring.prometheus.lag import LoopLagMeter
 from p2p.monitoring.prometheus.parts import EventCounts, reason_of
-from p2p.monitoring.prometheus.renderer import OPEN, PLAIN, KnownLabels, Renderer, prefers_openmetrics, text_of
+from p2p.monitoring.prometheus.renderer import KnownLabels, Renderer, text_of
 from p2p.system.histograms import HistogramSnapshot
 from tests.support.patience import HUNG
 from tests.support.platforms.programs import needs
@@ -42,7 +44,7 @@ def a_page_of_everything() -> Renderer:
 
 def test_promtool_accepts_every_metric() -> None:
     promtool = needs("promtool")
-    body, _ = text_of(a_page_of_everything().families(), openly=False)
+    body = text_of(a_page_of_everything().families(), generate_latest)
     done = subprocess.run([promtool, "check", "metrics"], input=body, capture_output=True, timeout=HUNG)
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
 
@@ -66,33 +68,12 @@ def test_metric_outside_the_catalogue_is_rejected() -> None:
 
 def test_both_formats_have_the_same_samples() -> None:
     page = a_page_of_everything().families()
-    plain, kind = text_of(page, openly=False)
-    openly, open_kind = text_of(page, openly=True)
-    assert (kind, open_kind) == (PLAIN, OPEN)
+    plain, openly = text_of(page, generate_latest), text_of(page, generate_open)
     told = [
         {(s.name, tuple(sorted(s.labels.items()))): s.value for f in parser(body.decode()) for s in f.samples}
         for parser, body in ((parse, plain), (parse_open, openly))
     ]
     assert told[0] == told[1] and len(told[0]) > len(FAMILIES)
-
-
-@pytest.mark.parametrize(
-    ("accept", "openly"),
-    [
-        ("", False),
-        ("*/*", False),
-        ("text/plain", False),
-        ("application/openmetrics-text", True),
-        ("application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.4,*/*;q=0.1", True),
-        ("text/plain;q=0.6, application/openmetrics-text;q=0.5", False),
-        ("application/openmetrics-text;q=0", False),
-        ("application/openmetrics-text;q=nan", False),
-        ("application/openmetrics-text;q=x;version=\x00,,;;=", False),
-        ("application/openmetrics-text," * 10_000, True),
-    ],
-)
-def test_openmetrics_is_served_if_the_client_prefers_it(accept: str, openly: bool) -> None:
-    assert prefers_openmetrics(accept) is openly
 
 
 # -- labels ------------------------------------------------------------------------------------------------------------
@@ -124,7 +105,7 @@ def test_samples_with_the_same_labels_are_summed() -> None:
     for n in (1, 2):
         page.add("p2p_loop_turns_total", n, "a")
         page.add_histogram("p2p_job_wait_seconds", HistogramSnapshot((1.0,), (n, 2 * n), float(n)), OTHER)
-    text = text_of(page.families(), openly=False)[0].decode()
+    text = text_of(page.families(), generate_latest).decode()
     assert 'p2p_loop_turns_total{loop="a"} 3.0' in text
     assert f'p2p_job_wait_seconds_count{{kind="{OTHER}"}} 6.0' in text
     assert f'p2p_job_wait_seconds_bucket{{kind="{OTHER}",le="1.0"}} 3.0' in text
@@ -237,6 +218,21 @@ async def test_non_voter_has_no_queue_metrics(only: dict[str, Any]) -> None:
     node = FakeNode(votes=False)
     told = await values(Exposition(node))  # type: ignore[arg-type]
     assert not node.asked and told["p2p_scrape_errors_totalqueue"] == 0
+
+
+@pytest.mark.parametrize(
+    ("accept", "is_open"),
+    [
+        ("*/*", False),
+        ("application/openmetrics-text", True),
+        ("application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.4,*/*;q=0.1", True),
+        ("application/openmetrics-text;version=x,,;;=", False),
+    ],
+)
+async def test_openmetrics_is_served_on_request(only: dict[str, Any], accept: str, is_open: bool) -> None:
+    body, kind = await Exposition(FakeNode(votes=False)).page(accept)  # type: ignore[arg-type]
+    assert kind.startswith("application/openmetrics-text; version=1.0.0" if is_open else "text/plain; version=0.0.4")
+    assert body.endswith(b"# EOF\n") is is_open
 
 
 async def test_concurrent_scrapes_share_one_response(only: dict[str, Any]) -> None:
