@@ -11,7 +11,7 @@ import pydantic_core
 ERRORS = (TypeError, ValueError)
 
 loads = pydantic_core.from_json
-dumps = dumps_with_int_keys = pydantic_core.to_json
+dumps = pydantic_core.to_json
 
 
 def fingerprint(value: Any) -> bytes:

@@ -124,4 +124,4 @@ def _for_many(statement: str, rows: int) -> str:
 
 
 def _json(value: Any) -> str:
-    return fast_json.dumps_with_int_keys(value).decode()
+    return fast_json.dumps(value).decode()
