@@ -1,7 +1,6 @@
-"""Lets programs that have moved be started by the names that they had in a release.
+"""Lets the installer of a pool's machine be imported by the name that a node of the previous release uses.
 
-A released node starts programs from its checkout until it is restarted, and a job that runs through an upgrade keeps
-the scripts that the old node wrote, such as its ``srun``.
+The join script comes from a node, and the wheel from which it imports the installer may be of this release.
 
 Every import of `p2p` imports this module, so it imports nothing else until a name is looked up.
 """
@@ -14,13 +13,6 @@ if TYPE_CHECKING:
 
 MOVED = {
     "p2p.deploy.pool_machine.install": "p2p.features.pools.machine.install",
-    "p2p.engines.main": "p2p.features.engines.main",
-    "p2p.interactive.command": "p2p.features.interactive.in_job.command",
-    "p2p.interactive.main": "p2p.features.interactive.in_job.main",
-    "p2p.interactive.ssh_server": "p2p.features.interactive.in_job.ssh_server",
-    "p2p.metrics.document": "p2p.monitoring.prometheus.document",
-    "p2p.slurm.batch": "p2p.features.slurm.in_job.batch",
-    "p2p.slurm.srun": "p2p.features.slurm.in_job.srun",
 }
 _PACKAGES = {name.rpartition(".")[0] for name in MOVED}
 

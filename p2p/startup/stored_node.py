@@ -22,7 +22,7 @@ RECORD = "last_start.json"
 
 
 class LastStart(BaseModel):
-    """A node's latest start, if that was in its checkout. Release 0.4.0 and earlier wrote none. It has no secret."""
+    """A node's latest start, if that was in its checkout. A data directory may lack it. It has no secret."""
 
     node_id: str
     hostname: str
@@ -93,7 +93,7 @@ def has_journal(data_dir: Path) -> bool:
 
 
 def record_start(settings: Settings, flags: Sequence[str], env: Mapping[str, str], checkout: Path) -> None:
-    """Call it with the data directory locked. If it fails, the data is read like that of an earlier release."""
+    """Call it with the data directory locked. If it fails, `read` does without the record."""
     with suppress(OSError, ValueError):
         if not checkout.samefile("."):
             (settings.data_dir / RECORD).unlink(missing_ok=True)

@@ -20,7 +20,7 @@ from p2p.system import locks
 
 SECRET = "made-up-token-for-tests"
 IN_FILE = "{node_id: n1, port: 9001, peers: ['b:9001'], auth_token_file: config/token}"
-any_release = pytest.mark.parametrize("is_recorded", [True, False], ids=["this release", "0.4.0"])
+with_and_without_record = pytest.mark.parametrize("is_recorded", [True, False], ids=["recorded", "not recorded"])
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def advised(flags, checkout):
         return choose(words[words.index("start") + 1 :], env, checkout).settings
 
 
-@any_release
+@with_and_without_record
 @pytest.mark.parametrize(
     ("file", "flags"),
     [
@@ -107,7 +107,7 @@ def test_paths_that_were_written_for_the_home_keep_their_meaning(checkout, flags
     assert choose(flags.split(), env, checkout).settings == before
 
 
-@any_release
+@with_and_without_record
 @pytest.mark.parametrize("flags", ["--port 9002", "--port 0", "--data-dir own", "--node-id own", "--config own.yaml"])
 def test_deliberate_second_cluster_starts_as_typed(checkout, flags, is_recorded):
     write(Path("own.yaml"), "")
@@ -138,7 +138,7 @@ def test_first_start_moves_only_to_a_checkout_that_names_peers(checkout):
     assert choose(["--port", "9002"], {}, checkout).folder is None
 
 
-@any_release
+@with_and_without_record
 @pytest.mark.parametrize("folder", [".", "repo"])
 def test_renamed_machine_stops_with_the_command_of_its_node(checkout, monkeypatch, folder, is_recorded):
     before = ran(checkout, "--port 9001", is_recorded=is_recorded)
@@ -148,7 +148,7 @@ def test_renamed_machine_stops_with_the_command_of_its_node(checkout, monkeypatc
     assert advised("--port 9001", checkout) == before
 
 
-@any_release
+@with_and_without_record
 @pytest.mark.parametrize("folder", [".", "repo"])
 def test_renamed_machine_with_peers_objects_with_a_command_for_each_choice(checkout, monkeypatch, folder, is_recorded):
     write(checkout / "config/cluster.yaml", "{peers: ['b:8770'], auth_token_file: config/token}")
@@ -216,13 +216,13 @@ def test_member_that_lives_in_the_home_is_not_displaced_by_a_later_trial(checkou
     assert choose([], {}, checkout).settings == own
 
 
-@any_release
+@with_and_without_record
 def test_start_that_joins_a_cluster_does_not_open_a_trial(checkout, is_recorded):
     ran(checkout, is_recorded=is_recorded, others=())
     assert choose(["--peers", "b:8770"], {}, checkout).folder is None
 
 
-def test_founder_of_an_earlier_release_with_settings_elsewhere_founds_no_second_cluster(checkout):
+def test_founder_without_a_record_and_with_settings_elsewhere_founds_no_second_cluster(checkout):
     write(file := Path("etc.yaml").absolute(), "")
     before = ran(checkout, f"--config {file}", is_recorded=False)
     assert advised(f"--config {file}", checkout) == before
