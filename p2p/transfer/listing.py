@@ -1,8 +1,8 @@
 """Downloads the list of a tree's files. Blocks.
 
 A request with the header `WITH_CONTENT` gets a small tree whole, which saves the request for its parts. The response
-then has the type `WHOLE_TREE`, and is a msgpack list of the tree's list and its parts in order. An older release
-ignores the header. The response for a tree with holes has the header `DATA_BYTES`.
+then has the type `WHOLE_TREE`, and is a msgpack list of the tree's list and its parts in order. The response for a
+tree with holes has the header `DATA_BYTES`.
 """
 
 from __future__ import annotations

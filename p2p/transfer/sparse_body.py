@@ -5,7 +5,7 @@
     number of extents | offset and length of each extent | the bytes of the extents
 
 An *extent* is a range of the concatenated bytes that is sent. The rest is zeros. A node may respond in this form to a
-request with the header `SPARSE`, and then repeats the header. Releases before 0.6.0 send and expect every byte.
+request with the header `SPARSE`, and then repeats the header.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ LOOK_SECONDS = 0.1
 
 def download(link: Link, path: str, buffer: memoryview, count: Callable[[int], None]) -> None:
     """Fills the buffer from the link's node, until the link is ended. Several threads call `count` with the bytes that
-    arrive. Raises LinkBroken, and LinkRefused, which is also the response of a release before 0.5.0."""
+    arrive. Raises LinkBroken, and LinkRefused, which is also the response of a node that only relays the tree."""
     links = Links()
     stripe_bytes = max(math.ceil(len(buffer) / MOST_STRIPES), LEAST_STRIPE_BYTES)
 

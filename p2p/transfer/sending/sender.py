@@ -51,11 +51,10 @@ class _NoMeter:
 
 
 class SentTree(NamedTuple):
-    """The tree that has arrived, the number of bytes uploaded for it, and the response of `await_copies`."""
+    """The tree that has arrived, and the number of bytes uploaded for it."""
 
     tree: Tree
     uploaded: int
-    kept: Mapping[str, Any]
     times: Mapping[bytes, int] = {}  # see `Scanned`
 
 
@@ -88,21 +87,20 @@ class Sender:
         with _as_folder({} if directory.is_archived else scm_version.added_files(directory.top, set(paths))) as added:
             sent = sender.send(directory.top, paths, added=added, on_read=manifest.start)
         self._warn_all(directory.dangling_links(sent.tree))
-        fields = directory.job_fields(sent.tree.root, sent.kept)
-        if directory.project is not None and "project" in sent.kept.get("job_fields", ()):
-            continues = bool(directory.earlier_runs) and "continues" in sent.kept["job_fields"]
-            if continues:
+        fields = directory.job_fields(sent.tree.root)
+        if directory.project is not None:
+            if directory.earlier_runs:
                 fields["component"] = {"continues": [run.id for run in directory.earlier_runs]}
-            fields["project"] = manifest.finish(sent.tree, continues=continues)
+            fields["project"] = manifest.finish(sent.tree)
         has_holes = any(chosen.sizes.get(entry.path, entry.size) < entry.size for entry in sent.tree.large_files)
         if 0 < sent.uploaded < sent.tree.size and not has_holes:
             summarize(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
 
     def send_times(self, sent: SentTree, *, copies: int = 0) -> str:
-        """Returns the text for the modification times of an upload, or "" if the cluster cannot keep them. Uploads the
-        tree that the text may name."""
-        if not sent.tree.entries or not sent.kept.get("keeps_times"):
+        """Returns the text for the modification times of an upload, or "" if it is empty. Uploads the tree that
+        the text may name."""
+        if not sent.tree.entries:
             return ""
         raw = times.pack(sent.tree, sent.times)
         return times.as_text(raw) or file_times.TREE + self._send_content(raw, copies)
@@ -167,7 +165,7 @@ class Sender:
                         raise
         if not kept["done"] or kept.get("away"):
             self.warn(f"only {', '.join(kept['nodes'])} has it now; other nodes get a copy when they can take one")
-        return SentTree(scanned.tree, uploaded, kept, scanned.times)
+        return SentTree(scanned.tree, uploaded, scanned.times)
 
     def _warn_all(self, warnings: Sequence[str]) -> None:
         for warning in warnings[:MAX_WARNINGS]:
@@ -193,9 +191,9 @@ class _ManifestUpload:
             self._root = Background(partial(self._send, self._manifest))
             self._started_at = time.time()
 
-    def finish(self, tree: Tree, *, continues: bool) -> str:
-        """Returns the manifest's root. Only the upload of the files shows whether the cluster can continue runs."""
-        if continues:
+    def finish(self, tree: Tree) -> str:
+        """Returns the manifest's root. The manifest of a project that continues runs depends on its `tree`."""
+        if self._directory.earlier_runs:
             continued = [run.continued_by(tree) for run in self._directory.earlier_runs]
             return self._send(self._manifest._replace(continued=continued))
         if time.time() - self._started_at < FRESH_SECONDS:

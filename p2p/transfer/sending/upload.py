@@ -29,8 +29,6 @@ GROUP_BYTES = 256 << 10  # smaller parts are sent together
 SMALL_BYTES = 1 << 20  # a node stores this much quickly enough to replicate it in the same request
 TRIES, PAUSE_SECONDS = 6, 0.2  # a restarting node is back within about ten seconds
 MOST_REFUSALS = 3  # consecutive, about eight seconds each
-NO_SUCH_ROUTE = (404, 415)  # how the first release responds to a request about files
-NO_FILES = "runs an older release without support for working directories and inputs; finish the upgrade first"
 
 
 class Changed(BadTree):
@@ -58,13 +56,8 @@ def upload(
     """
     tree = folder.tree
     offer = SparseOffer(tree, lambda entry: _data_bytes(folder.files, entry))
-    try:
-        while (answer := offer.post(link.post, "/trees")).get("copying"):
-            pass  # the node takes the unchanged parts from earlier versions
-    except LinkRefused as error:
-        if error.status in NO_SUCH_ROUTE:
-            raise LinkRefused(409, f"the node at {link.address.node} {NO_FILES}") from None
-        raise
+    while (answer := offer.post(link.post, "/trees")).get("copying"):
+        pass  # the node takes the unchanged parts from earlier versions
     if not answer["missing"]:
         return 0
     parts = Parts(tree)
@@ -86,13 +79,12 @@ def upload(
     is_measured = shows_rate(missing_bytes, sum(parts.lengths[number] for number in missing_here))
     missing = move_if_slow(link, tree, parts, missing_here) if is_measured else missing_here
     if missing is not missing_here:
-        replication = None  # the other node may run an older release
-        if offer.is_accepted:
+        if offer.has_holes:  # the new node has not been told the size of the data
             missing = lacks(offer.post(link.post, "/trees"))
         missing_bytes = offer.bytes_of(parts, missing)
     done = begin(missing_bytes)
     copies_query = ""
-    if replication is not None and answer.get("keeps") and missing_bytes <= SMALL_BYTES:
+    if replication is not None and missing_bytes <= SMALL_BYTES:
         copies_query = f"&copies={replication.copies}"
     answers: list[dict[str, Any]] = []
     sent, failures = [0], 0
@@ -104,7 +96,6 @@ def upload(
             missing = lacks(answers[-1]) if all(reply["missing"] for reply in answers) else []
         except LinkBroken as error:
             problem = error
-            copies_query = ""  # the next node may run an older release
             time.sleep(PAUSE_SECONDS * 2**failures)
             with suppress(LinkBroken):
                 missing = lacks(offer.post(link.post, "/trees"))
@@ -146,20 +137,6 @@ def await_copies(link: Link, root: str, *, copies: int = 0) -> dict[str, Any]:
         refusals = refusals + 1 if answer["refused"] else 0
         if answer["done"] or refusals == MOST_REFUSALS:
             return answer
-        _check_leader(link)
-
-
-def _check_leader(link: Link) -> None:
-    """Raises LinkRefused if the leader's release has no files. A node of the second release waits forever for such a
-    leader to learn of its copy."""
-    try:
-        with link.get("/files?limit=1") as response:
-            response.read()
-    except LinkBroken:
-        pass  # the next request finds out whether the node is back
-    except LinkRefused as error:
-        if error.status in NO_SUCH_ROUTE:
-            raise LinkRefused(409, f"the leader {NO_FILES}") from None
 
 
 def _grouped(chunks: Iterable[bytes], done: Callable[[int], None]) -> Iterator[bytes]:

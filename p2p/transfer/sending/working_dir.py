@@ -22,7 +22,7 @@ from p2p.transfer.sending.earlier_run import EarlierRun
 from p2p.transfer.sending.not_sent import UnsentFiles
 from p2p.transfer.sending.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
 from p2p.transfer.sending.renaming import Renaming
-from p2p.transfer.tree import BadTree, Tree, shown
+from p2p.transfer.tree import Tree, shown
 
 _PLACEHOLDERS = frozenset({".gitkeep", ".keep", ".gitignore"})  # files that only keep a directory in git
 _WORD = re.compile(r"""[^\s"'=<>|;&(),]+""")
@@ -149,20 +149,11 @@ class WorkingDir:
             [entry for entry in self.chosen.omitted if entry.pattern not in named], self.chosen.never_sent
         )
 
-    def job_fields(self, root: str, kept: Mapping[str, Any]) -> dict[str, Any]:
-        """The fields of a job that runs in this directory. `kept` is the response of `upload.await_copies`. It lists
-        the fields that the cluster accepts, because an older release rejects a job with an unknown one. Raises
-        BadTree."""
-        accepted = kept.get("job_fields", ())
-        if self.links and "links" not in accepted:
-            path, target = next(iter(self.links.items()))
-            raise BadTree(
-                f"{path!r} is a link to {target!r}, which leads out of the folder; to keep such links, upgrade this "
-                f"node and every voter, or else list the link in {OWN}"
-            )
+    def job_fields(self, root: str) -> dict[str, Any]:
+        """The fields of a job that runs in this directory."""
         optional: dict[str, Any] = {"links": self.links, "not_sent": self._not_sent.job_field()}
-        optional["git"] = git_state.state_of(self.top) if "git" in accepted and not self.is_archived else None
-        return {"working_dir": root, **{name: value for name, value in optional.items() if value and name in accepted}}
+        optional["git"] = None if self.is_archived else git_state.state_of(self.top)
+        return {"working_dir": root, **{name: value for name, value in optional.items() if value}}
 
 
 def _named(paths: list[bytes]) -> str:

@@ -50,7 +50,7 @@ def test_credential_is_withheld_and_named(tmp_path, path, content):
     assert directory.chosen.files == 1
     (notice,) = directory.notices()
     assert notice.startswith("credentials not sent:") and f"add !/{path} to .p2pignore" in notice
-    assert directory.job_fields("root", {"job_fields": ["not_sent"]})["not_sent"] == {"credential": [path]}
+    assert directory.job_fields("root")["not_sent"] == {"credential": [path]}
 
 
 def test_similar_files_are_sent(tmp_path):

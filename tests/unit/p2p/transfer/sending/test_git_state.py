@@ -85,9 +85,8 @@ def test_many_jobs_run_git_once_and_only_for_local_folders(repo: Path, monkeypat
     assert ["git" in job for job in (*local, *others)] == [True] * 3 + [False] * 4
 
 
-def test_upload_has_the_field_only_if_the_cluster_accepts_it(repo: Path) -> None:
-    assert WorkingDir(repo).job_fields("root", {"job_fields": ["git"]})["git"]["branch"] == "main"
-    assert "git" not in WorkingDir(repo).job_fields("root", {"job_fields": ["links", "not_sent"]})
+def test_job_of_an_upload_has_the_git_state(repo: Path) -> None:
+    assert WorkingDir(repo).job_fields("root")["git"]["branch"] == "main"
 
 
 def added(folder: Path) -> dict[str, str]:

@@ -16,7 +16,6 @@ from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import BadTree
 
 ROOT = "0" * 64
-UPGRADED = {"job_fields": ["links", "not_sent"]}
 
 
 @pytest.fixture
@@ -33,17 +32,13 @@ def test_links_that_lead_out_move_from_the_tree_to_the_job(work: Path, tmp_path:
         (work / path).symlink_to(target)
     directory = WorkingDir(work)
     links = {"absent": "/mnt/nowhere", "sub/up": f"{tmp_path.resolve()}/alias/x"}
-    assert directory.job_fields(ROOT, UPGRADED) == {"working_dir": ROOT, "links": links}
+    assert directory.job_fields(ROOT) == {"working_dir": ROOT, "links": links}
     assert [entry.path for entry in scan(work, directory.paths).tree.entries] == [b"absolute", b"inside"]
 
 
-def test_older_cluster_gets_no_new_field_and_links_are_an_error(work: Path) -> None:
+def test_job_names_what_is_not_sent(work: Path) -> None:
     (work / ".gitignore").write_text("sub/\n")
-    assert "not_sent" in WorkingDir(work).job_fields(ROOT, UPGRADED)
-    assert WorkingDir(work).job_fields(ROOT, {}) == {"working_dir": ROOT}
-    (work / "data").symlink_to("/mnt/data")
-    with pytest.raises(BadTree, match=r"'data' is a link to '/mnt/data'.*upgrade"):
-        WorkingDir(work).job_fields(ROOT, {})
+    assert "not_sent" in WorkingDir(work).job_fields(ROOT)
 
 
 def test_too_many_links_are_rejected_before_the_upload(work: Path) -> None:
