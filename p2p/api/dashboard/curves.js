@@ -13,7 +13,7 @@ export function curvePaths(jobs, over) {
   return orStale(`/curves?${new URLSearchParams({ jobs: jobs.join(","), ...(over ? { over } : {}) })}`);
 }
 
-/** Sorts charts or metrics by the `display_order` of their response. A leader of an earlier release sends none. */
+/** Sorts charts or metrics by the `display_order` of their response. */
 export function inOrder(named, order = []) {
   return named.toSorted((a, b) => order.indexOf(a.name) - order.indexOf(b.name));
 }

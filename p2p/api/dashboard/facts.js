@@ -94,7 +94,7 @@ function deliveryOf({ event, state: overall, deliveries }) {
   return `${event}: ${outcomes.join("; ") || words[overall]}`;
 }
 
-/** The age and size of the latest snapshot. A completed job has its result instead. Arrays and older nodes have no such field. */
+/** The age and size of the latest snapshot. A completed job has its result instead. Arrays have no such field. */
 function lastSnapshot({ snapshot, state: jobState, attempt: current, output_paths: declared }) {
   if (snapshot === undefined || jobState === "completed") return "";
   if (snapshot === null) return declared?.length && current ? (isOver({ state: jobState }) ? "none" : "none yet") : "";

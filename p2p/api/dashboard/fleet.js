@@ -152,7 +152,7 @@ function incidentsPart() {
       if (!history) return;
       const { incidents, left_out, recorded_since } = history;
       const shown = incidents.toSorted((a, b) => (b.ended_at === null) - (a.ended_at === null) || b.started_at - a.started_at).slice(0, MOST_INCIDENTS);
-      say(about, recorded_since === null ? "The history begins once all voters run this release." : !shown.length ? "none in this period" : shown.length < incidents.length ? `the newest ${shown.length} of ${count(incidents.length)}` : count(shown.length));
+      say(about, recorded_since === null ? "Nothing has been recorded yet." : !shown.length ? "none in this period" : shown.length < incidents.length ? `the newest ${shown.length} of ${count(incidents.length)}` : count(shown.length));
       [rows.node.hidden, leftOut.hidden] = [!shown.length, !left_out.length];
       say(leftOut, `The history's limits: ${left_out.join("; ")}`);
       if (changed(rows.body, shown)) place(rows.body, shown.map(incidentRow));

@@ -4,7 +4,6 @@ import { meter } from "./charts.js";
 import { attr, changed, h, place, say } from "./dom.js";
 import { ago, count, duration, inPairs, middle, plural, short } from "./format.js";
 import { pill } from "./icons.js";
-import { pendingCode } from "./older_nodes.js";
 import { now } from "./store.js";
 
 const MOST_ROWS = 3; // more variants are drawn as a strip of cells
@@ -70,7 +69,7 @@ function detailsOf(variants, linkTo) {
 
 /** A trigger's row already says what its variant waits for. */
 function needsWords({ state, why, why_code, triggers, queued_at }) {
-  if (state === "queued" && now() - queued_at < USUAL_WAIT_SECONDS) return (why_code ?? pendingCode(why)) === "fits_nowhere";
+  if (state === "queued" && now() - queued_at < USUAL_WAIT_SECONDS) return why_code === "fits_nowhere";
   return Boolean(why) && (state !== "waiting" || triggers.every(({ unused, needed }) => unused >= needed));
 }
 

@@ -115,7 +115,7 @@ export function inBrief(error, reason) {
   return line.startsWith(how) ? line : [how, line].filter(Boolean).join(": ");
 }
 
-/** An error without two phrases that the queue stores. Events have them, and so do the records of an earlier release. */
+/** An error without two phrases that the queue stores. Events have them. */
 function reworded(error) {
   return error.replace(/ \(exit code -?\d+ is one of no_retry_exit_codes\)$/, "").replace(/^worker (\S+) stopped renewing its lease/, "its node $1 stopped responding");
 }
@@ -124,10 +124,9 @@ export function isSetup(reason) {
   return /^(retry: )?setup_failed/.test(reason);
 }
 
-/** A job's error without its warnings. A leader of an earlier release sends no `failure`. */
-export function failureOf(job) {
-  if ("failure" in job) return [job.failure ?? "", ...job.not_retried.slice(-1).map(({ message }) => ` (${message})`)].join("");
-  return reworded((job.warnings ?? []).reduceRight((text, warning) => text.replace(`; ${warning}`, "").replace(warning, ""), job.error ?? ""));
+/** A job's error without its warnings. Empty for an array. */
+export function failureOf({ failure, not_retried = [] }) {
+  return [failure ?? "", ...not_retried.slice(-1).map(({ message }) => ` (${message})`)].join("");
 }
 
 /** A job's error on one line, without the reason for not retrying. */

@@ -78,7 +78,7 @@ const PARTS = { nodes: "the nodes", alerts: "alerts", history: "the past hour" }
 /** Banners for topics that fail to refresh while the others succeed, which would otherwise look current. */
 function oldParts() {
   return Object.keys(PARTS)
-    .filter((name) => state.problems[name] && state.problems[name].status !== 404 && Number.isFinite(age(name)) && age(name) > OLD_SECONDS)
+    .filter((name) => state.problems[name] && Number.isFinite(age(name)) && age(name) > OLD_SECONDS)
     .map((name) => ({ id: `old-${name}`, kind: "warn", text: `The data for ${PARTS[name]} is out of date: ${state.problems[name].message}.`, age: age(name) }));
 }
 

@@ -142,9 +142,8 @@ export function mount(root, { id }) {
       past = (await get(`/nodes/${encodeURIComponent(id)}/history?minutes=60`, { signal: ending.signal })).body;
     } catch (problem) {
       if (ending.signal.aborted) return;
-      say(silent, problem.status === 404 ? "This version of the node keeps no history." : `The history is not available now: ${problem.message}`);
+      say(silent, `The history is not available now: ${problem.message}`);
       silent.hidden = false;
-      if (problem.status === 404) due.history = Infinity;
       return;
     }
     silent.hidden = true;
@@ -161,12 +160,12 @@ export function mount(root, { id }) {
     try {
       [failed] = (await get(`/work_queue/failed_attempts?limit=1&node=${encodeURIComponent(id)}`, { signal: ending.signal })).body.nodes;
     } catch {
-      // the leader runs an earlier release, or there is none now
+      // there is no leader now
     }
     try {
       kept = (await get(`/nodes/${encodeURIComponent(id)}/files`, { signal: ending.signal })).body;
     } catch (problem) {
-      if (problem.status === 404) due.files = Infinity; // an earlier version, or the node is gone
+      if (problem.status === 404) due.files = Infinity; // the node is gone
     }
   }
 

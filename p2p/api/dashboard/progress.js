@@ -20,7 +20,7 @@ export function activityOf(job) {
 
 /** What a worker reports in place of a job's progress, such as "building its environment uv.lock". Empty if there is nothing. */
 export function waitsFor({ state, progress }) {
-  const words = (state === "claimed" && progress?.preparing) || progress?.waits_for_upgrade;
+  const words = state === "claimed" && progress?.preparing;
   return typeof words === "string" ? words : "";
 }
 

@@ -176,7 +176,7 @@ export function mount(root) {
       kinds.update(queue.by_kind);
       groups.update(queue.by_group);
     }
-    say(quiet, history ? "" : state.problems.history?.status === 404 ? "This version of the node keeps no history." : (state.problems.history?.sentence ?? "Loading the past hour…"));
+    say(quiet, history ? "" : (state.problems.history?.sentence ?? "Loading the past hour…"));
     quiet.hidden = !quiet.textContent;
     if (!history) return;
     if (!drawings.firstChild) place(drawings, [flow.node, depth.node, wait.node, run.node]);

@@ -5,7 +5,6 @@ import { post } from "./api.js";
 import { ask, attempt } from "./dialog.js";
 import { h, list, say, warningBanner } from "./dom.js";
 import { ago, clock, count, plural } from "./format.js";
-import { pendingCode } from "./older_nodes.js";
 import { source } from "./source.js";
 import { now, refresh, state } from "./store.js";
 
@@ -76,8 +75,8 @@ function keyed(all, words) {
 }
 
 /** Excludes jobs that were just submitted and are about to be placed. */
-function isKept({ why, diagnosis, since }) {
-  return !((diagnosis?.code ?? pendingCode(why)) === "fits_now" && now() - since < PLACED_SECONDS);
+function isKept({ diagnosis, since }) {
+  return !(diagnosis.code === "fits_now" && now() - since < PLACED_SECONDS);
 }
 
 function reason(kind, ...acts) {

@@ -75,12 +75,11 @@ export function orStale(path) {
   return [path, `${path}${path.includes("?") ? "&" : "?"}consistency=stale`];
 }
 
-/** Reads from the leader, or else from a copy if there is a path for one. An older leader has no /job_list, so /jobs is used instead. */
+/** Reads from the leader, or else from a copy if there is a path for one. */
 export async function answered([path, copy], signal) {
   try {
     return await get(path, { signal });
   } catch (problem) {
-    if (problem.status === 404 && path.startsWith("/job_list")) return answered([path.replace("job_list", "jobs"), copy?.replace("job_list", "jobs")], signal);
     if (problem.status !== 503 || !copy) throw problem;
     return get(copy, { signal });
   }

@@ -9,7 +9,6 @@ const DRAW_MS = 200; // limits redraws: a busy queue has a thousand events a sec
 const LONGEST_MS = 15_000;
 const PATIENCE_MS = 6_000;
 const SOON_MS = 250;
-const MISSING_MS = 60_000; // polling interval for an endpoint that this version lacks
 const MAX_EVENTS = 500;
 
 export const state = {
@@ -142,7 +141,7 @@ async function ask(topic) {
     topic.due = asked + pace(topic, body, seconds);
   } catch (problem) {
     state.problems[topic.name] = problem;
-    topic.due = asked + (problem.status === 404 ? MISSING_MS : topic.every);
+    topic.due = asked + topic.every;
     if (topic.name === "peer" && !problem.status) state.lost ??= { since: state.at.peer ?? asked, why: problem.message };
   }
   if (topic.wanted > asked) topic.due = Math.min(topic.due, soonest(topic)); // the response predates the latest event

@@ -17,9 +17,9 @@ const KINDS = [
 
 const kindOf = ({ code }) => KINDS.findIndex(([codes]) => codes.test(code));
 
-/** A job's warnings as [{code, message}], the most serious first. A leader of an earlier release sends no codes. */
-export function warningsOf({ warning_details: details, warnings = [] }) {
-  return (details ?? warnings.map((message) => ({ code: "other", message }))).toSorted((a, b) => kindOf(a) - kindOf(b));
+/** A job's warnings as [{code, message}], the most serious first. The row of an array has none. */
+export function warningsOf({ warning_details: details = [] }) {
+  return details.toSorted((a, b) => kindOf(a) - kindOf(b));
 }
 
 /** Like `warningsOf`, and with those of the job's other components. */
