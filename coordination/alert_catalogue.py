@@ -1,7 +1,7 @@
 """Every alert that a node can raise, declared once. docs/reference/alerts.md is generated from these entries.
 
 `coordination.alerts.AlertBook` takes an alert's severity and source from its entry, and `coordination.troubles` its
-rank. Released names and sources never change, because nodes of different versions exchange them.
+rank. Names and sources never change, because nodes of different versions exchange them.
 """
 
 from __future__ import annotations

@@ -91,9 +91,8 @@ class Alert:
         )
 
     def kept(self) -> dict[str, Any]:
-        """Serializes the alert for `parse`. An empty `was` is omitted, because earlier releases reject that field."""
-        row = asdict(self)
-        return row if self.was else {name: value for name, value in row.items() if name != "was"}
+        """Serializes the alert for `parse`."""
+        return asdict(self)
 
 
 class AlertBook:

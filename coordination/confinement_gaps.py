@@ -13,7 +13,7 @@ PAGE = "docs/concepts/confinement.md#open-hosts"
 
 
 def warning(state: Mapping[str, Any]) -> list[str]:
-    nodes = plain(few([row["node"] for row in state["nodes"] if row.get("gaps")]))
+    nodes = plain(few([row["node"] for row in state["nodes"] if row["gaps"]]))
     text = f"warning: confinement is not complete on {nodes}; p2pctl cluster doctor lists what jobs can still do"
     return [text] if nodes and state["enabled"] else []
 
@@ -23,17 +23,17 @@ def about_ways_out(state: Mapping[str, Any]) -> list[str]:
     if not state["enabled"]:
         return []
     lines = []
-    used = [row for row in state["nodes"] if not row.get("avoided")]
-    if avoided := [row["node"] for row in state["nodes"] if row.get("avoided")]:
+    used = [row for row in state["nodes"] if not row["avoided"]]
+    if avoided := [row["node"] for row in state["nodes"] if row["avoided"]]:
         nodes = few(avoided, MOST_NAMED)
-        lines.append(f"members' jobs do not start on hosts that are open, or whose node is too old to check: {nodes}")
-    if open_hosts := [row["node"] for row in used if row.get("open")]:
+        lines.append(f"members' jobs do not start on hosts that are open, or have not been checked: {nodes}")
+    if open_hosts := [row["node"] for row in used if row["open"]]:
         lines.append(open_warning(open_hosts))
-        if not state.get("avoid_open_hosts"):
+        if not state["avoid_open_hosts"]:
             lines.append(f"  {AVOID}")
     if avoided or open_hosts:
         lines.append(f"  to close a fleet's Ubuntu hosts: p2pctl fleet up --apparmor; for others, see {PAGE}")
-    if others := [row for row in used if row.get("ways_out") and not row.get("open")]:
+    if others := [row for row in used if row["ways_out"] and not row["open"]]:
         nodes = few([row["node"] for row in others], MOST_NAMED)
         programs = few(sorted({program for row in others for program in row["ways_out"]}))
         lines.append(f"warning: on {nodes}, a member's job may leave its confinement through {programs}")

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 class EventType(StrEnum):
-    """Released names never change."""
+    """The names are public, and never change."""
 
     WORK_QUEUED = "WORK_QUEUED"
     WORK_CLAIMED = "WORK_CLAIMED"

@@ -40,9 +40,8 @@ def removed_lines(nodes: Iterable[str]) -> list[str]:
 
 
 def lock_out_lines(response: JsonObject) -> list[str]:
-    """The limits of the lock-out that a removal has caused. A leader of an older release locks nothing out."""
-    older = {"warnings": ["the node is not locked out, because the leader runs an older release"]}
-    return [plain(f"warning: {line}") for line in response.get("lock_out", older)["warnings"]]
+    """The limits of the lock-out that a removal has caused."""
+    return [plain(f"warning: {line}") for line in response["lock_out"]["warnings"]]
 
 
 def lost_with(nodes: Collection[str], rows: JsonObject, report: JsonObject) -> list[JsonObject] | None:

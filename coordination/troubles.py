@@ -35,7 +35,7 @@ def rank(name: str, severity: str, *, over: bool = False) -> int:
 
 
 def worst_first(rows: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Sorts alerts as the API returns them, including those from an earlier release."""
+    """Sorts alerts as the API returns them."""
 
     def order(row: Mapping[str, Any]) -> tuple[int, float]:
         return rank(str(row["alert"]), str(row["severity"]), over=bool(row.get("over"))), -float(row["since"])

@@ -10,7 +10,6 @@ doctor`` all decide by its code. None of them searches the message, so it can be
 - `checks` has the checks that both a node's alerts and the doctor run. Each of the two collects its own facts, because
   the doctor must also work when the cluster has no leader.
 - `diagnosis` puts a code into a response, as an optional field beside the message, and `received` reads it in a client.
-- `older_nodes` guesses the code from the message if a node is too old to send one. Put any such guess there.
 
 The code of an alert is its name. A check that raises an alert builds its result with `alert_finding`, and `as_alerts`
 turns such results into the names and messages that nodes store and exchange (both are in

@@ -11,7 +11,7 @@ from coordination.responses import says
 
 
 class Diagnosis(TypedDict):
-    """The reason why a job is pending, for programs. Earlier releases omit it, and later ones may add codes."""
+    """The reason why a job is pending, for programs. Later releases may add codes."""
 
     code: Annotated[str, says("the kind of reason, such as `fits_nowhere`, `busy` or `over_quota`")]
     lacks: Annotated[list[str], says("what nodes lack for the job, such as `cpus`, `memory`, `disk` or `gpus`")]

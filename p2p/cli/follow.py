@@ -274,7 +274,7 @@ def _held_record(client: CliClient, job_id: str, contact: Contact, until: float 
     """The job's record when the job finishes, or after HOLD_SECONDS. Raises as `get_with_retries` does."""
     try:
         response = client.get(f"{job_path(job_id)}?wait={HOLD_SECONDS}")
-    except CommandFailed:  # the first release cannot wait, and a later one limits the number of waiting requests
+    except CommandFailed:  # a node limits the number of waiting requests
         contact.can_hold = False
     except CliError as error:
         contact.failed(error)

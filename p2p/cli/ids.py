@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from coordination.http.endpoint import JsonObject
-from coordination.jobs.received import AnyRecord, as_record, get_record, records_in
+from coordination.jobs.received import AnyRecord, as_record, get_record
 from coordination.jobs.values import services
 from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli import job_names
@@ -135,8 +135,8 @@ def service_path(text: str) -> str | None:
 
 
 def find_service(client: CliClient, text: str, *, ask: Ask | None = None) -> AnyRecord | None:
-    """The record of the service with this name. None if the text is no name, or the cluster has no support for
-    services. Raises Failed (404) or the request's error."""
+    """The record of the service with this name. None if the text is no name. Raises Failed (404) or the request's
+    error."""
     if (path := service_path(text)) is None:
         return None
     try:
@@ -144,10 +144,8 @@ def find_service(client: CliClient, text: str, *, ask: Ask | None = None) -> Any
     except CommandFailed as error:
         if error.status != 404:
             raise
-        if error.field == "name":
-            sentence = f"there is no job {text[:80]!r}{''.join(error.sentence.partition('; ')[1:])}"
-            raise CommandFailed(sentence, LISTING, status=404, field="id") from None
-        return None
+        sentence = f"there is no job {text[:80]!r}{''.join(error.sentence.partition('; ')[1:])}"
+        raise CommandFailed(sentence, LISTING, status=404, field="id") from None
 
 
 def _full_id(text: str, ask: Ask) -> str:
@@ -178,13 +176,7 @@ def _full_id(text: str, ask: Ask) -> str:
 
 
 def _numbered(ask: Ask, number: int) -> str | None:
-    try:
-        rows = ask(f"/job_ids?number={number}")["ids"]
-    except CommandFailed as error:
-        if error.field != "number":
-            raise
-        rows = records_in(ask(f"/jobs?cursor={number + 1}&limit=1"))  # an older leader, whose cursors are numbers
-    return next((row["id"] for row in rows if row.get("number") == number), None)
+    return next((row["id"] for row in ask(f"/job_ids?number={number}")["ids"]), None)
 
 
 def is_whole(text: str) -> bool:

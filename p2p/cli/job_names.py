@@ -87,8 +87,6 @@ def _ask(ask: Ask, query: dict[str, str]) -> JsonObject:
     try:
         return ask(_path(query))
     except CommandFailed as error:
-        if error.status in (404, 405):
-            raise NamesUnavailable("names and `last` work once the cluster is upgraded") from None
         if error.field != "mine":
             raise
     if (user := login_name()) is None:

@@ -2,10 +2,6 @@
 
 The queue numbers jobs in the order of submission. An array has a number of its own, and its members have the following
 ones. `p2p.cli.ids.full_id` converts a number to an id.
-
-*Long numbers* are those of release 0.2.0, whose submit responses and arrays have no `number`. A long number is the
-first ten characters of the id as a decimal, which has 14 digits until 2068. A member has five more digits for its
-index. It converts back to an id prefix without any stored state.
 """
 
 from __future__ import annotations
@@ -20,14 +16,12 @@ from coordination.jobs.received import AnyRecord
 from coordination.wording import last_line
 from p2p.system.errors import CliError
 
-CHARS = 10
 MOST_LOOKUPS = 50  # by one `numbering`
 CONTEXT_CHARS = 4  # before an id, by which a quotation is recognized even if it is shortened
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # of `coordination.jobs.ids.new_ids`
 _MEMBER = re.compile(r"^([0-9a-z]+)_([0-9]+)$")
 _IN_TEXT = re.compile(rf"(?<![^ (])([{_ALPHABET}]{{21}})(?=(?:\.[0-9]+)?(?:$|[ ,:;)]|\.(?: |$)))")
 _NEEDS_NO_NOUN = re.compile(r"(?:job|array|p2pctl [^;,:]*) $")
-_LONG = re.compile(r"([1-9][0-9]{13})(?:([0-9]{5,7})|[._]([0-9]{1,20}))?")
 _NUMBER = re.compile(r"([0-9]+)(?:[._]([0-9]+))?")
 
 
@@ -78,38 +72,23 @@ def numbering(get: Callable[[str], Mapping[str, Any]], *known: AnyRecord) -> Cal
 
 def own_number_of(record: AnyRecord) -> int:
     """Slurm's ``SLURM_JOB_ID``, which differs for each member of an array."""
-    index = record["id"].partition(".")[2]
-    return int(record.get("number") or f"{_long_number(record['id'])}{index and index.zfill(5)}")
+    return record["number"]
 
 
 def array_number_of(record: AnyRecord) -> int:
     """Slurm's ``SLURM_ARRAY_JOB_ID`` for a member of an array, and otherwise the record's own number."""
-    holder = (record.get("array") or {}) if "." in record["id"] else record
-    return int(holder.get("number") or _long_number(record["id"]))
+    return int(record["array"]["number"] if "." in record["id"] else record["number"])
 
 
 def split_number(text: str) -> tuple[str, str] | None:
-    """``123_4`` -> ``("123", "4")``, ``123`` -> ``("123", "")``. None for a long number, and for any other text."""
-    match = None if _LONG.fullmatch(text) else _NUMBER.fullmatch(text)
+    """``123_4`` -> ``("123", "4")``, ``123`` -> ``("123", "")``. None for any other text."""
+    match = _NUMBER.fullmatch(text)
     return match and (_plain(match[1]), _plain(match[2]) if match[2] else "")
 
 
 def id_of(text: str) -> str:
-    """Convert a long number to an id prefix. In an id, only a ``_`` before the index is replaced."""
-    match = _LONG.fullmatch(text)
-    if match is None:
-        return _MEMBER.sub(r"\1.\2", text)
-    number = int(match[1])
-    id = "".join(_ALPHABET[number >> shift & 31] for shift in range(5 * (CHARS - 1), -1, -5))
-    index = match[2] or match[3]
-    return f"{id}.{int(index)}" if index else id
-
-
-def _long_number(id: str) -> int:
-    number = 0
-    for char in id[:CHARS]:
-        number = number * 32 + _ALPHABET.index(char)
-    return number
+    """``ARRAY_INDEX`` -> ``ARRAY.INDEX``, where the array is an id or a prefix."""
+    return _MEMBER.sub(r"\1.\2", text)
 
 
 def _plain(digits: str) -> str:

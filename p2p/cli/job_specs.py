@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.received import job_path
 from coordination.jobs.values.indexes import parse
-from p2p.cli.client import CliClient, ignoring
+from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.system.errors import CommandFailed
 
@@ -42,13 +42,9 @@ class Spec(NamedTuple):
 def read(client: CliClient, text: str) -> Spec:
     """The job with this id or prefix, unmasked if the caller owns it. Raises CliError."""
     id = full_id(client, text, ask=client.read)
-    path = job_path(id)
-    with ignoring(404, 405):
-        found = client.read(f"{path}/spec?unmasked=1")
-        image = found.get("image_digest", ""), found.get("image_id", "")
-        return Spec(id, found["spec"], found["hidden"], found["deleted"], found["input_roots"], *image)
-    client.read(path)  # raises the usual error if the job does not exist
-    raise CommandFailed("the cluster runs an older release, which cannot return a job's spec", "upgrade it")
+    found = client.read(f"{job_path(id)}/spec?unmasked=1")
+    image = found.get("image_digest", ""), found.get("image_id", "")
+    return Spec(id, found["spec"], found["hidden"], found["deleted"], found["input_roots"], *image)
 
 
 def with_components(client: CliClient, spec: Spec) -> list[Spec]:

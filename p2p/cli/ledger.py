@@ -39,7 +39,7 @@ class ProjectLedger:
     `attempt_folders` has, by job, the paths at which it saw its folder on the node.
     `with_components` has the ids of the jobs that have components, by number, in the order of their return.
 
-    Release 0.3.0 reads the file that has `files`, so the rest is in a second one."""
+    `files` are stored in one file, and the rest in a second one, which may be missing."""
 
     def __init__(self, top: Path) -> None:
         self.top = top

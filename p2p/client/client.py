@@ -167,8 +167,7 @@ class Client:
         to the job as a whole.
 
         If a call crashes its process, the other calls still return their results, and retries run only that call. After
-        the last attempt, its future raises a subclass of `BrokenProcessPool`. On nodes of release 0.2.0, the whole job
-        fails.
+        the last attempt, its future raises a subclass of `BrokenProcessPool`.
         """
         if all(isinstance(iterable, repeat) and length_hint(iterable, -1) < 0 for iterable in iterables):
             raise InvalidInput("iterables", "at least one must be finite")

@@ -18,7 +18,7 @@ COMPARED = """
 ## Cluster-wide settings
 
 The leader's value of these settings applies to the whole cluster, so `voters_differ` compares them. Other settings,
-proxies and cloud logins may differ between nodes. Nodes of release 0.4.0 and earlier are not compared.
+proxies and cloud logins may differ between nodes.
 
 An alert about a setting or a jobs.yaml appears within two `health.interval_seconds`, also in `GET /status` of any node.
 `p2pctl cluster doctor` and `GET /config_drift` list every difference with its remedy. They also mention unused files

@@ -8,7 +8,7 @@ from p2p.reference.fields import table
 HEAD = """# Events
 
 This page is generated from the code (`python -m p2p.reference`). Each event is a line in `logs/coordination.log` and a
-message of `GET /events`. Alert events are also sent to webhooks and to the alert command. Released names never change,
+message of `GET /events`. Alert events are also sent to webhooks and to the alert command. Names never change,
 but fields may be added.
 
 Every event has the fields `event` (its name) and `at` (unix seconds). Events in bold are logged as warnings, and the

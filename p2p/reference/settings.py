@@ -53,7 +53,7 @@ ENVIRONMENT = """The cluster token is never written in a settings file. It is re
 `--auth-token-file`, `RINGRIFT_CLUSTER_AUTH_TOKEN_FILE`, `RINGRIFT_CLUSTER_AUTH_TOKEN`, and `auth_token_file` in
 cluster.yaml. `P2P_NODE_ID` sets `node_id`. `RINGRIFT_<KIND>_TIMEOUT` (`7200` or `2h`) sets a kind's `timeout_seconds`.
 For the shipped kinds these are `RINGRIFT_SELFPLAY_TIMEOUT`, `RINGRIFT_TRAINING_TIMEOUT`, and
-`RINGRIFT_EVALUATION_TIMEOUT` with its alias `RINGRIFT_GAUNTLET_TIMEOUT`. They do not affect an applied jobs.yaml.
+`RINGRIFT_EVALUATION_TIMEOUT`. They do not affect an applied jobs.yaml.
 The variables and the `populator.totals` of `selfplay`, `training`, `evaluation` and `tournament` also apply to
 `hex5-selfplay` and the other kinds of the shipped loop, unless such a kind has its own.
 """

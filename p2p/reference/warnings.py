@@ -14,8 +14,7 @@ In a job's record (`p2pctl job --json`), each item of `warning_details` and `not
 `rule` is one of [the retry rules](retries.md). `not_retried` may be empty if no attempt was left.
 
 The table names the fields of each code. In a gang, a warning also has `rank` and `attempt`, or `node` while that
-rank runs. In an array, it has `job`. Lists have at most 20 items. Any field may be absent, as it is in the warnings
-of earlier releases.
+rank runs. In an array, it has `job`. Lists have at most 20 items. Any field may be absent.
 
 The jobs of the populator, loops and schedules get [fewer warnings](../concepts/versions.md#warnings).
 """

@@ -31,7 +31,7 @@ def confinement(call: Invocation) -> CommandResult:
     """Show whether members' jobs are confined, and which nodes can confine them."""
     answer = _request(call, None)
     if call.as_json:
-        with suppress(CommandFailed):  # the caller is no admin, or the node runs an older release
+        with suppress(CommandFailed):  # the caller is no admin
             answer.data["withheld_variables"] = call.client().get("/withheld-variables")
     return answer
 
@@ -53,7 +53,7 @@ def on(
 ) -> CommandResult:
     """Confine the jobs of users who are not admins, and give new pools and invites a worker's credential.
 
-    Running attempts, and existing pools and machines, stay as they are. Every voter must run this release.
+    Running attempts, and existing pools and machines, stay as they are.
     --untrusted-code covers jobs that start from files of an untrusted node, and an admin's reruns of members' jobs.
     """
     change = {"enabled": True}
@@ -117,19 +117,12 @@ def gaps_of(client: CliClient, node: str) -> list[str]:
         rows = client.read("/confinement")["nodes"]
     except CliError:
         return []
-    return [gap for row in rows if row["node"] == node for gap in row.get("gaps", ())]
+    return [gap for row in rows if row["node"] == node for gap in row["gaps"]]
 
 
 def _request(call: Invocation, body: JsonObject | None) -> CommandResult:
     client = call.client()
-    try:
-        state = client.get("/confinement") if body is None else client.post("/confinement", body)
-    except CommandFailed as error:
-        if error.status == 404 and not error.field:
-            raise CommandFailed(
-                "the cluster runs an older release, which confines no jobs", "upgrade every voter"
-            ) from None
-        raise
+    state = client.get("/confinement") if body is None else client.post("/confinement", body)
     return CommandResult(state, [line if isinstance(line, Table) else plain(line) for line in _shown(state)])
 
 
@@ -142,9 +135,9 @@ def _shown(state: JsonObject) -> list[str | Table]:
         else f"confinement is off: a member's job can read the cluster token; to turn it on: {COMMAND} on"
     ]
     if state["enabled"]:
-        effect = "are confined" if state.get("untrusted_code") else f"only get a warning; to confine them: {TURN_ON}"
+        effect = "are confined" if state["untrusted_code"] else f"only get a warning; to confine them: {TURN_ON}"
         lines.append(f"jobs that start from files of an untrusted node, and admins' reruns of members' jobs, {effect}")
-        if state.get("avoid_open_hosts"):
+        if state["avoid_open_hosts"]:
             lines.append(f"members' jobs and untrusted code avoid open hosts; to exempt one: {COMMAND} allow NAME")
     rows = [
         [row["node"], "worker's" if row["untrusted"] else "cluster token", _verdict(row, is_on=state["enabled"])]
@@ -152,7 +145,7 @@ def _shown(state: JsonObject) -> list[str | Table]:
     ]
     if rows:
         lines.append(Table(("NODE", "CREDENTIAL", "CAN CONFINE"), rows, wide=("CAN CONFINE",)))
-    if rows and all(row.get("open") is False and not row["cannot_confine"] for row in state["nodes"]):
+    if rows and all(not row["open"] and not row["cannot_confine"] for row in state["nodes"]):
         lines.append("no node reports an open host")
     if any(row["cannot_confine"] and not row["allowed"] for row in state["nodes"]):
         lines.append(f"to let a node or pool that cannot confine run members' jobs anyway: {COMMAND} allow NAME")
@@ -162,9 +155,6 @@ def _shown(state: JsonObject) -> list[str | Table]:
         lines.append(f"allowed to run members' jobs unconfined: {', '.join(state['allowed'])}")
     if state["trusted_pools"]:
         lines.append(f"pools whose machines get the cluster token: {', '.join(state['trusted_pools'])}")
-    if older := shortened_list(state["older_voters"]):
-        effect = "jobs may run unconfined while one of them leads" if state["enabled"] else "upgrade them first"
-        lines.append(f"voters on an older release: {older}; {effect}")
     return [
         *lines,
         *confinement_gaps.about_ways_out(state),
@@ -175,7 +165,7 @@ def _shown(state: JsonObject) -> list[str | Table]:
 
 def _verdict(row: JsonObject, *, is_on: bool) -> str:
     if not row["cannot_confine"]:
-        return "in part: the host is open" if row.get("open") else "yes"
+        return "in part: the host is open" if row["open"] else "yes"
     effect = "runs members' jobs unconfined" if row["allowed"] else "gets no member's job"
     return f"no, {row['cannot_confine']}" + (f"; it {effect}" if is_on else "")
 

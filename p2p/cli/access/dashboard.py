@@ -27,7 +27,6 @@ from config import submitter
 from coordination.errors import CoordinationError
 from coordination.http.connection import Connection
 from coordination.http.endpoint import bearer
-from p2p.cli.access.verify_login import whoami
 from p2p.cli.call import Invocation, command
 from p2p.cli.output import terminal
 from p2p.cli.port_forward import HERE, listen
@@ -53,7 +52,7 @@ def dashboard(
     command runs. Without a token, the command prints the node's own URL and exits.
     """
     client = call.client()
-    if whoami(client).get("via") == "local" or client.connection.token is None:
+    if client.get("/whoami")["via"] == "local" or client.connection.token is None:
         _print_link(call, f"{client.url}/dashboard")
         return
     relay = DashboardRelay(client.connection)

@@ -95,9 +95,9 @@ def login(
         identity = verify_login.identity(call, urls, token, ca)
         contexts.save(name, urls, token, ca)
     warn_of_variables(name)
-    user, role = identity.get("user"), identity.get("role")
+    user, role = identity["user"], identity["role"]
     who = f" as {plain(role)}" if role else ""
-    if identity.get("via") == "token":
+    if identity["via"] == "token":
         who = f" as {plain(user)} ({plain(role)})"
     saved = f"{'replaced' if replaces else 'created'} the context {name!r}, which is now the current one"
     return CommandResult({"context": name, "urls": urls, "user": user, "role": role}, [f"logged in{who}; {saved}"])

@@ -53,7 +53,7 @@ def secrets(call: Invocation) -> CommandResult:
 
 
 def _state(secret: JsonObject) -> str:
-    return ("ok" if secret["readable"] else "unreadable") + (", trusted-only" if secret.get("trusted_only") else "")
+    return ("ok" if secret["readable"] else "unreadable") + (", trusted-only" if secret["trusted_only"] else "")
 
 
 @command(app, "set")
@@ -80,7 +80,7 @@ def set_it(
     response = client.post(path, {"value": value} | ({} if trusted_only is None else {"trusted_only": trusted_only}))
     for note in notes:
         terminal.say(note)
-    mark = ", which is trusted-only" if response.get("trusted_only") else ""
+    mark = ", which is trusted-only" if response["trusted_only"] else ""
     if trusted_only:
         mark += "; attempts that already run keep the value that they have"
     return CommandResult(response, [f"set {_shown(name, response)}{mark}"])

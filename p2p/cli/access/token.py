@@ -17,7 +17,7 @@ from config import contexts
 from config.access import SettingsError, read_token, with_home
 from coordination.wording import clock
 from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
-from p2p.cli.client import CliClient, ask_until, ignoring
+from p2p.cli.client import CliClient, ask_until
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
 from p2p.cli.units import time_of
@@ -76,9 +76,7 @@ def rotate(
 def _repeat(client: CliClient, path: str, body: JsonObject) -> JsonObject:
     """Send an idempotent request until the cluster has carried it out or rejected it."""
     client.check_listens()
-    with ignoring(404):
-        return ask_until(lambda: client.post(path, body), bool, patience=PATIENCE_SECONDS)
-    raise CommandFailed("a node runs an older release; nothing was changed", "upgrade every node first")
+    return ask_until(lambda: client.post(path, body), bool, patience=PATIENCE_SECONDS)
 
 
 def _places(call: Invocation, old: str) -> Places:

@@ -10,7 +10,7 @@ from coordination.http import authority
 from coordination.http.endpoint import NOT_TLS, UNTRUSTED, Endpoint
 from coordination.http.target import Target
 from p2p.cli.call import Invocation, warn
-from p2p.cli.client import CONNECT_SECONDS, CliClient, ignoring
+from p2p.cli.client import CONNECT_SECONDS
 from p2p.cli.output import terminal
 from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 
@@ -30,7 +30,7 @@ def fetch_ca(call: Invocation, urls: Sequence[str], pins: Sequence[str]) -> str:
             failures.append(TargetUnreachable(str(error), plain if NOT_TLS in error.tls_faults else _NETWORK))
             continue
         except Refused as error:
-            hint = "the node may run an earlier release; get ca.pem from an admin, and pass it with --ca FILE"
+            hint = "get ca.pem from an admin, and pass it with --ca FILE"
             failures.append(CommandFailed(error.detail, hint if error.status in (401, 404) else ""))
             continue
         if any(pin in offered for pin in pins):
@@ -62,9 +62,9 @@ def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:
 
 
 def identity(call: Invocation, urls: Sequence[str], token: str | None, ca: str | None) -> dict[str, Any]:
-    """The response of ``/whoami``, which is empty for a node of an earlier release. Raises CliError."""
+    """The response of ``/whoami``. Raises CliError."""
     try:
-        found = whoami(call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)))
+        found = call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)).get("/whoami")
     except TargetUnreachable as error:
         hint = _NETWORK
         if UNTRUSTED in error.tls_faults:
@@ -74,24 +74,11 @@ def identity(call: Invocation, urls: Sequence[str], token: str | None, ca: str |
         if error.status != 401:
             raise
         raise _rejected(token, error.sentence) from None
-    if found.get("via") == "anonymous":
+    if found["via"] == "anonymous":
         raise _rejected(token, "it is not valid")
-    if token and found.get("via") == "local":
+    if token and found["via"] == "local":
         warn("this cluster has no token, so the given one was not checked")
     return found
-
-
-def whoami(client: CliClient) -> dict[str, Any]:
-    """Like `identity`, for an existing client."""
-    with ignoring(404):
-        return client.get("/whoami")
-    # Earlier releases do not check the token of most reads from their own machine, which may be the end of a tunnel.
-    try:
-        client.get("/trees/0")
-    except CommandFailed as error:
-        if error.status == 401:
-            raise
-    return {}
 
 
 def _rejected(token: str | None, why: str) -> CommandFailed:

@@ -73,9 +73,6 @@ def apply(
             raise CommandFailed(
                 error.sentence, "list the versions with p2pctl jobs apply --history", status=404
             ) from None
-        if error.status == 404:
-            lacking = "a history of definitions" if history or revert else "definitions"
-            raise CommandFailed(f"the cluster runs an older release without {lacking}", "upgrade every voter") from None
         raise
     warnings = (f"warning: {text}" for text in plan["warnings"])
     lines = [*_changes(plan), *warnings, _outcome(plan, replaces=replace or revert is not None)]
@@ -83,7 +80,7 @@ def apply(
 
 
 def _path(route: str, **query: int | None) -> str:
-    """Leaves out the parameters that are not set, because older nodes do not know them all."""
+    """Leaves out the parameters that are not set."""
     given = "&".join(f"{name}={int(value)}" for name, value in query.items() if value)
     return f"{route}?{given}" if given else route
 
@@ -159,7 +156,7 @@ def _send_folder(client: CliClient, kinds: Kinds, file: Path, folder: str, *, ye
 
 def _changes(plan: JsonObject) -> list[str]:
     """Of a plan or a version."""
-    files = [f"{SIGNS[change['action']]} file {change['path']}" for change in plan.get("changed_files", ())]
+    files = [f"{SIGNS[change['action']]} file {change['path']}" for change in plan["changed_files"]]
     if len(files) > MOST_FILES:
         files[MOST_FILES:] = [f"and {count(len(files) - MOST_FILES, 'further file')}; --json lists them"]
     return [*map(_change, plan["changes"]), *files]

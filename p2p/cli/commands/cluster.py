@@ -67,7 +67,7 @@ def status(
 
 
 def _archive(client: CliClient) -> JsonObject:
-    with suppress(CliError):  # an earlier release has no archive
+    with suppress(CliError):  # the status is shown without it
         return client.get("/admin/archive")
     return {}
 

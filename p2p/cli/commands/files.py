@@ -16,7 +16,7 @@ from coordination.wording import files_of, size_of
 from p2p.cli import transfers
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, listing, option
 from p2p.cli.client import CliClient
-from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
+from p2p.cli.commands.space import freed_lines, usage
 from p2p.cli.complete import a_file
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain, say
@@ -242,8 +242,6 @@ def drop(call: Invocation, name: Name) -> CommandResult:
     count = response["dropped"]
     which = f"version {version}" if version else f"{count} version{'s' * (count != 1)}"
     action = f"dropped {which} of {response['name']}"
-    if "freed_bytes" not in response:  # the leader runs an older release
-        return CommandResult(response, [f"{action}; the space is freed {WHEN_FREED}"])
     lines = freed_lines(action, response)
     if needed := response["still_needed"]:
         subject = "1 version still takes" if needed == 1 else f"{needed} versions still take"

@@ -14,7 +14,6 @@ from p2p.cli.client import ask_until
 from p2p.cli.commands.nodes import Node, drain
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output.terminal import Table, plain
-from p2p.system.errors import CommandFailed
 
 app = typer.Typer(help="List, remove and readmit nodes.")
 
@@ -48,14 +47,7 @@ def remove(
         drained = drain(call, node, remove=True, gone=is_gone)
         if is_gone or drained.code:
             return drained
-    try:
-        response = ask_until(lambda: client.post(f"/nodes/{quote(node, safe='')}/remove", {}), bool)
-    except CommandFailed as error:
-        if error.status == 404 and not error.field:
-            raise CommandFailed(
-                "the leader runs an older release, which cannot lock a node out", "upgrade it first"
-            ) from None
-        raise
+    response = ask_until(lambda: client.post(f"/nodes/{quote(node, safe='')}/remove", {}), bool)
     unsafe = ["warning: it handed nothing over; for the files that only it had: p2pctl files missing"] if now else []
     done = [
         f"{node} is removed from the cluster and locked out, but still runs. To stop it:",

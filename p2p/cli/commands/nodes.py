@@ -73,14 +73,7 @@ def drain(
     client = call.client()
     if gone:
         _remove_dead_voter(client, node)
-    try:
-        response = client.post_state(f"/nodes/{quote(node, safe='')}/drain", body)
-    except CommandFailed as error:
-        if error.field == "remove":
-            raise CommandFailed(
-                "the leader runs an older release without --remove", "finish the upgrade first"
-            ) from None
-        raise
+    response = client.post_state(f"/nodes/{quote(node, safe='')}/drain", body)
     if gone:
         lost = _lost_with(client, node, until)
         lines = [

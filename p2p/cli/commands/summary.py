@@ -18,11 +18,6 @@ def summarize(call: Invocation, since: str, *, whole: bool) -> CommandResult:
     try:
         summary = cast(Summary, call.client().get(f"/summary?{urlencode({'since': value})}"))
     except CommandFailed as error:
-        if error.status == 404:
-            older = "--since: this node or the leader runs an older release, which keeps no history"
-            raise CommandFailed(
-                older, "upgrade the cluster, or run p2pctl status without --since", status=404
-            ) from None
         if error.field == "since":
             raise Usage(f"--since: {error.sentence.replace(value, since)}") from None
         raise

@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any
 
 from coordination.errors import CoordinationError, InvalidInput
-from coordination.findings import older_nodes
 from coordination.http.connection import Connection, ConnectionPolicy
 from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange, reason
 from coordination.http.events import EventStream, StreamedEvent
@@ -33,7 +32,7 @@ FAR_FACTOR = 4  # these limits are this much longer once a node is known to be f
 TWO_LOOKS_SECONDS = 1.0  # minimum time between the two reads of the term
 MAX_VISITS = 250
 PENDING_LOOKED_AT = 50
-NOT_OURS = (404, 405, 503)  # an older node lacks the endpoint, or there is no leader; neither is reported
+NO_LEADER = 503  # other checks report that
 SPEAKS_TLS = "it speaks TLS, but the URL is not https:// and no CA is known"
 Progress = Callable[[str], None]
 
@@ -101,7 +100,7 @@ class Asker:
             connection.close()
         if body is None:
             return NodeReply(ContactOutcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
-        if status == 400 and (body.get("code") == "speaks_tls" or older_nodes.speaks_tls(str(body.get("detail")))):
+        if status == 400 and body.get("code") == "speaks_tls":
             return NodeReply(ContactOutcome.TLS, SPEAKS_TLS)
         return NodeReply(ContactOutcome.ANSWERED, "", status, body, began, time.time())
 
@@ -160,7 +159,7 @@ def ask_cluster(
         token_given=target.token is not None,
         token=visit.token,
         elections=changes,
-        unanswered=tuple(path for path, reply in by_page.items() if not reply.well and reply.status not in NOT_OURS),
+        unanswered=tuple(path for path, reply in by_page.items() if not reply.well and reply.status != NO_LEADER),
     )
     for member in facts.members:
         asker.allow_for(member.network.get("round_trip_seconds") or 0.0)

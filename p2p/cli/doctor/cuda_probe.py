@@ -1,7 +1,7 @@
 """The program of the jobs of ``doctor --gpus``. It prints what CUDA sees as one line of JSON, and then keeps its GPU
 for a while, so that the other jobs of the check get the other GPUs.
 
-It is sent as the job's standard input, so it runs on nodes of any release, and imports nothing from this project. It
+It is sent as the job's standard input, so it imports nothing from this project. It
 uses only the driver's own library (https://docs.nvidia.com/cuda/cuda-driver-api/).
 """
 

@@ -153,7 +153,6 @@ class ConfinementFacts:
     is_on: bool
     members: int = 0
     trusted_pools: tuple[str, ...] = ()
-    older_voters: tuple[str, ...] = ()
     unconfined_jobs: int = 0
     is_exposed: bool = False  # an admin's job may run untrusted code, which the cluster could confine
 

@@ -56,23 +56,16 @@ def _check_confined(
     client: CliClient, counts: Mapping[str, int], progress: Progress
 ) -> tuple[list[GpuProbe], list[Finding]]:
     """Also returns the reasons for which nodes were left out. Both are empty while confinement is off."""
-    try:
-        state = client.get("/confinement")
-        if not (state["enabled"] and state["has_token"]):
-            return [], []
-        unable = {
-            row["node"]: why for row in state["nodes"] if row["node"] in counts and (why := row["cannot_confine"])
-        }
-        skipped = [judge_gpus.not_confined(f"it cannot confine jobs: {why}", node) for node, why in unable.items()]
-        if not (counts := {node: count for node, count in counts.items() if node not in unable}):
-            return [], skipped
-        progress(f"running a confined job on each of {sum(counts.values())} GPUs")
-        with _signals_as_interrupts(), _submitted(client, counts, "uuid", confine=True) as jobs:
-            return _collect(client, jobs, "uuid"), skipped
-    except CommandFailed as error:
-        if error.status not in (404, 409, 422):
-            raise
-        return [], [judge_gpus.not_confined(f"the cluster may run an older release ({error})")]
+    state = client.get("/confinement")
+    if not (state["enabled"] and state["has_token"]):
+        return [], []
+    unable = {row["node"]: why for row in state["nodes"] if row["node"] in counts and (why := row["cannot_confine"])}
+    skipped = [judge_gpus.not_confined(f"it cannot confine jobs: {why}", node) for node, why in unable.items()]
+    if not (counts := {node: count for node, count in counts.items() if node not in unable}):
+        return [], skipped
+    progress(f"running a confined job on each of {sum(counts.values())} GPUs")
+    with _signals_as_interrupts(), _submitted(client, counts, "uuid", confine=True) as jobs:
+        return _collect(client, jobs, "uuid"), skipped
 
 
 def _array(node: str, count: int, naming: str) -> JsonObject:

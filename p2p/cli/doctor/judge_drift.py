@@ -21,6 +21,6 @@ def configuration(c: ClusterFacts) -> list[Finding] | None:
         else:
             found.append(Finding(CHECK, Level.OK, difference.says, difference.fix))
     if c.drift.not_compared:
-        says = f"not compared, because they have just started or run an older release: {few(c.drift.not_compared)}"
+        says = f"not compared, because they have just started: {few(c.drift.not_compared)}"
         found.append(Finding(CHECK, Level.OK, says))
     return found

@@ -13,7 +13,7 @@ from coordination.alert_catalogue import (
     NODE_DEAD,
     POPULATOR_STALLED,
 )
-from coordination.findings import checks, older_nodes
+from coordination.findings import checks
 from coordination.findings.finding import Finding, Level
 from coordination.wording import few, span
 from p2p.cli.doctor import judge_drift
@@ -94,7 +94,7 @@ def disk(c: ClusterFacts) -> list[Finding]:
     for alert in c.alerts:
         if alert.name == DISK_LOW.name:
             reported.add(alert.node)
-            found.append(problem("disk", older_nodes.low_disk(alert.message), fix, alert.node))
+            found.append(problem("disk", alert.message, fix, alert.node))
     for report in _reports(c):
         free = report.disk_free_mb
         if free is not None and free >= DISK_IMPLAUSIBLE_MB:
@@ -228,17 +228,14 @@ def archive(c: ClusterFacts) -> list[Finding]:
 
 
 def confinement(c: ClusterFacts) -> list[Finding] | None:
-    """Only warnings, because a cluster of an earlier release was healthy without it."""
+    """Only warnings, because a cluster works without it."""
     state, command = c.confinement, "p2pctl cluster confinement"
     if state is None or not (state.members or state.trusted_pools or state.is_exposed):
         return None
     if not state.is_on and (state.members or state.trusted_pools):
         who = ["members' jobs"] * bool(state.members) + ["the machines of pools"] * bool(state.trusted_pools)
-        fix = "upgrade every voter, and then run: " * bool(state.older_voters) + f"{command} on"
-        return [warning("confinement", f"confinement is off, so {' and '.join(who)} can read the cluster token", fix)]
-    if state.older_voters:
-        says = f"a leader of an older release would confine less: {few(list(state.older_voters))}"
-        return [warning("confinement", says, "finish the upgrade: p2pctl fleet upgrade")]
+        says = f"confinement is off, so {' and '.join(who)} can read the cluster token"
+        return [warning("confinement", says, f"{command} on")]
     if state.unconfined_jobs:
         return [warning("confinement", "some jobs of members started earlier, and still run unconfined", command)]
     if state.is_exposed:

@@ -128,9 +128,8 @@ def _confinement(page: dict[str, Any]) -> ConfinementFacts:
         is_on=page.get("enabled") is True,
         members=whole(page.get("members")),
         trusted_pools=names(page.get("trusted_pools")),
-        older_voters=names(page.get("older_voters")),
         unconfined_jobs=len(rows(page.get("unconfined_jobs"))),
-        is_exposed=has_untrusted and page.get("untrusted_code") is False,  # an older release lacks the field
+        is_exposed=has_untrusted and not page.get("untrusted_code"),
     )
 
 

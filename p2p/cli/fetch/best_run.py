@@ -58,7 +58,7 @@ def choose(client: CliClient, ids: Sequence[str], objective: Notation, *, as_jso
         warn(terminal.plain(warning))
     if left:
         warn(f"{unfinished}, so the best may change; add --watch to wait")
-    doubt = Objective.parse(goal).doubt(rises=sort.get("rises", False), option="--best")
+    doubt = Objective.parse(goal).doubt(rises=sort["rises"], option="--best")
     if doubt and objective.direction is None:  # the request has a direction, so that a parameter cannot match
         warn(terminal.plain(doubt))
     score = found["best"]["metrics"][sort["name"]][sort["value"]]
@@ -87,8 +87,6 @@ def read(
             raise CommandFailed(error.sentence.removeprefix(f"{error.field}: "), status=error.status) from None
         if error.status == 404 and error.field == "jobs":
             raise CommandFailed(error.sentence, LISTING, status=404) from None
-        if error.status == 404:
-            raise CommandFailed("the cluster's leader runs a release without results", "upgrade the cluster") from None
         raise
 
 

@@ -15,7 +15,6 @@ import yaml
 from coordination.wording import clock
 from p2p.cli import transfers, units
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, listing, option
-from p2p.cli.client import ignoring
 from p2p.cli.fleet.output import KEPT, linked_folders, remaining_profile
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
@@ -62,7 +61,7 @@ def invite(
         raise Usage("--package: an invite needs a wheel or a checkout")
     inventory, plan = inventories.load_with(inventories.find(file), name, _host_keys(keys or []))
     client = call.client()
-    listed, nodes = _invites(call), client.get("/nodes")["nodes"]
+    listed, nodes = client.get("/invites"), client.get("/nodes")["nodes"]
     ca = invitation.issuer(inventory, listed["ca_fingerprints"])
     trusted = _is_trusted(call, plan.node_id, trusted, listed, nodes)
     versions = {row["version"] for row in nodes.values() if row["state"] == "alive" and row["version"]}
@@ -74,7 +73,7 @@ def invite(
     body |= invitation.contents(
         inventory, plan, ca, peers=invitation.peers_among(nodes), release=what.release, wheel=wheel, trusted=trusted
     )
-    issued = client.post("/invites", body if trusted else {**body, "trusted": False})
+    issued = client.post("/invites", {**body, "trusted": trusted})
     if what.version not in versions:
         terminal.err(f"warning: this installs {what.version}, and the cluster runs {', '.join(sorted(versions))}")
     for note in [*([] if trusted else invitation.untrusted_notes(inventory, plan)), *_notes(issued)]:
@@ -110,7 +109,7 @@ def leave(
 @listing(app)
 def invites(call: Invocation) -> CommandResult:
     """List and revoke the invites for new machines."""
-    response = _invites(call)
+    response = call.client().get("/invites")
     rows = [
         (
             row["node"],
@@ -118,7 +117,7 @@ def invites(call: Invocation) -> CommandResult:
             row["by"] or "-",
             clock(row["expires_at"]),
             row["used_from"] or "-",
-            "yes" if row.get("trusted", True) else "no",
+            "yes" if row["trusted"] else "no",
         )
         for row in response["invites"]
     ]
@@ -137,18 +136,8 @@ def revoke(call: Invocation, name: Name) -> CommandResult:
     return CommandResult(response, [f"the invite for {name} is revoked"])
 
 
-def _invites(call: Invocation) -> JsonObject:
-    with ignoring(404):
-        return call.client().get("/invites")
-    raise CommandFailed("the cluster runs a release without invites", "first: p2pctl fleet upgrade")
-
-
 def _is_trusted(call: Invocation, node: str, chosen: bool | None, listed: JsonObject, nodes: JsonObject) -> bool:
     """A member keeps its kind, so that an upgrade neither demotes a voter nor hands out the cluster token."""
-    if "untrusted_nodes" not in listed:
-        if chosen is False:
-            raise CommandFailed("the cluster runs a release without untrusted nodes", "first: p2pctl fleet upgrade")
-        return True
     if chosen is not None or node in listed["untrusted_nodes"]:
         return bool(chosen)
     is_member = node in nodes and node not in call.client().get("/admin/removed-nodes")["removed"]
@@ -162,7 +151,7 @@ def _notes(issued: JsonObject) -> list[str]:
     if issued["was_removed"]:
         notes.append(f"{node} was removed; the line readmits it with new credentials")
     until = clock(issued["expires_at"])
-    if issued.get("trusted", True):
+    if issued["trusted"]:
         return [*notes, f"Run this line on {node}. It works once, until {until}, and reveals the cluster token:"]
     notes.append(f"{node} will be an untrusted node, which only runs jobs; --trusted gives it the cluster token")
     return [*notes, f"Run this line on {node}. It works once, until {until}, and reveals a worker's credential:"]

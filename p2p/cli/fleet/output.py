@@ -88,9 +88,7 @@ def removal(result: JsonObject) -> list[str]:
     if erased:
         lines.append(f"{erased}: deleted the token, the key and the queue")
     if unlocked:
-        lines.append(
-            f"warning: {unlocked}: not locked out, because a voter runs an older release or the node is unknown"
-        )
+        lines.append(f"warning: {unlocked}: not locked out, because the node is unknown")
     for name, reason in sorted(kept.items()):
         lines.append(f"warning: {name} still has the cluster token, its key and any copy of the queue: {reason}")
     if kept:

@@ -106,10 +106,7 @@ def jobs(
 
 def _failed_there(client: CliClient, node: str) -> list[str | Table]:
     """The attempts that failed on a node, including those of jobs that have moved to another node."""
-    try:
-        found = client.read(f"/work_queue/failed_attempts?{urlencode({'node': node, 'limit': FAILED_SHOWN})}")
-    except CommandFailed:
-        return []  # the leader runs an earlier release
+    found = client.read(f"/work_queue/failed_attempts?{urlencode({'node': node, 'limit': FAILED_SHOWN})}")
     return ["", *show_failures.of_node(node, found, time.time())] if found["attempts"] else []
 
 
@@ -235,7 +232,7 @@ class _Details:
 def stack(
     call: Invocation,
     id: Id,
-    member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
+    member: Annotated[int | None, option("--rank", "N", "Rank, for a multi-node job.")] = None,
 ) -> CommandResult:
     """Show the Python stack trace of a running job, and save it with the attempt. The job keeps running.
 

@@ -68,7 +68,7 @@ def logs(
     attempt: Annotated[
         int | None, option("--attempt", "N", "Attempt whose output to print (default: the latest).")
     ] = None,
-    member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
+    member: Annotated[int | None, option("--rank", "N", "Rank, for a multi-node job.")] = None,
     node: Annotated[str | None, option("--node", "NODE", "Node of one rank, for a multi-node job.")] = None,
     grep: Annotated[
         str | None,

@@ -57,18 +57,12 @@ def show(client: CliClient, filters: dict[str, str], limit: int, printer: Printe
 def pages(
     ask: Callable[[str], JsonObject], filters: dict[str, str], limit: int, *, path: str = JOBS
 ) -> Iterator[tuple[list[AnyRecord], bool]]:
-    """Yield (jobs, whether more follow) for each page, which may be empty. Falls back to ``/jobs`` on older nodes."""
+    """Yield (jobs, whether more follow) for each page, which may be empty."""
     left, cursor = limit, None
     while True:
         size = min(left, PAGE) if limit else PAGE
         query = {**filters, "limit": str(size)} | ({"cursor": cursor} if cursor else {})
-        try:
-            response = ask(f"{path}?{urlencode(query)}")
-        except CommandFailed as error:
-            if path == JOBS or error.status != 404:
-                raise
-            path = JOBS
-            continue
+        response = ask(f"{path}?{urlencode(query)}")
         left, cursor = left - len(response["jobs"]), response["cursor"]
         yield records_in(response), cursor is not None
         if cursor is None or (limit and left <= 0):
@@ -78,16 +72,16 @@ def pages(
 def of_user(
     ask: Callable[[str], JsonObject], filters: dict[str, str], user: str | None, *, path: str = JOBS
 ) -> Iterator[AnyRecord]:
-    """Yield all matching jobs of this user, or the caller's if it is None. If the leader lacks that filter or does
-    not know the caller, the jobs are filtered here, and the login name stands for the caller."""
+    """Yield all matching jobs of this user, or the caller's if it is None. If the node does not know the caller, the
+    jobs are filtered here by the login name."""
     owner = {"mine": "1"} if user is None else {"user": user}
     try:
         for jobs, _ in pages(ask, filters | owner, 0, path=path):
             yield from jobs
     except CommandFailed as error:
-        if error.field not in owner:
+        if error.field != "mine":
             raise
-        name = user or login_name()
+        name = login_name()
         for jobs, _ in pages(ask, filters, 0, path=path):
             yield from (job for job in jobs if job.get("user") == name)
 

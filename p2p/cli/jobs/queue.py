@@ -20,7 +20,7 @@ from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import Mine, User
-from p2p.system.errors import CliError, CommandFailed, Usage
+from p2p.system.errors import CliError, Usage
 
 app = typer.Typer()
 HOUR = 3_600.0
@@ -91,10 +91,7 @@ def failures(
         found = client.read(f"/work_queue/failed_attempts?{urlencode({'node': node, 'limit': limit})}")
         return CommandResult(found, show_failures.of_node(node, found, time.time()))
     response = client.read(f"/work_queue/failures?limit={limit}")
-    try:
-        attempts = client.read("/work_queue/failed_attempts?limit=1")
-    except CommandFailed:  # the leader runs an earlier release
-        attempts = {"nodes": [], "whole": True}
+    attempts = client.read("/work_queue/failed_attempts?limit=1")
     shown = [*show_queue.failures(response, time.time()), *show_failures.by_node(attempts)]
     return CommandResult({**response, "nodes": attempts["nodes"]}, shown)
 

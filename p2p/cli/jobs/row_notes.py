@@ -28,7 +28,7 @@ def with_array_warnings(ask: Ask, jobs: list[AnyRecord]) -> list[AnyRecord]:
     found = {}
     with suppress(CliError):
         for id in arrays:
-            found[id] = ask(job_path(id)).get("warning_details", [])
+            found[id] = ask(job_path(id))["warning_details"]
     return [job | {"warning_details": found[job["id"]]} if job.get("id") in found else job for job in jobs]
 
 

@@ -65,7 +65,7 @@ def _warnings(voters: int) -> list[str]:
 
 
 def fault_tolerance(data: JsonObject) -> list[str]:
-    """The leader's warning if the cluster cannot survive a failure. Leaders of older releases send none."""
+    """The leader's warning if the cluster cannot survive a failure."""
     warning = (data.get("fault_tolerance") or {}).get("warning")
     return [plain(warning)] if warning else []
 

@@ -100,7 +100,7 @@ def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
 
 def _strangers(gpu: JsonObject) -> list[JsonObject]:
     """The processes that keep jobs away, and the other foreign ones that use enough memory to affect a job."""
-    slight, occupants = gpu["memory_mb"] * SLIGHT_SHARE, gpu.get("occupants", [])
+    slight, occupants = gpu["memory_mb"] * SLIGHT_SHARE, gpu["occupants"]
     others = [process for process in gpu["strangers"] if all(process["pid"] != other["pid"] for other in occupants)]
     return [
         *occupants,

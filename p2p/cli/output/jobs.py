@@ -18,7 +18,7 @@ from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.sources import is_in_place
-from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
+from coordination.reads.progress import PREPARING
 from coordination.wording import clock, few, files_of, last_line, size_of, span
 from p2p.cli.job_numbers import short_id, shown_id
 from p2p.cli.output import components as show_components
@@ -175,15 +175,13 @@ def _interactive(record: AnyRecord) -> str:
 def _held(record: AnyRecord) -> str:
     """What the node of a job does before it starts, or what its result waits for. Otherwise empty."""
     progress = record.get("progress")
-    if (members := record.get("storing")) and WAITS_FOR_UPGRADE not in str(progress):
+    if members := record.get("storing"):
         nodes = few([member["worker"] for member in members], 3)
         resources = "still reserved" if any(member["holds_resources"] for member in members) else "free for other jobs"
         return f"its process has exited on {nodes}, and its files are being copied; its resources there are {resources}"
-    if not isinstance(progress, dict):
-        return ""
-    if record.get("state") == "claimed" and PREPARING in progress:
+    if record.get("state") == "claimed" and isinstance(progress, dict) and PREPARING in progress:
         return f"{record.get('worker') or 'its node'} is {progress[PREPARING]}"
-    return str(progress.get(WAITS_FOR_UPGRADE, ""))
+    return ""
 
 
 def far(record: AnyRecord) -> str:
@@ -378,7 +376,7 @@ def _rung(rung: Rung) -> str:
 
 def _snapshot(record: AnyRecord, now: float) -> str:
     """The age and size of the latest snapshot. A completed job has its result instead."""
-    if "snapshot" not in record or record["state"] == "completed":  # arrays and older nodes have no such field
+    if "snapshot" not in record or record["state"] == "completed":  # arrays have no such field
         return ""
     snapshot = record["snapshot"]
     if snapshot is None:

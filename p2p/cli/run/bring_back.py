@@ -226,7 +226,7 @@ class ProjectDestination:
         if not changes.is_described and changes.uploaded and "counts" not in self._job:
             yield (
                 "deletions, modification times and files above the job's folder did not come back, "
-                "because a node runs an older release, or p2pctl run did not upload the job's files"
+                "because the job has no record of them; only jobs of p2pctl run keep one"
             )
 
     def _stored_by(self, number: str) -> list[Entry]:

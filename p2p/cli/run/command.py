@@ -22,7 +22,7 @@ from p2p.cli.call import CommandResult, Invocation, Shown, command, flag, option
 from p2p.cli.client import CliClient, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
-from p2p.cli.job_numbers import array_number_of
+from p2p.cli.job_numbers import array_number_of, short_id
 from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import timeline as show_timeline
@@ -127,7 +127,7 @@ def run(
     client, top, response, opening = start(
         call, options, verbose=verbose, p2pctl=_p2pctl(call), prints_output=not (detach or call.as_json)
     )
-    number = array_number_of(as_record(response))
+    number = short_id(as_record(response))
     if detach:
         _warn_if_it_fits_nowhere(client, response["id"])
         say(_how_to_attach(call, number))
@@ -148,7 +148,7 @@ def _attach(
     top: Path,
     opening: Opening,
     within: float | None,
-    number: int | None = None,
+    number: str | None = None,
 ) -> CommandResult:
     until, short = None if within is None else time.monotonic() + within, number or id
     shown: Shown = ()

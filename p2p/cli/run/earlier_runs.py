@@ -2,8 +2,8 @@
 
 A program does not get its own earlier files, because it might resume from them, unless the user continues it: with
 ``--continue``, or by naming one of them. It gets those of other programs, as in a shell, even if git ignores them. A
-file that the user has changed, or a lock file of packages, is never withheld. This default stays because it is
-released. It can give a wrong model, so a user who has made no choice gets a warning.
+file that the user has changed, or a lock file of packages, is never withheld. This default can give a wrong model,
+so a user who has made no choice gets a warning.
 
 A source passes its uploaded files on to its followers, so all components of a job lack the same followed files.
 """

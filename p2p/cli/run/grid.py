@@ -74,6 +74,8 @@ def follow_grid(
             has_started = any(record["counts"].get(state) for state in ("claimed", "running"))
             why: AnyRecord = {"id": id, "state": "pending", "why_pending": record.get("why_pending", "")}
             why["components"] = record.get("components", [])
+            if "diagnosis" in record:
+                why["diagnosis"] = record["diagnosis"]
             waits.update(why if why["why_pending"] and not has_started else record)
             if preparing := follow.preparing_member(ask, record):
                 prepares.update(preparing)

@@ -47,7 +47,7 @@ class WrittenEntry(NamedTuple):
 
 
 class _Member(NamedTuple):
-    """The trees of a job, or of one member of a gang. A node of an older release reports no `manifest`."""
+    """The trees of a job, or of one member of a gang. Its `manifest` is None if none was stored."""
 
     outputs: Tree
     project: Tree
@@ -195,8 +195,8 @@ class ProjectChanges:
         return found
 
     def _outputs_of(self, member: _Member) -> list[_Found]:
-        """An older node does not list $P2P_OUTPUT_DIR, and a snapshot without outputs offers its checkpoints instead.
-        In both cases, no declared output has the path."""
+        """A stored manifest may not list $P2P_OUTPUT_DIR, and a snapshot without outputs offers its checkpoints
+        instead. In both cases, no declared output has the path."""
         listed = set(member.manifest.output_dir if member.manifest else ())
         declared = [path.lstrip("/") for path in self._record.get("output_paths") or ["."]]
         start = os.fsencode(self.start)

@@ -21,7 +21,7 @@ from coordination.jobs.values.image_paths import DOCKER, follows_docker
 from p2p.cli import ledger, local_node, units
 from p2p.cli.call import Invocation, JsonObject
 from p2p.cli.client import CliClient
-from p2p.cli.job_numbers import array_number_of
+from p2p.cli.job_numbers import short_id
 from p2p.cli.output.terminal import say
 from p2p.cli.run import defaults, earlier_runs, missing_settings, project, shared_rows, streams
 from p2p.cli.run.earlier_copies import EarlierCopies
@@ -60,7 +60,7 @@ def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, pri
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
     all_options, about_file = _with_project_file(options)
-    is_fresh = options["continue"] is False  # `continue: false` has its released meaning
+    is_fresh = options["continue"] is False  # only the flag, and not the key in the project file
     job, *others = (_Job(part, is_fresh=is_fresh) for part in all_options)  # rejects options before a node is started
     top, options = job.top, job.options
     opening = Opening(top, verbose=verbose)
@@ -77,7 +77,7 @@ def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, pri
         streams.request_pipes(body)
     key = options["idempotency_key"] or new_key()
     _, response = submitting.submit_one(client, body, job.flags, key, *bodies, warn=opening.problem)
-    say(f"this is job {array_number_of(as_record(response))}{_about_job(opening, body, options)}")
+    say(f"this is job {short_id(as_record(response))}{_about_job(opening, body, options)}")
     ledger.note_start(response["id"], top)
     opening.save(response["id"])
     return Started(client, top, response, opening)
@@ -261,7 +261,7 @@ class _Upload:
 
     def _is_on_a_node(self, folder: Path) -> bool:
         with suppress(CliError):
-            return self._client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is not False
+            return self._client.get(f"/directory?path={quote(os.fsencode(folder))}")["exists"] is not False
         return True
 
     def _redirect(self, paths: LocalPaths) -> list[str]:

@@ -681,7 +681,7 @@ def submit_one(
         if "component" in body:
             response = as_submitted(submission.post_components(client, [body, *others], key))
         else:
-            response = as_submitted(submission.post_jobs(client, body, key=key))
+            response = as_submitted(client.post_once("/jobs", body, key=key))
     except UnknownResult as error:
         error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
         raise

@@ -1,4 +1,4 @@
-"""Notes on what means one thing in a job file and another on the command line. Both meanings are released."""
+"""Notes on what means one thing in a job file and another on the command line."""
 
 from __future__ import annotations
 

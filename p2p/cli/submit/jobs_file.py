@@ -2,9 +2,9 @@
 
 The file is YAML or JSON with one job, a list of jobs or ``{"jobs": […]}``, JSON Lines, or one command per line. Jobs
 have the fields of ``POST /jobs`` or the names of flags (`job_keys`), and the command line overrides them
-(`job_overrides`). Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers, which nodes of
-every release accept. ``"#n"`` in `depends_on` and `from` refers to job n of the file, in any batch. Jobs may also refer
-to each other by name (`steps`). A job with `components` becomes several entries of one batch.
+(`job_overrides`). Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers. ``"#n"`` in
+`depends_on` and `from` refers to job n of the file, in any batch. Jobs may also refer to each other by name (`steps`).
+A job with `components` becomes several entries of one batch.
 
 A job's `working_dir` is a local folder, relative to the file, or the root of a tree that the cluster already has.
 `jobs_folders` uploads the folders after validation.
@@ -29,7 +29,7 @@ from p2p.cli.output.terminal import say
 from p2p.cli.submit import components, file_or_flag, job_keys, steps
 from p2p.cli.submit.job_keys import FREE, BadKey, JobSettings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
-from p2p.cli.submit.submission import folder_of, is_other_component, post_jobs, report_reuse
+from p2p.cli.submit.submission import folder_of, is_other_component, report_reuse
 from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.transfer.tree import ROOT
 
@@ -91,7 +91,7 @@ def submit(
     for batch in batches(jobs):
         bodies = [_linked(job.body, ids) for job in batch]
         try:
-            response = as_batch(post_jobs(client, {"jobs": bodies}))
+            response = as_batch(client.post_once("/jobs", {"jobs": bodies}))
         except CliError as error:
             raise _located(error, batch, len(ids), len(jobs), path) from None
         ids += response["ids"]

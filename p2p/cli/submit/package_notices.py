@@ -176,8 +176,8 @@ def of_jobs(client: CliClient, working: WorkingDir, jobs: Sequence[Mapping[str, 
 
     @cache
     def of_nodes() -> Container[str]:
-        with suppress(CliError):  # an older node cannot tell
-            return set(client.get("/package-settings").get("shared", ()))
+        with suppress(CliError):  # only notices depend on it
+            return set(client.get("/package-settings")["shared"])
         return ()
 
     notices = (PackageNotices(working, job, os.environ, of_nodes) for job in distinct.values())

@@ -19,7 +19,7 @@ from p2p.cli import job_specs
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, with_options
 from p2p.cli.client import CliClient
 from p2p.cli.complete import a_job
-from p2p.cli.job_numbers import array_number_of
+from p2p.cli.job_numbers import short_id
 from p2p.cli.job_specs import Spec
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
@@ -77,7 +77,7 @@ def rerun(call: Invocation, id: Id, **options: Any) -> CommandResult:
     for warning in _differences(earlier, body, changes):
         say(warning)
     if "working_dir" in body and body.get("outputs") == ["."]:  # as from `p2pctl run`
-        say(f"to follow it and get its files: p2pctl run --attach {array_number_of(as_record(response))}")
+        say(f"to follow it and get its files: p2pctl run --attach {short_id(as_record(response))}")
     if "." in earlier.id and response.get("count") == 1 and "array" not in changes:
         ids = [f"{ids[0]}.{body.get('array', 1)}"]
         response = as_submitted({"id": ids[0], "created": response["created"]})

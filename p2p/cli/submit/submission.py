@@ -13,7 +13,6 @@ from urllib.parse import quote
 
 from config import secret_names
 from config.documents import Unreadable, decode
-from coordination.findings import older_nodes
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record, job_path
 from coordination.jobs.values import sources
@@ -32,12 +31,6 @@ OF_WHOLE_JOB = ("name", "stdin", "publish", "notify")  # only a job's first comp
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
-_OPTIONAL = {
-    "git": "",
-    "long_logs": "",
-    "piped_logs": "",
-    "restart_crashes": "a crash counts as a failure even after a new checkpoint",
-}
 _IN_JOB_FOLDER = (
     "the new job starts in this job's folder, which exists only on this node and is deleted later; "
     "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
@@ -47,27 +40,10 @@ Warn = Callable[[str], None]
 _say_once = functools.cache(say)
 
 
-def post_jobs(client: CliClient, body: dict[str, Any], **options: str) -> dict[str, Any]:
-    """Submits a job or a batch, without those of `_OPTIONAL` that the leader is too old to know. `options` are those of
-    `CliClient.post_once`."""
-    try:
-        return client.post_once("/jobs", body, **options)
-    except CommandFailed as error:
-        field, jobs = re.sub(r"^jobs\[\d+\]\.", "", error.field), body.get("jobs", [body])
-        if field == "component" and older_nodes.is_unknown_field(error.sentence):
-            raise CommandFailed("the cluster runs an older release, which has no components", "upgrade it") from None
-        if field not in _OPTIONAL or not any(field in job for job in jobs):
-            raise
-    if _OPTIONAL[field]:
-        say(f"warning: the leader runs an older release, so {_OPTIONAL[field]}")
-    jobs = [{name: value for name, value in job.items() if name != field} for job in jobs]
-    return post_jobs(client, {"jobs": jobs} if "jobs" in body else jobs[0], **options)
-
-
 def post_components(client: CliClient, bodies: Sequence[dict[str, Any]], key: str) -> dict[str, Any]:
     """Submits the components of one job, and responds as for that job alone."""
     try:
-        response = post_jobs(client, {"jobs": with_component_names(bodies)}, key=key)
+        response = client.post_once("/jobs", {"jobs": with_component_names(bodies)}, key=key)
     except CommandFailed as error:
         if place := re.match(r"jobs\[(\d+)\]\.?(.*)", error.field):
             error.sentence = f"component {bodies[int(place[1])]['component']['name']}: {place[2]}: {error.sentence}"
@@ -185,8 +161,8 @@ def warn_about_missing_folder(client: CliClient, jobs: Iterable[Mapping[str, Any
     if folder := next(
         (path for path in folders if isinstance(path, str) and path[:1] == "/" and "{" not in path), None
     ):
-        with suppress(CliError):  # an older node cannot tell
-            if client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is False:
+        with suppress(CliError):  # only a warning is lost
+            if client.get(f"/directory?path={quote(os.fsencode(folder))}")["exists"] is False:
                 fix = "upload it with --working-dir . or `p2pctl run`, or start elsewhere with --cwd DIR or --no-cwd"
                 warn(f"warning: the job starts in {folder}, which no node has; {fix}")
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -198,7 +198,7 @@ class Fetcher:
         jobs_state = self.jobs_state
         marks = table(self._cached(client, "/nodes").get("nodes"))
         found = picture.of_status(status, time.monotonic(), marks, dict(self._samples))
-        page, trouble = self._jobs(client, jobs_state, found.by_state)
+        page, trouble = self._jobs(client, jobs_state)
         shown = row_notes.with_array_warnings(
             lambda path: self._cached(client, path, ALERTS_SECONDS), list(map(as_record, rows(page.get("jobs"))))
         )
@@ -216,7 +216,7 @@ class Fetcher:
         self._set(picture=found, trouble="", address=address, detail=detail)
 
     def _cached(self, client: CliClient, path: str, every: float = CACHE_SECONDS) -> JsonObject:
-        """Cache the response of an endpoint for `every` seconds. Empty if an older node lacks the endpoint."""
+        """Cache the response of an endpoint for `every` seconds. Empty if the node rejects the request."""
         at, page = self._cache.get(path, (float("-inf"), {}))
         if time.monotonic() - at >= every:
             try:
@@ -231,38 +231,20 @@ class Fetcher:
                 del self._cache[next(iter(self._cache))]
         return page
 
-    def _jobs(self, client: CliClient, which: str, counts: dict[str, int]) -> tuple[JsonObject, str]:
+    def _jobs(self, client: CliClient, which: str) -> tuple[JsonObject, str]:
         """The requested number of rows, one per job or array, and a warning if they may be stale."""
         states = WHICH[which]
         query = f"&state={which}" if len(states) == 1 else ""
         page, trouble = self._page(client, f"/job_list?limit={self.jobs_wanted}{query}{self._owner}")
-        if page is None:
-            return self._single_jobs(client, states, counts)
         found = rows(page.get("jobs"))
         wanted = found if query else [row for row in found if row.get("state") in states]
         return {"jobs": wanted, "cursor": page.get("cursor") if len(wanted) == len(found) else None}, trouble
 
-    def _single_jobs(self, client: CliClient, states: Sequence[str], counts: dict[str, int]) -> tuple[JsonObject, str]:
-        """Like `_jobs`, for an earlier release that lists each array member separately. Skips states without jobs."""
-        if len(states) > 1 and counts:
-            states = tuple(state for state in states if counts.get(state))
-        found: list[Any] = []
-        more, trouble = False, ""
-        for state in states:
-            if len(found) >= self.jobs_wanted:
-                return {"jobs": found, "cursor": True}, trouble
-            page, trouble = self._page(client, f"/jobs?limit={self.jobs_wanted}&state={state}{self._owner}")
-            found += (page or {}).get("jobs") or []
-            more = more or (page or {}).get("cursor") is not None
-        return {"jobs": found[: self.jobs_wanted], "cursor": more or None}, trouble
-
-    def _page(self, client: CliClient, path: str) -> tuple[JsonObject | None, str]:
-        """A page of jobs, or None if the node lacks this endpoint, and a warning if the page may be stale."""
+    def _page(self, client: CliClient, path: str) -> tuple[JsonObject, str]:
+        """A page of jobs, and a warning if it may be stale."""
         try:
             return client.get(path), ""
         except CliError as error:
-            if isinstance(error, CommandFailed) and error.status == 404:
-                return None, ""
             why = plain(error.sentence)
         try:
             return client.get(f"{path}&consistency=stale"), f"from a stale copy: {why}"

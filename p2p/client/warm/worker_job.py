@@ -105,16 +105,10 @@ class WorkerJob:
                     log.warning("cannot reach the worker %s, retrying: %s", self.id, error)
 
     def connect(self, attempt: int) -> WorkerChannel | None:
-        """Returns None if the attempt does not listen yet, or cannot be reached now. Raises Unsupported."""
+        """Returns None if the attempt does not listen yet, or cannot be reached now."""
         try:
             ports = self._connection.get(f"/jobs/{self.id}/ports")
-        except CoordinationError as error:
-            if (
-                isinstance(error, Refused)
-                and error.status == HTTPStatus.NOT_FOUND
-                and self.refresh()["state"] != "gone"
-            ):
-                raise Unsupported("a node runs an earlier release") from None
+        except CoordinationError:
             return None
         for port in ports["ports"] if ports["attempt"] == attempt else ():
             with suppress(Broken, CoordinationError):

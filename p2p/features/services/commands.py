@@ -23,7 +23,6 @@ from coordination.errors import Refused, not_owner, not_shared
 from coordination.http.ports import JobPort
 from coordination.jobs.received import AnyRecord, get_record
 from coordination.jobs.values import services
-from p2p.cli.access.verify_login import whoami
 from p2p.cli.call import Invocation, JsonObject, argument, command, option
 from p2p.cli.client import CliClient, cli_error, ignoring
 from p2p.cli.complete import a_job
@@ -68,7 +67,7 @@ def port_forward(
         str | None, argument("[[HERE:]PORT]", "Port of the job, optionally preceded by a different local port.")
     ] = None,
     words: Annotated[list[str] | None, argument("[-- COMMAND…]", "Command to run while the port is forwarded.")] = None,
-    member: Annotated[int | None, option("--member --rank", "N", "Rank, for a multi-node job.")] = None,
+    member: Annotated[int | None, option("--rank", "N", "Rank, for a multi-node job.")] = None,
 ) -> None:
     """Forward a local port to a running job or a service, such as TensorBoard, Jupyter or an inference server.
 
@@ -131,8 +130,8 @@ def _service(client: CliClient, name: str) -> AnyRecord | None:
 def _allowed_port(client: CliClient, id: str, port: int | None) -> int | None:
     """`port`, or the one that the job shares with the caller. Raises CliError now if the node would reject every
     connection."""
-    me = whoami(client)
-    if me.get("via") not in ("token", "job") or me["role"] == "admin":
+    me = client.get("/whoami")
+    if me["via"] not in ("token", "job") or me["role"] == "admin":
         return port
     if me["role"] == "viewer":
         detail = f"this needs the role member, and {me['user']} has the role viewer"

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-# Ends the uploaded directory in the stored path of a script. The path stays valid for releases that do not know this.
+# Ends the uploaded directory in the stored path of a script. It does not change which file the path names.
 MARK = "/./"
 
 

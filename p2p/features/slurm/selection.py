@@ -107,8 +107,6 @@ def _add(client: CliClient, found: SelectedJobs, id: str, some: set[int] | None)
 
 def _members(client: CliClient, array: AnyRecord, chosen: set[int]) -> Iterator[AnyRecord]:
     """The records of an array's members with these indexes."""
-    if "number" not in array:  # an older leader
-        return (job for job in _of(client, {"array": array["id"]}, (), pages.JOBS) if job["array"]["index"] in chosen)
     made = enumerate(itertools.islice(_indexes(array), array["made"]), array["number"] + 1)
     return _numbered(client, {number for number, index in made if index in chosen})
 
@@ -206,13 +204,13 @@ def _of_array(
 
 def _without_record(array: AnyRecord, member: AnyRecord, index: int, position: int) -> AnyRecord:
     """A record for a member that the queue has not created. Another `member` supplies the fields that arrays lack."""
-    first = array.get("number", 0)  # an older leader sends none
+    first = array["number"]
     of_member = {name: value for name, value in member.items() if name in ("cwd", "nodes", "not_before")}
     of_array = {name: value for name, value in array.items() if name not in ("counts", "left")}
     return {
         **as_record(of_member | of_array),
         "id": f"{array['id']}.{index}",
-        "number": first and first + 1 + position,
+        "number": first + 1 + position,
         "state": "pending" if array["to_come"] else "cancelled",
         "array": {"id": array["id"], "number": first, "size": array["count"], "index": index},
     }

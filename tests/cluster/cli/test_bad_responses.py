@@ -117,7 +117,7 @@ def test_truncated_log_is_resumed_from_its_offset() -> None:
     cut = http_answer(b"0123456789", more=head.format(0))[:-5]
     rest = http_answer(b"56789", more=head.format(5))
     with answering(cut, rest) as (url, asked):
-        said = p2pctl("logs", "x" * 21, "--stream", "stdout", "--member", "0", P2P_URL=url)
+        said = p2pctl("logs", "x" * 21, "--stream", "stdout", "--rank", "0", P2P_URL=url)
     assert (said.code, said.out) == (DONE, "0123456789")
     assert b"offset=5" in asked[1]
 

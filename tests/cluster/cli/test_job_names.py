@@ -14,10 +14,9 @@ import pytest
 
 from p2p.cli import job_names
 from p2p.cli.app import app
-from p2p.cli.client import CliClient
 from p2p.cli.lazy import built
 from p2p.cli.main import main
-from p2p.system.errors import CommandFailed, Usage
+from p2p.system.errors import Usage
 from tests.support import inside
 from tests.support.cli import DONE, REFUSED, Said
 from tests.support.nodes import NodeProcess
@@ -128,21 +127,12 @@ def test_cancel_does_not_choose_between_jobs_of_one_name(idle_node: NodeProcess)
     assert f"is {new} (cancelled" in p2pctl("retry", "train", via=idle_node).err
 
 
-def test_unknown_name_gets_a_suggestion(idle_node: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_name_gets_a_suggestion(idle_node: NodeProcess) -> None:
     submit(idle_node, "resnet")
     submit(idle_node, "999999")
     p2pctl("logs", "resent", via=idle_node).refused(REFUSED, "there is no job 'resent'", "did you mean resnet?")
     p2pctl("logs", "999999", via=idle_node).refused(REFUSED, "digits are always a number; did you mean")
     p2pctl("logs", "last.1", via=idle_node).refused(REFUSED, "is not an array")
-    get = CliClient.get
-
-    def get_from_older_node(client: CliClient, path: str) -> dict[str, Any]:
-        if path.startswith("/job_names"):
-            raise CommandFailed("there is no such page", status=404)
-        return get(client, path)
-
-    monkeypatch.setattr(CliClient, "get", get_from_older_node)
-    p2pctl("logs", "resnet", via=idle_node).refused(REFUSED, "once the cluster is upgraded")
 
 
 def test_fetch_keeps_a_folder_that_has_the_name_of_a_job(

@@ -1,4 +1,4 @@
-"""Python programs that were written for an earlier release still work."""
+"""Programs may rewrite files between calls, and may store the job of an executor's future."""
 
 from __future__ import annotations
 

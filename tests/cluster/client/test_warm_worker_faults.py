@@ -1,4 +1,4 @@
-"""No call of an executor is lost when workers and nodes fail, and an executor works with an earlier release."""
+"""No call of an executor is lost when workers and nodes fail."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ import yaml
 from p2p import Client
 from p2p.client.warm import worker_job
 from tests.support.nodes import NEVER, QUICK, ClusterProcesses, NodeProcess, wait_until
-from tests.support.platforms.builds import SECOND_RELEASE, node_prefix
 
 HIDDEN = "n4"  # the only worker; it accepts no connections
 
@@ -144,14 +143,6 @@ def test_seventy_workers_share_one_tunnel(cluster: ClusterProcesses, tmp_path: P
         calls = [pool.submit(gated.function()) for _ in range(70)]
         wait_until(lambda: len(gated.starts()) == 70, seconds=3 * NEVER)
         assert {gated.finish(call) for call in calls} == {70}
-
-
-@pytest.mark.campaign("variants")
-def test_workers_run_on_an_earlier_release(tmp_path: Path) -> None:
-    old = NodeProcess(tmp_path, ["--no-populate"], prefix=node_prefix(SECOND_RELEASE, tmp_path / "old"))
-    with old, client_of(old).executor(1, initializer=os.putenv, initargs=("SET", "1")) as pool:
-        assert pool.submit(os.system, 'exit "$SET"').result(NEVER) == 256
-        assert len({pool.submit(os.getpid).result(NEVER) for _ in range(3)}) == 1
 
 
 @pytest.mark.campaign("variants")

@@ -128,10 +128,10 @@ def test_gang_starts_together_gets_its_ranks_and_is_retried_as_a_whole(node: Nod
     ]
     saved = [Path(f"{ledger}.{rank}").read_text() for rank in range(2)]
     assert saved == ["0"] * 2, "rank 0's checkpoint is used, and it has time to save"
-    assert p2pctl("logs", job, "--attempt", 1, "--member", 0, via=node).out == "try 1\nof 0\n"
-    assert p2pctl("logs", job, "--member", 1, via=node).out == "try 2\nof 1\n"
+    assert p2pctl("logs", job, "--attempt", 1, "--rank", 0, via=node).out == "try 1\nof 0\n"
+    assert p2pctl("logs", job, "--rank", 1, via=node).out == "try 2\nof 1\n"
     assert p2pctl("logs", job, "--node", record["members"][0]["worker"], via=node).out == "try 2\nof 0\n"
-    p2pctl("logs", job, "--member", 2, via=node).refused(REFUSED, "has no rank 2")
+    p2pctl("logs", job, "--rank", 2, via=node).refused(REFUSED, "has no rank 2")
 
 
 def test_low_priority_job_is_preempted_and_resumes_from_its_checkpoint(node: NodeProcess, tmp_path: Path) -> None:

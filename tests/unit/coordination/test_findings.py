@@ -1,4 +1,4 @@
-"""Findings as clients read them, from this release and from older ones, and the checks that several callers share."""
+"""Findings as clients read them, and the checks that several callers share."""
 
 from __future__ import annotations
 
@@ -16,44 +16,10 @@ def test_code_decides_whatever_the_message_says() -> None:
     assert received.not_ready("no leader", readiness.DISK).code == readiness.DISK
 
 
-@pytest.mark.parametrize("diagnosis", [None, "busy", {"code": 1}, {"code": "over_quota", "lacks": 1, "details": [2]}])
+@pytest.mark.parametrize("diagnosis", [None, "busy", {"code": 1}, {"code": "waits", "lacks": 1, "details": [2]}])
 def test_malformed_diagnosis_counts_as_missing(diagnosis: object) -> None:
     found = received.why_pending({"why_pending": "waits for quota: 2 GPUs", "diagnosis": diagnosis})
-    assert (found.code, found.details) == (pending.OVER_QUOTA, ())
-
-
-@pytest.mark.parametrize(
-    ("says", "code", "lacks"),
-    [
-        ("fits on none of 3 nodes, even when idle: needs 64 GPUs", pending.FITS_NOWHERE, {pending.GPUS}),
-        (
-            "needs 2 nodes simultaneously; fits on 1 of 2 nodes, even when idle: waits for an upgrade of old",
-            pending.TOO_FEW_NODES,
-            {pending.UPGRADE},
-        ),
-        ("needs 2 nodes that can connect to each other, and there are none, even when idle: ", pending.NO_ROUTE, set()),
-        ("each fits alone, but they do not fit together, even when idle", pending.COMPONENTS_DO_NOT_FIT, set()),
-        ("waits for resources: needs 2 cores; needs 1 GB of disk", pending.BUSY, {pending.CPUS, pending.DISK}),
-        ("waits for node n2, which is cordoned", pending.WAITS, set()),
-    ],
-)
-def test_pending_reason_of_an_older_leader_gets_its_code(says: str, code: str, lacks: set[str]) -> None:
-    found = received.why_pending({"why": says}, "why")
-    assert (found.code, found.lacks, found.says) == (code, lacks, says)
-
-
-@pytest.mark.parametrize(
-    ("says", "code"),
-    [
-        ("no leader", readiness.NO_LEADER),
-        ("its disk is full", readiness.DISK),
-        ("waiting: n2 will found the cluster", readiness.JOINING),
-        ("waiting: n2 cannot be reached (its clock is 40 s off from this node's)", readiness.WRONG_CLOCK),
-        ("waiting: no peer belongs to a cluster yet, and n2 cannot be reached (refused)", readiness.NO_CLUSTER),
-    ],
-)
-def test_unready_older_node_gets_its_code(says: str, code: str) -> None:
-    assert received.not_ready(says, None).code == code
+    assert (found.code, found.details) == (pending.WAITS, ())
 
 
 @pytest.mark.parametrize(

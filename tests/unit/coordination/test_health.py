@@ -189,7 +189,6 @@ def test_new_leader_reports_an_escalation_that_was_not_notified(told: list[Event
     assert (type, at_ms, fields["severity"], fields["leader"]) == (E.ALERT_RAISED, 9_000, "critical", "n2")
     assert fields.get("was") == ("info" if told_before else None)
     book.mark_notified("a", 1.0, "critical")
-    assert "was" not in book.shared()[0], "an earlier release would reject this field"
 
 
 class Time:

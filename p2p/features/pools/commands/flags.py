@@ -168,7 +168,7 @@ def _node_options(
         options["certificate"] = _read(Path(file).expanduser())
     elif trusted is not False and (is_new or trusted or inventory is not None):
         cluster = call.client().get("/invites")
-        if cluster["ca_fingerprints"] and (trusted or not is_new or cluster.get("trusts_new_machines", True)):
+        if cluster["ca_fingerprints"] and (trusted or not is_new or cluster["trusts_new_machines"]):
             options["certificate"] = _issue(pool_name, inventory, cluster["ca_fingerprints"])
     return options
 

@@ -55,11 +55,10 @@ def _usage(client: CliClient, by: str, days: int, limit: int) -> CommandResult:
     try:
         costs = client.get(path)
     except CommandFailed as error:
-        if error.status not in (404, 503):
+        if error.status != 503:
             raise
-        # 404 is from a release without pools.
-        note = [] if error.status == 404 else [plain(f"warning: the cost of pools is not shown: {error}")]
-        return CommandResult({**hours.data, "costs": None}, [*hours.shown, *note])
+        note = plain(f"warning: the cost of pools is not shown: {error}")
+        return CommandResult({**hours.data, "costs": None}, [*hours.shown, note])
     table = ["", *cost_table(costs)] if costs["idle"] else []
     return CommandResult({**hours.data, "costs": costs}, [*hours.shown, *table])
 

@@ -87,7 +87,7 @@ def remove(
 ) -> CommandResult:
     """Remove a pool. Its nodes finish their jobs and hand over their files, and are then released."""
     before = [pool for pool in call.client().get("/pools")["pools"] if pool["name"] == name] if force else []
-    is_untrusted = any(not machine.get("trusted", True) for pool in before for machine in pool["machines"])
+    is_untrusted = any(not machine["trusted"] for pool in before for machine in pool["machines"])
     response = call.client().delete(_path(name) + ("?force=1" if force else ""))
     if abandoned := response.get("abandoned"):
         return CommandResult(
@@ -146,7 +146,7 @@ def _pool_row(pool: JsonObject) -> list[str]:
         span(pool["idle_seconds"]),
         f"{pool['price_per_hour']:,.2f}",
         f"{pool['spent']:,.2f}" + ("" if pool["budget"] is None else f" of {pool['budget']:,.2f}"),
-        "yes" if pool.get("trusted", True) else "no",
+        "yes" if pool["trusted"] else "no",
     ]
 
 
@@ -156,7 +156,7 @@ def _machine_row(machine: JsonObject) -> list[str]:
 
 
 def _of_trust(pool: JsonObject) -> list[str]:
-    if pool.get("trusted", True):
+    if pool["trusted"]:
         return []
     name, notes = pool["name"], []
     if pool["unused"]:

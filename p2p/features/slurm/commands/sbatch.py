@@ -14,13 +14,12 @@ import typer
 
 from config import documents
 from config.documents import Unreadable
-from coordination.findings import older_nodes
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
 from p2p.cli.call import CommandResult, Invocation, argument, command
 from p2p.cli.client import CliClient
-from p2p.cli.job_numbers import number_of
+from p2p.cli.job_numbers import short_id
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_outputs
@@ -28,7 +27,7 @@ from p2p.features.slurm.commands import options, script
 from p2p.features.slurm.commands.options import GivenOptions, JobOptions
 from p2p.features.slurm.commands.request import request_of
 from p2p.features.slurm.commands.submit import ScriptSource, body_of, machines_of, submit, unknown_nodes
-from p2p.system.errors import CommandFailed, Usage
+from p2p.system.errors import Usage
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
@@ -159,13 +158,7 @@ def _submit(
 
 def _submit_with_mail(client: CliClient, body: dict[str, Any]) -> Submitted:
     """Submit a job that has `notify`. A cluster that cannot send e-mail still runs it. Raises CliError."""
-    try:
-        response = submit(client, body)
-    except CommandFailed as error:
-        if error.field != "notify" and not older_nodes.lacks_notifications(error.sentence):
-            raise
-        say("--mail-type is ignored until the cluster is upgraded")
-        return submit(client, {name: value for name, value in body.items() if name != "notify"})
+    response = submit(client, body)
     if "email" not in response.get("notify_channels", ["email"]) and not response["warnings"]:
         say("--mail-type: the cluster has no mail server; the notifications go to its alert channels")
     return response
@@ -240,19 +233,18 @@ def _without_meaning(given: Sequence[GivenOptions], source: ScriptSource) -> lis
 
 
 def _answer(call: Invocation, client: CliClient, job: JobOptions, response: Submitted) -> CommandResult:
-    number = number_of(as_record(response))
-    data = {**response, "number": int(number)}
+    number = short_id(as_record(response))
     line = number if job.text("parsable") is not None else f"Submitted batch job {number}"
     lines = [] if job.has("quiet") and not job.has("parsable") else [line]
     if not job.has("wait"):
-        return CommandResult(data, lines)
+        return CommandResult(response, lines)
     from p2p.cli.jobs.logs import until_over
 
     if lines and not call.as_json:
         terminal.out(line)
     answer = until_over(client, [response["id"]])
     code = (answer.code and job.has("array") and _highest_code(client, response["id"])) or answer.code
-    return CommandResult({**data, **answer.data, "exit_code": code}, (), code)
+    return CommandResult({**response, **answer.data, "exit_code": code}, (), code)
 
 
 def _highest_code(client: CliClient, array: str) -> int:

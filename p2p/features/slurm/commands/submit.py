@@ -217,7 +217,7 @@ def _unfinished(client: CliClient, name: str) -> list[str]:
 def submit(client: CliClient, body: dict[str, Any]) -> Submitted:
     """Submit the job. An error about a field names the corresponding option. Raises CliError."""
     try:
-        return as_submitted(submission.post_jobs(client, body))
+        return as_submitted(client.post_once("/jobs", body))
     except CommandFailed as error:
         for field, option in OPTIONS_OF_FIELDS.items():
             if re.match(rf"{re.escape(field)}(?:[.\[]|$)", error.field):

@@ -1,4 +1,4 @@
-"""Messages appear once, name jobs by number on a terminal, and hide no warning. Pipes keep their released columns."""
+"""Messages appear once, name jobs by number on a terminal, and hide no warning. Pipes keep their columns."""
 
 from __future__ import annotations
 
@@ -123,7 +123,10 @@ def test_id_stays_if_its_number_is_unavailable() -> None:
 @pytest.mark.parametrize(
     ("fields", "step"),
     [
-        ({"state": "pending", "why_pending": "fits on no node, even when idle: needs 2 GPUs"}, "add a node that fits"),
+        (
+            {"state": "pending", "why_pending": "fits on no node", "diagnosis": {"code": "fits_nowhere"}},
+            "add a node that fits",
+        ),
         ({"state": "cancelled", "reason": f"dependency {OTHER} failed"}, f"p2pctl why {OTHER}"),
         ({"state": "failed", "error": "exit code 1", "next_step": "ask for more memory"}, "ask for more memory"),
     ],

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from p2p.cli.doctor import gpu_jobs
-from p2p.system.errors import CommandFailed
 
 UUID = "00000000-0000-0000-0000-000000000001"
 WORKS, FAILS = {"variable": "0", "seen": [UUID]}, {"variable": "0", "failed": "cuInit", "code": 999}
@@ -14,16 +13,14 @@ WORKS, FAILS = {"variable": "0", "seen": [UUID]}, {"variable": "0", "failed": "c
 class Cluster:
     """The id of an array says whether it is confined."""
 
-    def __init__(self, *, enabled=True, obstacle=None, missing=0, rejects=0, record=None, confined=WORKS, plain=WORKS):
+    def __init__(self, *, enabled=True, obstacle=None, record=None, confined=WORKS, plain=WORKS):
         self.state = {"enabled": enabled, "has_token": True, "nodes": [{"node": "n", "cannot_confine": obstacle}]}
-        self.missing, self.rejects, self.record = missing, rejects, record or {}
+        self.record = record or {}
         self.reports, self.submitted = {"confined.1": confined, "plain.1": plain}, []
 
     def get(self, path):
         if path == "/gpus":
             return {"gpus": [{"node": "n", "index": 0, "uuid": f"GPU-{UUID}", "state": "free"}], "unreachable": []}
-        if path == "/confinement" and self.missing:
-            raise CommandFailed("no such endpoint", status=self.missing)
         if path == "/confinement":
             return self.state
         return {"id": "j", "state": "running", "gpus": [f"GPU-{UUID}"], **(self.record if "confined" in path else {})}
@@ -32,8 +29,6 @@ class Cluster:
         if path != "/jobs":
             return {}
         is_confined = body["jobs"][0].get("confine")
-        if is_confined and self.rejects:
-            raise CommandFailed("confine: rejected", status=self.rejects)
         self.submitted.append("confined" if is_confined else "plain")
         return {"ids": self.submitted[-1:]}
 
@@ -65,10 +60,9 @@ def test_failure_of_a_confined_job_says_that_members_are_affected(options):
 
 @pytest.mark.parametrize(
     "options",
-    [{"missing": 404}, {"rejects": 422}, {"rejects": 409}, {"record": {"state": "pending"}}, {"obstacle": "it is old"},
-     {"record": {"unconfined_on": ["n"]}}],
-    ids=["leader without confinement", "older leader", "older voter", "older worker", "host", "ran unconfined"],
-)  # fmt: skip
+    [{"record": {"state": "pending"}}, {"obstacle": "it is old"}, {"record": {"unconfined_on": ["n"]}}],
+    ids=["does not start", "host", "ran unconfined"],
+)
 def test_check_that_cannot_be_confined_is_skipped_with_a_line(options):
     skipped, plain = Cluster(**options).check()
     assert skipped.startswith("warning: not checked for members' jobs") and plain.endswith("by UUID and by index")

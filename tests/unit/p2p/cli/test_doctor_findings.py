@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
-from coordination.findings import older_nodes, received
+from coordination.findings import pending, received
 from coordination.findings.finding import Finding, Level
 from p2p.cli.doctor import judge_cluster, judge_gpus, judge_machine, judge_work, judged, reading, show, skipped_checks
 from p2p.cli.doctor.facts import (
@@ -365,7 +365,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
                 "n1",
                 cluster=None,
                 leader=None,
-                not_ready=received.not_ready("waiting: box-2: it refuses this node's token", None),
+                not_ready=received.not_ready("waiting: box-2: it refuses this node's token", "wrong_token"),
             )
         ),
         "ready",
@@ -374,7 +374,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "it is waiting to join a cluster: box-2",
     ),
     "its disk is full": (
-        cluster(asked=report("n1", not_ready=received.not_ready("its disk is full", None))),
+        cluster(asked=report("n1", not_ready=received.not_ready("its disk is full", "disk"))),
         "ready",
         PROBLEM,
         "n1",
@@ -481,12 +481,12 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         cluster(
             pending=(
                 PendingJob(
-                    id="j1", why=older_nodes.why_pending("fits on none of 3 nodes, even when idle: needs 64 GPUs")
+                    id="j1", why=pending.reason(pending.FITS_NOWHERE, "fits nowhere", details=["needs 64 GPUs"])
                 ),
                 PendingJob(
-                    id="j2", why=older_nodes.why_pending("fits on none of 3 nodes, even when idle: needs 64 GPUs")
+                    id="j2", why=pending.reason(pending.FITS_NOWHERE, "fits nowhere", details=["needs 64 GPUs"])
                 ),
-                PendingJob(id="j3", why=older_nodes.why_pending("waits for resources: needs 1 GPU, whole")),
+                PendingJob(id="j3", why=pending.reason(pending.BUSY, "waits for resources: needs 1 GPU, whole")),
             )
         ),
         "pending",

@@ -18,45 +18,33 @@ JOB, ARRAY = "1mad7476caqw2fxtjcvj6", "1mad74g3maqw2fxtjcvj6"
 IDS = {7: JOB, 8: ARRAY, 9: f"{ARRAY}.4"}
 
 
-def resolve(text: str, *, older: bool = False) -> str:
+def resolve(text: str) -> str:
     def ask(path: str) -> dict[str, Any]:
         where, _, query = path.partition("?")
         given = dict(urllib.parse.parse_qsl(query))
         rows = [{"id": id, "number": number, "state": "running"} for number, id in IDS.items()]
         if where == "/job_names":
             return {"jobs": [], "complete": True}
-        if where == "/jobs":
-            return {"jobs": [row for row in rows if row["number"] < int(given["cursor"]) and row["id"] != ARRAY][-1:]}
         if "number" not in given:
             return {"ids": [row for row in rows[:2] if row["id"].startswith(given["prefix"])][:1], "more": False}
-        if older:
-            raise CommandFailed("there is no such parameter", status=422, field="number")
         return {"ids": [row for row in rows if row["number"] == int(given["number"])], "more": False}
 
     return full_id(CliClient.__new__(CliClient), text, ask=ask)
 
 
-@pytest.mark.parametrize(("text", "id"), [("8", ARRAY), ("8_4", IDS[9]), ("8.04", IDS[9]), ("1mad747", JOB)])
+@pytest.mark.parametrize(
+    ("text", "id"), [("7", JOB), ("9", IDS[9]), ("8", ARRAY), ("8_4", IDS[9]), ("8.04", IDS[9]), ("1mad747", JOB)]
+)
 def test_number_or_prefix_is_resolved(text: str, id: str) -> None:
     assert resolve(text) == id
 
 
-@pytest.mark.parametrize("older", [False, True])
-@pytest.mark.parametrize(
-    ("text", "id"),
-    [("7", JOB), ("9", IDS[9]), ("57532399982986", JOB), ("57532400275082_4", IDS[9]), ("5753240027508200004", IDS[9])],
-)
-def test_short_and_long_numbers_are_resolved_by_older_clusters_too(text: str, id: str, older: bool) -> None:
-    assert resolve(text, older=older) == id
-
-
-@pytest.mark.parametrize("older", [False, True])
 @pytest.mark.parametrize(
     "text", ["1", "1_4", "0", "10", "7_4x", "9_4", "9" * 13, "9" * 5000], ids=lambda text: text[:9]
 )
-def test_unknown_number_is_not_taken_as_a_prefix(text: str, older: bool) -> None:
+def test_unknown_number_is_not_taken_as_a_prefix(text: str) -> None:
     with pytest.raises(CommandFailed) as raised:
-        resolve(text, older=older)
+        resolve(text)
     assert raised.value.status == 404
 
 
@@ -65,11 +53,6 @@ def test_numbers_of_records() -> None:
     array, job = {"id": ARRAY, "number": 8, "array": "4"}, {"id": JOB, "number": 7, "array": None}
     found = [(number_of(record), own_number_of(record), array_number_of(record)) for record in (job, array, member)]
     assert found == [("7", 7, 7), ("8", 8, 8), ("8_4", 9, 8)]
-
-
-def test_records_of_an_older_leader_have_long_numbers() -> None:
-    assert number_of({"id": JOB, "created": True}) == "57532399982986"
-    assert number_of({"id": IDS[9], "number": 9, "array": {"id": ARRAY, "index": 4}}) == "57532400275082_4"
 
 
 def test_fetch_takes_trailing_digits_as_a_job_only_after_other_numbers() -> None:

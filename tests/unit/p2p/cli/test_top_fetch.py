@@ -48,7 +48,7 @@ class FakeCluster(ThreadingHTTPServer):
 
     def answer(self, path: str, query: dict[str, list[str]]) -> tuple[int, dict[str, Any]]:
         if path in self.broken:
-            return 404, {"detail": "no such page"}
+            return 503, {"detail": "there is no leader"}
         if path == "/status":
             time.sleep(self.slow)
             return 200, self.status
@@ -124,13 +124,6 @@ def test_refresh_of_a_huge_cluster_sends_only_bounded_requests(server: FakeClust
     assert len(fetcher._addresses) <= MAX_ADDRESSES
 
 
-def test_a_cluster_of_an_earlier_version_lists_single_jobs(server: FakeCluster) -> None:
-    server.broken.add("/job_list")
-    found = Fetcher(server.url, None, interval=1.0).once().picture
-    assert found is not None
-    assert (len(found.jobs), found.more_jobs, found.jobs_trouble) == (50, True, "")
-
-
 def test_slow_cluster_is_polled_less_often(server: FakeCluster) -> None:
     server.slow = 0.2
     fetcher = Fetcher(server.url, None, interval=0.2)
@@ -143,7 +136,7 @@ def test_slow_cluster_is_polled_less_often(server: FakeCluster) -> None:
     assert pauses.asked_for[0] is not None and pauses.asked_for[0] >= 0.2 * PACE, "the response took 0.2 s"
 
 
-def test_endpoints_missing_on_an_older_node_are_skipped(server: FakeCluster) -> None:
+def test_optional_requests_that_are_rejected_are_skipped(server: FakeCluster) -> None:
     server.broken = {"/work_queue/history", "/alerts", "/nodes", "/nodes/node-0000/history"}
     found = Fetcher(server.url, None, interval=1.0).once().picture
     assert found is not None

@@ -12,7 +12,7 @@ def node(state="alive", **network):
 def test_only_live_nodes_that_are_far_or_slow_get_a_line():
     listed = {
         "near": node(round_trip_seconds=0.02, download_mbps=900, upload_mbps=None),
-        "older": node(),
+        "unmeasured": node(),
         "dead": node("dead", round_trip_seconds=0.3),
         "tokyo": node(round_trip_seconds=0.25),
         "home": node(round_trip_seconds=0.08, download_mbps=9.61, upload_mbps=90),

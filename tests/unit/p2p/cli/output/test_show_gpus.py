@@ -25,6 +25,7 @@ def gpu(node: str, index: int, *, job: str = "", since: float = NOW, state: str 
         "why": None,
         "jobs": [{**held, "share": 1.0, "since": since}] if job else [],
         "strangers": [],
+        "occupants": [],
         **changes,
     }
 

@@ -44,7 +44,6 @@ def test_voter_problem_is_shown_in_its_line(told: dict[str, Any], said: str) -> 
 
 @pytest.mark.parametrize("tolerance", [{"failures": 0, "pending": True, "warning": "cannot survive yet"}, None])
 def test_status_shows_the_leaders_fault_tolerance_warning(tolerance: dict[str, Any] | None) -> None:
-    """A leader of an older release reports no fault tolerance."""
     pages: dict[str, Any] = {
         "/admin/voters": {"fault_tolerance": tolerance} if tolerance else {},
         "/alerts": {"alerts": []},

@@ -1,9 +1,8 @@
-"""How the options of `rerun` change a job, and how `git` is submitted to an older leader."""
+"""How the options of `rerun` change a job."""
 
 from __future__ import annotations
 
 import inspect
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -11,8 +10,7 @@ import pytest
 from p2p.cli.submit import command as submit
 from p2p.cli.submit import rerun
 from p2p.cli.submit.spec_changes import changed
-from p2p.cli.submit.submission import post_jobs
-from p2p.system.errors import CommandFailed, Usage
+from p2p.system.errors import Usage
 
 Body = dict[str, Any]
 ROWS = [{"lr": "1", "bs": "2"}, {"lr": "3", "bs": "2"}]
@@ -59,18 +57,6 @@ def test_slurm_script_keeps_its_layout_and_gets_new_arguments_and_limits() -> No
     assert new["slurm"]["variables"]["SLURM_ARRAY_TASK_COUNT"] == "4"
     with pytest.raises(Usage, match="--gpus: cannot change the layout"):
         changed(old, {"requires": {"gpus": 2}})
-
-
-@pytest.mark.parametrize("is_batch", [False, True])
-def test_git_is_left_out_if_the_leader_rejects_it(is_batch: bool) -> None:
-    def post_once(path: str, body: Body) -> Body:
-        if "git" in body.get("jobs", [body])[0]:
-            raise CommandFailed("unknown key `git`", status=422, field="jobs[0].git" if is_batch else "git")
-        return body
-
-    job, client = {"command": ["true"]}, SimpleNamespace(post_once=post_once)
-    sent = {**job, "git": {"dirty": False}}
-    assert post_jobs(client, {"jobs": [sent]} if is_batch else sent) == ({"jobs": [job]} if is_batch else job)
 
 
 def test_label_of_a_run_becomes_a_param_of_a_grid_around_it() -> None:

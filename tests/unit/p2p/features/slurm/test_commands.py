@@ -8,23 +8,26 @@ from typing import Any
 
 import pytest
 
-from coordination.jobs.features import upgrade_first
 from p2p.cli.client import CliClient
 from p2p.system.errors import CommandFailed
 from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.inside import p2pctl
 
 ONE, TWO, ARRAY = "1mad7476caqw2fxtjcvj6", "1mad74bp0aqw2fxtjcvj6", "1mad74g3maqw2fxtjcvj6"
-NUMBERS = {ONE: "57532399982986", TWO: "57532400130058", ARRAY: "57532400275082"}
+NUMBERS = {ONE: "21", TWO: "22", ARRAY: "23"}
 
 
 def job(id: str, state: str, **more: Any) -> dict[str, Any]:
     usual = {"kind": "command", "name": "fit", "user": "ann", "group": "gpu", "nodes": 1, "requires": {"cpus": 1.0}}
-    return {"id": id, "state": state, **usual, **more}
+    array, _, index = id.partition(".")
+    number = int(NUMBERS[array]) + (int(index) + 1 if index else 0)
+    return {"id": id, "number": number, "state": state, **usual, **more}
 
 
 def member(index: int, state: str, **more: Any) -> dict[str, Any]:
-    return job(f"{ARRAY}.{index}", state, array={"id": ARRAY, "index": index, "size": 9}, **more)
+    return job(
+        f"{ARRAY}.{index}", state, array={"id": ARRAY, "number": int(NUMBERS[ARRAY]), "index": index, "size": 9}, **more
+    )
 
 
 class Queue:
@@ -32,7 +35,7 @@ class Queue:
 
     def __init__(self) -> None:
         self.posted: list[tuple[str, dict[str, Any]]] = []
-        self.caller, self.is_older = "ann", False
+        self.caller: str | None = "ann"
         self.jobs = [
             job(ONE, "running", worker="box-1", started_at=1.0),
             job(TWO, "waiting", user="bob", unfinished_dependencies=1),
@@ -46,7 +49,9 @@ class Queue:
         where, _, query = path.partition("?")
         asked = dict(urllib.parse.parse_qsl(query))
         if where == "/job_ids":
-            found = [id for id in NUMBERS if "prefix" in asked and id.startswith(asked["prefix"])]
+            found = [
+                id for id in NUMBERS if NUMBERS[id] == asked.get("number") or id.startswith(asked.get("prefix", "?"))
+            ]
             return {"ids": [{"id": id, "state": "running"} for id in found], "more": False}
         if where == "/job_names":
             return {"jobs": [], "complete": True}
@@ -55,12 +60,14 @@ class Queue:
             return {"nodes": {"a": alive, "b": alive, "c": {**alive, "running_jobs": 2}, "d": {"state": "dead"}}}
         if where == f"/jobs/{ONE}":
             return self.jobs[0]
+        if "cursor" in asked:
+            return {"jobs": [row for row in self.jobs if row["number"] < int(asked["cursor"])], "cursor": None}
         rows = [row for row in self.jobs if row["state"] == asked["state"]]
         if where == "/job_list":
             rows = [row for row in rows if row["id"] in NUMBERS] + [self.array] * (asked["state"] == "waiting")
         for name in {"user", "mine"} & asked.keys():
-            if self.is_older:
-                raise CommandFailed("there is no such parameter", status=422, field=name)
+            if name == "mine" and self.caller is None:
+                raise CommandFailed("the caller has no name", status=422, field=name)
             rows = [row for row in rows if row["user"] == asked.get("user", self.caller)]
         return {"jobs": rows, "cursor": None}
 
@@ -68,7 +75,7 @@ class Queue:
         self.posted.append((path, body))
         if path == f"/jobs/{TWO}/cancel":
             raise CommandFailed("has ended", status=409)
-        return {"id": ONE, "created": True}
+        return {"id": ONE, "number": int(NUMBERS[ONE]), "created": True}
 
 
 @pytest.fixture
@@ -114,23 +121,6 @@ def test_mail_options_become_notify(
     said = p2pctl("sbatch", stdin="#!/bin/sh\n" + "".join(f"#SBATCH {line}\n" for line in lines), cwd=tmp_path)
     assert (said.code, queue.posted[0][1].get("notify")) == (DONE, notify)
     assert warning in said.err and ("--mail" in said.err) == bool(warning)
-
-
-@pytest.mark.parametrize(
-    "error",
-    [CommandFailed("unknown", status=422, field="notify"), CommandFailed(upgrade_first("notify", ["n2"]), status=409)],
-)
-def test_script_with_mail_options_runs_on_an_older_cluster(
-    queue: Queue, monkeypatch: pytest.MonkeyPatch, error: CommandFailed
-) -> None:
-    def post(_: CliClient, path: str, body: dict[str, Any]) -> dict[str, Any]:
-        if "notify" in body:
-            raise error
-        return queue.post(path, body)
-
-    monkeypatch.setattr(CliClient, "post_once", post)
-    said = p2pctl("sbatch", "--mail-type=END", "--wrap=true")
-    assert (said.code, len(queue.posted)) == (DONE, 1) and "--mail-type is ignored" in said.err
 
 
 def test_a_script_may_come_from_standard_input(queue: Queue, tmp_path: Path) -> None:
@@ -222,7 +212,7 @@ def test_sinfo_has_a_row_for_each_state(queue: Queue) -> None:
     ]
 
 
-@pytest.mark.parametrize(("is_older", "shown"), [(False, "bob\n"), (True, "ann\n" * 3)])
-def test_me_is_the_authenticated_caller_unless_the_leader_is_older(queue: Queue, is_older: bool, shown: str) -> None:
-    queue.caller, queue.is_older = "bob", is_older
+@pytest.mark.parametrize(("caller", "shown"), [("bob", "bob\n"), (None, "ann\n" * 3)])
+def test_me_is_the_authenticated_caller_or_else_the_login_name(queue: Queue, caller: str | None, shown: str) -> None:
+    queue.caller = caller
     assert p2pctl("squeue", "--me", "-h", "-o", "%u", P2P_USER="ann").out == shown

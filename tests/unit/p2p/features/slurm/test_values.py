@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 from config.units import InvalidValue
-from coordination.jobs.ids import id_time_ms, new_ids
-from p2p.cli.job_numbers import id_of, number_of
+from p2p.cli.job_numbers import id_of
 from p2p.features.slurm.in_job import file_names, values
 
 NOW = datetime(2026, 1, 31, 12, 0, 30, tzinfo=UTC)
@@ -107,17 +106,6 @@ def test_file_name_pattern_is_expanded(pattern: str, name: str) -> None:
         "SLURM_JOB_ID": "1797887258123000007", "SLURM_JOB_USER": "ann", "SLURMD_NODENAME": "box 1", "SLURM_PROCID": "0",
     }  # fmt: skip
     assert file_names.expand(pattern, environment) == name
-
-
-def test_a_jobs_number_leads_back_to_its_id() -> None:
-    """This includes array members in each of Slurm's notations. The number fits in 64 bits."""
-    (id,) = new_ids(1_797_887_258_123, 1)
-    number = number_of({"id": id})
-    assert int(number) // 32 == id_time_ms(id)
-    assert id_of(number) == id[:10]
-    assert number_of({"id": f"{id}.3"}) == f"{number}_3"
-    assert [id_of(f"{number}{end}") for end in ("_3", ".3", "00003")] == [f"{id[:10]}.3"] * 3
-    assert int(f"{number}99999") < 1 << 63
 
 
 @pytest.mark.parametrize(
