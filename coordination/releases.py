@@ -8,7 +8,7 @@ any release has stored still opens (`coordination.migrations`).
 LEVEL = 36
 PREVIOUS_LEVEL = 35
 PREVIOUS_RELEASE = "0.6.0"
-LEVEL_HEADER = "X-P2P-Level"  # of our own clients' requests
+LEVEL_HEADER = "X-P2P-Level"  # our clients send their `LEVEL` with every request
 UPGRADE_STEP = "stop all nodes, upgrade them and their clients, and start them again"
 
 

@@ -5,6 +5,7 @@
 - `pool`: the open connections that all requests, streams and transfers share.
 - `race` and `observations`: the choice among the nodes of a login.
 - `events` and `logs`: the two streams, resumed after a lost connection.
+- `node_release`: recognizes a node that is too old for this client.
 - `link`: bulk transfer of files. `ports`: connections to the ports of jobs.
 
 Errors are those of `coordination.errors`. One rule governs them: once a write may have reached a node, the only error

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from dataclasses import replace
 
 from coordination.errors import InvalidInput, Refused
-from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, json_body, time_limit, unreachable
+from coordination.http.endpoint import NETWORK_ERRORS, OWN_LEVEL, Endpoint, json_body, time_limit, unreachable
 
 PATH = "/ca.pem"
 MAX_BYTES = 1 << 20
@@ -48,7 +48,7 @@ def download(node: Endpoint, seconds: float) -> dict[str, str]:
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
     try:
         with closing(replace(node, tls=unverified).connect(seconds)) as link, time_limit(link.sock, seconds):
-            link.request("GET", PATH)
+            link.request("GET", PATH, headers=OWN_LEVEL)
             with link.getresponse() as response:
                 if response.status == 200:
                     return certificates(response.read(MAX_BYTES))

@@ -28,8 +28,10 @@ from urllib.parse import parse_qs
 
 from config import submitter
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
+from coordination.http import node_release
 from coordination.http.endpoint import (
     NETWORK_ERRORS,
+    OWN_LEVEL,
     Endpoint,
     JsonObject,
     abort,
@@ -47,6 +49,7 @@ from coordination.http.observations import SILENT_SECONDS, stored_for
 from coordination.http.pool import ConnectionPool, node_of
 from coordination.http.race import Race
 from coordination.http.target import ContextUnreachable, Target, Urls
+from coordination.releases import too_old
 
 log = logging.getLogger("p2p.client")
 
@@ -121,6 +124,7 @@ class Connection:
         self._preferred = self._current = entry  # the node to try first, and the one that responded last
         self._moves = 0  # a request that began before a move must not undo it
         self._bad_entries: set[Endpoint] = set()  # nodes that timed out, or won a race and then failed
+        self._recent_nodes: set[Endpoint] = set()  # those that are known not to be too old
         self._has_responded = self._interrupted = False
         self.pool = pool or ConnectionPool()
         self._has_entered = self.pool.count(entry) > 0
@@ -131,7 +135,7 @@ class Connection:
         other = Connection(self.target, policy=self.policy, on_failover=self.on_failover, pool=self.pool)
         other.nodes, other._reported = list(self.nodes), self._reported
         other._preferred, other._current, other._has_responded = self._preferred, self._current, True
-        other._observations = self._observations
+        other._observations, other._recent_nodes = self._observations, self._recent_nodes
         other._has_entered = self._has_entered
         return other
 
@@ -235,6 +239,7 @@ class Connection:
         longest time without a byte. Raises as `request` does, and NETWORK_ERRORS while the response is read.
         The connection is reused if the response is read to its end."""
         head_seconds = self.policy.read if self.policy.deadline else max(self.policy.read, silence or 0.0)
+        headers = self._headers() | OWN_LEVEL
 
         def attempt(node: Endpoint, *, new: bool = False) -> tuple[ExitStack, http.client.HTTPResponse]:
             connection = self._take(node, new=new)
@@ -245,7 +250,7 @@ class Connection:
                 try:
                     sock.settimeout(head_seconds)
                     with time_limit(sock, head_seconds):
-                        connection.request("GET", path if isinstance(path, str) else path(node), None, self._headers())
+                        connection.request("GET", path if isinstance(path, str) else path(node), None, headers)
                         response = unfinished.enter_context(connection.getresponse())
                         problem = json_body(response) if response.status >= 300 else None
                     if response.status < 300:
@@ -308,6 +313,7 @@ class Connection:
             bearer(self.token),
             alternatives=len(self.nodes) - 1,
             on_broken=lambda connection: self._avoid(node_of(connection)),
+            why_too_old=self.why_too_old,
         )
 
     def address(self) -> Address:
@@ -349,6 +355,16 @@ class Connection:
         self._preferred = node
         self._has_entered = True
 
+    def why_too_old(self, node: Endpoint) -> str:
+        """The message for a node that is older than the previous release. Empty for any other, and if the node does
+        not say. This sends a request, so call it only after a failure."""
+        if node not in self._recent_nodes:
+            with suppress(CoordinationError, _Stale):
+                if node_release.is_too_old(self._send(node, "GET", node_release.STATUS, None, self._headers())):
+                    return too_old(f"the node at {node.url}")
+                self._recent_nodes.add(node)
+        return ""
+
     def interrupt(self) -> None:
         """Make the request in progress, or else the next one, raise Interrupted."""
         self._interrupted = True
@@ -371,6 +387,8 @@ class Connection:
                 elif not settled and moves == self._moves:
                     self._use(node)
                     settled = True
+                if _may_be_unknown(error) and (why := self.why_too_old(node)):
+                    raise Refused(node_release.UPGRADE_REQUIRED, why) from None
                 if not is_transient(error):
                     raise
                 if isinstance(error, OutcomeUnknown) and not repeatable:
@@ -514,6 +532,12 @@ def _is_node_specific(path: str) -> bool:
 
 def _is_verdict(error: CoordinationError) -> bool:
     return isinstance(error, InvalidInput) or (type(error) is Refused and error.status in VERDICTS)
+
+
+def _may_be_unknown(error: CoordinationError) -> bool:
+    if isinstance(error, NotANode) or not isinstance(error, Refused | InvalidInput):
+        return False
+    return node_release.may_be_unknown(error.status, error.field)
 
 
 def _no_connection(node: Endpoint, error: Exception) -> NodeUnreachable:

@@ -17,7 +17,9 @@ from urllib.parse import urlsplit
 
 from config.access import DEFAULT_PORT
 from coordination.errors import InvalidInput, NodeUnreachable
+from coordination.releases import LEVEL, LEVEL_HEADER
 
+OWN_LEVEL = {LEVEL_HEADER: str(LEVEL)}  # among the headers of every request
 MAX_RESPONSE_BYTES = 256 << 20
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
 # The codes in `NodeUnreachable.tls_faults`.
@@ -136,7 +138,7 @@ def exchange(
     body: bytes | None = None,
 ) -> tuple[int, JsonObject | None]:
     """Send one request and return the response's status and `json_body`. Raises NETWORK_ERRORS."""
-    connection.request(method, path, body, {"Accept": "application/json", **headers})
+    connection.request(method, path, body, {"Accept": "application/json", **OWN_LEVEL, **headers})
     with connection.getresponse() as response:
         return response.status, json_body(response)
 

@@ -17,7 +17,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
-from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, abort, bearer, json_body
+from coordination.http.endpoint import NETWORK_ERRORS, OWN_LEVEL, Endpoint, abort, bearer, json_body
+from coordination.http.node_release import UPGRADE_REQUIRED, may_be_unknown
 from coordination.http.observations import Observations
 from coordination.http.pool import node_of
 
@@ -58,7 +59,7 @@ class Address:
     """How to reach a node. `connect` returns an open connection. `prefix` precedes each path if another node relays the
     requests. A client may have `alternatives`, a number of other nodes: after it has passed a failed connection to
     `on_broken`, `connect` prefers the next node. `release` receives a connection that can be reused. If a request fails
-    on a connection that `was_stale`, it is repeated on another."""
+    on a connection that `was_stale`, it is repeated on another. `why_too_old` is that of a client's `Connection`."""
 
     node: str
     connect: Callable[[], http.client.HTTPConnection]
@@ -69,6 +70,7 @@ class Address:
     release: Callable[[http.client.HTTPConnection], None] = lambda connection: connection.close()
     was_stale: Callable[[http.client.HTTPConnection, Exception], bool] = lambda connection, error: False
     login: Login | None = None
+    why_too_old: Callable[[Endpoint], str] = lambda node: ""
 
 
 def address(
@@ -170,12 +172,12 @@ class Link:
         whole = False
         self._is_reusable = False
         try:
-            headers = {"Accept": "*/*", **self.address.headers, **(headers or {})}
+            headers = {"Accept": "*/*", **OWN_LEVEL, **self.address.headers, **(headers or {})}
             response = self._send(method, path, body, headers, late_seconds)
             if response.status != 200:
-                detail = str((json_body(response) or {}).get("detail") or f"HTTP {response.status}")
+                problem = json_body(response) or {}
                 whole = True
-                raise LinkRefused(response.status, detail)
+                raise self._rejection(response.status, problem)
             yield response
             whole = response.isclosed() or not response.read(1)
             if not whole:
@@ -188,6 +190,12 @@ class Link:
             self._is_reusable = whole and not response.will_close
             if not self._is_reusable:
                 self.close()
+
+    def _rejection(self, status: int, problem: Mapping[str, Any]) -> LinkRefused:
+        is_suspect = may_be_unknown(status, problem.get("field") or "")
+        if is_suspect and self.node is not None and (why := self.address.why_too_old(self.node)):
+            return LinkRefused(UPGRADE_REQUIRED, why)
+        return LinkRefused(status, str(problem.get("detail") or f"HTTP {status}"))
 
     def _send(
         self,

@@ -58,14 +58,13 @@ def _interrupted(call: Invocation) -> int:
 
 def _unexpected(error: Exception, call: Invocation) -> CliError:
     """Convert an unexpected exception. The likely cause is a response from a node of another version."""
-    if call.last_client is not None and isinstance(
-        error, KeyError | TypeError | AttributeError | IndexError | ValueError
-    ):
-        failure: CliError = CommandFailed(
-            f"the server at {call.last_client.url} is not a node of this version ({type(error).__name__}: {error})",
-            "correct --url or P2P_URL, or use the same version for p2pctl and the node",
-        )
-        return UnknownResult(failure.sentence, failure.hint) if call.last_client.has_written else failure
+    client = call.last_client
+    if client is not None and isinstance(error, KeyError | TypeError | AttributeError | IndexError | ValueError):
+        sentence, hint = client.connection.why_too_old(client.connection.node), ""
+        if not sentence:
+            sentence = f"the server at {client.url} is not a node of this version ({type(error).__name__}: {error})"
+            hint = "correct --url or P2P_URL, or use the same version for p2pctl and the node"
+        return UnknownResult(sentence, hint) if client.has_written else CommandFailed(sentence, hint)
     return UnknownResult(f"a bug in p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set")
 
 

@@ -56,6 +56,7 @@ class SelfReport:
     term: int = 0
     voters: tuple[str, ...] = ()
     version: str | None = None
+    is_too_old: bool = False
     uptime: float = 0.0
     not_ready: Finding | None = None
     clock: ClockOffset | None = None

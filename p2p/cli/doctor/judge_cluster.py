@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from coordination.alert_catalogue import NODE_REFUSED
 from coordination.findings import checks, readiness
 from coordination.findings.finding import Finding, Level
+from coordination.releases import too_old
 from coordination.wording import few, span
 from p2p.cli.doctor.facts import ClockOffset, ClusterFacts, ContactOutcome, ExaminedMember, SelfReport
 from p2p.cli.doctor.findings import DAEMONS, FAILOVER, OPERATIONS, problem, see, warning
@@ -172,6 +173,9 @@ def clock(c: ClusterFacts) -> list[Finding] | None:
 
 
 def version(c: ClusterFacts) -> list[Finding]:
+    reports = (c.asked, *(report for _, report in reports_by_member(c)))
+    if old := sorted({report.node for report in reports if report.is_too_old}):
+        return [problem("version", too_old("it"), "docs/operating/upgrade.md", node) for node in old]
     versions = {m.node: m.version for m in c.members if m.version and m.state == "alive"}
     versions |= {m.node: report.version for m, report in reports_by_member(c) if report.version}
     fix = f"finish the upgrade: {see(OPERATIONS, 'Rolling restart and upgrade')}"

@@ -9,6 +9,7 @@ from typing import Any
 
 from coordination.findings import received
 from coordination.findings.finding import Finding
+from coordination.http.node_release import is_too_old
 from p2p.cli.doctor.facts import (
     ArchiveFacts,
     ClusterFacts,
@@ -43,6 +44,7 @@ def self_report(status: dict[str, Any], daemons: dict[str, Any]) -> SelfReport:
         term=whole(status.get("term")),
         voters=names(status.get("voters")),
         version=name(status.get("version")),
+        is_too_old=is_too_old(status),
         uptime=number(status.get("uptime_seconds")) or 0.0,
         not_ready=received.not_ready(plain(status.get("not_ready"), 300), status.get("not_ready_code")),
         disk_free_mb=whole_or_none(status.get("disk_free_mb")),

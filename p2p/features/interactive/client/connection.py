@@ -14,7 +14,7 @@ from urllib.parse import quote
 import aiohttp
 
 from config import submitter
-from coordination.http.endpoint import bearer
+from coordination.http.endpoint import OWN_LEVEL, bearer
 from p2p.cli.client import PATIENCE_SECONDS, PAUSE_SECONDS, CliClient
 from p2p.system.errors import CliError, CommandFailed, TargetUnreachable
 from p2p.system.tasks import in_thread
@@ -89,7 +89,7 @@ async def _connect(
     found = await in_thread(client.get, f"/jobs/{quote(job, safe='')}/entrance{query}")
     node = client.connection.node  # it has just responded
     url = f"{node.url}/enter/{quote(found['node'], safe='')}/{found['job']}/{found['attempt']}/{program}"
-    headers = bearer(client.connection.token) | submitter.header_of(os.environ)
+    headers = OWN_LEVEL | bearer(client.connection.token) | submitter.header_of(os.environ)
     session = await stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout()))
     try:
         async with asyncio.timeout(HANDSHAKE_SECONDS):
