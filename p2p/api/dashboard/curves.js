@@ -14,7 +14,7 @@ export function curvePaths(jobs, over) {
 }
 
 /** Sorts charts or metrics by the `display_order` of their response. */
-export function inOrder(named, order = []) {
+export function inOrder(named, order) {
   return named.toSorted((a, b) => order.indexOf(a.name) - order.indexOf(b.name));
 }
 

@@ -165,7 +165,7 @@ def _attach(
         other_nodes = Background(partial(add_other_nodes, client))
         record = follow.job_record(client, id, contact, until)
         other_nodes.result()
-        short = id if "." in id else array_number_of(record)
+        short = id if "." in id else short_id(record)
         tell = _with_number(id.partition(".")[0], array_number_of(record))
         into = contact.across_outages(
             partial(ProjectDestination, client, top, record, tell, contact, verbose=opening.verbose)
