@@ -233,10 +233,8 @@ def test_overview_of_an_unhealthy_queue_shows_the_worst_and_links_to_the_rest(ta
     def reasons(route: Route) -> None:
         nonlocal ahead
         ahead += 1
-        rows = [
-            {"why": f"needs {gpus} GPUs; {ahead} pending jobs came before it", "jobs": 9, "next": "j", "since": 1.0}
-            for gpus in (4, 8)
-        ]
+        row = {"diagnosis": {"code": "busy", "lacks": ["gpus"], "details": []}, "jobs": 9, "next": "j", "since": 1.0}
+        rows = [{**row, "why": f"needs {gpus} GPUs; {ahead} pending jobs came before it"} for gpus in (4, 8)]
         told(route, 200, {"failed": [], "failures_looked_at": 0, "pending": rows, "as_of": None})
 
     def history(route: Route) -> None:

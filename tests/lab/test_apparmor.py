@@ -212,7 +212,7 @@ def test_job_of_a_member_waits_while_the_cluster_avoids_its_open_host():
     with Lab([replace(HOST, kernel=UBUNTU_24_04)], preinstalled=True) as lab:
         lab.install()
         lab.up()
-        assert "too old to check: box-1" in lab.laptop.run("p2pctl cluster confinement on --avoid-open-hosts")
+        assert "have not been checked: box-1" in lab.laptop.run("p2pctl cluster confinement on --avoid-open-hosts")
         job = lab.member.run("p2pctl submit --no-cwd -- true").strip()
         lab.laptop.run("p2pctl submit --no-cwd --wait -- true")
         assert "open or unchecked: box-1" in lab.member.run(f"p2pctl why {job}")

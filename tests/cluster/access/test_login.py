@@ -168,17 +168,6 @@ def test_fingerprint_with_a_plain_server_sends_no_token(team, run):
     assert "does not use TLS" in said and not server.saw(team.token)
 
 
-@pytest.mark.parametrize(("token", "accepted"), [("right", True), ("wrong", False)])
-def test_token_is_checked_on_an_earlier_release_that_trusts_reads_from_loopback(run, token, accepted):
-    def respond(request):
-        rejects = request.startswith(b"GET /trees") and b"Bearer right" not in request
-        return b"HTTP/1.0 %d X\r\n\r\n{}" % (401 if rejects else 404)
-
-    with recording(respond) as old:
-        run("login", old.address, "--token", token, code=0 if accepted else 1)
-    assert bool(contexts.names()) == accepted
-
-
 def test_new_ca_is_added_without_typing_the_token_again(team, run):
     assert "further CA" in run("login", team.node.url, "--ca-fingerprint", team.pin, "--token", team.token)
     assert contexts.load("127.0.0.1").ca == team.ours.ca.read_text()

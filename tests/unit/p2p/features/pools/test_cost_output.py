@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-import pytest
-
 from p2p.features.pools.commands.gpus import _usage, cost_table
 from p2p.system.errors import CommandFailed
 
@@ -41,12 +39,14 @@ def test_omitted_rows_idle_time_and_warnings_are_shown() -> None:
     assert warning == "warning: some are missing"
 
 
-@pytest.mark.parametrize(("status", "notes"), [(404, []), (503, ["warning: the cost of pools is not shown: why"])])
-def test_gpu_hours_are_shown_by_an_older_release_and_without_a_leader(status: int, notes: list[str]) -> None:
+def test_gpu_hours_are_shown_without_a_leader() -> None:
     def get(path: str) -> dict:
         if path.startswith("/costs"):
-            raise CommandFailed("why", status=status)
+            raise CommandFailed("why", status=503)
         return HOURS
 
     answer = _usage(SimpleNamespace(get=get), "user", 7, 50)
-    assert (answer.data, answer.shown[1:]) == ({**HOURS, "costs": None}, notes)
+    assert (answer.data, answer.shown[1:]) == (
+        {**HOURS, "costs": None},
+        ["warning: the cost of pools is not shown: why"],
+    )
