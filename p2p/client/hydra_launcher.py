@@ -10,7 +10,7 @@ from hydra.core.plugins import Plugins
 
 from p2p.client.integrations.hydra_launcher import run as _run
 
-__all__ = ["P2PLauncher", "Settings", "_run"]  # jobs and results that were pickled by version 0.2 use these names
+__all__ = ["P2PLauncher", "Settings", "_run"]  # stored pickles of jobs and results use these names
 
 
 @dataclass

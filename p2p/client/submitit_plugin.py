@@ -1,4 +1,4 @@
-"""The names that pickled jobs and the entry points of version 0.2 refer to."""
+"""The names that stored pickles of jobs, and installed entry points, refer to."""
 
 from p2p.client.integrations.submitit_plugin import P2PExecutor, P2PJob, P2PJobEnvironment
 

@@ -2,10 +2,11 @@
 
 import signal
 import subprocess
+import sys
 
 import pytest
 
-from tests.support.cli import DONE, USAGE
+from tests.support.cli import DONE, USAGE, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms.builds import SIXTH_RELEASE, node_prefix
@@ -133,7 +134,9 @@ def test_definition_and_its_code_survive_a_backup_and_the_replacement_of_every_m
     """No job has used the folder, so only the history keeps it. Release 0.5.0 has applied the first version."""
     old = node_prefix(SIXTH_RELEASE, project / "old")
     with NodeProcess(project / "first", ["--no-populate", "--no-worker"], prefix=old) as first:
-        assert apply(first, project, "config/jobs.yaml").code == DONE
+        old_p2pctl = [sys.executable, "-P", "-c", "from p2p.p2pctl import main; raise SystemExit(main())"]
+        env = environment(first, PYTHONPATH=str(project / "old"))
+        subprocess.run([*old_p2pctl, "jobs", "apply", "config/jobs.yaml"], cwd=project, env=env, check=True)
         first.kill(signal.SIGTERM)
         first.prefix = []
         first.start()
