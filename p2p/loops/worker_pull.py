@@ -41,6 +41,7 @@ from p2p.worker.launch.start_specs import StartSpecs
 from p2p.worker.leader_errors import NO_ANSWER, LeaderRetries
 from p2p.worker.lifecycle import connection
 from p2p.worker.lifecycle.adoption import Adoption
+from p2p.worker.lifecycle.connection import runner_too_old
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import FinishingParts
 from p2p.worker.lifecycle.leaving import Leaving
@@ -78,14 +79,17 @@ class WorkerPullLoop(Loop):
         route_checks: RouteProber | None = None,
         poll_provider: Callable[[], Awaitable[None]] | None = None,
         is_far: Callable[[], bool] = lambda: False,
+        on_old_runner: Callable[[str], None] = lambda message: None,
     ) -> None:
-        """`runner` must call `on_report` and `on_lost`. `poll_provider` checks for a spot notice."""
+        """`runner` must call `on_report` and `on_lost`. `poll_provider` checks for a spot notice. After each
+        connection, `on_old_runner` gets the message about a runner that is too old for new jobs, or ""."""
         super().__init__(STEADY.pause_seconds(), errors=errors)
         self.stats.update(attempts_started=0, jobs_pulled=0, pull_failures=0, jobs_reported=0, reports_refused=0)
         self.dispatcher, self.allocations, self.runner, self.retries = dispatcher, allocations, runner, retries
         self.start_specs, self.hooks, self.files = start_specs, start_specs.hooks, files
         self.gpu_faults = files.snapshots.gpu_faults
         self._settings, self._logs, self._route_checks = settings, logs, route_checks
+        self._on_old_runner = on_old_runner
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
@@ -96,9 +100,7 @@ class WorkerPullLoop(Loop):
         self._exits = ExitedAttempts(allocations, files.expected, is_far)
         self.confinement: ConfinementWatch | None = None
         if allocations.confinement is not None:
-            self.confinement = ConfinementWatch(
-                allocations.confinement, lambda: runner.start_fields, self.report_features
-            )
+            self.confinement = ConfinementWatch(allocations.confinement, self.report_features)
 
         # The parts that run.
         self._adoption = Adoption(dispatcher, allocations, retries, secrets, self.on_report)
@@ -196,7 +198,7 @@ class WorkerPullLoop(Loop):
         """Adopts the runner's attempts, starts those that never reached it, and reports all of them to the leader."""
         self._adoption.expect()
         reports = await connection.connect(self.runner)
-        self._set_features()
+        self._note_runner()
         await self._adoption.adopt(reports)
         await self._starter.start(list(self.allocations.jobs.values()))
         await self.retries.until_answered(
@@ -205,6 +207,12 @@ class WorkerPullLoop(Loop):
         await self._leaving.repeat_notice()
         self._synced = True
         self.on_report([])  # an outdated runner may have become idle meanwhile
+
+    def _note_runner(self) -> None:
+        """The next claim announces the result. A node that takes no jobs claims too, to get the requests to stop."""
+        self._capacity.takes_jobs = not self.runner.is_too_old
+        self._set_features()
+        self._on_old_runner(runner_too_old(self.allocations.node) if self.runner.is_too_old else "")
 
     def _tasks(self) -> Iterator[NamedWork]:
         """What runs while the runner is connected."""
@@ -331,9 +339,9 @@ class WorkerPullLoop(Loop):
         more = [hook.node_features() for hook in self.hooks.attempts]
         if self._route_checks is not None:
             more.append(frozenset({ROUTE_CHECKS}))
-        if self.runner.takes_signals:
+        if not self.runner.is_too_old:
             more.append(frozenset({STOP_SIGNALS}))
-        self._capacity.set_features(self.runner.start_fields, more)
+        self._capacity.set_features(more, has_current_runner=self.runner.connected and not self.runner.is_other_build)
 
     def gpus_sampled(self) -> None:
         """Called after each GPU reading. Notifies the leader if the free GPU resources have changed."""

@@ -144,6 +144,7 @@ def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop
         route_checks=_route_checks(node, leader, site),
         poll_provider=node.poll_provider,
         is_far=partial(_is_far, node),
+        on_old_runner=lambda message: log.warning("%s", message) if message else None,
     )
     node.on_stop.append(worker.cancel_steps)
     hooks.attempts += _core_hooks(node, worker, logs)

@@ -7,7 +7,6 @@ are delivered at least once. ``exited`` is final: any other report of that attem
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import os
 import socket
@@ -19,10 +18,10 @@ from p2p.runner.address import PAUSE_SOCKET_NAME, connect_to
 from p2p.runner.environment import NOTHING, as_text, layers
 from p2p.runner.launch import launch
 from p2p.runner.linux import inherited
-from p2p.runner.linux.processes import peer_of
 from p2p.runner.protocol import (
     MAX_START_BYTES_PER_FRAME,
     OWN_FIELDS,
+    PREVIOUS_VERSION,
     PROTOCOL,
     VERSION,
     ActivitySample,
@@ -34,7 +33,6 @@ from p2p.runner.protocol import (
     RunnerUnavailable,
     StartSpec,
     pack,
-    start_fields,
 )
 
 REQUEST_SECONDS = 30.0
@@ -63,6 +61,7 @@ class RunnerClient:
         self._link: _Link | None = None
         self._numbers = itertools.count(1)
         self._launched = False  # whether this client has started a runner
+        self.runner_version: str | None = None  # of the last connected runner
 
     @property
     def connected(self) -> bool:
@@ -70,30 +69,17 @@ class RunnerClient:
 
     @property
     def runner_pid(self) -> int | None:
-        return self._link.pid if self._link else None
+        return self._link.hello["pid"] if self._link else None
 
     @property
-    def runner_version(self) -> str | None:
-        return self._link.version if self._link else None
-
-    @property
-    def takes_signals(self) -> bool:
-        """Whether the runner follows the `signal` of `stop`."""
-        return self._link is not None and self._link.takes_signals
-
-    @property
-    def pauses(self) -> bool:
-        """Whether the runner serves `connect_for_pause`. May be read from any thread."""
-        return (link := self._link) is not None and link.pauses
+    def is_too_old(self) -> bool:
+        """Whether the last connected runner is older than the previous release's. Its attempts are only followed until
+        they have finished: nothing is started, entered or paused there. May be read from any thread."""
+        return self.runner_version is not None and tuple(map(int, self.runner_version.split("."))) < PREVIOUS_VERSION
 
     def connect_for_pause(self) -> socket.socket:
         """A connection to a `p2p.runner.pauses.holder`. May be called from any thread. Raises OSError."""
         return connect_to(self._directory, PAUSE_SOCKET_NAME)
-
-    @property
-    def start_fields(self) -> frozenset[str]:
-        """The fields of `StartSpec` that the connected runner knows."""
-        return self._link.start_fields if self._link else frozenset()
 
     @property
     def differences(self) -> Sequence[str]:
@@ -107,11 +93,10 @@ class RunnerClient:
 
     @property
     def is_other_build(self) -> bool:
-        """A runner that this client started never counts, because its replacement would be identical."""
-        link = self._link
-        if link is None or self._launched:
+        """A usable runner that this client started never counts, because its replacement would be identical."""
+        if self._link is None:
             return False
-        return link.version != VERSION or link.start_fields != set(StartSpec._fields)
+        return self.is_too_old or (self.runner_version != VERSION and not self._launched)
 
     @property
     def lost_reason(self) -> str | None:
@@ -141,9 +126,9 @@ class RunnerClient:
     async def start(self, specs: Sequence[StartSpec]) -> None:
         """Starts attempts, idempotently by (job, attempt). All frames are written before the first suspension."""
         link = self._linked()
-        if "folders" not in link.start_fields:
-            _make_folders(specs)
-        for shared, some in _by_frame(specs, shares_env=link.shares_env, rows=link.reads_rows):
+        if self.is_too_old:
+            raise RunnerUnavailable(f"the runner of version {self.runner_version} is too old to start jobs")
+        for shared, some in _by_frame(specs):
             link.write("start", specs=some, **({} if shared is link.shared_env else {"env": shared}))
             link.shared_env = shared
         await link.drain()
@@ -153,7 +138,7 @@ class RunnerClient:
         await self._linked().send("stop", key=[job, attempt], reason=reason, grace_seconds=grace_seconds, signal=signal)
 
     async def kill(self, job: str, attempt: int, *, reason: str, error: str) -> None:
-        """See `ProcessSupervisor.kill`. A runner of an earlier release stops the attempt without a grace period."""
+        """See `ProcessSupervisor.kill`."""
         await self._linked().send("stop", key=[job, attempt], reason=reason, grace_seconds=0, kill=error)
 
     async def ack(self, items: Sequence[Key]) -> None:
@@ -171,15 +156,13 @@ class RunnerClient:
     async def secrets(self, key: Key) -> list[str]:
         """The values that are masked for an attempt. Only the runner that started the attempt has them."""
         link, number = self._linked(), next(self._numbers)
-        if "secrets" not in link.start_fields:
+        if "secrets" not in link.hello.get("fields", ()):  # the oldest runners would close the connection
             return []
         return list((await link.request(("secrets", number), "secrets", number=number, items=[key]))["values"])
 
     async def enter(self, key: Key, argv: Sequence[str]) -> str:
         """Starts another process in a running attempt. Returns the problem, if there is one."""
         link, number = self._linked(), next(self._numbers)
-        if not link.enters:
-            return "it runs in the runner of an older release, which its node replaces as soon as it runs no job"
         return str((await link.request(("enter", number), "enter", number=number, items=[key], argv=argv))["problem"])
 
     async def shutdown(self) -> None:
@@ -201,16 +184,15 @@ class RunnerClient:
 
     async def _connect_once(self) -> list[AttemptReport]:
         link, wanted = _Link(), inherited.own()
-        connection = connect_to(self._directory)
-        await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connection)
+        await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connect_to(self._directory))
         try:
-            pid = peer_of(connection).pid  # 0 for a runner in another pid namespace
+            # The runner of 0.6.0 sends its reports as rows only on request.
             await link.send("hello", protocol=PROTOCOL, rows=True, inherited=wanted._asdict())
             known = await link.greeting()
-            if link.inherited is None and pid:  # an older release: only its limits can be changed from outside
-                inherited.set_limits(pid, wanted.limits)
-                link.inherited = inherited.of_process(pid)
-            link.differences = inherited.differences(link.inherited or wanted, wanted)
+            self.runner_version = link.hello["version"]
+            if not self.is_too_old:
+                actual = inherited.InheritedAttributes.from_wire(link.hello["inherited"])
+                link.differences = inherited.differences(actual, wanted)
         except BaseException:
             link.close()
             raise
@@ -235,12 +217,7 @@ class _Link(asyncio.Protocol):
     def __init__(self) -> None:
         self.on_report: Callable[[list[AttemptReport]], None] | None = None
         self.on_lost: Callable[[], None] | None = None
-        self.pid: int | None = None
-        self.version: str | None = None
-        self.shares_env = self.reads_rows = self.enters = False
-        self.takes_signals = self.pauses = False
-        self.start_fields: frozenset[str] = frozenset()
-        self.inherited: inherited.InheritedAttributes | None = None
+        self.hello: dict[str, Any] = {}
         self.differences: Sequence[str] = ()
         self.shared_env = NOTHING  # as last sent to the runner
         self.lost_reason: str | None = None
@@ -334,12 +311,7 @@ class _Link(asyncio.Protocol):
             if message.get("last"):
                 self._resolve(("known", None), message)
         elif kind == "hello":
-            self.pid, self.version = message["pid"], message["version"]
-            self.shares_env, self.reads_rows = message.get("shares_env", False), message.get("rows", False)
-            self.start_fields, self.enters = start_fields(message), message.get("enters", False)
-            self.takes_signals, self.pauses = message.get("signals", False), message.get("pauses", False)
-            if "inherited" in message:
-                self.inherited = inherited.InheritedAttributes.from_wire(message["inherited"])
+            self.hello = message
         elif kind == "displaced":
             self.lost_reason = "a newer orchestrator took over the runner"
         elif kind == "error":
@@ -358,26 +330,13 @@ class _Link(asyncio.Protocol):
             waiting.set_result(message)
 
 
-def _make_folders(specs: Sequence[StartSpec]) -> None:
-    """Creates the folders of attempts for a runner of the first release, which creates only their directories. This
-    blocks, because a stop must not overtake the start. The runner reports a directory that cannot be written."""
-    for spec in specs:
-        with contextlib.suppress(OSError):
-            Path(spec.directory).mkdir(mode=0o700, parents=True, exist_ok=True)
-            for name in spec.folders:
-                Path(spec.directory, name).mkdir(mode=0o700, exist_ok=True)
-
-
-def _by_frame(
-    specs: Sequence[StartSpec], *, shares_env: bool, rows: bool
-) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
-    """Splits the specs into batches that fit a frame, each with its shared environment. `shares_env` and `rows` come
-    from the runner's hello."""
+def _by_frame(specs: Sequence[StartSpec]) -> Iterator[tuple[Mapping[str, str], list[Any]]]:
+    """Splits the specs into batches that fit a frame, each with its shared environment."""
     batch: list[Any] = []
     common, size, others = NOTHING, 0, tuple[Any, ...]()
     for spec in specs:
-        shared, own = layers(spec.env) if shares_env else (NOTHING, spec.env)
-        text = as_text(shared, own) if rows else None
+        shared, own = layers(spec.env)
+        text = as_text(shared, own)
         cost = 500 + sum(map(len, spec.argv)) + (_characters(own) if text is None else len(text))
         if batch and (size + cost > MAX_START_BYTES_PER_FRAME or shared is not common):
             yield common, batch
@@ -385,7 +344,7 @@ def _by_frame(
         if not batch:
             common, size, others = shared, 0, ()
         env = dict(own) if text is None else text
-        if rows and spec[OWN_FIELDS:] == others:
+        if spec[OWN_FIELDS:] == others:
             batch.append((spec.job, spec.attempt, spec.argv, env, spec.directory))
         else:
             batch.append(spec.to_wire(env))

@@ -5,17 +5,18 @@ A frame is a 4-byte big-endian length and a msgpack map with a ``kind``. The cli
 and ``shutdown``, and the runner sends ``reports``. Anything else is a ``ProtocolError``, which closes only the
 connection.
 
-A ``hello`` announces optional features:
+- ``hello`` has ``inherited``: the client's limits, umask and groups, and in the response those that new jobs get.
+- ``start`` may have an ``env`` that is shared by its specs and later ones (``environment.py``). A spec is a list of its
+  first five fields if the others equal those of the previous spec in the frame, and its ``env`` may be a string
+  (`AddedVariables`). A report is a list of its fields.
+- ``enter`` starts another process in a running attempt, with its environment and limits. In a confined attempt, the
+  last argument is the name of an abstract socket, to which the runner connects it.
+- ``stop`` may have a ``signal``, which the main process's group gets instead of SIGTERM.
 
-- ``shares_env``: a ``start`` may have an ``env`` that is shared by its specs and later ones (``environment.py``).
-- ``rows``: a report is a list of its fields. A spec is a list of its first five fields if the others equal those of the
-  previous spec in the frame, and its ``env`` may be a string (`AddedVariables`).
-- ``enters``: an ``enter`` starts another process in a running attempt, with its environment and limits. In a
-  confined attempt, the last argument is the name of an abstract socket, to which the runner connects it.
-- ``signals``: a ``stop`` may have a ``signal``, which the main process's group gets instead of SIGTERM.
-- ``pauses``: the runner pauses processes for connections to a second socket (`p2p.runner.pauses`).
-- ``fields``: the fields of `StartSpec` that the runner knows. It ignores all others.
-- ``inherited``: the client's limits, umask and groups, and in the response those that new jobs get from now on.
+The runner also pauses processes, for connections to a second socket (`p2p.runner.pauses`).
+
+A runner lives as long as its jobs, so the client follows the jobs of a runner of any version. ``hello``, ``stop``,
+``ack``, ``sample``, ``shutdown`` and the reports must therefore stay compatible with all versions.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.environment import NOTHING, AddedVariables, Environment
 
 PROTOCOL = 1  # increment when an older peer could misunderstand a newer one
-VERSION = "0.15.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
+VERSION = "0.16.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
+PREVIOUS_VERSION = (0, 15, 0)  # of the previous release's runner; an older one gets no new jobs
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame
@@ -102,10 +104,9 @@ class StartSpec(NamedTuple):
         own = _own_fields(list(map(get, cls._fields[:OWN_FIELDS])), shared)
         cwd, timeout = get("cwd"), get("timeout_seconds")
         grace, cap = get("grace_seconds", -1), get("log_cap_bytes", -1)
-        # Older clients do not send the fields below.
-        limit, folders = get("memory_limit_mb", 0), get("folders", [])
-        flags = (get("memory_kill", True), get("memory_group", True), get("signal_group", False))
-        bare, secrets = get("bare", False), get("secrets", [])
+        limit, folders = get("memory_limit_mb"), get("folders")
+        flags = (get("memory_kill"), get("memory_group"), get("signal_group"))
+        bare, secrets = get("bare"), get("secrets")
         _check(cwd is None or type(cwd) is str, "cwd: a path or nothing")
         _check(timeout is None or _is_seconds(timeout), "timeout_seconds: a number >= 0 or nothing")
         _check(_is_seconds(grace), "grace_seconds: a number >= 0")
@@ -115,22 +116,14 @@ class StartSpec(NamedTuple):
         _check(are_texts and all(folders) and "/" not in "".join(folders), "folders: names")
         _check({type(bare), *map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group, bare: booleans")
         _check(type(secrets) in (list, tuple) and {*map(type, secrets)} <= _TEXT, "secrets: strings")
-        container = get("container", "")
+        container = get("container")
         _check(type(container) is str and "/" not in container, "container: a name")
         policy = get("confinement")
         _check(policy is None or (type(policy) is dict and type(policy.get("abi")) is int), "confinement: a policy")
-        piped_logs = get("piped_logs", False)
+        piped_logs = get("piped_logs")
         _check(type(piped_logs) is bool, "piped_logs: a boolean")
         rest = (*flags, tuple(folders), bare, tuple(secrets), container, policy, piped_logs)
         return cls._make((*own, cwd, timeout, grace, cap, limit, *rest))
-
-
-def start_fields(hello: Mapping[str, Any]) -> frozenset[str]:
-    """The fields of `StartSpec` that a runner knows. The runners of 0.1.0 and 0.2.0 (which reads rows) list none."""
-    if "fields" in hello:
-        return frozenset(hello["fields"])
-    last = "bare" if hello.get("rows") else "memory_group"
-    return frozenset(StartSpec._fields[: StartSpec._fields.index(last) + 1])
 
 
 def specs_from_wire(items: Any, shared: Mapping[str, str]) -> list[StartSpec]:
@@ -182,19 +175,15 @@ class AttemptReport(NamedTuple):
     def key(self) -> Key:
         return (self.job, self.attempt)
 
-    def to_wire(self) -> dict[str, Any]:
-        return dict(zip(self._fields, self, strict=True), usage=dict(self.usage))
-
     def to_row(self) -> tuple[Any, ...]:
         return (*self[:-1], dict(self.usage))
 
     @classmethod
     def from_wire(cls, item: Mapping[str, Any] | list[Any]) -> AttemptReport:
-        """Ignores fields that a newer runner adds."""
+        """Ignores fields that a newer runner adds. The oldest runners send maps."""
         if isinstance(item, list):
             return cls._make(item[: len(cls._fields)])
-        known = {**cls._field_defaults, **item}
-        return cls._make([known[name] for name in cls._fields])
+        return cls(**item)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -215,7 +204,7 @@ class ActivitySample:
 
     @classmethod
     def from_wire(cls, item: Mapping[str, Any]) -> Self:
-        return cls(**{name: item[name] for name in _SAMPLE_FIELDS if name in item})
+        return cls(**{name: item[name] for name in _SAMPLE_FIELDS})
 
 
 _SAMPLE_FIELDS = tuple(ActivitySample.__dataclass_fields__)

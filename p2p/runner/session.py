@@ -15,6 +15,11 @@ from p2p.runner.linux import inherited
 from p2p.runner.linux.processes import peer_of
 
 MAX_UNSENT_BYTES = 256 * 1024 * 1024  # twice the reports of 20,000 failed attempts; then the client is dropped
+# A node of 0.6.0 uses only what the ``hello`` lists.
+_ABILITIES = {
+    **dict.fromkeys(("shares_env", "rows", "enters", "signals", "pauses"), True),
+    "fields": protocol.StartSpec._fields,
+}
 
 
 class SessionHandler(Protocol):
@@ -35,7 +40,7 @@ class RunnerSession(asyncio.Protocol):
     def __init__(self, host: SessionHandler) -> None:
         self._host = host
         self._reader = protocol.FrameReader()
-        self._greeted = self._reads_rows = False
+        self._greeted = False
         self._shared_env = NOTHING
         self._transport: asyncio.Transport
 
@@ -89,22 +94,13 @@ class RunnerSession(asyncio.Protocol):
                 raise protocol.ProtocolError(f"unknown kind {kind[:50]!r}")
 
     def _on_hello(self, message: dict[str, Any]) -> None:
-        supported = {
-            "shares_env": True,
-            "rows": True,
-            "enters": True,
-            "signals": True,
-            "pauses": True,
-            "fields": protocol.StartSpec._fields,
-        }
-        if "inherited" in message and message.get("protocol") == protocol.PROTOCOL:
-            supported["inherited"] = self._inherit(message["inherited"])._asdict()
-        self._send("hello", protocol=protocol.PROTOCOL, version=protocol.VERSION, pid=os.getpid(), **supported)
         if message.get("protocol") != protocol.PROTOCOL:
             raise protocol.ProtocolError(
                 f"this runner speaks protocol {protocol.PROTOCOL}, the client {message.get('protocol')!r}"
             )
-        self._greeted, self._reads_rows = True, message.get("rows") is True
+        own = {"protocol": protocol.PROTOCOL, "version": protocol.VERSION, "pid": os.getpid()}
+        self._send("hello", **own, inherited=self._inherit(message.get("inherited"))._asdict(), **_ABILITIES)
+        self._greeted = True
         self.send_reports("known", self._host.on_hello(self))
         self._send("known", items=[], last=True)
 
@@ -149,9 +145,9 @@ class RunnerSession(asyncio.Protocol):
     # -- out
 
     def send_reports(self, kind: str, reports: Sequence[protocol.AttemptReport]) -> None:
-        to_wire = protocol.AttemptReport.to_row if self._reads_rows else protocol.AttemptReport.to_wire
         for start in range(0, len(reports), protocol.MAX_REPORTS_PER_FRAME):
-            self._send(kind, items=list(map(to_wire, reports[start : start + protocol.MAX_REPORTS_PER_FRAME])))
+            some = reports[start : start + protocol.MAX_REPORTS_PER_FRAME]
+            self._send(kind, items=list(map(protocol.AttemptReport.to_row, some)))
 
     def send_sample(self, number: Any, samples: Sequence[protocol.ActivitySample]) -> None:
         self._send("sample", number=number, items=[sample.to_wire() for sample in samples])

@@ -114,7 +114,7 @@ class CapturedStream:
             with open(self._cut_path, encoding="ascii", opener=_open_unless_link) as file:
                 number, live_from, old_from = map(int, file.read(100).split())
         except (FileNotFoundError, NotADirectoryError, ValueError):
-            return self._older_cut()
+            return StreamCut()
         return StreamCut(number, live_from, old_from)
 
     def write_cut(self, cut: StreamCut) -> None:
@@ -124,19 +124,6 @@ class CapturedStream:
         with draft.open("x", encoding="ascii") as file:
             file.write(f"{cut.number} {cut.live_from} {cut.old_from}\n")
         draft.replace(self._cut_path)
-
-    def _older_cut(self) -> StreamCut:
-        """A cut by a runner of version 0.1, which wrote the number of dropped bytes into the first line of ``.old``."""
-        try:
-            with _opened(self.old_path) as old:
-                size, line = _size(old), os.pread(old, 200, 0).partition(b"\n")[0] if old >= 0 else b""
-        except OSError:
-            return StreamCut()
-        words = line.split()
-        if not line.startswith(b"[runner: ") or not words[1].isdigit():
-            return StreamCut()
-        dropped = int(words[1]) - len(line) - 1
-        return StreamCut(0, dropped + size, dropped)
 
     def _between_cuts(self) -> Iterator[StreamCut]:
         """Yields the current cut, and yields again if the stream was cut while the caller was reading."""

@@ -1,7 +1,8 @@
-"""Pauses a job of a real node from the test's process, as that node would."""
+"""Pauses processes from the test's process, as a node would."""
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -11,12 +12,29 @@ from pytest import MonkeyPatch
 
 from p2p.runner.address import PAUSE_SOCKET_NAME, connect_to
 from p2p.runner.linux.processes import read_stat, tracer_of
+from p2p.runner.pauses.holder import PauseHolder
 from p2p.system.job_user import JobUser
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots import pausing
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+
+
+class LocalHolder:
+    """Stands in for the runner of a `Pauser`, and traces from the test's process."""
+
+    is_too_old = False
+
+    def connect_for_pause(self) -> socket.socket:
+        ours, theirs = socket.socketpair()
+        PauseHolder(theirs).start()
+        return ours
+
+
+def local_pauser(job: LocalJob) -> pausing.Pauser:
+    runner: Any = LocalHolder()
+    return pausing.Pauser(job, runner)
 
 
 @contextmanager
@@ -28,7 +46,7 @@ def paused_by_parent(node: NodeProcess, job: str, *, image: str = "", user: str 
         id=job, attempt=1, spec=spec, directory=folder, pid=pid, user=JobUser.named(user) if user else None
     )
     runner: Any = SimpleNamespace(
-        pauses=True, connect_for_pause=lambda: connect_to(node.data / "runner", PAUSE_SOCKET_NAME)
+        is_too_old=False, connect_for_pause=lambda: connect_to(node.data / "runner", PAUSE_SOCKET_NAME)
     )
     main = read_stat(pid)
     with MonkeyPatch.context() as patch:

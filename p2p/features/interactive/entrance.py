@@ -65,6 +65,8 @@ async def enter(runner: RunnerClient, job: LocalJob, module: str) -> socket.sock
     """Returns a non-blocking socket. Raises Refused: 503 if a retry may help, and otherwise 409."""
     if job.pid is None:
         raise Refused(503, f"job {job.id} is still starting", field="id")
+    if runner.is_too_old:
+        raise Refused(409, f"cannot enter job {job.id}: its runner is too old for that", field="id")
     if job.spec.image and job.spec.confined:
         return await _enter_confined_container(job, module)
     name = f"p2p-entry-{secrets.token_hex(16)}"
@@ -119,7 +121,7 @@ def _start_in_container(job: LocalJob, module: str, name: str, stdin: socket.soc
         try:
             connection.connect(entrance_address(job.directory))
         except OSError:
-            return "its container is stopping, or was started by an earlier release"
+            return "its container is stopping"
         init = JsonLinesChannel(connection)
         if not _is_init(init.peer, job):
             return "another user's process has taken the address of its container"

@@ -1,4 +1,4 @@
-"""The resource limits, umask and groups that jobs inherit from the runner, which may be older than its node.
+"""The resource limits, umask and groups that jobs inherit from the runner, which may have been started before its node.
 
 The runner takes over the node's limits and umask when the node connects, so the start of a job does no extra work.
 `differences` describes the rest, which needs a new runner.
@@ -30,10 +30,8 @@ Limits = Mapping[str, Sequence[int]]  # soft and hard, by name
 
 
 class InheritedAttributes(NamedTuple):
-    """A value that the kernel does not show is empty or None."""
-
     limits: Limits
-    umask: int | None
+    umask: int
     groups: Sequence[int]  # the primary group, and then the others in order
 
     @classmethod
@@ -47,40 +45,20 @@ class InheritedAttributes(NamedTuple):
 
 
 def own() -> InheritedAttributes:
-    umask = of_process(os.getpid()).umask
-    if umask is None:  # only a fallback, because it briefly affects the other threads
-        umask = os.umask(0o077)
-        os.umask(umask)
-    return InheritedAttributes(_limits_of(0), umask, _groups(os.getegid(), os.getgroups()))
-
-
-def of_process(pid: int) -> InheritedAttributes:
-    status = {}
-    with suppress(OSError):
-        for line in Path(f"/proc/{pid}/status").read_bytes().splitlines():
-            name, _, values = line.partition(b":")
-            status[name] = values.split()
-    umask = int(status[b"Umask"][0], 8) if b"Umask" in status else None
-    groups = _groups(int(status[b"Gid"][1]), [*map(int, status[b"Groups"])]) if b"Groups" in status else []
-    return InheritedAttributes(_limits_of(pid), umask, groups)
+    return InheritedAttributes(_limits(), _umask(), _groups(os.getegid(), os.getgroups()))
 
 
 def take_over(wanted: InheritedAttributes) -> None:
-    set_limits(os.getpid(), wanted.limits)
-    if wanted.umask is not None:
-        os.umask(wanted.umask)
-
-
-def set_limits(pid: int, wanted: Limits) -> None:
-    """Brings a runner's limits as close to these as is permitted and safe. Its running jobs keep theirs."""
-    for name, (old_soft, old_hard) in _limits_of(pid).items():
-        soft, hard = wanted.get(name, (old_soft, old_hard))
+    """Brings this process's limits as close to these as is permitted and safe. Its running jobs keep theirs."""
+    for name, (old_soft, old_hard) in _limits().items():
+        soft, hard = wanted.limits.get(name, (old_soft, old_hard))
         with suppress(OSError, ValueError):  # `differences` reports the limit
-            if (soft, hard) == (old_soft, old_hard) or (soft < old_soft and not _may_lower(pid, name, soft)):
+            if (soft, hard) == (old_soft, old_hard) or (soft < old_soft and not _may_lower(name, soft)):
                 continue
-            _set_limit(pid, name, min(soft, old_hard), min(hard, old_hard))
+            _set_limit(name, min(soft, old_hard), min(hard, old_hard))
             if hard > old_hard:
-                _set_limit(pid, name, soft, hard)  # needs CAP_SYS_RESOURCE
+                _set_limit(name, soft, hard)  # needs CAP_SYS_RESOURCE
+    os.umask(wanted.umask)
 
 
 def differences(actual: InheritedAttributes, wanted: InheritedAttributes) -> list[str]:
@@ -92,32 +70,40 @@ def differences(actual: InheritedAttributes, wanted: InheritedAttributes) -> lis
             found.append(f"{name} limit {_shown(actual_soft)} instead of {_shown(soft)}")
         elif actual_hard != hard:
             found.append(f"hard {name} limit {_shown(actual_hard)} instead of {_shown(hard)}")
-    if actual.umask not in (None, wanted.umask):
+    if actual.umask != wanted.umask:
         found.append(f"umask {actual.umask:04o} instead of {wanted.umask:04o}")
-    if actual.groups and actual.groups != wanted.groups:
+    if actual.groups != wanted.groups:
         found.append(f"groups {','.join(map(str, actual.groups))} instead of {','.join(map(str, wanted.groups))}")
     return found
 
 
-def _may_lower(pid: int, name: str, soft: int) -> bool:
+def _umask() -> int:
+    with suppress(OSError):
+        for line in Path("/proc/self/status").read_bytes().splitlines():
+            if line.startswith(b"Umask:"):
+                return int(line.split()[1], 8)
+    umask = os.umask(0o077)  # only a fallback, because it briefly affects the other threads
+    os.umask(umask)
+    return umask
+
+
+def _may_lower(name: str, soft: int) -> bool:
     if name == "nofile":
-        return soft >= len(list(Path(f"/proc/{pid}/fd").iterdir())) + SPARE_FILES
+        return soft >= len(list(Path("/proc/self/fd").iterdir())) + SPARE_FILES
     return name not in _NEVER_LOWERED
 
 
-def _limits_of(pid: int) -> Limits:
+def _limits() -> Limits:
     limits = {}
     for name, number in LIMITS.items():
         with suppress(OSError, ValueError):
-            limits[name] = tuple(
-                value if 0 <= value < UNLIMITED else UNLIMITED for value in resource.prlimit(pid, number)
-            )
+            limits[name] = tuple(value if 0 <= value < UNLIMITED else UNLIMITED for value in resource.getrlimit(number))
     return limits
 
 
-def _set_limit(pid: int, name: str, soft: int, hard: int) -> None:
+def _set_limit(name: str, soft: int, hard: int) -> None:
     soft, hard = (resource.RLIM_INFINITY if value == UNLIMITED else value for value in (soft, hard))
-    resource.prlimit(pid, LIMITS[name], (soft, hard))
+    resource.setrlimit(LIMITS[name], (soft, hard))
 
 
 def _is_limit(pair: Any) -> bool:

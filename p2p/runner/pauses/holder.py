@@ -45,10 +45,10 @@ class PauseResponse(NamedTuple):
 
 
 class PauseHolder:
-    """`has_reaper` means that this process calls ``wait4(-1)``, which passes dead tracees on to their parents."""
+    """This process must call ``wait4(-1)``, which passes dead tracees on to their parents."""
 
-    def __init__(self, connection: socket.socket, *, has_reaper: bool) -> None:
-        self._connection, self._has_reaper = connection, has_reaper
+    def __init__(self, connection: socket.socket) -> None:
+        self._connection = connection
         self.key: tuple[str, int] | None = None  # of the attempt, once the request has arrived
         self.is_done = False
 
@@ -84,7 +84,7 @@ class PauseHolder:
             thread.start()
             thread.join(REAP_SECONDS)
             while thread.is_alive():
-                tracer.release_dead(also_processes=not self._has_reaper)
+                tracer.release_dead_threads()
                 thread.join(REAP_SECONDS)
             while processes.read_stat(f"self/task/{thread.native_id}") is not None:  # `join` returns before its exit
                 time.sleep(EXIT_CHECK_SECONDS)

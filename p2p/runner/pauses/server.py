@@ -24,7 +24,7 @@ class PauseServer:
             connection.close()
             return
         self._holders = [holder for holder in self._holders if not holder.is_done]
-        self._holders.append(PauseHolder(connection, has_reaper=True))
+        self._holders.append(PauseHolder(connection))
         self._holders[-1].start()
 
     def end(self, key: tuple[str, int] | None = None) -> None:

@@ -38,14 +38,12 @@ class PtraceStopper(Stopper):
                 with suppress(OSError):  # it was killed
                     ptrace.detach(thread, ptrace.held_signal(thread) or 0)
 
-    def release_dead(self, *, also_processes: bool) -> None:
-        """Reaps dead tracees, and may be called from any thread. Until then, their parents cannot reap them, and an
-        exec in another of their threads blocks both itself and `stop`. A child of this process is left to its owner."""
+    def release_dead_threads(self) -> None:
+        """Reaps dead tracees other than main threads, and may be called from any thread. Until then, an exec in another
+        thread of their process blocks both itself and `stop`."""
         for thread, pid in list(self.seized.items()):
-            if thread == pid and not also_processes:
-                continue
-            stat = processes.read_stat(f"{pid}/task/{thread}")
-            if stat is not None and not stat.alive and (thread != pid or stat.parent != os.getpid()):
+            stat = None if thread == pid else processes.read_stat(f"{pid}/task/{thread}")
+            if stat is not None and not stat.alive:
                 with suppress(OSError):
                     os.waitid(os.P_PID, thread, os.WEXITED | os.WNOHANG | _ALL_THREADS)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import secrets
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
@@ -15,7 +15,7 @@ from coordination.jobs import features
 from coordination.leader.leases import AttemptId, Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
-from p2p.runner.client import AttemptReport
+from p2p.runner.client import AttemptReport, StartSpec
 from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
@@ -51,16 +51,17 @@ class CapacityReporter:
             site or NodeSite(),
         )
         self._reported_gpus: tuple[GpuOffer, ...] = ()
-        self._features = features.of_node(())
+        self._features: frozenset[str] = frozenset()  # set before the first claim
+        self.takes_jobs = True
         self._exits: tuple[Exit, ...] = ()
         self._reported_paused: tuple[AttemptId, ...] = ()
         self._life = secrets.randbits(31)
         self._serial = 0
         self._deferred_at = math.inf  # monotonic
 
-    def set_features(self, start_fields: Collection[str], more: Iterable[frozenset[str]]) -> None:
-        """Advertises the features that a runner with these `StartSpec` fields supports, and `more`."""
-        self._features = features.of_node(start_fields).union(*more)
+    def set_features(self, more: Iterable[frozenset[str]], *, has_current_runner: bool) -> None:
+        """Advertises the features of this release, and `more`."""
+        self._features = features.of_node(StartSpec._fields).union(*more)
 
     def defer(self) -> None:
         """Notes a change that the leader needs only with the next results, unless those take over `SLOW_SECONDS`."""
@@ -75,16 +76,22 @@ class CapacityReporter:
         free, total = self._allocations.free(), self._allocations.total
         if free.features != self._features:
             free = replace(free, features=self._features)
-        slots = self._allocations.free_slots() - sum(exited.holds_resources for exited in self._exits)
         self._reported_gpus = free.gpus
         pool, host, leaves_at = self._site
         left_ms = None if leaves_at is None else round((leaves_at - time.monotonic()) * 1000)
         room = 0 if self._allocations.disk_full else self._allocations.disk_room
-        capacity = WorkerCapacity(free, total, min(max(slots, 0), CLAIM_BATCH), self._ports.free, pool, host, left_ms)
+        capacity = WorkerCapacity(free, total, self._slots(), self._ports.free, pool, host, left_ms)
         self._serial += 1
         capacity = capacity._replace(exits=self._exits, disk_room=room, life=self._life, serial=self._serial)
         self._reported_paused = self._just_paused()
         self._dispatcher.update_capacity(capacity._replace(just_paused=self._reported_paused))
+
+    def _slots(self) -> int:
+        """The leader counts one more for each attempt that it could preempt. That must not open a closed node."""
+        if not self.takes_jobs:
+            return -len(self._allocations.jobs)
+        slots = self._allocations.free_slots() - sum(exited.holds_resources for exited in self._exits)
+        return min(max(slots, 0), CLAIM_BATCH)
 
     def _just_paused(self) -> tuple[AttemptId, ...]:
         now, jobs = time.monotonic(), self._allocations.jobs.values()

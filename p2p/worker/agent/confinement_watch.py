@@ -9,7 +9,7 @@ import asyncio
 import itertools
 import logging
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
@@ -26,8 +26,6 @@ from p2p.worker.hooks import AttemptHook
 log = logging.getLogger(__name__)
 
 REFRESH_SECONDS, MEASURE_EVERY = 30.0, 120  # the homes are measured once an hour
-RUNNER_FIELD = "confinement"
-OLD_RUNNER = "its runner is of an earlier release, and is replaced as soon as it runs no job"
 NO_MPS = "members' jobs cannot use MPS, which runs here, so a GPU in exclusive mode may be busy for them"
 UVM_MODULE = "/sys/module/nvidia_uvm"
 
@@ -44,10 +42,8 @@ class ConfinementReport(TypedDict):
 
 
 class ConfinementWatch(AttemptHook):
-    def __init__(
-        self, site: ConfinementSite, runner_fields: Callable[[], Collection[str]], on_change: Callable[[], None]
-    ) -> None:
-        self._site, self._runner_fields, self._on_change = site, runner_fields, on_change
+    def __init__(self, site: ConfinementSite, on_change: Callable[[], None]) -> None:
+        self._site, self._on_change = site, on_change
         self._large_homes: list[str] = []
         self._has_mps = False
         self._after_cuda: object = None  # `_driver_state` after the last call of CUDA that succeeded
@@ -55,9 +51,7 @@ class ConfinementWatch(AttemptHook):
 
     @property
     def obstacle(self) -> str:
-        """The fields are unknown while the runner is not connected, and no job starts then."""
-        fields = self._runner_fields()
-        return self._site.obstacle or OLD_RUNNER * (bool(fields) and RUNNER_FIELD not in fields)
+        return self._site.obstacle
 
     def node_features(self) -> frozenset[str]:
         if self.obstacle:

@@ -116,7 +116,7 @@ class AttemptStopper:
         known = self._allocations.jobs
         jobs = (known.get(notice[:2]) for notice in notices if notice.reason in ("cancelled", "stale"))
         keys = [job.key for job in jobs if job is not None and job.phase not in UNSENT and not job.is_ending]
-        if not keys or not self._runner.takes_signals:
+        if not keys or self._runner.is_too_old:
             return {}
         try:
             async with asyncio.timeout(SIGNAL_SECONDS):

@@ -118,7 +118,7 @@ class JobSnapshots:
         received: Callable[[LocalJob], ReceivedPieces] = lambda job: NOTHING,
         *,
         runner_pid: Callable[[], int | None] = lambda: None,
-        pauser: Callable[[LocalJob], Pauser] = Pauser,
+        pauser: Callable[[LocalJob], Pauser | None] = lambda job: None,
         gpus: GpuSampler | None = None,
     ) -> None:
         """`metrics` is a function, because features are added to the node later."""

@@ -1,7 +1,7 @@
 """Pauses some processes of a job for a few seconds, in a way that the job cannot see (`p2p.runner.pauses`).
 
 Processes in the job's cgroup are frozen. The others are traced by their ancestor, which is the runner or the init of
-the job's container. If that is of an older release, the node traces them itself, where Yama lets it.
+the job's container.
 
 Everything here blocks, and runs with the node's own permissions.
 """
@@ -23,7 +23,7 @@ from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux import groups
 from p2p.runner.linux.processes import Stat, is_exiting, peer_of, read_stat
 from p2p.runner.pauses.freezer import Freezer, freezer_in
-from p2p.runner.pauses.holder import PauseHolder, PauseRequest, PauseResponse
+from p2p.runner.pauses.holder import PauseRequest, PauseResponse
 from p2p.system.syscalls import first_ready
 from p2p.worker.attempt.local_job import LocalJob
 
@@ -33,6 +33,7 @@ END_SECONDS = 3.0  # for the holder to confirm that the processes run again
 MOST_RESTARTS = 3  # of one system call that has a timeout, by pauses in quick succession
 MOST_RESPONSE_BYTES = 1 << 20
 NOT_ALLOWED = "an earlier attempt failed just after a pause"
+RUNNER_TOO_OLD = "its runner is too old for that"
 NO_RESPONSE = "the process that pauses it did not respond in time"
 
 
@@ -53,7 +54,7 @@ class Pause:
 
 
 class Pauser:
-    def __init__(self, job: LocalJob, runner: RunnerClient | None = None) -> None:
+    def __init__(self, job: LocalJob, runner: RunnerClient) -> None:
         self._job, self._runner = job, runner
         self._intervals = deque[float](maxlen=MOST_RESTARTS)  # the seconds before each of the last pauses
 
@@ -66,6 +67,8 @@ class Pauser:
                 yield Pause()
             elif not self._job.spec.may_be_paused:
                 yield Pause(obstacle=NOT_ALLOWED)
+            elif self._runner.is_too_old:
+                yield Pause(obstacle=RUNNER_TOO_OLD)
             else:
                 yield self._pause({process.pid: process.start for process in processes}, known, stack)
 
@@ -127,14 +130,7 @@ class Pauser:
 
     def _connect(self) -> socket.socket:
         """A connection to a `PauseHolder`. Raises OSError."""
-        with suppress(OSError):
-            if self._job.spec.image:
-                return _connect_to_init(self._job)
-            if self._runner is not None and self._runner.pauses:
-                return self._runner.connect_for_pause()
-        ours, theirs = socket.socketpair()
-        PauseHolder(theirs, has_reaper=False).start()
-        return ours
+        return _connect_to_init(self._job) if self._job.spec.image else self._runner.connect_for_pause()
 
 
 class _Trace:

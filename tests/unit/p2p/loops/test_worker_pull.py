@@ -17,6 +17,7 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs.features import STOP_SIGNALS
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import AttemptId, StopNotice
 from coordination.leader.rounds import WorkerCapacity
@@ -48,9 +49,7 @@ class FakeRunner:
     """Records requests. `lose` drops the connection, and each of `failing_calls` fails once as if disconnected."""
 
     runner_version = VERSION
-    takes_signals = True
-    start_fields = frozenset(StartSpec._fields)
-    outdated = False
+    outdated = is_other_build = is_too_old = False
     differences = ()
 
     def __init__(self, worker: Worker) -> None:
@@ -92,7 +91,7 @@ class FakeRunner:
         return []
 
     async def shutdown(self) -> None:
-        self.outdated = False
+        self.outdated = self.is_other_build = self.is_too_old = False
 
     async def close(self) -> None:
         self.connected = False
@@ -263,6 +262,27 @@ async def test_an_outdated_runner_is_replaced_once_idle_and_its_undelivered_resu
     assert {(item.id, item.ok) for item in worker.dispatcher.finished} == {("a", True), ("b", True)}
     await worker.holds("c")
     assert worker.runner.started == [("a", 1), ("b", 1), ("c", 1)]
+
+
+async def test_node_with_too_old_a_runner_offers_no_slot_until_its_last_job_has_finished(worker: Worker) -> None:
+    await worker.holds("a")
+    runner, dispatcher = worker.runner, worker.dispatcher
+    runner.outdated = runner.is_other_build = runner.is_too_old = True
+    runner.known = [running("a"), running("b")]
+    runner.lose()
+    await worker.until(lambda: dispatcher.room is not None and dispatcher.room.max_jobs <= 0)
+    assert dispatcher.room is not None
+    assert dispatcher.room.max_jobs + 2 <= 0, "preempting both jobs would not free a slot"
+    assert STOP_SIGNALS not in dispatcher.room.free.features
+    dispatcher.claims.put_nowait(([], [StopNotice("a", 1, "drained")]))
+    await worker.until(lambda: runner.stopped == [("a", 1)])
+    runner.report(ended("a"))
+    await worker.until(lambda: runner.acked == [("a", 1)])
+    assert dispatcher.room.max_jobs + 1 <= 0
+    runner.known = [ended("b")]
+    runner.report(ended("b"))  # the claim that waits gets no response
+    await worker.until(lambda: dispatcher.room.max_jobs == 64 and ("b", 1) in runner.acked)
+    assert STOP_SIGNALS in dispatcher.room.free.features
 
 
 async def test_gang_port_is_reserved_until_the_first_member_starts(worker: Worker) -> None:

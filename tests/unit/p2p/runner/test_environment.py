@@ -49,14 +49,6 @@ async def test_shared_environment_is_reset_on_a_new_connection(running):
         await assert_each_has_its_own(running, [spec])
 
 
-async def test_the_runner_of_the_first_release_is_sent_whole_environments(node):
-    """An old runner outlives its node's upgrade for as long as it has jobs."""
-    await node.connect_to_build("0afae84")
-    assert node.client.runner_version < "0.6"
-    await node.client.start(started := specs(node))
-    await assert_each_has_its_own(node, started)
-
-
 @pytest.mark.parametrize("own", [{"A=B": "c"}, {"": "c"}, {"A": "1\0B=2"}], ids=repr)
 async def test_invalid_own_variable_fails_its_attempt(running, own):
     report = await running.run("job", "/bin/true", env=Environment(SHARED, own))

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from p2p.runner.linux import inherited
 from p2p.runner.protocol import ProtocolError
-from tests.support.platforms.builds import FIFTH_RELEASE
 from tests.unit.p2p.runner.test_confinement import policy_of
 
 OWN = inherited.own()
@@ -47,16 +48,10 @@ async def test_limits_that_could_kill_the_runner_and_groups_wait_for_its_replace
     assert (await running.run("job", "echo written")).exit_code == 0
 
 
-async def test_runner_of_0_4_0_gets_the_limits_and_its_umask_is_reported(node, restart):
-    await node.connect_to_build(FIFTH_RELEASE)
-    await restart(0o037, nofile=(500, HARD))
-    assert await seen_by(node, "job") == ["500", f"{OWN.umask:04o}"]
-    assert node.client.differences == [f"umask {OWN.umask:04o} instead of 0037"]
-
-
 async def test_invalid_values_change_nothing(running, restart):
-    before = inherited.of_process(pid := running.client.runner_pid)
+    limits = Path(f"/proc/{running.client.runner_pid}/limits")
+    before = limits.read_text()
     for invalid in ({"umask": -1}, {"core": (2, 1)}, {"core": "ab"}, {"groups": None}):
         with pytest.raises(ProtocolError, match="inherited"):
             await restart(nofile=(500, HARD), **invalid)
-    assert inherited.of_process(pid) == before
+    assert limits.read_text() == before

@@ -241,15 +241,6 @@ def test_interrupted_trim_does_not_block_readers(tmp_path):
     assert written.stream.read(0, 100) == (0, b"here")
 
 
-def test_log_trimmed_by_an_older_release_is_readable(tmp_path):
-    (tmp_path / "stdout.old").write_bytes(b"[runner: 5000 bytes were dropped here, the log is capped]\nolder\n")
-    (tmp_path / "stdout").write_bytes(b"newer\n")
-    stream = CapturedStream(str(tmp_path / "stdout"))
-    kept = stream.look()
-    assert kept.size == 5000 + len(b"older\nnewer\n")
-    assert b"".join(piece for _, piece in stream.chunks(5000, kept.size)) == b"older\nnewer\n"
-
-
 @pytest.mark.parametrize(
     ("size", "has_ended", "starting", "wakes"),
     [(0, False, 0, 1), (CAP // 2, False, 0, 5), (CAP // 2, True, 0, 1), (CAP // 2, False, 100, 1)],

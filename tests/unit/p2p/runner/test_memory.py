@@ -14,7 +14,6 @@ import pytest
 from p2p.runner import memory
 from p2p.runner.linux import processes
 from p2p.runner.memory import used_mb
-from p2p.runner.protocol import StartSpec
 
 MB = 1 << 20
 HOG = "import sys, time; x = bytearray(int(sys.argv[1]) << 20); print('full', flush=True); time.sleep(1000)"
@@ -202,11 +201,3 @@ def test_memory_is_measured_on_kernels_without_summary_lines(tmp_path, monkeypat
 def test_exited_process_counts_as_zero():
     stat = processes.read_stat(os.getpid())._replace(pid=2**22 - 1, rss_mb=1e6)
     assert used_mb([stat], 1.0) == 0.0
-
-
-def test_spec_without_memory_fields_gets_defaults():
-    wire = StartSpec(job="j", attempt=1, argv=["true"], env={}, directory="/tmp/x").to_wire()
-    for name in ("memory_limit_mb", "memory_kill", "memory_group"):
-        del wire[name]
-    spec = StartSpec.from_wire(wire)
-    assert (spec.memory_limit_mb, spec.memory_kill) == (0, True)

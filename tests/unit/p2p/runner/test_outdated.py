@@ -1,27 +1,24 @@
-"""A runner of an earlier release serves the jobs of an upgraded node until it is replaced."""
+"""The runner of the previous release serves the jobs of an upgraded node until it is replaced."""
 
 from __future__ import annotations
 
-import pytest
+from p2p.runner.environment import Environment
 
-from p2p.runner.protocol import StartSpec
-from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE
+PREVIOUS_RELEASE = "c2a8f173"
 
 
-@pytest.mark.parametrize(
-    ("release", "unknown"), [(FIRST_RELEASE, {"signal_group", "folders", "bare"}), (SECOND_RELEASE, set())]
-)
-async def test_a_job_gets_its_folders_and_its_result_outlives_the_runner(node, release, unknown):
-    await node.connect_to_build(release)
-    assert node.client.outdated
-    released = set(StartSpec._fields[: StartSpec._fields.index("bare") + 1])
-    assert node.client.start_fields == released - unknown
-    report = await node.run("job", 'touch "$P2P_JOB_DIR/outputs/file"', folders=("outputs",))
-    assert report.exit_code == 0
+async def test_previous_runner_starts_jobs_and_their_results_outlive_it(node):
+    await node.connect_to_build(PREVIOUS_RELEASE)
+    assert node.client.outdated and not node.client.is_too_old and not node.client.differences
+    specs = [node.spec(job, "/usr/bin/env", env=Environment({"A": "1"}, {"B": job}), secrets=["word"]) for job in "xy"]
+    await node.client.start(specs)
+    for spec in specs:
+        assert (await node.exited(spec.job)).exit_code == 0
+        assert node.stream(spec).decode().split() == ["A=1", f"B={spec.job}"]
+        assert await node.client.secrets(spec.key) == ["word"]
     await node.client.shutdown()
-    assert [(known.key, known.exit_code) for known in await node.client.connect()] == [(report.key, 0)]
+    assert [(known.key, known.exit_code) for known in await node.client.connect()] == [(("x", 1), 0), (("y", 1), 0)]
     assert not node.client.outdated
-    assert node.client.start_fields == set(StartSpec._fields)
 
 
 async def test_a_runner_of_this_build_is_not_outdated_after_a_restart_of_its_node(running):

@@ -8,6 +8,7 @@ import msgpack
 import pytest
 
 from p2p.runner.address import connect_to
+from p2p.runner.linux import inherited
 from p2p.runner.protocol import (
     MAX_FRAME_BYTES,
     PROTOCOL,
@@ -89,18 +90,16 @@ def test_invalid_spec_is_rejected(change):
         StartSpec.from_wire({**WHOLE, **change})
 
 
-def test_missing_and_unknown_fields_are_tolerated():
-    """A peer of another version may omit fields or add new ones."""
+def test_unknown_fields_are_ignored():
+    """A peer of a later version may add fields."""
     sample = ActivitySample(
         job="j", attempt=1, cpu_seconds=1.0, rss_mb=1.0, stdout_bytes=0, stderr_bytes=0, progress_mtime_ms=0
     )
-    old = {name: value for name, value in sample.to_wire().items() if name != "over_memory_mb"}
-    assert ActivitySample.from_wire(old) == sample
     assert ActivitySample.from_wire({**sample.to_wire(), "of_the_future": 1}) == sample
     assert StartSpec.from_wire({**WHOLE, "of_the_future": 1}) == StartSpec.from_wire(WHOLE)
 
 
-HELLO = pack("hello", protocol=PROTOCOL)
+HELLO = pack("hello", protocol=PROTOCOL, inherited=inherited.own()._asdict())
 
 
 @pytest.mark.parametrize(

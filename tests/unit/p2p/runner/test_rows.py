@@ -1,20 +1,16 @@
-"""Starts and reports are sent as compact rows if both sides support them, with the same meaning as maps."""
+"""Starts and reports are sent as compact rows, with the same meaning as maps."""
 
 from __future__ import annotations
 
-import asyncio
 import random
 from pathlib import Path
 
 import pytest
 
 from p2p.runner import client
-from p2p.runner.address import connect_to
 from p2p.runner.environment import Environment
-from p2p.runner.protocol import PROTOCOL, AttemptReport, FrameReader, ProtocolError, StartSpec, pack, specs_from_wire
-from tests.support.patience import HUNG
+from p2p.runner.protocol import AttemptReport, FrameReader, ProtocolError, StartSpec, pack, specs_from_wire
 
-WITHOUT_ROWS = "9b09d8d5"  # the last build with shared environments but without rows
 SHARED = {"PATH": "/bin", "HOME": "/root"}
 WHOLE = StartSpec("j", 1, ["true"], {}, "/tmp/x").to_wire()
 OTHERS = {
@@ -29,7 +25,7 @@ OWN = [
 
 def sent(specs: list[StartSpec]) -> list[tuple[dict[str, str], list[object]]]:
     """Returns the shared environment and the specs of each frame, as the runner decodes them."""
-    frames = (pack("start", env=env, specs=some) for env, some in client._by_frame(specs, shares_env=True, rows=True))
+    frames = (pack("start", env=env, specs=some) for env, some in client._by_frame(specs))
     return [(message["env"], message["specs"]) for message in FrameReader().feed(b"".join(frames))]
 
 
@@ -85,27 +81,3 @@ async def test_program_is_looked_up_in_the_path_of_its_row(running, tmp_path: Pa
     await running.client.start(specs)
     assert [(await running.exited(job)).exit_code for job in envs] == [127, 0]
     assert running.stream(specs[1]).decode().split() == ["B=2", "A=a=b", f"PATH={tmp_path}"]
-
-
-@pytest.mark.parametrize(("hello", "shape"), [({}, dict), ({"rows": True}, list)])
-async def test_only_a_client_that_requests_rows_gets_them(running, hello: dict[str, bool], shape: type) -> None:
-    await running.run("job", "true")
-    reader, writer = await asyncio.open_unix_connection(sock=connect_to(running.directory))
-    writer.write(pack("hello", protocol=PROTOCOL, **hello))
-    writer.write_eof()
-    async with asyncio.timeout(HUNG):
-        _, known, _ = FrameReader().feed(await reader.read())
-    writer.close()
-    await writer.wait_closed()
-    assert list(map(type, known["items"])) == [shape]
-
-
-async def test_runner_without_row_support_gets_no_rows(node) -> None:
-    """An old runner outlives its node's upgrade for as long as it has jobs."""
-    await node.connect_to_build(WITHOUT_ROWS)
-    assert node.client.runner_version == "0.7.0"
-    specs = [node.spec(job, "/usr/bin/env", env=Environment(SHARED, {"A": job})) for job in "xy"]
-    await node.client.start(specs)
-    for spec in specs:
-        assert (await node.exited(spec.job)).exit_code == 0
-        assert node.stream(spec).decode().split() == ["PATH=/bin", "HOME=/root", f"A={spec.job}"]

@@ -1,4 +1,4 @@
-"""Real jobs of a real runner, and the three ways to pause them."""
+"""Real jobs of a real runner, and the ways to pause them."""
 
 from __future__ import annotations
 
@@ -19,10 +19,12 @@ from p2p.worker.snapshots import pausing
 from p2p.worker.snapshots.pausing import Pauser
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.pauses import local_pauser
 from tests.support.platforms.programs import lack
 from tests.unit.p2p.runner.altered import altered
 
-RUNNER, NODE, FREEZER = WAYS = ("runner", "node", "freezer")
+RUNNER, FREEZER = WAYS = ("runner", "freezer")
+LOCAL = "local"  # the test's process traces, so that a test can patch the tracer
 YAMA = Path("/proc/sys/kernel/yama/ptrace_scope")
 # The freezer needs no controller, and a machine with hybrid cgroups has none.
 WITHOUT_CONTROLLERS = """
@@ -50,7 +52,7 @@ class Job:
         self.node, self.way = node, way
         self.spec = node.spec("job", "true")
         self.local = LocalJob(id="job", attempt=1, spec=ClaimedSpec({}), directory=self.spec.directory)
-        self.pauser = Pauser(self.local, None if way == NODE else node.client)
+        self.pauser = local_pauser(self.local) if way == LOCAL else Pauser(self.local, node.client)
         self.folder = Path(self.spec.directory)
         self.folder.mkdir(parents=True)
         os.mkfifo(self.folder / "gate")
@@ -118,7 +120,7 @@ def cgroup():
 
 @pytest.fixture(params=WAYS)
 def way(request):
-    if request.param == NODE and YAMA.exists() and YAMA.read_text() != "0\n" and os.geteuid() != 0:
+    if request.param == LOCAL and YAMA.exists() and YAMA.read_text() != "0\n" and os.geteuid() != 0:
         pytest.skip("Yama lets only an ancestor trace a process")
     return request.param
 

@@ -33,10 +33,10 @@ from p2p.runner.address import PAUSE_SOCKET_NAME, connect_to
 from p2p.runner.linux.processes import read_stat
 from p2p.worker.snapshots import pausing
 
-pid, pausing.LIMIT_SECONDS, way, folder = int(sys.argv[1]), float(sys.argv[2]), *sys.argv[3:]
+pid, pausing.LIMIT_SECONDS, folder = int(sys.argv[1]), float(sys.argv[2]), sys.argv[3]
 spec = Stub(may_be_paused=True, image="")
 job = Stub(key=("job", 1), spec=spec, user=None, pausing=threading.Lock(), paused_at=-math.inf)
-runner = Stub(pauses=way != "node", connect_for_pause=lambda: connect_to(Path(folder), PAUSE_SOCKET_NAME))
+runner = Stub(is_too_old=False, connect_for_pause=lambda: connect_to(Path(folder), PAUSE_SOCKET_NAME))
 while True:
     with pausing.Pauser(job, runner).paused([read_stat(pid)]) as pause:
         if pause.is_on():
@@ -47,7 +47,7 @@ while True:
 
 @asynccontextmanager
 async def pausing_node(job, limit_seconds):
-    arguments = map(str, (job.pid, limit_seconds, job.way, job.node.directory))
+    arguments = map(str, (job.pid, limit_seconds, job.node.directory))
     node = await asyncio.create_subprocess_exec(sys.executable, "-c", PAUSING, *arguments, stdout=PIPE, cwd=ROOT)
     try:
         assert await asyncio.wait_for(node.stdout.readline(), HUNG) == b"paused\n"

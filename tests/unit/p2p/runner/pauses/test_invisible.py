@@ -18,7 +18,7 @@ from p2p.worker.inspection import processes as inspection
 from p2p.worker.inspection import summary
 from p2p.worker.snapshots import pausing
 from tests.support.platforms.programs import lack, needs
-from tests.unit.p2p.runner.pauses.conftest import FREEZER, NODE, RUNNER, python, until
+from tests.unit.p2p.runner.pauses.conftest import FREEZER, LOCAL, RUNNER, python, until
 
 pytestmark = pytest.mark.system
 
@@ -97,7 +97,7 @@ async def test_epoll_wait_without_a_timeout_is_restarted(job):
 
 
 @on_x86
-@pytest.mark.parametrize("way", [NODE], indirect=True)
+@pytest.mark.parametrize("way", [LOCAL], indirect=True)
 @pytest.mark.parametrize(("longest_seconds", "restarted"), [(999, 0), (1_000, pausing.MOST_RESTARTS)])
 @pytest.mark.parametrize(
     ("call", "function"),
@@ -158,7 +158,7 @@ async def test_every_signal_around_a_pause_arrives_once(job):
     assert await job.finish() == (0, [f"{sent[0] + 1} 0"])
 
 
-@pytest.mark.parametrize("way", [NODE], indirect=True)
+@pytest.mark.parametrize("way", [LOCAL], indirect=True)
 async def test_signal_whose_stop_was_consumed_by_a_wait_is_delivered(job, monkeypatch):
     """The signal arrives between the two requests that stop a thread, and a reaper receives its stop."""
     request = ptrace._request

@@ -18,11 +18,10 @@ from p2p.runner.pauses import stopping
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.snapshots import pausing
 from p2p.worker.snapshots.pausing import Pause
-from tests.support.platforms.builds import LATEST_RELEASE
 from tests.support.platforms.programs import lack, needs
 from tests.unit.p2p.runner import test_confinement
 from tests.unit.p2p.runner.altered import altered
-from tests.unit.p2p.runner.pauses.conftest import NODE, RUNNER, Job, python, until
+from tests.unit.p2p.runner.pauses.conftest import LOCAL, RUNNER, Job, python, until
 
 pytestmark = pytest.mark.system
 
@@ -78,7 +77,7 @@ async def test_only_the_requested_process_is_paused(job):
     assert await job.finish() == (0, ["child", "parent"])
 
 
-@pytest.mark.parametrize("way", [NODE], indirect=True)
+@pytest.mark.parametrize("way", [LOCAL], indirect=True)
 async def test_child_that_is_created_while_its_parent_is_being_stopped_is_paused(job, monkeypatch):
     children = stopping._children
 
@@ -105,7 +104,7 @@ async def test_parent_in_vfork_is_paused_with_its_child(job):
     assert await job.finish() == (0, ["0"])
 
 
-@pytest.mark.parametrize("way", [NODE], indirect=True)
+@pytest.mark.parametrize("way", [LOCAL], indirect=True)
 async def test_process_that_is_stuck_in_the_kernel_is_an_obstacle_and_continues(job, monkeypatch):
     await job.start(*python(IN_VFORK))
     await until(lambda: stopping.vfork_child(job.pid, job.pid))
@@ -132,7 +131,7 @@ ctypes.CDLL(None).pthread_exit(None)
     assert await job.finish() == (3, [])
 
 
-@pytest.mark.parametrize("way", [RUNNER, NODE], indirect=True)
+@pytest.mark.parametrize("way", [RUNNER], indirect=True)
 async def test_exec_in_a_second_thread_does_not_block_a_pause(job, tmp_path):
     (source := tmp_path / "again.c").write_text(
         "#include <pthread.h>\n#include <unistd.h>\n"
@@ -208,17 +207,6 @@ async def test_root_without_the_capability_pauses_a_job_of_another_user(node):
         await job.pause_often(2)
         assert await job.finish() == (0, [])
         os.close(job.gate)
-
-
-@pytest.mark.parametrize("way", [NODE], indirect=True)
-async def test_node_traces_the_job_of_an_older_runner(node, way):
-    await node.connect_to_build(LATEST_RELEASE)
-    job = Job(node, RUNNER)
-    await job.start("sh", "-c", WAITER)
-    async with job.paused() as pause:
-        assert pause.is_on() and processes.tracer_of(job.pid) in processes.live_threads(os.getpid())
-    assert await job.finish() == (0, [])
-    os.close(job.gate)
 
 
 @pytest.mark.parametrize("way", [RUNNER], indirect=True)

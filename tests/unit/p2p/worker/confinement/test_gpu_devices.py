@@ -26,7 +26,7 @@ class Machine:
         self.dev.mkdir()
         self.cuda.show([GPU])
         self.uvm = self.dev / "nvidia-uvm"
-        self.watch = ConfinementWatch(worker.site, tuple, lambda: None)
+        self.watch = ConfinementWatch(worker.site, lambda: None)
 
     async def start(self, *, confined: bool = True, gpus: tuple[str, ...] = (GPU,)) -> list[str]:
         """Returns the devices that the job may open."""
@@ -85,7 +85,7 @@ async def test_node_reports_that_members_cannot_use_its_mps(new_worker, tmp_path
     (tmp_path / ("control" if runs_mps else "log")).touch()
     monkeypatch.setattr(confinement_watch, "REFRESH_SECONDS", 0)
     monkeypatch.setattr(site, "refresh", Mock(side_effect=InterruptedError))
-    watch = ConfinementWatch(site, tuple, lambda: None)
+    watch = ConfinementWatch(site, lambda: None)
     with pytest.raises(InterruptedError):
         await watch.run()
     assert (confinement_watch.NO_MPS in watch.report()["problems"]) == runs_mps

@@ -15,8 +15,7 @@ from coordination.scheduling.trust import Trust
 from p2p.cli.doctor import judge_work, reading
 from p2p.cli.doctor.facts import ConfinementFacts
 from p2p.monitoring.alerting.detectors.odd_nodes import open_hosts
-from p2p.runner.protocol import StartSpec
-from p2p.worker.agent.confinement_watch import OLD_RUNNER, ConfinementWatch
+from p2p.worker.agent.confinement_watch import ConfinementWatch
 from p2p.worker.agent.outputs import denials
 from p2p.worker.confinement import gaps, homes
 from p2p.worker.confinement.host import ConfinementSupport
@@ -96,18 +95,18 @@ def test_node_with_its_data_in_shared_memory_does_not_confine(new_worker, monkey
     assert "which jobs need" in new_worker().site.obstacle
 
 
-def test_node_with_an_older_runner_neither_advertises_confinement_nor_starts_a_confined_job(new_worker):
-    worker, fields, failed = new_worker(), set(StartSpec._fields), []
+def test_node_with_an_obstacle_neither_advertises_confinement_nor_starts_a_confined_job(new_worker):
+    worker, failed = new_worker(), []
     worker.site.obstacle = ""
-    watch = ConfinementWatch(worker.site, lambda: fields, lambda: None)
+    watch = ConfinementWatch(worker.site, lambda: None)
     assert CONFINE in watch.node_features()
-    fields.remove("confinement")
+    worker.site.obstacle = "an obstacle"
     assert not watch.node_features()
     stopper = SimpleNamespace(end_unstarted=lambda job, _, error: failed.append(error))
     starter = SimpleNamespace(_confinement=watch, _stopper=stopper)
     jobs = [worker.job(), worker.job(confined=False)]
     assert AttemptStarter._without_unconfinable(starter, jobs) == jobs[1:]
-    assert failed == [f"its node cannot confine it: {OLD_RUNNER}"]
+    assert failed == ["its node cannot confine it: an obstacle"]
 
 
 @pytest.mark.parametrize(
@@ -119,7 +118,7 @@ def test_host_is_open_by_its_trial_although_no_known_socket_exists(new_worker, m
     site = new_worker().site
     site.host = found
     site.refresh()
-    watch = ConfinementWatch(site, tuple, lambda: None)
+    watch = ConfinementWatch(site, lambda: None)
     assert watch.report()["open"] == is_open
     assert watch.node_features() == {CONFINE, OPEN_HOST if is_open else CLOSED_HOST}
 
@@ -133,7 +132,7 @@ def test_doctor_prints_what_stays_open_on_each_host(new_worker):
     ):
         site.host = found
         site.refresh()
-        report = ConfinementWatch(site, tuple, lambda: None).report()
+        report = ConfinementWatch(site, lambda: None).report()
         members.append(reading._member(name, {"state": "alive", "resources": {"confinement": report}}, {}))
     facts = SimpleNamespace(confinement=ConfinementFacts(is_on=True, members=1), members=members)
     said = [finding.says for finding in judge_work.confining_hosts(facts)]

@@ -20,10 +20,10 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots import possible_writers, writers
 from p2p.worker.snapshots.instant.pause_choice import PauseChoice
-from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.possible_writers import PossibleWriters
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.nodes import wait_until
+from tests.support.pauses import local_pauser
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
 
 HOLDS_FILES = """
@@ -204,7 +204,7 @@ def test_child_that_was_created_after_the_choice_is_paused_with_its_parent(tmp_p
     with started(HAS_A_CHILD) as parent:
         (child,) = children(parent.pid)
         for known, expected in (([parent.pid, child], {parent.pid}), ([parent.pid], {parent.pid, child})):
-            with Pauser(job).paused([read_stat(parent.pid)], known) as pause:
+            with local_pauser(job).paused([read_stat(parent.pid)], known) as pause:
                 assert pause.pids == expected
 
 

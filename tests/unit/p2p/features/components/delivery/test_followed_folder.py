@@ -25,11 +25,11 @@ from p2p.system.reach import Reach
 from p2p.transfer.tree import BadTree, Entry
 from p2p.worker.agent.outputs import changes
 from p2p.worker.folders import job_moves
-from p2p.worker.snapshots.pausing import Pauser
 from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import contents_of
 from p2p.worker.snapshots.storing.files import SnapshotContents, StagingFolder
 from p2p.worker.snapshots.writers import JobWriters
+from tests.support.pauses import local_pauser
 from tests.unit.p2p.features.components.delivery.folders import Follower, Source, uploaded
 from tests.unit.p2p.worker.snapshots.attempt import read
 from tests.unit.p2p.worker.snapshots.test_guarantee import CHATTER, LOGS, PATTERNS, Program, saved_in
@@ -98,7 +98,7 @@ while not select.select([0], [], [], 0)[0]:
 
 def test_running_reader_never_sees_two_saves_mixed(tmp_path, source):
     processes = []
-    writers = JobWriters(lambda: [read_stat(process.pid) for process in processes], Pauser(source.job))
+    writers = JobWriters(lambda: [read_stat(process.pid) for process in processes], local_pauser(source.job))
     follower = Follower(tmp_path, source.store, paused=writers.paused)
     saves = [source.saved({str(name): b"%d" % step for name in range(8)}) for step in range(15)]
     follower.get(saves[0])

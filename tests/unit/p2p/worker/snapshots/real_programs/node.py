@@ -14,6 +14,7 @@ from p2p.worker.snapshots import job_snapshots
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.watcher import SnapshotWatcher
+from tests.support.pauses import local_pauser
 from tests.unit.p2p.worker.snapshots.real_programs.states import GAMES
 
 
@@ -59,7 +60,9 @@ class Node:
         self.runner_pid = None
         self._clock = clock
         files = _Files(store)
-        self.snapshots = JobSnapshots(files, "n1", received=lambda job: received, runner_pid=lambda: self.runner_pid)
+        self.snapshots = JobSnapshots(
+            files, "n1", received=lambda job: received, runner_pid=lambda: self.runner_pid, pauser=local_pauser
+        )
         self.games = received = None
         if program.learner:
             self.games = FollowedFolder(self.job, GAMES, self.snapshots.members(self.job))
