@@ -1,7 +1,7 @@
 """The summary of a job's metrics, and the form in which it is sent and stored. Pure.
 
 An attempt that was restored from a snapshot reports the summary of the whole job, because the snapshot has the earlier
-values. Summaries are joined here only for attempts that resumed from something else, or ran on an older release.
+values. Summaries are joined here only for attempts that resumed from something else.
 """
 
 from __future__ import annotations
@@ -14,12 +14,11 @@ from typing import Annotated, NotRequired
 from typing_extensions import TypedDict
 
 from config import json_text
+from coordination.migrations import metric_rows
 from coordination.responses import says
 
 MOST_METRICS = 100  # of one job
 READ_RESULT_BYTES = 4_096  # the numbers of a larger result.json are added by the worker, and not at each read
-OLD_FIELDS = 5  # of a row that an earlier release has packed
-OLD_RETRY = "a retry ran on an older release, which leaves out the values of earlier attempts"
 
 
 class RunMetric(TypedDict):
@@ -82,8 +81,7 @@ class Extent:
 
 
 def packed(extents: Mapping[str, Extent]) -> bytes | None:
-    """JSON: ``{name: [last, min, max, step, first step, incomplete, follows]}``, or None if there are no metrics.
-    Earlier releases write and read only the first five fields."""
+    """JSON: ``{name: [last, min, max, step, first step, incomplete, follows]}``, or None if there are no metrics."""
     rows = {
         name: (extent.last, extent.min, extent.max, extent.step, extent.first_step, extent.incomplete, extent.follows)
         for name, extent in extents.items()
@@ -113,12 +111,11 @@ def of_job(attempts: Sequence[bytes], result: Mapping[str, float], first_attempt
         }
     extents: dict[str, Extent] = {}
     tables = [json_text.read(body) for body in attempts]
-    is_mixed = any(len(row) > OLD_FIELDS for table in tables for row in table.values())
     for attempt, table in enumerate(tables, first_attempt):
         for name, row in table.items():
             own = Extent(*row[:7])
             extents[name] = own.after(extents[name]) if name in extents else own
-            if is_mixed and attempt > 1 and len(row) == OLD_FIELDS and extents[name].first_step == own.first_step:
-                extents[name].incomplete = OLD_RETRY
+            if extents[name].first_step == own.first_step and (why := metric_rows.why_incomplete(row, attempt, tables)):
+                extents[name].incomplete = why
     add_result(extents, result)
     return {name: extent.summary() for name, extent in extents.items()}

@@ -11,4 +11,3 @@ HUB_VIEW = ".huggingface"  # the Hugging Face cache of a job with hf:// inputs
 FOLLOW = ".p2p-follow"  # the ledgers of followed folders, and their next files
 # $TMPDIR of a confined job that has a root of its own. Every byte counts, as the path of a Unix socket has at most 107.
 TEMPORARY = "_"
-EARLIER_TEMPORARY = ".p2p-tmp"  # of an attempt that 0.4.0 has started

@@ -4,8 +4,7 @@ it leaves out or could not capture, hard links, and the open files in folders th
 Programs find their newest checkpoint by its times, and mark finished files by their modes, so those must be restored.
 
 The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open, statuses, flaws, omitted]``.
-`statuses` has a `FileStatus` or nil for each item of `times`. Older releases write and read only the first three to
-seven items.
+`statuses` has a `FileStatus` or nil for each item of `times`.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ from typing import NamedTuple, Self
 
 import msgpack
 
+from coordination.migrations import snapshot_manifest
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders import folder_paths
 
@@ -72,9 +72,8 @@ class SnapshotManifest(NamedTuple):
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
         try:
-            version, times, links, *later = msgpack.unpackb(raw)
+            version, times, links, *later = snapshot_manifest.upgraded(msgpack.unpackb(raw))
             if version == VERSION:
-                later += [()] * 7
                 paths, left_out, groups, open, statuses, flaws, omitted = later[:7]
                 of_paths = ((path, status) for (path, _), status in zip(times, statuses, strict=False) if status)
                 return cls(

@@ -1,13 +1,12 @@
 """Records what has been delivered into a followed folder, so that consumed files do not return. Blocks.
 
 The file ``deliveries`` is a sequence of msgpack records, ``[serials, rows, intent]``, each of which updates the earlier
-ones. The job controls it, so call these methods on its behalf. Release 0.4.0 kept one record in the file ``ledger``.
+ones. The job controls it, so call these methods on its behalf.
 """
 
 from __future__ import annotations
 
 import os
-import stat
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -16,7 +15,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from coordination.leader.components.following import Serial, StateOrigin
+from coordination.leader.components.following import Serial
+from coordination.migrations import ledger as old_ledger
 from p2p.features.components.delivery.editions import EditionFile, FilePiece
 from p2p.transfer.tree import MAX_BYTES, check_entry
 from p2p.worker.folders.folder_scan import read_manifest
@@ -49,7 +49,7 @@ class DeliveredFile(NamedTuple):
 
 DELETED_UPLOAD = DeliveredFile("", None, deleted_at=1 << 52)  # never expires
 HALF_PATCHED = -1
-LOST = 2  # release 0.5.0 reads it as True
+LOST = 2
 Rows = Mapping[bytes, DeliveredFile | None]  # None removes a row
 
 
@@ -79,7 +79,7 @@ class DeliveryLedger:
             if handle is not None:
                 self._read(handle)
                 return
-        if self.exists or self._read_first_format():
+        if self.exists or self._migrate():
             self.rewrite()
 
     def _read(self, handle: int) -> None:
@@ -94,16 +94,10 @@ class DeliveryLedger:
                 self._update(unpacked_serials(serials), unpacked_rows(rows), intent)
                 self._length = start + records.tell()
 
-    def _read_first_format(self) -> bool:
-        """It has neither sizes nor modes."""
+    def _migrate(self) -> bool:
         with suppress(*CORRUPT):
-            versions, rows = read_manifest(self._path.with_name("ledger"), MAX_BYTES)
-            for source, (attempt, number) in versions.items():
-                self.serials[source] = Serial(attempt, StateOrigin.SNAPSHOT, number)
-            for name, (mtime_ns, source, content, saved_ns) in rows.items():
-                self.rows[name] = DeliveredFile(
-                    source, EditionFile((FilePiece(0, content),), stat.S_IFREG, saved_ns), mtime_ns
-                )
+            serials, rows = old_ledger.upgraded(read_manifest(self._path.with_name(old_ledger.FILE), MAX_BYTES))
+            self._update(unpacked_serials(serials), unpacked_rows(rows), None)
             return True
         return False
 

@@ -21,7 +21,7 @@ def is_extension(new: VersionContent, old: EditionFile) -> bool:
     """Whether the new version is the old one and more."""
     if old.pieces == (EMPTY,):
         return new.version.kind is FileChangeKind.LINES
-    # Links have no size, nor have the files in a ledger of release 0.4.0.
+    # Links have no size, nor have the files that `coordination.migrations.ledger` has read.
     return 0 < old.size < new.version.size and new.shared_bytes(old) == old.size
 
 

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from config.urls import is_of_hub
 from coordination.causes import INPUT_NOT_FOUND
 from coordination.jobs.lane import url_tag
+from coordination.migrations import url_record
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import BUSY, MISNAMED, NO_ROOM, NOT_FOUND, UNREACHABLE, Revision, shown
@@ -132,7 +133,7 @@ class RemoteInputs:
         return _Remote(url, url_scope.key_of(url, os.environ, access.scope), shared, access)
 
     def revisions(self, job: LocalJob) -> dict[str, Revision]:
-        """Those of the job's ``hf://`` inputs, by path. The marks of older releases have none."""
+        """Those of the job's ``hf://`` inputs, by path. A mark may have none."""
         ends = {url: copy.mark.partition(" ")[2] for owner, url, copy in self._given if owner is job and is_of_hub(url)}
         return {
             path: json.loads(end)
@@ -221,7 +222,7 @@ class RemoteInputs:
         """Asks the server, which sends the content only if no node has it."""
         remote.report(f"checking its {remote.label}")
         if remote.access == OF_NODE:
-            remote.newest = remote.newest or await self._files.run(self._of_older_release, remote.url)
+            remote.newest = remote.newest or await self._files.run(self._migrated, remote.url)
         known = remote.newest
         fetch = partial(self._fetch, remote, probe=probe)
         if probe and self._helpers.are_needed_for(remote.url):
@@ -260,11 +261,7 @@ class RemoteInputs:
         await self._files.ensure(copy.root, hints=nodes)
         return copy.checked_now()
 
-    def _of_older_release(self, url: str) -> CachedUrl | None:
-        """The copy that this node made before it had a cache of trees, if the store still has it. Blocks."""
-        record = self._files.store.folder / "remote" / digest_of(url.encode()).hex()[:32] / "record.json"
-        try:
-            copy = CachedUrl(**json.loads(record.read_text(encoding="utf-8")))
-        except (OSError, ValueError, TypeError):
-            return None
-        return copy if self._files.store.has(copy.root) else None
+    def _migrated(self, url: str) -> CachedUrl | None:
+        """A copy that is not in the cache of trees, if the store still has it. Blocks."""
+        record = url_record.upgraded(self._files.store.folder, digest_of(url.encode()))
+        return CachedUrl(*record) if record and self._files.store.has(record[0]) else None

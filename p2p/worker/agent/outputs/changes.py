@@ -21,12 +21,12 @@ from typing import NamedTuple
 
 import msgpack
 
+from coordination.migrations import attempt_folder
 from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import (
     CHECKPOINTS,
-    EARLIER_TEMPORARY,
     FOLLOW,
     HUB_VIEW,
     JUPYTER,
@@ -47,7 +47,7 @@ CACHES = NEVER_SENT | {
 }  # fmt: skip
 _CACHES = frozenset(map(os.fsencode, CACHES))
 _KNOWN_FOLDERS = frozenset(
-    (WORK, OUTPUTS, CHECKPOINTS, JUPYTER, image_layout.MIRROR, HUB_VIEW, TEMPORARY, EARLIER_TEMPORARY, FOLLOW)
+    (WORK, OUTPUTS, CHECKPOINTS, JUPYTER, image_layout.MIRROR, HUB_VIEW, TEMPORARY, attempt_folder.TEMPORARY, FOLLOW)
 )
 _CACHE_SUFFIXES = (b".egg-info", b".dist-info", b".pyc")
 _CORE_NAME = re.compile(rb"core(\..+)?", re.DOTALL)
@@ -115,7 +115,7 @@ def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: Tru
         return
     before = read_manifest(f"{job.directory}/{MANIFEST}", sys.maxsize)
     for path, stamp in chain([first], wanted):
-        if not isinstance(before, dict):  # an older release started the attempt, or the job deleted the manifest
+        if not isinstance(before, dict):  # there is no manifest; the job may have deleted it
             is_changed = stamp.ctime_ns >= job.started_ms * 1_000_000
         else:
             is_changed = before.get(path) != stamp.last_change

@@ -19,13 +19,14 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from coordination.migrations import attempt_folder
 from p2p.system.reach import is_within
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_A_NODE
 from p2p.worker.agent.outputs import named_paths
 from p2p.worker.agent.outputs.changes import MANIFEST, strays
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import TMP, VAR_TMP
-from p2p.worker.folders.folder_layout import EARLIER_TEMPORARY, TEMPORARY
+from p2p.worker.folders.folder_layout import TEMPORARY
 from p2p.worker.machine import job_environment
 from p2p.worker.snapshots.names import is_weights
 
@@ -124,8 +125,7 @@ class Search:
         yield from filter(self._may_hold_results, self._earlier)
         yield from (path for path in self._entries(self._folder) if is_weights(os.fsencode(path)))
         if job.confinement is not None and job.confinement.site.host.replaces_root:
-            yield f"{self._folder}/{TEMPORARY}"
-            yield f"{self._folder}/{EARLIER_TEMPORARY}"
+            yield from (f"{self._folder}/{name}" for name in (TEMPORARY, attempt_folder.TEMPORARY))
         if is_alone and job.confinement is not None and not job.spec.image:
             yield from filter(self._may_hold_results, (*self._entries(self._home), *self._entries(self._temporary)))
 

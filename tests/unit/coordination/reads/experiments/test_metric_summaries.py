@@ -70,21 +70,6 @@ def test_an_earlier_attempt_counts_only_if_the_next_one_resumed(queue, first_ste
     assert summary(queue)["loss"]["min"] == lowest
 
 
-@pytest.mark.parametrize(
-    ("attempts", "first_attempt", "is_incomplete"),
-    [
-        ([packed(loss=[3, 1]), b'{"loss":[4,4,5,2,1]}'], 1, True),
-        ([packed(loss=[3, 1]), b'{"loss":[4,4,5,4,3]}'], 1, False),
-        ([b'{"loss":[4,4,5,4,3]}', packed(5, loss=[3, 2])], 2, True),
-        ([b'{"loss":[4,4,5,2,1]}', packed(3, loss=[3, 2])], 1, False),
-        ([b'{"loss":[1,1,3,2,1]}', b'{"loss":[4,4,5,2,1]}'], 1, False),
-    ],
-    ids=["counted again", "joined by steps", "first attempt lost", "old first attempt", "before the upgrade"],
-)
-def test_retry_on_an_older_release_is_joined_or_marked_incomplete(attempts, first_attempt, is_incomplete):
-    assert ("incomplete" in metric_summary.of_job(attempts, {}, first_attempt)["loss"]) == is_incomplete
-
-
 def test_attempt_without_a_result_has_the_summary_of_its_snapshot(queue):
     snapshot = Snapshot(Outputs("0" * 64, 1, 1), metrics=packed(loss=[3, 1]).decode())
     queue.apply(c.KeepSnapshots(1, (c.JobSnapshot("a", 1, 1, (snapshot.packed(),)),)))

@@ -6,12 +6,10 @@ import itertools
 import os
 import time
 
-import msgpack
 import pytest
 
 from coordination.queue.tables.snapshots import STOPPED
 from p2p.system.syscalls import birth_time_ns
-from p2p.worker.snapshots.manifest import SnapshotManifest
 from p2p.worker.snapshots.storing import sources
 from p2p.worker.snapshots.timing import DEADLINE_SECONDS
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, next_tick, read
@@ -283,9 +281,3 @@ def test_checkpoint_that_becomes_unreadable_stays_in_the_snapshots(job, monkeypa
     job.end() if has_ended else job.run(30)
     after = job.next_attempt()
     assert (read(after.out), after.contents.left_out) == ({"last.pt": b"1"}, {b"declared/out/secret"})
-
-
-@pytest.mark.parametrize("paths", [[], [[]]], ids=["75a3d704", "2fa1dd11"])
-def test_manifest_of_an_earlier_release_leaves_out_nothing(paths):
-    manifest = SnapshotManifest.unpacked(msgpack.packb([1, [[b"outputs/a", 5]], [], *paths]))
-    assert (manifest.times, manifest.left_out) == ({b"outputs/a": 5}, [])

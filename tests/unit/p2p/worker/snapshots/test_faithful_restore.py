@@ -11,7 +11,6 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
-import msgpack
 import pytest
 
 from coordination.queue.tables.snapshots import Recorded
@@ -22,7 +21,6 @@ from p2p.transfer.sending.scan import scan
 from p2p.worker.folders import job_folders
 from p2p.worker.lifecycle.preparing import record
 from p2p.worker.snapshots import project_manifest, statuses
-from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.restore import Restore, contents_of
 from p2p.worker.snapshots.restoring import shortfalls
 from p2p.worker.snapshots.storing import staging
@@ -118,27 +116,6 @@ def test_files_that_are_already_present_take_their_place_in_the_order(tmp_path):
     inode = (second.out / "a.pt").stat().st_ino
     second.restore(taken)
     assert (appearance(second.job.folder), (second.out / "a.pt").stat().st_ino) == (expected, inode)
-
-
-def test_snapshot_of_an_older_release_is_writable_and_ordered_by_mtime(tmp_path, monkeypatch):
-    packed = SnapshotManifest.packed
-    monkeypatch.setattr(SnapshotManifest, "packed", lambda self: msgpack.packb(msgpack.unpackb(packed(self))[:7]))
-    attempt = Attempt(tmp_path)
-    populate(attempt.job.folder)
-    second = attempt.next_attempt(attempt.end().taken)
-    found = [(second.job.folder / name).lstat() for name in reversed(MODES)]
-    assert [status.st_ctime_ns for status in found] == sorted({status.st_ctime_ns for status in found})
-    assert all(status.st_mode & stat.S_IWUSR for status in found)
-
-
-def test_manifest_starts_with_the_items_of_older_releases():
-    old = [1, [[b"a", 5], [b"b", 6]], [[b"l", b"/x"]], [], [b"d"], [[b"a", b"b"]], [[b"a", True]]]
-    manifest = SnapshotManifest.unpacked(msgpack.packb(old))
-    manifest = manifest._replace(
-        statuses={b"b": FileStatus(0o444, 7, 8)}, flaws={b"a": Flaw("é", True)}, omitted=[b"e"]
-    )
-    assert msgpack.unpackb(manifest.packed())[:7] == old
-    assert SnapshotManifest.unpacked(manifest.packed()) == manifest
 
 
 def test_members_of_a_gang_are_ordered_by_mtime_and_each_one_by_ctime():

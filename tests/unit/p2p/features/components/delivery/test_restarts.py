@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import errno
 import json
-import shutil
 from random import Random
 
-import msgpack
 import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED
 from p2p.features.components.delivery import in_snapshots
-from p2p.transfer.content import digest_of
 from tests.unit.p2p.features.components.delivery.folders import Follower
 from tests.unit.p2p.features.components.delivery.test_followed_folder import SEEDS
 from tests.unit.p2p.worker.snapshots.attempt import read
@@ -96,17 +93,6 @@ def test_directory_of_a_host_matches_the_checkpoint(tmp_path, source, next_host)
     follower.checkpoint()
     follower.delete("2")
     assert follower.resumed(cwd=str(tmp_path / next_host)).get(editions) == {"2": b"2"}
-
-
-def test_ledger_of_release_0_4_0_keeps_consumed_files_away(source, follower):
-    editions = source.saved({"used": b"1", "new": b"2"})
-    state = follower.followed.local.state
-    shutil.rmtree(state)
-    state.mkdir()
-    row = (1, "copy0", digest_of(b"1"), (source.out / "used").stat().st_mtime_ns)
-    (state / "ledger").write_bytes(msgpack.packb([{"copy0": (1, 7)}, {b"used": row}]))
-    follower.restart_node()
-    assert follower.get(editions) == {"new": b"2"}
 
 
 def test_files_that_their_source_has_lost_stay_and_are_not_repeated(source, follower):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -13,7 +12,6 @@ import pytest
 from config.settings import FileSettings
 from p2p.filestore.remote_fetch import BUSY, NOT_FOUND, UNREACHABLE
 from p2p.filestore.tree_cache import TreeCache
-from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent.inputs import remote, url_scope
@@ -143,14 +141,6 @@ async def test_node_that_does_not_share_urls_neither_gives_nor_helps(world):
     await world.read("n1")
     with pytest.raises(Unavailable, match="on n1: it does not share this URL"):
         await world.read("n2")
-
-
-async def test_copy_of_an_older_release_is_revalidated(world):
-    root, mark = await world.download(world.files["n1"], URL, "", probe=False)
-    (folder := world.folder / "n1/remote" / digest_of(URL.encode()).hex()[:32]).mkdir(parents=True)
-    (folder / "record.json").write_text(json.dumps({"root": root, "mark": mark, "checked_at": 1.0}))
-    assert await world.read("n1") == "first"
-    assert world.served[1:] == [("n1", 304)]
 
 
 @pytest.mark.parametrize("url", ["https://data.example/x", "http://10.0.0.5/x", "s3://bucket/x", "hf://org/model"])
