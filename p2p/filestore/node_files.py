@@ -101,7 +101,6 @@ class NodeFiles:
         jobs: JobUse = NO_JOBS,
         packages: PackageCaches | None = None,
         reserve_bytes: int = 0,
-        may_pause_reports: Callable[[], bool] = lambda: True,
     ) -> None:
         """Call on the event loop. For the keyword arguments, see `PeerAddresses`, `FileSpace` and `ReportSchedule`."""
         self.store, self.leader, self.settings, self.node = store, leader, settings, node
@@ -131,7 +130,7 @@ class NodeFiles:
         self.readers = Readers(lambda *asked: self.leader.tree_rights(*asked))  # noqa: PLW0108 - late binding
         self._asking = Links()  # requests to other nodes that are in progress
         self._pace, self._bundles = BandwidthLimit(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
-        self._pushes = Pushes(self._push_bundle, self.peers.accepts_pushes)
+        self._pushes = Pushes(self._push_bundle)
         self._senders = Senders(node, store, self.targets, self._pushes, self.outgoing)
         self.fetches = Fetches(
             store,
@@ -149,7 +148,7 @@ class NodeFiles:
         self.unreported_space: StoreSpace | None = None  # measured by the keeper, for the leader
         self.cache_reports = CacheReports(store, leader, node)
         self.archive = archive
-        self.reports = ReportSchedule(store, may_pause_reports)
+        self.reports = ReportSchedule(store)
         self.space = FileSpace(self, jobs, packages, reserve_bytes)
         self.caches = self.space.caches
         self.room = self.space.room
@@ -236,7 +235,7 @@ class NodeFiles:
         return asking.result() if asking.done() else None
 
     async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]:
-        """Those of these trees of which the copy here is surplus. Empty if no leader responds, or an older one."""
+        """Those of these trees of which the copy here is surplus. Empty if no leader responds."""
         try:
             surplus = await self.leader.surplus_files(self.node, roots, named=named)
         except (Refused, OutcomeUnknown):
@@ -448,7 +447,7 @@ class NodeFiles:
             try:
                 answer = await (self.hold_bundle(roots) if node == self.node else self.ask(node, path))
             except (LinkBroken, LinkRefused):
-                return set()  # also from an older release
+                return set()
             if answer["done"]:
                 return set(answer["has"])
 
@@ -471,7 +470,7 @@ class NodeFiles:
     async def _push_bundle(self, roots: Sequence[str], node: str) -> set[str]:
         bundle = await self.run(bundles.pack, self.store, roots)
         response = await self.ask(node, "/trees/bundle", bundle)
-        return set(response.get("has", ()))
+        return set(response["has"])
 
     async def spread(self, root: str, copies: int = 0, near: Collection[str] = ()) -> list[str]:
         """Replicates a tree to `copies` nodes (0: the setting), preferring `near`. Returns the holders.
@@ -522,8 +521,6 @@ class NodeFiles:
             try:
                 answer = await self.ask(node, f"/trees/{root}/hold?{urlencode(query)}")
             except (LinkBroken, LinkRefused) as error:
-                if isinstance(error, LinkRefused) and error.status == 422 and query.pop("priority", False):
-                    continue  # an older release
                 if is_under_way:  # one lost poll must not waste what has arrived
                     is_under_way = False
                     continue

@@ -11,12 +11,10 @@ from coordination.errors import InvalidInput
 from coordination.http.endpoint import Endpoint, bearer
 from coordination.http.link import DIRECT, Address, address
 from coordination.http.pool import ConnectionPool
-from coordination.queue.commands import FILES, PUSHED_TREES, UNTRUSTED
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.membership.untrusted import is_marked
 from p2p.cluster.refused_nodes import ASKER
-from p2p.cluster.releases import is_below, level_of, voters_below
 from p2p.cluster.state_durations import is_leaving
 
 
@@ -50,9 +48,8 @@ class PeerAddresses:
         self._headers |= bearer(token)
 
     def others(self) -> list[str]:
-        """The other nodes that are alive, and whose release stores files."""
-        alive = (member for member in self.partners() if member.state is State.ALIVE)
-        return [str(member.node) for member in alive if level_of(member) >= FILES]
+        """The other nodes that are alive."""
+        return [str(member.node) for member in self.partners() if member.state is State.ALIVE]
 
     def partners(self) -> list[Member]:
         """The other members with which this node exchanges files. Gossip may mark an untrusted node before this node
@@ -62,7 +59,7 @@ class PeerAddresses:
             member for member in self._cluster.members() if member.node != self._node and member.node not in untrusted
         ]
         if self.is_untrusted:
-            return [member for member in members if member.address and level_of(member) >= UNTRUSTED]
+            return [member for member in members if member.address]
         return [member for member in members if not is_marked(member)]
 
     def staying(self) -> set[str]:
@@ -71,13 +68,6 @@ class PeerAddresses:
         return {
             str(member.node) for member in self._cluster.members() if member.node in nodes and not is_leaving(member)
         }
-
-    def accepts_pushes(self, node: str) -> bool:
-        return not is_below(self._cluster, node, PUSHED_TREES)
-
-    def voters_without_files(self) -> list[str]:
-        """The voters whose release cannot record files. While there are any, the queue records none."""
-        return voters_below(self._cluster, FILES)
 
     def to(self, nodes: Iterable[str]) -> list[Address]:
         """The addresses of those of these nodes that are not dead, except this one, grouped by node."""

@@ -270,12 +270,10 @@ class TreeCache:
             await cancel_all([renewing])
 
     async def _ask(self, wanted: WantedTree, state: str, rejected: Collection[str] = ()) -> CacheTurn | None:
-        """None if no leader responds. With an older one, there is nothing to wait for."""
+        """None if no leader responds."""
         try:
             return await self._files.leader.cache_turn(
                 CacheRequest(self._files.node, wanted.key, state, tuple(rejected))
             )
-        except Refused as error:
-            return CacheTurn() if error.status == 404 else None
-        except OutcomeUnknown:
+        except (Refused, OutcomeUnknown):
             return None

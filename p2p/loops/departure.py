@@ -15,7 +15,7 @@ import time
 from contextlib import suppress
 from typing import Protocol
 
-from coordination.errors import Refused, in_words
+from coordination.errors import in_words
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.transient import TRANSIENT_ERRORS
@@ -96,7 +96,7 @@ class DepartureLoop(Loop):
             order = await self._follow_order()
             if self._info.leaving:
                 self._note(await self._hand_over(order))
-                await self._ask(self.remaining, order.removal_ms)
+                await self._leader.departure(self._node, self.remaining, order.removal_ms)
         except TRANSIENT_ERRORS as error:
             if self._info.leaving:
                 self._note(Remaining((f"the leader does not respond ({in_words(error)})",)))
@@ -113,16 +113,8 @@ class DepartureLoop(Loop):
         worker = self._info.worker()
         return self._order is None or worker is None or not worker.is_running or self._info.draining
 
-    async def _ask(self, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
-        try:
-            return await self._leader.departure(self._node, remaining, removal_ms)
-        except Refused as error:
-            if error.status != 404:
-                raise
-            return DepartureOrder()  # the leader runs an older release
-
     async def _follow_order(self) -> DepartureOrder:
-        order = self._order = await self._ask(None, 0)
+        order = self._order = await self._leader.departure(self._node, None, 0)
         leaving = self._has_notice or bool(order.removal_ms)
         if leaving != self._info.leaving:
             log.warning("this node is drained for removal" if leaving else "the removal of this node was cancelled")

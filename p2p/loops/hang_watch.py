@@ -154,7 +154,7 @@ class HangWatchLoop(Loop):
             answers = await self._worker.dispatcher.report_hangs(
                 self._worker.allocations.node, [hang for _, hang in due]
             )
-        except NO_ANSWER:  # there is no leader, or it runs an earlier release
+        except NO_ANSWER:
             answers = [HangAnswer(is_incomplete=True)] * len(due)
         for (attempt, report), answer in zip(due, answers, strict=True):
             await self._follow(attempt, report, answer, now)

@@ -9,10 +9,8 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from coordination.queue.commands import PAUSED_FILE_REPORTS
 from coordination.retries import QUICK
 from p2p.access import untrusted
-from p2p.cluster.releases import voters_below
 from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.freeing.job_use import NO_JOBS
@@ -86,7 +84,6 @@ async def open_files(node: NodeParts) -> None:
         jobs=jobs if settings.worker else NO_JOBS,
         packages=jobs.package_caches(settings.data_dir) if settings.worker else None,
         reserve_bytes=settings.queue.min_free_disk_mb << 20,
-        may_pause_reports=lambda: not voters_below(node.cluster, PAUSED_FILE_REPORTS),
     )
     node.on_stop.append(node.files.stop)
     node.tree_cache = TreeCache(node.files)

@@ -72,7 +72,7 @@ async def _watch(node: NodeParts, limit: float) -> None:
         began = time.monotonic()
         await asyncio.sleep(pause)
         try:
-            await leader.describe([])  # the cheapest request that only a leader accepts, in every release
+            await leader.describe([])  # the cheapest request that only a leader accepts
             problem = ""
         except TRANSIENT_ERRORS as error:
             problem = node.cluster.waiting_for or in_words(error)

@@ -12,10 +12,8 @@ from config.settings import Settings, is_loopback
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
 from coordination.links import FAR_SECONDS
-from coordination.queue.commands import KEEPING, QUOTA_FAULTS
 from coordination.scheduling.fit import POOL_LABEL
 from p2p.access.job_credentials import CredentialClaim, JobCredentials, load_key
-from p2p.cluster.releases import voters_below
 from p2p.loops.base import ErrorCount
 from p2p.loops.gpu_recorder import GpuRecorderLoop
 from p2p.loops.gpu_watch import GpuWatchLoop
@@ -119,7 +117,7 @@ def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop
     secrets = JobSecrets(settings.node_id, leader, runner, retries.until_answered)
     files = _make_job_files(node, allocations, hooks, gpus=hardware.gpus, runner=runner)
     recent = log_limits.recent_bytes(settings.work.log_cap_mb)
-    logs = JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING), recent)
+    logs = JobLogs(node.files, allocations, leader.keep_logs, recent)
     worker: WorkerPullLoop = WorkerPullLoop(
         leader,
         allocations,
@@ -135,11 +133,7 @@ def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop
         logs=logs,
         site=site,
         quota_faults=QuotaFaults(
-            node.quota,
-            node.files.room,
-            allocations.jobs,
-            lambda: not voters_below(node.cluster, QUOTA_FAULTS),
-            FullDisk(allocations, node.quota.ballast),
+            node.quota, node.files.room, allocations.jobs, FullDisk(allocations, node.quota.ballast)
         ),
         route_checks=_route_checks(node, leader, site),
         poll_provider=node.poll_provider,

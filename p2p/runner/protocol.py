@@ -21,7 +21,7 @@ A runner lives as long as its jobs, so the client follows the jobs of a runner o
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, NamedTuple, Self
@@ -100,7 +100,7 @@ class StartSpec(NamedTuple):
     def from_wire(cls, item: Mapping[str, Any], shared: Mapping[str, str] = NOTHING) -> StartSpec:
         """`shared` is the rest of the environment. Raises ``ProtocolError``."""
         _check(type(item) is dict, "a start is a map")
-        get = item.get
+        get: Callable[..., Any] = item.get
         own = _own_fields(list(map(get, cls._fields[:OWN_FIELDS])), shared)
         cwd, timeout = get("cwd"), get("timeout_seconds")
         grace, cap = get("grace_seconds", -1), get("log_cap_bytes", -1)

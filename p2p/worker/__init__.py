@@ -6,6 +6,6 @@ describe its process. While it runs, `snapshots` saves its files, `reports` read
 processes, and `hangs` finds out whether it is stuck. `steps` runs the job steps of ``srun``. Features take part through
 `hooks`, and share `leader_errors` with these packages.
 
-The other modules in this folder are programs. Users, running jobs and released nodes start them by these paths, also
+The other modules in this folder are programs. Users, running jobs and running nodes start them by these paths, also
 after ``git pull`` has replaced the code, so they must not move.
 """

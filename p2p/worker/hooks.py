@@ -137,7 +137,7 @@ NOTHING = CollectedMetrics()
 
 
 class MetricReader(SnapshotMetrics):
-    """Reads the metrics of attempts. All methods but `is_stored` and `forget` may block."""
+    """Reads the metrics of attempts. All methods but `forget` may block."""
 
     def collect(
         self, ended: Sequence[tuple[LocalJob, bool]], with_outputs: Collection[Key]
@@ -145,10 +145,6 @@ class MetricReader(SnapshotMetrics):
         """Takes finished attempts, each with whether it ran to its end. Returns the metrics of those that could be read
         in one slice of time, and the other attempts in the order in which to continue."""
         return {job.key: NOTHING for job, _ in ended}, []
-
-    def is_stored(self) -> bool:
-        """Whether all voters can read a result that has metrics."""
-        return True
 
     def forget(self, key: Key) -> None:
         """The attempt's result has been reported."""

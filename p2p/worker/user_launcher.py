@@ -1,8 +1,8 @@
 """Becomes the job user, and then executes a job's command.
 
-This file runs as a script in front of the command (`p2p.worker.launch.user_processes`), so it works with a runner of
-any release, and imports only the standard library. It starts as root, so the job's variables arrive under other names:
-``LD_PRELOAD`` and the like must not take effect before the change of user.
+This file runs as a script in front of the command (`p2p.worker.launch.user_processes`), and imports only the
+standard library. It starts as root, so the job's variables arrive under other names: ``LD_PRELOAD`` and the like
+must not take effect before the change of user.
 """
 
 from __future__ import annotations

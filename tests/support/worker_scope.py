@@ -84,7 +84,7 @@ CALLS = {
     "image": Row(ATTEMPT, lambda s: {"job": s.job, "attempt": 1, "pulled": None, "replaces": False}, IMAGE),
     "resume_checks": Row(ATTEMPT, lambda s: {"items": [[s.job, 1, False, "'a'", "", 0, ""]]}),
     "notes": Row(ATTEMPT, lambda s: _of(s.node, clock_ms=5, items=[[s.job, 1, {"started": 5}]])),
-    "snapshots": Row(ATTEMPT, lambda s: {"offers": [offer(s.job, s.result)]}),
+    "snapshots": Row(ATTEMPT, lambda s: {"offers": [offer(s.job, s.result)], "copying": [False]}),
     "holders": Row(ATTEMPT, lambda s: {"roots": [s.root]}, ""),
     "needed_files": Row(ATTEMPT, lambda s: {"roots": [s.root]}, ""),
     "missing_files": Row(ATTEMPT, lambda s: {"roots": [s.root]}, ""),
@@ -94,7 +94,6 @@ CALLS = {
     "probes": Row(NODE, lambda s: _of(s.node, listener=[20_000, b"key", ["127.0.0.1"]])),
     "routes": Row(NODE, lambda s: _of(s.node, results=[])),
     "components": Row(NODE, lambda s: _of(s.node, reports=[[s.job, 1, "network", True, [], [], False]])),
-    "followed": Row(NODE, lambda s: _of(s.node, job=s.job, attempt=1, path="models")),
     "edition": Row(
         NODE, lambda s: _of(s.node, announcement=[s.job, 1, 0, "models", "", 1, [s.result], "", 0, 0, [0, 0]])
     ),

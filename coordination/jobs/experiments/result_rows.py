@@ -46,8 +46,8 @@ def unfinished(results: Mapping[str, Any]) -> int:
 
 
 def in_display_order(response: Mapping[str, Any], field: str) -> list[Any]:
-    """The `metrics` of ``/results`` or the `charts` of ``/curves``, for a screen. Older leaders send no order."""
-    places = {name: place for place, name in enumerate(response.get("display_order", ()))}
+    """The `metrics` of ``/results`` or the `charts` of ``/curves``, for a screen."""
+    places = {name: place for place, name in enumerate(response["display_order"])}
     return sorted(response[field], key=lambda metric: places.get(metric["name"], 0))
 
 

@@ -65,7 +65,7 @@ class Pinning:
             try:
                 return await self._ask(job.id, job.attempt, pulled.pin(self._node) if pulled else None, replaces)
             except Refused as error:
-                if error.status in (404, 422):  # an older leader does not know the call
+                if error.status == 422:  # the job runs without a pin
                     return None
                 raise
 

@@ -4,8 +4,7 @@ Every member derives the same certificate, so no private key is sent between the
 serves as its own authority: a TLS connection succeeds only between two processes that have its private key.
 
 The key is not stored in the queue, and is encrypted on its way to the members only if the cluster uses TLS. A job on
-one node generates its own. A gang gets no key while its leader or one of its nodes runs release 0.2.0, and its
-members then print a warning.
+one node generates its own.
 """
 
 from __future__ import annotations

@@ -36,7 +36,6 @@ class DaskCluster:
         self._member, self._python, self._modules = member, driver.python, driver.module_path
         self._file = member.folder / "dask-scheduler.json"
         self._pem = member.folder / "dask-tls.pem"
-        self._protocol = "tls" if member.key else "tcp"
 
     def environment(self, welcome: dict[str, Any]) -> dict[str, str]:
         # Dask's startup messages would bury the driver's output.
@@ -46,7 +45,7 @@ class DaskCluster:
         """The scheduler picks a free port and writes it to a file."""
         return [
             *(*self._python, "-m", "distributed.cli.dask_scheduler"),
-            *("--host", host, "--port", "0", "--protocol", self._protocol, "--dashboard-address", HTTP_ADDRESS),
+            *("--host", host, "--port", "0", "--protocol", "tls", "--dashboard-address", HTTP_ADDRESS),
             *("--scheduler-file", str(self._file)),
         ]
 
@@ -57,7 +56,7 @@ class DaskCluster:
             return None  # missing or partly written
         port, host = said["address"].rpartition(":")[2], self._member.address
         named = f"[{host}]" if ":" in host else host
-        return {"address": f"{self._protocol}://{named}:{port}", "dashboard": said["services"].get("dashboard")}
+        return {"address": f"tls://{named}:{port}", "dashboard": said["services"].get("dashboard")}
 
     def worker(self, welcome: dict[str, Any], host: str) -> list[str]:
         member = self._member
@@ -88,8 +87,6 @@ class DaskCluster:
     def _tls(self) -> dict[str, str]:
         """Writes the certificate if necessary, and returns the variables that name it. They omit
         ``require-encryption``, which would also apply to a `LocalCluster` that the driver starts."""
-        if not self._member.key:
-            return {}
         if not self._pem.exists():
             credentials.write_pem(self._pem, self._member.key, "dask")
         return {f"DASK_DISTRIBUTED__COMM__TLS__{name}": str(self._pem) for name in _TLS_SETTINGS}

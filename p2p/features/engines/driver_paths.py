@@ -33,14 +33,9 @@ def describe(member: EngineMember) -> dict[str, str]:
 
 
 @contextmanager
-def redirected(
-    member: EngineMember, driver: Mapping[str, Any] | None, env: Mapping[str, str]
-) -> Iterator[dict[str, str]]:
-    """Yields the worker's environment `env` with the translation added. `driver` is the result of `describe`, or None
-    if rank 0 runs an older release. Fails the member if its tasks created a directory of the driver after all."""
-    if driver is None:
-        yield dict(env)
-        return
+def redirected(member: EngineMember, driver: Mapping[str, Any], env: Mapping[str, str]) -> Iterator[dict[str, str]]:
+    """Yields the worker's environment `env` with the translation added. `driver` is the result of `describe`.
+    Fails the member if its tasks created a directory of the driver after all."""
     own = [str(member.folder), str(Path.cwd())]
     is_shared = os.access(f"{driver['folder']}/{driver['marker']}", os.W_OK)
     theirs = own if is_shared else [driver["folder"], driver["cwd"]]

@@ -27,8 +27,7 @@ class EngineMember:
     memory_mb: int = 0  # 0: unspecified
     gpus: int = 0
     grace_seconds: float = 30.0
-    # The source of the attempt's `credentials`. Empty in a gang whose leader or members include an older release.
-    key: str = field(default="", repr=False)
+    key: str = field(default_factory=lambda: secrets.token_hex(32), repr=False)  # the source of its `credentials`
 
     @property
     def on_loopback(self) -> bool:

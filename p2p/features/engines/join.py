@@ -21,7 +21,7 @@ def join(member: EngineMember, cluster: ClusterEngine) -> int:
     signals: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))  # the driver may need it to save its work
     try:
-        paths = driver_paths.redirected(member, welcome.get("paths"), cluster.environment(welcome))
+        paths = driver_paths.redirected(member, welcome["paths"], cluster.environment(welcome))
         with connection, paths as environment, Processes() as processes:
             host = connection.getsockname()[0].removeprefix("::ffff:")
             processes.start(cluster.worker(welcome, host), environment)

@@ -17,10 +17,7 @@ from p2p.features.engines.ray_cluster import RayCluster
 from p2p.system.exit_codes import NOT_FOUND
 
 CLUSTERS: dict[str, type[DaskCluster] | type[RayCluster]] = {"dask": DaskCluster, "ray": RayCluster}
-NO_KEY = (
-    "p2p-engine: warning: anyone who can reach this job's ports can run code in its {engine} cluster, because the "
-    "leader or one of the job's nodes runs an older release. Finish the upgrade: p2pctl fleet upgrade"
-)
+NO_KEY = f"p2p-engine: {KEY_VARIABLE} is not set. Keep this variable, which protects the connections between the nodes"
 TORCH = "torch"
 _START_TORCHRUN = Path(__file__).with_name("start_torchrun.py")
 
@@ -46,7 +43,7 @@ def main() -> int:
     if (lacking := lacks(driver.python, kind.module, kind.package)) is not None:
         return _refuse(lacking)
     if not member.key:
-        print(NO_KEY.format(engine=kind.title), file=sys.stderr, flush=True)
+        return _refuse((2, NO_KEY))
     member.folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # a job with --no-folder has none yet
     cluster = kind(member, driver)
     return lead(member, cluster, command) if member.rank == 0 else join(member, cluster)

@@ -3,8 +3,7 @@
 A member connects and names its job. The response, a line of JSON, describes how to join the engine. The connection then
 stays open. The line ``over`` means that the driver has exited, and a close without it means that rank 0 is gone.
 
-The connection uses mutual TLS (`credentials`). Only a gang without a key uses plain TCP, as older releases do. The
-leader decides that for all members, so a peer cannot request it.
+The connection uses mutual TLS (`credentials`).
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ class Door:
         self._dismissed = False
         self.listener: socket.socket | None = None
         self.host = member.address
-        self._tls = meeting_context(member.key, server=True) if member.key and member.size > 1 else None
+        self._tls = meeting_context(member.key, server=True) if member.size > 1 else None
         if member.size > 1:
             self.listener = listen(member)
             self.host = self.listener.getsockname()[0]
@@ -62,12 +61,11 @@ class Door:
 
     def admit(self, welcome: dict[str, Any]) -> bool:
         """Accepts one connection, and returns whether it is a member of this attempt."""
-        assert self.listener is not None
+        assert self.listener is not None and self._tls is not None
         connection, _ = self.listener.accept()
         connection.settimeout(HELLO_SECONDS)
         with contextlib.suppress(OSError):
-            if self._tls is not None:
-                connection = self._tls.wrap_socket(connection, server_side=True)
+            connection = self._tls.wrap_socket(connection, server_side=True)
             if _line(connection) == self._greeting:
                 connection.sendall(json.dumps(welcome).encode() + b"\n")
                 self._inside.append(connection)
@@ -90,14 +88,13 @@ def listen(member: EngineMember) -> socket.socket:
 def knock(member: EngineMember) -> tuple[socket.socket, dict[str, Any]]:
     """Connects to rank 0 and returns the welcome. Retries forever: the queue stops this process if rank 0 never
     starts."""
-    tls = meeting_context(member.key, server=False) if member.key else None
+    tls = meeting_context(member.key, server=False)
     while True:
         with contextlib.suppress(OSError):
             connection = socket.create_connection((member.address, member.port), timeout=HELLO_SECONDS)
             connection.settimeout(None)
             keep_alive(connection, idle_seconds=10, interval_seconds=5, probes=3)  # detects a vanished machine in 25 s
-            if tls is not None:
-                connection = tls.wrap_socket(connection)
+            connection = tls.wrap_socket(connection)
             connection.sendall(_greeting(member))
             if line := _line(connection):
                 return connection, json.loads(line)

@@ -55,7 +55,7 @@ class Built(NamedTuple):
     ran_code: bool  # of packages or of the user, which may read any variable
     python: Python | None  # that its virtual environment needs
     width: int  # of its path
-    target: str  # see `gpu_target`; empty if it was built without a GPU, or by a release that did not record it
+    target: str  # see `gpu_target`; empty if it was built without a GPU, or is not recorded
 
 
 @dataclass(frozen=True)

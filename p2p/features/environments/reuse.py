@@ -68,7 +68,7 @@ class EnvironmentReuse:
         self.identity = digest(self.key, project.digest_of(None), self.variables, target)
 
     def _digest(self, built: Built) -> str:
-        """Earlier releases do not know targets. They get another digest for a result that has one, and reject it."""
+        """Digests are stored, so that of a result without a target must stay the same."""
         parts = [self._project.digest_of(built.reads), built.ran_code and (self.variables, host.toolchain())]
         if built.target not in ("", gpu_target.ANY):
             parts.append(built.target)
@@ -107,7 +107,7 @@ def built_of(cached: Cached) -> Built:
 
 
 def _encode(built: Built, expected: str) -> bytes:
-    """Earlier releases need exactly five fields. They only test whether the second is true, so it holds the target."""
+    """A note has exactly five fields. The second is false if no code ran, and otherwise the target or True."""
     fields = (built.reads, built.ran_code and (built.target or True), expected, built.python, built.width)
     return zlib.compress(msgpack.packb(fields, unicode_errors="surrogateescape"))
 

@@ -48,7 +48,7 @@ from p2p.worker.hooks import CannotStart
 from p2p.worker.launch.start_specs import memory_limit_mb
 
 REMEMBERED_SECONDS = 600.0  # how long a failure is cached
-KEPT_SECONDS = 7 * 86_400.0  # for logs, and for the folders in which earlier releases kept results
+KEPT_SECONDS = 7 * 86_400.0  # for the folder of a build, which has its log
 FOLLOW_SECONDS = 0.1
 INSTALLER_MB = 4_096  # the least memory limit for installing packages, since a job's request is for its own program
 MANY_FILES = 1_000  # the directory of such a build is deleted after its jobs have started
@@ -285,7 +285,7 @@ class BuildRuns:
         except BuildFailed as first:
             if not first.blames_inputs:
                 raise
-            # Released versions ran a setup before the inputs were in place, so it may create their paths itself.
+            # The setup may create the paths of the inputs itself.
             await self._files.run(_append, run.folder / LOG, _WITHOUT_INPUTS)
             try:
                 return await self._build(order._replace(inputs=None), run)

@@ -98,7 +98,6 @@ class MetricWatch(AttemptHook, MetricReader):
         dispatcher: DispatcherClient,
         interval_seconds: float,
         *,
-        voters_are_upgraded: Callable[[], bool] = lambda: True,
         on_ahead: Callable[[LocalJob], None] = lambda job: None,
         check_resume: Callable[[LocalJob], None] = lambda job: None,
     ) -> None:
@@ -107,12 +106,8 @@ class MetricWatch(AttemptHook, MetricReader):
         self._attempts: dict[Key, _Attempt] = {}
         self._without_metrics: dict[Key, CollectedMetrics] = {}  # finished attempts that need no collector
         self._matcher = Matcher()
-        self._voters_are_upgraded = voters_are_upgraded
         self._on_ahead = on_ahead
         self._check_resume = check_resume
-
-    def is_stored(self) -> bool:
-        return self._voters_are_upgraded()
 
     def is_metric_file(self, name: str) -> bool:
         return is_metric_file(name)
@@ -219,7 +214,7 @@ class MetricWatch(AttemptHook, MetricReader):
     async def _send_changed(self, changed: list[LiveMetrics]) -> None:
         try:
             await self._dispatcher.send_metrics(changed)
-        except (Refused, OutcomeUnknown) as error:  # there is no leader, or it runs an older release
+        except (Refused, OutcomeUnknown) as error:  # there is no leader
             log.debug("the metrics of running jobs will be sent again: %s", error)
 
     def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from coordination.queue.commands import METRICS
 from p2p.api.server.context import Context
-from p2p.cluster.releases import voters_below
 from p2p.features.experiments.early_stops import EarlyStops
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.routes import curves, reports, results
@@ -27,7 +25,6 @@ def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
         worker.allocations,
         worker.dispatcher,
         interval_seconds,
-        voters_are_upgraded=lambda: not voters_below(node.cluster, METRICS),
         on_ahead=snapshots.note_new_metrics,
         check_resume=snapshots.resume_checks.update,
     )

@@ -123,7 +123,7 @@ def _restore_queue(archive: BackupArchive, work: Path, number: int | None) -> Re
 def _found_cluster(work: Path, node: NodeId, old: ClusterId) -> ClusterId:
     """Create a journal that continues after the restored queue, and the snapshot that joining nodes download."""
     state = work / STATE
-    QueueState(str(state)).close()  # migrates the queue of an earlier release
+    QueueState(str(state)).close()  # opening brings its schema up to date
     with closing(apsw.Connection(str(state))) as db:
         db.execute("DELETE FROM nodes")  # a new machine with an old name is neither drained nor cordoned
         meta = {key: cast(int, value) for key, value in db.execute("SELECT key, value FROM meta")}

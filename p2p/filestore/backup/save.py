@@ -176,7 +176,7 @@ class Saver:
 
 
 def _distinct(parts: Parts) -> list[int]:
-    """The first part with each digest. The chunk of zeros is among them, because older releases restore from it."""
+    """The first part with each digest. The chunk of zeros is among them, because `restore` reads it for the queue."""
     numbers = list(parts.to_copy())
     if len(numbers) < len(parts):
         first_zeros = next(position for position, number in enumerate(numbers) if number != position)

@@ -131,21 +131,18 @@ class OutgoingCopies:
     def note_progress(self, root: str, node: str, response: Mapping[str, Any]) -> None:
         """Takes a response of `NodeFiles.hold`."""
         now = self._now()
-        took_bytes = response.get("took", 0)
-        size_bytes, seconds = response.get("measured", (0, 0.0))
+        took_bytes = response["took"]
+        size_bytes, seconds = response.get("measured", (0, 0.0))  # absent if the node had the tree
         for copy in self._copies:
             if (copy.root, copy.node) != (root, node):
                 continue
-            if "measured" not in response and took_bytes:  # an older release counts only whole parts
-                size_bytes = took_bytes
-                seconds = now - copy.began_at
             copy.rate = None
             if seconds >= LEAST_MEASURED_SECONDS:
                 from_all_nodes = (took_bytes - copy.took_bytes) / max(now - copy.heard_at, LEAST_MEASURED_SECONDS)
                 copy.rate = max(size_bytes / seconds, from_all_nodes, 1.0)
             copy.heard_at = now
             copy.took_bytes = took_bytes
-            copy.left_bytes = response.get("left", 0)
+            copy.left_bytes = response["left"]
         # The copies to other nodes share this node's link, which is not this target's fault.
         receivers = {node, *(copy.node for copy in self._copies if copy.rate and not copy.task.done())}
         self._network.observe_transfer(self._network.me, node, size_bytes * len(receivers), seconds)

@@ -45,16 +45,14 @@ class _Waiting(NamedTuple):
 
 class Pushes:
     """`send` posts a bundle of these roots to a node, and returns those that the node then has. It raises LinkBroken
-    and LinkRefused. `accepts` is whether a node's release takes bundles."""
+    and LinkRefused."""
 
     def __init__(
         self,
         send: Callable[[Sequence[str], str], Awaitable[Container[str]]],
-        accepts: Callable[[str], bool],
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._send = send
-        self._accepts = accepts
         self._now = now
         self._waiting: dict[str, deque[_Waiting]] = {}  # by node
         self._tasks: dict[str, asyncio.Task[None]] = {}
@@ -65,7 +63,7 @@ class Pushes:
         """Adds a small tree to the node's next bundle. Cancelling the result does not affect other callers."""
         result: asyncio.Future[Pushed] = asyncio.get_running_loop().create_future()
         now = self._now()
-        if now < self._paused_until.get(node, now) or not self._accepts(node):
+        if now < self._paused_until.get(node, now):
             result.set_result(Pushed())
             return result
         if node not in self._tasks:

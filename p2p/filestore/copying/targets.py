@@ -24,7 +24,7 @@ SILENCE_SECONDS = 120.0  # failed requests that are further apart belong to diff
 
 
 def copy_node(member: Member, now: float) -> CopyNode:
-    """What gossip says about a member. A node of an older release counts as a machine of its own."""
+    """What gossip says about a member. One that names no machine counts as a machine of its own."""
     machine = member.meta.get("machine") or f"of {member.node}"
     return CopyNode(str(machine), _risk_of(member, now), zone=str(member.meta.get("zone") or ""))
 

@@ -58,7 +58,7 @@ ASK_AT_ONCE = 1_000
 FRUITFUL_SHARE = 0.02  # if this much of a page was deleted, the next page follows in the same turn
 COMING_SECONDS = 60.0  # space is reserved for arrivals that made progress within this time
 PACKED_SECONDS = 120.0  # a new pack stays while its tree is replicated and its first jobs start
-NO_ROOM = "there is no room for"  # in the refusals of all releases
+NO_ROOM = "there is no room for"  # other nodes search a refusal for these words
 NO_LEADER = (Refused, OutcomeUnknown, TimeoutError)
 
 

@@ -123,7 +123,7 @@ def _ask_to_drop(address: Address, roots: Sequence[str]) -> None:
         try:
             for at in range(0, len(roots), DROP_AT_ONCE):
                 link.post(f"/trees/drop?roots={','.join(roots[at : at + DROP_AT_ONCE])}")
-        except LinkRefused:  # the other node runs an older release, or this one is untrusted
+        except LinkRefused:  # an untrusted node may drop only one tree at a time
             for root in roots:
                 with suppress(LinkRefused):
                     link.post(f"/trees/{root}/drop")

@@ -70,7 +70,7 @@ class Handover:
                         log.warning("leaving: the copy of the %s takes too long, and is not awaited", entry.label)
                         return
                 why = f"{node}: {answer['why']}"
-            except (LinkBroken, LinkRefused) as error:  # also from an older release
+            except (LinkBroken, LinkRefused) as error:
                 why = str(error)
         log.warning("leaving: no node takes the %s, so it will be built again (%s)", entry.label, why)
 

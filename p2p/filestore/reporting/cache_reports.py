@@ -39,11 +39,8 @@ class CacheReports:
             try:
                 if not await self._report(listings, {} if whole else self._reported, whole=whole):
                     return
-            except OutcomeUnknown:
+            except (Refused, OutcomeUnknown):
                 return
-            except Refused as error:
-                if error.status != 404:  # an older leader does not know this call
-                    return
             self._reported, self._reported_to, self._state = listings, leader, state
 
     def _listings(self) -> dict[str, ListedCacheEntry]:

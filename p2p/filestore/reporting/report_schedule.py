@@ -18,12 +18,8 @@ LARGE_BYTES = 4 << 20  # placement should learn immediately where such a tree is
 
 
 class ReportSchedule:
-    def __init__(
-        self, store: Store, may_pause: Callable[[], bool], monotonic: Callable[[], float] = time.monotonic
-    ) -> None:
-        """`may_pause` is false while the leader may run an older release, which takes a late report for a loss."""
+    def __init__(self, store: Store, monotonic: Callable[[], float] = time.monotonic) -> None:
         self._store = store
-        self._may_pause = may_pause
         self._monotonic = monotonic
         self.due = asyncio.Event()
         self._changed: set[str] = set()  # roots that were added or dropped since the last report
@@ -36,7 +32,7 @@ class ReportSchedule:
         if is_urgent or pause <= 0:
             self.due.set()
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(pause if self._may_pause() else 0, self.due.set)
+            self._timer = asyncio.get_running_loop().call_later(pause, self.due.set)
 
     def begin_report(self) -> None:
         self.cancel_timer()

@@ -75,7 +75,7 @@ def prepare(
     if storage is None:
         log.warning("job folders stay inside %s. %s", _drawback(data_dir, project), _REMEDY)
         return None
-    if (storage / OWNER).is_symlink():  # as earlier releases made it
+    if (storage / OWNER).is_symlink():
         _write_owner(storage, data_dir)
     moving = [name for name in FOLDERS if not (data_dir / name).is_symlink() or linked.get(name, storage) != storage]
     for name in moving:
@@ -149,7 +149,7 @@ def _write_owner(storage: Path, data_dir: Path) -> None:
 def _owner(storage: Path) -> Path:
     with suppress(OSError):
         return Path(os.fsdecode((storage / OWNER).read_bytes()))
-    return storage / OWNER
+    return storage / OWNER  # it may be a link
 
 
 def _places(around: Path, key: str, env: Mapping[str, str], user: JobUser | None) -> Iterator[Path]:

@@ -86,7 +86,7 @@ class SharedFolders:
         """Compares every entry with the record, and returns the new record."""
         made, now = self._unflushed.get(tree.root) or self._recorded(tree.root), _look(folder)
         if made.get(b"") != EntryStat(stat.S_IFDIR | 0o755):
-            made = {}  # older releases made read-only folders
+            made = {}  # a read-only folder is made again
         if now and made == now:
             return made
         packed = self._packed(tree)

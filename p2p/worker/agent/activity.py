@@ -25,8 +25,7 @@ def activity_of(
     """`gpu_use` is in percent. If it is None (unknown), a job with GPUs counts as busy."""
     busy = bool(job.gpus) and (gpu_use is None or gpu_use >= IDLE_BELOW)
     if sample is None:
-        reported = job.heartbeat.held_progress or _preparation(job)
-        return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=reported)
+        return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=_preparation(job))
     cpu_seconds = sample.cpu_seconds
     if job.gpus:
         if job.heartbeat.cpu_work is None:

@@ -152,7 +152,7 @@ class AttemptNotes:
         try:
             await self._dispatcher.note_attempts(self._allocations.node, time.time_ns() // 1_000_000, items)
         except Refused as error:
-            if error.status >= 500:  # a rejection, as during an upgrade, must not hold back a result
+            if error.status >= 500:  # a rejection must not hold back a result
                 raise
         for _, watch, facts in news:
             watch.sent = facts

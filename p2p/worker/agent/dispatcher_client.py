@@ -1,7 +1,7 @@
 """Calls the leader's dispatcher: directly on the leader, and otherwise as msgpack over ``POST /peer/desk/<call>``.
 
-Each `DispatcherCall` is declared once, in `DispatcherClient`, and `serve` is the leader's side. Nodes of other releases
-send and read the same messages, and an older leader responds with 404 to a call that it does not know.
+Each `DispatcherCall` is declared once, in `DispatcherClient`, and `serve` is the leader's side. Nodes of 0.6.0 send and
+read the same messages, so their forms must not change.
 
 A call in progress is aborted when the leader changes. Nothing is retried here, because only the caller knows which
 calls are safe to repeat.
@@ -14,11 +14,9 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import astuple, dataclass, fields, replace
 from functools import partial
-from itertools import chain, repeat
 from typing import Any, ClassVar, Generic, ParamSpec, TypeVar, cast
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
@@ -51,7 +49,7 @@ from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCh
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.retries import STEADY
-from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
+from coordination.scheduling.fit import GpuOffer, Offer
 from coordination.space.amounts import Space, StoreSpace
 from p2p.cluster.leader_tracker import Deposed, KnownLeader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -129,7 +127,7 @@ class VitalCall(DispatcherCall[P, R]):
 
 
 def _fields(encode: Callable[..., Body] | None = None, /, **decoders: Decode) -> _Request:
-    """A request with a key for each argument, in their order. Older workers omit some that have a default."""
+    """A request with a key for each argument, in their order. One that has a default may be omitted."""
     return _Request(
         encode or (lambda *args, **kwargs: dict(zip(decoders, args, strict=False)) | kwargs),
         lambda body: {name: decode(body[name]) for name, decode in decoders.items() if name in body},
@@ -137,7 +135,7 @@ def _fields(encode: Callable[..., Body] | None = None, /, **decoders: Decode) ->
 
 
 def _with_details(rows: str, request: _Request) -> _Request:
-    """An older leader rejects a row that has more fields, so the `details` of these rows have a key of their own."""
+    """The `details` of these rows have a key of their own."""
 
     def decode(body: Body) -> dict[str, Any]:
         arguments = request.decode(body)
@@ -185,7 +183,7 @@ def _record(kind: Callable[..., Any], *lists: str, **decoders: Decode) -> _Respo
     )
 
 
-# -- messages that have another form, most of them for the sake of older releases --------------------------------------
+# -- messages that have another form -----------------------------------------------------------------------------------
 
 
 def _encode_beats(
@@ -211,31 +209,18 @@ def _decode_beat(row: list[Any]) -> Beat:
 
 
 def _encode_kills(kills: tuple[list[AttemptId], list[AttemptId]]) -> Body:
+    """A worker of 0.6.0 requires the two lists of jobs, although it reads only the attempts."""
     stale, cancelled = ([attempt.job for attempt in some] for some in kills)
     return {"stale": stale, "cancelled": cancelled, "attempts": kills}
 
 
 def _decode_kills(response: Body, request: Body) -> tuple[list[AttemptId], list[AttemptId]]:
-    beats = request["beats"]
-    stale, cancelled = response.get("attempts") or (_oldest(beats, response[key]) for key in ("stale", "cancelled"))
+    stale, cancelled = response["attempts"]
     return [AttemptId(*attempt) for attempt in stale], [AttemptId(*attempt) for attempt in cancelled]
 
 
-def _oldest(beats: list[tuple[Any, ...]], ids: list[str]) -> list[tuple[str, int]]:
-    """Maps the job ids in an older leader's response to attempts. A node may hold two attempts of a job while the
-    fenced one is still stopping, so an id that is listed n times means the n oldest."""
-    left = sorted((job, attempt) for job, attempt, *_ in beats)
-    found = []
-    for id in ids:
-        attempt = next((attempt for attempt in left if attempt[0] == id), None)
-        if attempt is not None:
-            left.remove(attempt)
-            found.append(attempt)
-    return found
-
-
 def _shortened(item: tuple[Any, ...], later: int) -> tuple[Any, ...]:
-    """Drops up to `later` unset trailing fields, which older leaders cannot read."""
+    """Drops up to `later` unset trailing fields."""
     length = len(item)
     while length > len(item) - later and item[length - 1] is None:
         length -= 1
@@ -252,7 +237,7 @@ def _encode_results(items: tuple[AttemptDone, ...]) -> Body:
 
 
 def _encode_metrics(items: Sequence[LiveMetrics]) -> Body:
-    """The bars have a key of their own, which an older leader ignores."""
+    """The bars have a key of their own."""
     bars = {"bars": [item.bar for item in items]} if any(item.bar for item in items) else {}
     return {"items": [item[:-2] for item in items], **_details_of(items), **bars}
 
@@ -281,11 +266,11 @@ def _pin(row: list[Any] | None) -> Pin | None:
 
 
 def _encode_files(report: FilesReport) -> Body:
-    """An older leader expects seven fields, and reads only `lacking_bytes` of the node's space."""
-    body: dict[str, Any] = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": None}
+    """The row has seven fields, and the others have keys of their own."""
+    body: dict[str, Any] = {"report": report[:7], "free_bytes": report.free_bytes}
     if (space := report.space) is not None:
         amounts = [astuple(amount) for amount in (space.capacity, space.room, space.lacking)]
-        body |= {"lacking_bytes": space.lacking.bytes, "space": [*amounts, space.is_full]}
+        body["space"] = [*amounts, space.is_full]
     return {**body, "hole_bytes": dict(report.hole_bytes)} if report.hole_bytes else body
 
 
@@ -297,27 +282,25 @@ def _decode_files(body: Body) -> dict[str, FilesReport]:
 
 
 def _decode_space(body: Body) -> StoreSpace | None:
-    if body.get("space") is not None:
-        *amounts, is_full = body["space"][:4]
-        capacity, room, lacking = (Space(int(size), int(inodes)) for size, inodes in amounts)
-        return StoreSpace(capacity, room, lacking, bool(is_full))
-    return None if body.get("lacking_bytes") is None else StoreSpace(lacking=Space(int(body["lacking_bytes"])))
+    if "space" not in body:
+        return None
+    *amounts, is_full = body["space"][:4]
+    capacity, room, lacking = (Space(int(size), int(inodes)) for size, inodes in amounts)
+    return StoreSpace(capacity, room, lacking, bool(is_full))
 
 
 def _encode_offers(offers: Sequence[OfferedSnapshots]) -> Body:
-    """An older leader expects six fields."""
+    """A row has six fields."""
     return {"offers": [offer[:6] for offer in offers], "copying": [offer.is_copying for offer in offers]}
 
 
 def _decode_offers(body: Body) -> dict[str, list[OfferedSnapshots]]:
-    offers = zip(map(_SNAPSHOT_OFFER, body["offers"]), chain(body.get("copying", ()), repeat(False)), strict=False)
+    offers = zip(map(_SNAPSHOT_OFFER, body["offers"]), body["copying"], strict=True)
     return {"offers": [offer._replace(is_copying=bool(is_copying)) for offer, is_copying in offers]}
 
 
 def _decode_receipt(response: Body, request: Body) -> SnapshotReceipt:
-    return SnapshotReceipt(
-        response["serials"], response["clock_ms"], response.get("waits_ms", ()), bool(response.get("ranks"))
-    )
+    return SnapshotReceipt(response["serials"], response["clock_ms"], response["waits_ms"], response["ranks"])
 
 
 _ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)
@@ -379,7 +362,7 @@ class DispatcherClient:
                 is_delayed=bool,
             ),
         ),
-        _Response(_encode_kills, _decode_kills, ("stale", "cancelled")),
+        _Response(_encode_kills, _decode_kills, ("attempts",)),
     )
     keep = SlowCall(
         "keep",
@@ -495,12 +478,6 @@ class DispatcherClient:
         _fields(worker=str, poll=_row(following.Poll, str, int, str, _decode_serials, _each(str))),
         _record(following.FollowerNews, "offers", offers=_each(_EDITION), newer=list, late=list, must_wait=bool),
     )
-    followed = DispatcherCall(
-        "followed",
-        lambda d: d.following.sources,
-        _fields(worker=str, job=str, attempt=int, path=str),
-        _listed("sources", list, _each(_row(following.SourceSnapshot))),
-    )
 
     report_files = VitalCall(
         "files", lambda d: d.file_queries.report_files, _Request(_encode_files, _decode_files), _flag("taken")
@@ -608,7 +585,7 @@ class DispatcherClient:
         return self._capacity
 
     async def _call_with_capacity(self, call: str, body: Body, seconds: float, *required: str) -> Body:
-        """Like `_call`, and saves a ``room`` request. That follows if the call fails, or if the leader is older."""
+        """Like `_call`, and saves a ``room`` request. That follows unless the leader has read the capacity."""
         capacity = self._take_unsent_capacity()
         if capacity is None:
             return await self._call(call, body, seconds, *required)
@@ -654,7 +631,7 @@ class DispatcherClient:
             raise
         finally:
             self._claiming = False
-        self._mark = str(response.get("mark", ""))
+        self._mark = str(response["mark"])
         if response.get("has_hints"):
             self.has_hints.set()
         if response.get("summoned"):
@@ -747,7 +724,7 @@ async def serve(
 # -- capacities --------------------------------------------------------------------------------------------------------
 
 
-# The fields of the first wire format.
+# The fields inside ``room``.
 _OFFER_FIELDS = [field.name for field in fields(Offer) if field.name not in ("features", "arch", "unified_mb")]
 _GPU_FIELDS = [field.name for field in fields(GpuOffer) if field.name not in ("alone", "why", "occupied")]
 
@@ -760,7 +737,7 @@ def _update_capacity(dispatcher: Dispatcher, message: Body, limited: UntrustedCa
 
 
 def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
-    """Encodes a capacity. New fields go beside ``room``, because older leaders reject unknown fields inside it."""
+    """Encodes a capacity. New fields go beside ``room``, because a leader rejects unknown fields inside it."""
     offers = [offer for offer in (capacity.free, capacity.total) if offer is not None]
     alone = sorted({gpu.uuid for offer in offers for gpu in offer.gpus if gpu.alone})
     features = sorted(capacity.free.features)
@@ -786,9 +763,8 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
 
 def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     """Decodes `capacity_message`. Raises KeyError, TypeError or ValueError."""
-    capacity, alone = unpack_capacity(body["room"]), frozenset(body.get("alone", ()))
-    # The first two releases send no features. Only the second one sends ports.
-    features = frozenset(map(str, body.get("features", SECOND_RELEASE if "ports" in body else FIRST_RELEASE)))
+    capacity, alone = unpack_capacity(body["room"]), frozenset(body["alone"])
+    features = frozenset(map(str, body["features"]))
     unhealthy = {uuid: str(why) for uuid, why in dict(body.get("unhealthy", {})).items()}
     arch = str(body.get("arch", ""))
     unified_mb = int(body.get("unified_mb", 0))
@@ -803,7 +779,7 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
         for gpu in capacity.free.gpus
     )
     free = marked(replace(capacity.free, gpus=gpus))
-    ports = tuple(int(port) for port in body.get("ports", ()))
+    ports = tuple(int(port) for port in body["ports"])
     total = marked(capacity.total) if capacity.total is not None else None
     pool, host, left = str(body.get("pool", "")), str(body.get("host", "")), body.get("leaves_in_ms")
     leaves_in_ms = None if left is None else int(left)
@@ -817,7 +793,7 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:
-    """The capacity in its first wire format, without the fields that `capacity_message` adds."""
+    """The capacity without the fields that `capacity_message` adds."""
     return [_packed(capacity.free), _packed(capacity.total) if capacity.total is not None else None, capacity.max_jobs]
 
 
@@ -828,10 +804,7 @@ def _packed(offer: Offer) -> dict[str, Any]:
 
 
 def _packed_gpu(gpu: GpuOffer) -> dict[str, Any]:
-    packed = {name: getattr(gpu, name) for name in _GPU_FIELDS}
-    if gpu.occupied:  # an older leader then places only fractional jobs there
-        packed["share_free"] = min(gpu.share_free, (WHOLE - 1) / WHOLE)
-    return packed
+    return {name: getattr(gpu, name) for name in _GPU_FIELDS}
 
 
 def unpack_capacity(value: Any) -> WorkerCapacity:
@@ -844,4 +817,4 @@ def _offer(value: dict[str, Any]) -> Offer:
 
 
 def _gpu(value: dict[str, Any]) -> GpuOffer:
-    return GpuOffer(**{**value, "links": tuple(value.get("links", ()))})
+    return GpuOffer(**{**value, "links": tuple(value["links"])})

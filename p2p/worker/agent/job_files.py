@@ -18,7 +18,6 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.job_warnings import JobWarning
-from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.copying.awaited import TreeCopies
@@ -44,7 +43,6 @@ log = logging.getLogger(__name__)
 
 AGAIN_SECONDS = 5.0  # between retries to store outputs on a full disk
 TRIES_WITHOUT_ROOM = 7
-UPGRADE_CHECK_SECONDS = 0.5
 TRIES_WHILE_CHANGING = 3  # a process that has outlived the job may still be writing
 
 
@@ -171,17 +169,6 @@ class AttemptFiles:
         copying = [copy(root) for root in stored.roots]
         # A task would start later than the copies of other jobs and of logs, and so not share their request.
         return [await copying[0]] if len(copying) == 1 else await asyncio.gather(*copying)
-
-    async def await_upgrade(self, job: LocalJob) -> None:
-        """Waits until every voter can record files. Until then a leader would store the result without them. The files
-        stay in the attempt's folder, and the runner keeps the result."""
-        while voters := self._files.peers.voters_without_files():
-            if job.heartbeat.held_progress is None:
-                log.warning("the result of job %s waits for an upgrade of %s", job.id, ", ".join(voters))
-            job.heartbeat.held_progress = held_progress(voters)
-            await asyncio.sleep(UPGRADE_CHECK_SECONDS)
-        if job.heartbeat.held_progress is not None:
-            job.heartbeat.held_progress = b"null"
 
     async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> StoredFiles:
         """Retries for a while if the disk is full, unless the job continues elsewhere."""

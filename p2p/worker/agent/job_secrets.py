@@ -64,7 +64,7 @@ class JobSecrets:
         try:
             return await self._dispatcher.secrets_of(*job.key, self._node)
         except Refused as error:
-            if error.status in (404, 409) and error.field != "call":  # an older leader does not know the call
+            if error.status in (404, 409):
                 return error
             raise
 

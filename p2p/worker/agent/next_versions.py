@@ -45,7 +45,7 @@ class NextVersions(AttemptHook):
             return
         try:
             roots = await self._dispatcher.next_versions(self._allocations.node, names)
-        except NO_ANSWER:  # also from a leader of an older release
+        except NO_ANSWER:
             return
         missing = [root for root in roots if root not in self._tried and not self._files.store.has(root)]
         self._tried = set(roots)

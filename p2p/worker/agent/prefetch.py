@@ -16,7 +16,7 @@ import time
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
 
-from coordination.errors import Refused, in_words
+from coordination.errors import in_words
 from coordination.leader.next_hosts import MOST_PER_HOST, Hint
 from coordination.retries import SLOW
 from p2p.filestore.fetching.priorities import Priority
@@ -155,15 +155,7 @@ class Prefetcher(AttemptHook):
                 await self._withdraw(job_id)
 
     async def _hints(self) -> list[Hint]:
-        async def ask() -> list[Hint]:
-            try:
-                return await self._dispatcher.hints(self._allocations.node)
-            except Refused as error:
-                if error.status == 404:
-                    return []  # an older node has become the leader
-                raise
-
-        return await SLOW.retry_async(ask, on=NO_ANSWER)
+        return await SLOW.retry_async(lambda: self._dispatcher.hints(self._allocations.node), on=NO_ANSWER)
 
     async def _follow(self, hints: list[Hint]) -> None:
         for hint in hints:

@@ -39,16 +39,12 @@ _EXCEPTION = re.compile(r"(Error|Exception)\b")
 
 
 class QuotaFaults:
-    """Used only on the event loop. `jobs` are the node's attempts. `may_blame` is false while the leader may be of a
-    release that applies ``--no-retry-on`` only to plain exits."""
+    """Used only on the event loop. `jobs` are the node's attempts."""
 
-    def __init__(
-        self, quota: Quota, room: JobRoom, jobs: Mapping[Key, LocalJob], may_blame: Callable[[], bool], disk: FullDisk
-    ) -> None:
+    def __init__(self, quota: Quota, room: JobRoom, jobs: Mapping[Key, LocalJob], disk: FullDisk) -> None:
         self._quota = quota
         self._room = room
         self._jobs = jobs
-        self._may_blame = may_blame
         self._disk = disk
         self._looked_at = -math.inf
         self._held: dict[Key, tuple[LocalJob, AttemptReport]] = {}
@@ -80,7 +76,7 @@ class QuotaFaults:
                 held = list(self._held.values())
                 await asyncio.to_thread(self._examine, held)
                 for job, report in held:
-                    job.quota.is_exceeded = self._was_refused(report) and self._may_blame()
+                    job.quota.is_exceeded = self._was_refused(report)
                     is_new = _unix_ms(self._quota.learned_at) >= (report.started_ms or 0)
                     job.quota.was_unknown = job.quota.is_exceeded and is_new
                     del self._held[job.key]

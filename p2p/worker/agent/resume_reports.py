@@ -23,7 +23,6 @@ log = logging.getLogger(__name__)
 
 LOOK_SECONDS = 1.0
 GANG_ROUNDS = 3  # a member's warning waits this many rounds, in which another member may report that it has read
-NOT_STORED = (404, 409, 422)  # from an older leader, from one that has an older voter, and for an invalid report
 
 
 class ResumeReports:
@@ -57,18 +56,14 @@ class ResumeReports:
         for job in jobs:
             self._checks.update(job)
 
-    async def before_results(self, items: tuple[AttemptDone, ...]) -> tuple[AttemptDone, ...]:
-        """Sends what is left to report of these attempts, and returns their results. During an upgrade, the results
-        carry the warnings instead. Raises what the dispatcher raises."""
-        unsent = self._unsent(self._allocations.jobs[item.id, item.attempt] for item in items if item.attempt > 1)
+    async def before_results(self, items: Iterable[AttemptDone]) -> None:
+        """Sends what is left to report of these attempts. Raises what the dispatcher raises."""
+        jobs = (self._allocations.jobs[item.id, item.attempt] for item in items if item.attempt > 1)
         try:
-            await self._send(unsent)
+            await self._send(self._unsent(jobs))
         except Refused as error:
-            if error.status not in NOT_STORED:
+            if error.status not in (409, 422):  # a rejection must not hold back a result
                 raise
-            checks = {(check.id, check.attempt): check for check in unsent if check.saved or check.steps}
-            return tuple(_with_warning(item, checks.get((item.id, item.attempt))) for item in items)
-        return items
 
     def _unsent(self, jobs: Iterable[LocalJob]) -> list[ResumeCheck]:
         worth_sending = filter(self._has_finding, jobs)
@@ -101,14 +96,6 @@ class ResumeReports:
             self._sent.update({(check.id, check.attempt): check for check in checks})
 
 
-def _with_warning(item: AttemptDone, check: ResumeCheck | None) -> AttemptDone:
-    """The warning names no earlier files, because their snapshots are kept only once every voter is upgraded."""
-    if check is None:
-        return item
-    text = resume_warnings.text([check._replace(restored_from=0)])
-    return item.with_warning(job_warnings.CHECKPOINT_LOST(f"as {text}"))
-
-
 async def record_restore(dispatcher: DispatcherClient, job: LocalJob) -> None:
     """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
     if job.rank or not (job.preparation.resume_arguments or job.preparation.restore_warnings):
@@ -119,7 +106,7 @@ async def record_restore(dispatcher: DispatcherClient, job: LocalJob) -> None:
     try:
         await dispatcher.note_resume(*job.key, arguments, text, warnings)
     except Refused as error:
-        if error.status not in (404, 422):  # the attempt can run without the record
+        if error.status != 422:  # the attempt can run without the record
             raise
 
 

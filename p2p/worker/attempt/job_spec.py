@@ -30,7 +30,7 @@ class Shape(TypedDict):
 class Gang(TypedDict):
     rank: int
     members: list[str]  # nodes, by rank
-    addresses: NotRequired[list[str]]  # likewise; older leaders do not send them
+    addresses: list[str]  # likewise
     master_addr: str
     master_port: int
     key: NotRequired[str]
@@ -78,11 +78,11 @@ class BatchScript(TypedDict, total=False):
 class ClaimedSpec(SentFields):
     """What the leader sends with a claim (`for_worker`), or for an adopted attempt (`Dispatcher.describe`).
 
-    A key that is null or missing has its default: leaders omit defaults, and older ones lack the newer fields. Nothing
-    is validated or copied, because this is on the path of every short job.
+    A key that is null or missing has its default, because leaders omit defaults. Nothing is
+    validated or copied, because this is on the path of every short job.
     """
 
-    number: int = 0  # older leaders do not send it
+    number: int = 0
     token: int = 0
     kind: str | None = None
     group: str | None = None
@@ -95,7 +95,7 @@ class ClaimedSpec(SentFields):
     sources: Mapping[str, InputSpec] = MappingProxyType({})  # the field `from`
     inputs: Mapping[str, InputSpec] = MappingProxyType({})  # with the sources, except those at ``.``
     checkpoint: object = None  # the ``checkpoint.json`` of an earlier attempt
-    checkpoints: Sequence[SavedTree] = ()  # from nodes that predate snapshots; newest first
+    checkpoints: Sequence[SavedTree] = ()  # trees of $P2P_CHECKPOINT_DIR alone; newest first
     image_start: str = ""  # the container's directory that its working directory stands for (`image_layout`)
     confined: bool = False  # see `p2p.access.confinement`
     confined_because: str = ""  # any reason besides its owner's role; it then cannot use the cluster

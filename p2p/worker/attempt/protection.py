@@ -19,7 +19,6 @@ class Protection:
 
     def __init__(self) -> None:
         self.short_of_disk = ""  # a message, while the disks of this or other nodes keep a snapshot from being kept
-        self.last_checkpoint: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
         self._saves: list[tuple[float, int]] = []  # times, and the bytes of new files
         self._recorded_at = self._copied_at = -math.inf  # `_copied_at`: when the last copy of a save began
         self._copy_seconds, self._sending_since = 0.0, -math.inf

@@ -128,7 +128,6 @@ class Heartbeat:
     snapshots_fail: bool = False  # `job_snapshots`: the problem is an error, and not a long save
     unprotected_warning: str = ""  # `undeclared`: about large files in its working directory that no snapshot covers
     outside_warning: str = ""  # `outside_files`: likewise, outside its project
-    held_progress: bytes | None = None  # `job_files`: JSON that says why its files cannot be stored yet
     # `heartbeats` sets these.
     has_warned: bool = False  # the leader may have a warning, which it keeps until it gets an empty one
     start_reported: bool = False

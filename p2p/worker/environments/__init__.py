@@ -1,4 +1,4 @@
 """Two programs that `p2p.features.environments` runs in a build.
 
-A released node starts them by these paths, also after ``git pull`` has replaced its code, so they must not move.
+A running node starts them by these paths, also after ``git pull`` has replaced its code, so they must not move.
 """

@@ -23,7 +23,7 @@ _NCCL_CHOICE = re.compile(rb"^\s*NCCL_SOCKET_IFNAME\s*=", re.MULTILINE)
 
 def variables(gang: Gang) -> dict[str, str]:
     """Return the variables that name the interface to Gloo and NCCL, or none if no member has a route. Blocks."""
-    name = interface_towards(gang.get("addresses") or [gang["master_addr"]])  # older leaders send only the latter
+    name = interface_towards(gang["addresses"])
     if name is None:
         return {}
     # Without "=", NCCL takes the name for a prefix, so eth1 would also select eth10.

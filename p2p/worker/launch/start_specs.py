@@ -233,7 +233,7 @@ def _gang_environment(gang: Gang | None) -> dict[str, str]:
         "NODE_RANK": rank,
         "WORLD_SIZE": str(len(gang["members"])),
         "P2P_GANG_NODES": ",".join(gang["members"]),
-        **({"P2P_GANG_ADDRESSES": ",".join(map(str, gang["addresses"]))} if "addresses" in gang else {}),
+        "P2P_GANG_ADDRESSES": ",".join(map(str, gang["addresses"])),
         "P2P_GANG_KEY": gang.get("key", ""),  # for `p2p.features.engines.credentials`
     }
 

@@ -48,7 +48,6 @@ READ: Sequence[Callable[[FinishingParts, ExitBatch], ExitBatch]] = (
 # 3. In a task of its own, for an attempt that has files to store. A step may wait for as long as it needs to. It gets
 # what the earlier steps have stored, and returns that with its own additions. It must not raise.
 STORE: Sequence[Callable[[FinishingParts, LocalJob, AttemptReport, StoredFiles], Awaitable[StoredFiles]]] = (
-    steps.wait_for_upgraded_voters,
     steps.call_completion_hooks,
     steps.store_outputs,
     steps.copy_outputs,
@@ -70,9 +69,9 @@ CHECKS: Sequence[Callable[[FinishedAttempt], Iterable[JobWarning]]] = (
     checks.gang_and_rerun_differences,
 )
 
-# 5. On the event loop, just before a batch of results is sent. A step sends the leader what it must have first, and
-# returns the results. If it raises, the batch stays in the outbox.
-ANNOUNCE: Sequence[Callable[[FinishingParts, Results, Mapping[Key, AttemptReport]], Awaitable[Results]]] = (
+# 5. On the event loop, just before a batch of results is sent. A step sends the leader what it must have first.
+# If it raises, the batch stays in the outbox.
+ANNOUNCE: Sequence[Callable[[FinishingParts, Results, Mapping[Key, AttemptReport]], Awaitable[None]]] = (
     steps.report_resumption,
     steps.send_timeline_notes,
 )
@@ -117,11 +116,10 @@ class Finisher:
         outcome.outputs = stored.packed()  # last, because another thread may take it to mean that all is recorded
         then()
 
-    async def announce(self, results: Results, reports: Mapping[Key, AttemptReport]) -> Results:
+    async def announce(self, results: Results, reports: Mapping[Key, AttemptReport]) -> None:
         """Runs `ANNOUNCE`. Raises what the dispatcher raises."""
         for step in ANNOUNCE:
-            results = await step(self.parts, results, reports)
-        return results
+            await step(self.parts, results, reports)
 
     def forget(self, job: LocalJob) -> None:
         """The leader has accepted the attempt's result."""

@@ -36,7 +36,6 @@ class ExitBatch(NamedTuple):
     """Attempts that have exited. The steps of `READ` fill in the fields that have defaults."""
 
     ended: Sequence[tuple[LocalJob, AttemptReport]]
-    can_store_logs: bool  # False while some voter runs a release that stores none
     logs_seen: Container[Key]  # the attempts whose logs an earlier batch has found
     with_folder: Sequence[tuple[LocalJob, AttemptReport]] = ()
     unstored: Mapping[Key, AttemptReport] = {}  # the attempts that must wait for `STORE`
@@ -93,7 +92,7 @@ def collect_metrics(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
 
 def find_unstored_logs(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
     """The result of a short attempt without files does not wait for its logs."""
-    if parts.logs is None or not batch.can_store_logs:
+    if parts.logs is None:
         return batch
     unseen = []
     for job, report in batch.with_folder:
@@ -104,14 +103,6 @@ def find_unstored_logs(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
 
 
 # -- STORE -------------------------------------------------------------------------------------------------------------
-
-
-async def wait_for_upgraded_voters(
-    parts: FinishingParts, job: LocalJob, report: AttemptReport, stored: StoredFiles
-) -> StoredFiles:
-    if parts.files is not None:
-        await parts.files.await_upgrade(job)
-    return stored
 
 
 async def call_completion_hooks(
@@ -144,14 +135,14 @@ async def copy_outputs(parts: FinishingParts, job: LocalJob, report: AttemptRepo
 
 
 async def report_resumption(
-    parts: FinishingParts, results: tuple[AttemptDone, ...], reports: Mapping[Key, AttemptReport]
-) -> tuple[AttemptDone, ...]:
-    return results if parts.resumes is None else await parts.resumes.before_results(results)
+    parts: FinishingParts, results: Sequence[AttemptDone], reports: Mapping[Key, AttemptReport]
+) -> None:
+    if parts.resumes is not None:
+        await parts.resumes.before_results(results)
 
 
 async def send_timeline_notes(
-    parts: FinishingParts, results: tuple[AttemptDone, ...], reports: Mapping[Key, AttemptReport]
-) -> tuple[AttemptDone, ...]:
+    parts: FinishingParts, results: Sequence[AttemptDone], reports: Mapping[Key, AttemptReport]
+) -> None:
     if parts.notes is not None:
         await parts.notes.before_results((reports[result.id, result.attempt], result.ok) for result in results)
-    return results

@@ -141,21 +141,18 @@ class ResultOutbox:
         if not keys:
             return ()
         ended = [(self._allocations.jobs[key], self._reports[key]) for key in keys]
-        can_store_logs = self._logs is not None and self._logs.is_possible()
-        batch, items = await asyncio.to_thread(self._read, ExitBatch(ended, can_store_logs, self._logs_seen))
+        batch, items = await asyncio.to_thread(self._read, ExitBatch(ended, self._logs_seen))
         for report in batch.unstored.values():
             self._save_files(report)
         if self._logs is not None:
             self._save_logs(self._logs, batch.logs, keys)
         for key in filter(self._reports.__contains__, batch.unread):
             self._reports[key] = self._reports.pop(key)  # behind the others
-        if any(item.metrics for item in items) and not self._finisher.parts.hooks.metrics.is_stored():
-            items = tuple(item._replace(metrics=None) for item in items)
         return items
 
     async def _send(self, items: tuple[AttemptDone, ...], runner: RunnerClient) -> None:
         keys = [(item.id, item.attempt) for item in items]
-        items = await self._finisher.announce(items, self._reports)
+        await self._finisher.announce(items, self._reports)
         self._before_send()
         answers = await self._dispatcher.finish(items)
         refused = sum(answer is not None for answer in answers)

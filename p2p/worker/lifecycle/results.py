@@ -102,7 +102,6 @@ def result_of(
         gpu_memory_mb=allocations.smallest_gpu_mb(job),
         checkpoint=checkpoint,
         outputs=outcome.outputs or None,
-        saved=job.protection.last_checkpoint or None,
         metrics=None if job.rank else metrics.summary(result),
         details=details,
     )

@@ -17,6 +17,4 @@ Read `watcher` first, which takes the snapshots of one attempt:
 Those modules block. `job_snapshots` schedules them, and `snapshot_copies` gets each snapshot to another node.
 `restoring` and `restore` bring a snapshot back, and `resume_check` observes whether the program uses it.
 docs/internals/snapshots.md explains the design.
-
-Snapshots need journal level 8. While a voter lacks it, the worker records only rank 0's ``$P2P_CHECKPOINT_DIR``.
 """

@@ -118,7 +118,7 @@ class EarlierState:
 
     def _is_created_last(self, drafts: Set[bytes], others: Listing) -> bool:
         """Equal times prove no order. One exception is a draft's directory, which its creation has changed. The other
-        is ``X`` beside ``X.tmp``, with any new directories, because programs of release 0.4.0 rely on that."""
+        is ``X`` beside ``X.tmp``, with any new directories, because a program writes ``X`` before its next draft."""
         births: list[int] = self._places.job.act(list, map(birth_time_ns, map(self._places.locate, drafts)))
         born_ns = min(births)
         parents = set(map(parent_of, drafts))

@@ -18,10 +18,9 @@ from signal import SIGKILL
 from typing import Any, TypeVar
 
 from coordination.causes import IDLE, STOPPED_EARLY
-from coordination.errors import Refused
 from coordination.job_warnings import JobWarning
 from coordination.leader.snapshots.offers import FUTILE
-from coordination.queue.commands import UNSPENT, Began
+from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from coordination.retries import SLOW
 from p2p.filestore.freeing.keeper import NO_ROOM
@@ -70,7 +69,6 @@ CATCH_UP_SECONDS = 0.1  # between two checks
 STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
 GANG_OVERDUE_SECONDS = 120.0
-PREDATES_SNAPSHOTS = (404, 409)  # the status from an older leader, and from one that has an older voter
 # The job has not failed, and may continue elsewhere. A released attempt finishes as "cancelled" or "stale".
 STOPPED_FOR = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}
 ASKED_FOR = STOPPED_FOR | {"timeout", STOPPED_EARLY, IDLE}
@@ -359,32 +357,13 @@ class JobSnapshots:
     async def _offer(self, attempts: Sequence[_Attempt]) -> None:
         now = time.monotonic()
         offers = [attempt.copies.offer(now)._replace(is_copying=attempt.is_copying) for attempt in attempts]
-        try:
-            serials, clock_ms, waits_ms, _ = await self._files.leader.offer_snapshots(offers)
-            self._leader_clock = clock_ms / 1000 - time.monotonic()
-            for attempt, wait_ms in zip(attempts, waits_ms, strict=False):
-                attempt.held_until, attempt.is_futile = time.monotonic() + wait_ms / 1000, wait_ms == FUTILE
-        except Refused as error:
-            if error.status not in PREDATES_SNAPSHOTS:
-                raise
-            await self._keep_as_checkpoints([attempt for attempt in attempts if attempt.copies.is_unrecorded])
-            serials = [offer.candidates[-1].serial for offer in offers]
-        for attempt, serial in zip(attempts, serials, strict=True):
+        receipt = await self._files.leader.offer_snapshots(offers)
+        self._leader_clock = receipt.clock_ms / 1000 - time.monotonic()
+        for attempt, serial, wait_ms in zip(attempts, receipt.serials, receipt.waits_ms, strict=True):
+            attempt.held_until, attempt.is_futile = time.monotonic() + wait_ms / 1000, wait_ms == FUTILE
             attempt.offered_at = now
             if attempt.copies.note_recorded(serial) and not attempt.job.ended:
                 self._spawn(attempt.copies.discard_old(), attempt.job)
-
-    async def _keep_as_checkpoints(self, attempts: Sequence[_Attempt]) -> None:
-        """For voters that predate snapshots. An attempt's last checkpoint is sent with its result."""
-        items = []
-        for attempt in attempts:
-            job, saved = attempt.job, attempt.copies.as_checkpoint()
-            if job.ended:
-                job.protection.last_checkpoint = saved
-            elif saved is not None:
-                items.append(Began(*job.key, job.started_ms or 0, None, saved))
-        if items:
-            await self._files.leader.keep(self._node, tuple(items))
 
     # -- for the folders that other components follow ------------------------------------------------------------------
 
@@ -513,20 +492,7 @@ class JobSnapshots:
             return
         if taken.snapshot is not None and taken.snapshot.needs_ranking:
             await self._offer_unrecorded(attempt)  # it may rank first, and the doubtful one would replace its offer
-            if not await self._does_leader_rank():
-                return
         await attempt.copies.add(taken, partial(self._offer_unrecorded, attempt), is_final=True)
-
-    async def _does_leader_rank(self) -> bool:
-        async def ask() -> bool:
-            try:
-                return (await self._files.leader.offer_snapshots([])).ranks
-            except Refused as error:
-                if error.status in PREDATES_SNAPSHOTS:
-                    return False
-                raise
-
-        return await SLOW.retry_async(ask, on=NO_ANSWER)
 
     def has_recorded(self, job: LocalJob) -> bool:
         """Whether the leader has recorded a snapshot of this attempt, and this node has its newest one apart from the

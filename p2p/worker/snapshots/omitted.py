@@ -32,7 +32,7 @@ def note_given(job: LocalJob, paths: Collection[bytes]) -> None:
 
 
 def given_to(job: LocalJob) -> Set[bytes] | None:
-    """The paths of a listing. None if an older release has started the attempt, or the job has removed the record."""
+    """The paths of a listing. None if the attempt's folder has no record, which the job may have removed."""
     with suppress(TypeError):
         return frozenset(read_manifest(job.folder / FILE))
     return None

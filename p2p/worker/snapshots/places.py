@@ -30,9 +30,7 @@ from p2p.worker.workspace import ignored_copies, image_layout
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 RECEIVED = b"received/"  # likewise, the start of the paths of `received`
-UNRETURNED = (
-    b"unreturned/"  # likewise, before each of `SnapshotPlaces.unreturned`, so that clients and older nodes ignore it
-)
+UNRETURNED = b"unreturned/"  # likewise, before each of `SnapshotPlaces.unreturned`, so that clients ignore it
 _NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
 _OF_NODE_LOGS = frozenset(name for name in _NOT_SOURCE if name.endswith(b".log.written"))
 _OF_ENVIRONMENT = frozenset(map(os.fsencode, OF_ENVIRONMENT))

@@ -64,8 +64,8 @@ class Contents:
     received: dict[bytes, Entry] = field(default_factory=dict)  # of this member; see `ReceivedPieces`
     own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
     other_paths: list[str] = field(default_factory=list)  # of the other members
-    has_project: bool = False  # a node of an older release leaves out the place above the job's start
-    statuses: dict[bytes, FileStatus] = field(default_factory=dict)  # a snapshot of an older release has none
+    has_project: bool = False  # without it, the snapshot leaves out the place above the job's start
+    statuses: dict[bytes, FileStatus] = field(default_factory=dict)  # a snapshot may have none
     order: dict[bytes, tuple[int, ...]] = field(default_factory=dict)  # of the ctimes; see `statuses.order_of`
     flaws: dict[bytes, Flaw] = field(default_factory=dict)  # of all members, as each gets the files of the others
     omitted: set[bytes] = field(default_factory=set)  # likewise; see `OmittedFiles.changed`
@@ -146,7 +146,7 @@ def _add_member(contents: Contents, member: int, entries: Mapping[bytes, Entry],
 
 
 def checkpoint_contents(tree: Tree, rank: int) -> Contents:
-    """The contents for a tree of $P2P_CHECKPOINT_DIR alone, as nodes before snapshots recorded it for rank 0."""
+    """The contents for a tree of $P2P_CHECKPOINT_DIR alone, which a claim lists in ``checkpoints``. It is rank 0's."""
     contents = Contents()
     for entry in tree.entries:
         contents.add(entry._replace(path=CHECKPOINTS + b"/" + (entry.path or b"file")), None)
@@ -225,7 +225,7 @@ class Restore:
         return statuses.set_in_order((key, self._wanted(path, contents)) for path, key in keys.items())
 
     def _wanted(self, path: bytes, contents: Contents) -> WantedFileTimes:
-        """In a snapshot of an older release, a file may be read-only only because the store had linked it."""
+        """A file without a status may be read-only only because the store had linked it."""
         kind = stat.S_IFMT(contents.entries[path].mode) if path in contents.entries else stat.S_IFDIR
         location, mtime_ns = self._places.locate(path), contents.times[path]
         if (status := contents.statuses.get(path)) is None:

@@ -17,7 +17,6 @@ from typing import NamedTuple
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import first_of
 from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnapshots
-from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.copies import Completion, transience
 from p2p.filestore.copying import bundles
@@ -186,11 +185,6 @@ class SnapshotCopies:
             for serial, (snapshot, at, period, *_) in self._copied
         )
         return OfferedSnapshots(*self._job.key, self._job.rank, self._job.nodes, self._job.ended, candidates)
-
-    def as_checkpoint(self) -> bytes | None:
-        """The newest snapshot for voters that predate snapshots: they record rank 0's $P2P_CHECKPOINT_DIR alone."""
-        snapshot = self._copied[-1].taken.snapshot if self._copied and not self._job.rank else None
-        return Saved(snapshot.name, *snapshot.checkpoints).packed() if snapshot and snapshot.checkpoints else None
 
     def note_recorded(self, serial: int) -> bool:
         """Returns whether `serial` is newly recorded."""

@@ -17,7 +17,7 @@ from tests.support.cli import DONE
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms import kernels
-from tests.support.platforms.builds import FOURTH_RELEASE, THIRD_RELEASE, node_prefix
+from tests.support.platforms.builds import THIRD_RELEASE, node_prefix
 from tests.support.platforms.programs import needs
 
 TOKEN = "a-token-that-only-tests-have"
@@ -115,24 +115,3 @@ def test_way_out_raises_an_alert_and_why_names_it(tmp_path):
         job = done(node, "submit", "--no-cwd", "--", "true", token=member).out.strip()
         node.wait_for(job, "completed")
         assert "leave its confinement through D-Bus" in done(node, "why", job, token=member).out
-
-
-@pytest.mark.campaign("versions")
-@pytest.mark.parametrize("kernel", [kernels.UBUNTU_22_04, kernels.UBUNTU_22_04_HWE], ids=lambda kernel: kernel.name)
-def test_sockets_stay_closed_while_the_runner_of_0_3_0_remains(cluster, tmp_path, kernel):
-    needs("gcc")
-    node = cluster.make("n1", prefix=node_prefix(FOURTH_RELEASE, tmp_path / "release"))
-    node.environment = {"LD_PRELOAD": str(kernel.library(tmp_path))}
-    node.start()
-    member = done(node, "--json", "cluster", "users", "add", "ann").json["token"]
-    earlier = done(node, "submit", "--no-cwd", "--cpus", "0", "--", "sleep", "100000", token=member).out.strip()
-    node.wait_for(earlier, "running")
-    node.kill()
-    node.prefix = []
-    node.start()
-    script = f"mkdir a b; touch a/file; ln a/file b; test ! -S {tmp_path}/s; echo ready; exec sleep 100000"
-    with socket.create_server(f"{tmp_path}/s", family=socket.AF_UNIX):
-        job = done(node, "submit", "--no-cwd", "--cpus", "0", "--", "sh", "-ec", script, token=member).out.strip()
-        wait_until(lambda: "ready" in done(node, "logs", job).out)
-        assert done(node, "exec", job, "--", "sh", "-c", f"cat {tmp_path}/token || true", token=member).out == ""
-    assert [node.wait_for(job_id, "running")["attempt"] for job_id in (earlier, job)] == [1, 1]

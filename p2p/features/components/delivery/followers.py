@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from weakref import WeakValueDictionary
 
-from coordination.errors import Refused
 from coordination.job_warnings import NOT_DELIVERED, first_of
 from coordination.leader.components.following import LATE_SECONDS, FolderOffer, FollowerNews, Poll, StateOrigin
 from p2p.features.components.delivery.followed_folder import FollowedFolder
@@ -152,15 +151,7 @@ class _Follower:
         has = {name: offer.serial for name, offer in self._has.items()}
         has |= {offer.name: offer.serial for coming in self._coming.values() for offer in coming.offers}
         poll = Poll(*self._job.key, self._path, has, list(self._coming))
-        try:
-            return await self._leader.editions(self._files.node, poll)
-        except Refused as error:
-            if error.status != 404:
-                raise
-        if self._coming:  # an older leader keeps trees only until the next call
-            return FollowerNews()
-        offers = map(FolderOffer.of, await self._leader.followed(self._files.node, *self._job.key, self._path))
-        return FollowerNews([offer for offer in offers if has.get(offer.name) != offer.serial])
+        return await self._leader.editions(self._files.node, poll)
 
     def _note(self, news: FollowerNews) -> None:
         self._late = news.late
@@ -268,6 +259,6 @@ class _Follower:
                 yield coming.obstacle or f"{offer.largest or 'a file'} is still being downloaded"
         for since in self._withheld.values():
             if late := [shown(name) for name, at in since.items() if at <= limit]:
-                yield f"{late[0]} is open, and its source is down or a node needs an upgrade"
+                yield f"{late[0]} is open, and its source is down"
         for skipped in self._skipped.values():
             yield from skipped

@@ -123,7 +123,7 @@ class ReceivedFolders(ReceivedPieces):
                 self._job.act(folder.ledger.record, {}, serials)
 
     def _restore(self, entries: Mapping[bytes, Entry], edited: Mapping[str, Set[bytes]]) -> None:
-        if INDEX not in entries:  # the snapshot is from an earlier release
+        if INDEX not in entries:  # the snapshot has no followed folders
             return
         pieces = {FilePiece(entry.size, entry.content) for entry in entries.values() if entry.is_file}
         try:

@@ -187,7 +187,7 @@ class _Publisher:
 
     async def _announce(self) -> None:
         async with self._announcing:
-            with suppress(*NO_ANSWER):  # also from an older leader, whose followers get snapshots
+            with suppress(*NO_ANSWER):
                 receipt = await self._leader.announce_edition(self._files.node, self._announcement())
                 self._tickets.append((time.monotonic(), receipt.ticket))
                 self._number_at_leader = receipt.number

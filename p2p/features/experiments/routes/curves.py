@@ -193,7 +193,7 @@ async def reported(
     request: web.Request, job: str, attempt: int, node: str, wanted: SampleWindow | None = None
 ) -> Reported | str:
     """Returns an attempt's reports, or why they are unavailable. Without a window, the samples may be thinned for a
-    chart. A node of an earlier release always returns all samples."""
+    chart."""
     node_context = context(request)
     is_away = node != node_context.settings.node_id and stored_logs.is_away(node_context, node)
     problems = {}
@@ -237,15 +237,10 @@ async def _from_node(
     if not node_context.cluster.knows(node):
         return "the node has gone"
     try:
-        path = f"/peer/progress/{quote(job, safe='')}/{attempt}"
-        try:
-            response = await ask(node_context, node, f"{path}?{_query(wanted)}", seconds=ASK_SECONDS, shape=_Sent)
-        except PeerRefused as error:
-            if error.status != 422:
-                raise
-            response = await ask(node_context, node, path, seconds=ASK_SECONDS, shape=_Sent)  # an earlier release
+        path = f"/peer/progress/{quote(job, safe='')}/{attempt}?{_query(wanted)}"
+        response = await ask(node_context, node, path, seconds=ASK_SECONDS, shape=_Sent)
         samples = [ReportedSample(at, numbers) for at, numbers in response["samples"]]
-        return Reported(samples, response["last"], tuple(response.get("gaps", ())))
+        return Reported(samples, response["last"], tuple(response["gaps"]))
     except PeerRefused:
         return "it is not kept any more"
     except (PeerUnreachable, Refused):

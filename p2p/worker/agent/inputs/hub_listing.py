@@ -54,7 +54,7 @@ class HubListing(NamedTuple):
         return file.path.removeprefix(self.inside).removeprefix("/")
 
     def mark(self) -> str:
-        """A hash of the files, and a `remote_fetch.Revision`. Nodes of all releases must compute the same."""
+        """A hash of the files, and a `remote_fetch.Revision`. Marks are stored, so the hash must never change."""
         top = self.location.top
         versions = {f"{top}/{file.path}": {"size": file.size, "blob_id": file.blob_id} for file in self.files}
         revision = [self.location.cache_folder, self.location.revision, self.commit, self.inside]
@@ -66,6 +66,6 @@ def have_same_files(mark: str, other: str) -> bool:
 
 
 def commit_of(mark: str) -> str:
-    """Empty for the mark of an older release."""
+    """Empty for a mark that has only the hash."""
     revision = mark.partition(" ")[2]
     return str(json.loads(revision)[2]) if revision else ""

@@ -28,7 +28,7 @@ UNWANTED_SECONDS = 30.0  # a download for another node is cancelled if that node
 
 
 class NotHelped(Unavailable):
-    """`causes` are those of the helpers' `DownloadFailed`. An older release reports ""."""
+    """`causes` are those of the helpers' `DownloadFailed`."""
 
     def __init__(self, message: str, causes: set[str]) -> None:
         super().__init__(message)
@@ -85,9 +85,7 @@ class Helpers:
         """The response is empty while the node is at work."""
         try:
             return await self._files.ask(node, PATH, body)
-        except LinkRefused as error:
-            return {"problem": "it runs an older release" if error.status in (404, 405) else str(error)}
-        except LinkBroken as error:
+        except (LinkBroken, LinkRefused) as error:
             return {"problem": str(error)}
 
 

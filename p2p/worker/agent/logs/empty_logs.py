@@ -28,7 +28,7 @@ class EmptyLogs:
     """Use on the event loop, except for `item_of`."""
 
     def __init__(self, record: Callable[[list[AttemptLog]], Awaitable[None]]) -> None:
-        """`record` waits for a leader, and raises Refused if the leader does not record empty logs."""
+        """`record` waits for a leader, and raises Refused if the leader rejects the record."""
         self._record = record
         self._boot_ms = psutil.boot_time() * 1000
         self._items: dict[Key, AttemptLog] = {}
@@ -61,7 +61,7 @@ class EmptyLogs:
         while batch := list(islice(items, BATCH_ATTEMPTS)):
             try:
                 await self._record(batch)
-            except Refused as error:  # a voter runs an older release
+            except Refused as error:
                 log.debug("%d empty logs are not recorded: %s", len(batch), error)
             for item in batch:
                 self._items.pop((item.id, item.attempt), None)

@@ -7,8 +7,7 @@ A running attempt's logs are first copied after 10 to 15 s, and then every 30 s 
 from 3 s on. A batch follows its results by 1 to 2 s, and those logs are lost if the machine fails in between.
 
 If no other node takes a copy, the tree is recorded with one, the job gets a warning, and the leader arranges another
-when it can. If the store is full, the result does not wait, and storing is retried for `GIVE_UP_SECONDS`. Nothing is
-stored while a voter lacks journal level 9, and empty logs need level 16.
+when it can. If the store is full, the result does not wait, and storing is retried for `GIVE_UP_SECONDS`.
 """
 
 from __future__ import annotations
@@ -107,13 +106,11 @@ class JobLogs:
         files: NodeFiles,
         allocations: Allocations,
         record: Record,
-        is_possible: Callable[[], bool],
         stream_bytes: int | None = None,
     ) -> None:
-        """`record` records a tree at the leader. `is_possible` returns whether all voters support that.
-        `stream_bytes` limits what is stored of each log."""
+        """`record` records a tree at the leader. `stream_bytes` limits what is stored of each log."""
         self._stream_bytes = stream_bytes
-        self._files, self._allocations, self._record, self.is_possible = files, allocations, record, is_possible
+        self._files, self._allocations, self._record = files, allocations, record
         self._pending = PendingLogs(files.store.folder / "pending-logs")
         self.empty = EmptyLogs(partial(self._record_patiently, EMPTY))
         self._tasks: dict[Key, _Task] = {}
@@ -254,7 +251,7 @@ class JobLogs:
         jobs, now = self._allocations.jobs, time.monotonic()
         self._periodic = {key: last for key, last in self._periodic.items() if key in jobs or key in self._tasks}
         due = [job for job in jobs.values() if job.is_running and (everything or self._is_due(job))]
-        if not due or not self.is_possible():
+        if not due:
             return
         written = await asyncio.to_thread(lambda: [written_in(job.directory) for job in due])
         for job, files in zip(due, written, strict=True):
@@ -278,8 +275,7 @@ class JobLogs:
         except Exception as error:
             is_expected = isinstance(error, OSError | Missing | Refused)
             log.warning("the logs of %d attempts are not stored yet: %s", len(batch), error, exc_info=not is_expected)
-            if not isinstance(error, Refused):  # the leader runs an older release, which does not store logs
-                self._warn(batch, f"they could not be stored ({error}), so only {self._allocations.node} had them")
+            self._warn(batch, f"they could not be stored ({error}), so only {self._allocations.node} had them")
             if awaited := [attempt.task.source for attempt in batch if attempt.task.waiters]:
                 await asyncio.to_thread(self._pending.add, awaited)  # their results no longer wait
             batch = self._postpone(batch)
@@ -342,7 +338,7 @@ class JobLogs:
             return writer.finish(now_ns, self._files.make_room), items
 
     async def _record_patiently(self, root: str, items: list[AttemptLog]) -> None:
-        """Waits for a leader, as results do. Raises Refused if the leader does not store logs."""
+        """Waits for a leader, as results do. Raises Refused if the leader rejects the record."""
 
         def is_transient(error: Exception) -> bool:
             return error.status in _NOT_NOW if isinstance(error, Refused) else isinstance(error, NO_ANSWER)

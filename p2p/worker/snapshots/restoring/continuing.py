@@ -85,7 +85,7 @@ def _unreturned(places: SnapshotPlaces, earlier: Contents) -> set[bytes]:
 def _described(tree: Tree, store: Store) -> ProjectManifest:
     entries = {entry.path: entry for entry in tree.entries}
     if not entries.keys() >= {manifest.PATH, PATH}:
-        raise BadTree("the node of the earlier run had an older release")
+        raise BadTree("the snapshot of the earlier run does not describe its project")
     return ProjectManifest.unpacked(read_object(entries[PATH], store))
 
 

@@ -44,7 +44,7 @@ BORROWED_FILE = "borrowed"  # in the attempt's folder, so that it outlasts a res
 
 
 class _Source(NamedTuple):
-    """`roots` are keyed by rank. `is_checkpoint`: a node that predates snapshots recorded it. `of_gang` is set if
+    """`roots` are keyed by rank. `is_checkpoint`: see `checkpoint_contents`. `of_gang` is set if
     `roots` has only this member's tree, and has the paths of all members."""
 
     roots: Mapping[int, str]
@@ -137,7 +137,7 @@ def _lay_out_earlier(
 
 
 def _read_back(job: LocalJob, contents: Contents) -> None:
-    """See `p2p.worker.snapshots.volume`. A file of an older release's snapshot is writable, unless it was uploaded
+    """See `p2p.worker.snapshots.volume`. A file without a status is writable, unless it was uploaded
     read-only."""
     volume = AttemptVolume(job)
     written = {}

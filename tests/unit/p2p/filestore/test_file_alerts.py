@@ -111,7 +111,7 @@ async def test_new_leader_keeps_the_alert_while_it_waits_for_file_reports(watch:
     watch.leader.dispatcher.files.forget("n3")
     assert await watch.look() and watch.loop.short is None, "n3 has not reported its files yet"
     watch.leader.clock.advance(round(GATHER_SECONDS * 1000))
-    assert await watch.look() and watch.loop.short == 2, "n3 runs an older release"
+    assert await watch.look() and watch.loop.short == 2, "n3 is not awaited any longer"
 
 
 async def test_files_that_stay_over_their_disk_share_raise_an_alert(watch: Watch) -> None:
@@ -124,12 +124,7 @@ async def test_files_that_stay_over_their_disk_share_raise_an_alert(watch: Watch
     assert await watch.look() == {}
 
 
-@pytest.mark.parametrize(
-    ("cause", "flags"),
-    [("any words", {"snapshots_failing": True}), ("no snapshot can be taken: there is no room", {})],
-    ids=["flag", "older worker"],
-)
-async def test_snapshots_that_keep_failing_raise_an_alert_until_one_succeeds(watch: Watch, cause, flags) -> None:
+async def test_snapshots_that_keep_failing_raise_an_alert_until_one_succeeds(watch: Watch) -> None:
     def report(job: str, problem: str, **more: bool) -> None:
         progress = json.dumps({"checkpoint_error": problem, **more})
         watch.leader.dispatcher.leases.by_job[job].progress = progress.encode()
@@ -139,11 +134,11 @@ async def test_snapshots_that_keep_failing_raise_an_alert_until_one_succeeds(wat
     for job in ("full", "saving"):
         watch.leader.give(job, "n2")
     await watch.leader.turn()
-    report("full", cause, **flags)
+    report("full", "any words", snapshots_failing=True)
     report("saving", "the newest files are in no snapshot yet, because 'model.pt' keeps changing")
     assert await watch.look() == {}
     _, message = (await watch.look(after=UNPROTECTED_SECONDS))["snapshots_failing"]
-    assert f"work of full: on n2, {cause}" in message
+    assert "work of full: on n2, any words" in message
     watch.loop = watch.another()
     assert "snapshots_failing" in await watch.look()
     report("full", "")

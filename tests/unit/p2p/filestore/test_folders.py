@@ -113,7 +113,7 @@ def test_shared_folder_hard_links_the_objects_and_is_created_once(tmp_path: Path
         assert path.is_symlink() or path.stat().st_mode & 0o222 == 0o200
 
 
-def test_read_only_shared_folder_of_an_older_release_becomes_writable(tmp_path: Path) -> None:
+def test_read_only_shared_folder_becomes_writable(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     written(tmp_path / "source", {"sub/f": b"content"})
     tree = store.tree(held(store, tmp_path / "source"))

@@ -33,7 +33,7 @@ class Node:
         self.led = SimpleNamespace(leader=SimpleNamespace(node="n2", term=1))
         self.cache_reports = SimpleNamespace(send=lambda: asyncio.sleep(0))
         self.space = SimpleNamespace(look=lambda is_new_leader: asyncio.sleep(0))
-        self.reports = ReportSchedule(self, lambda: True, lambda: self.now)
+        self.reports = ReportSchedule(self, lambda: self.now)
         self.loop = FileReportLoop(self, self.led, "n1")  # type: ignore[arg-type]
 
     def take_changes(self):

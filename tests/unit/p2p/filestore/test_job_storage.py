@@ -22,7 +22,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def data(home: Path) -> Path:
-    """The data folder of an earlier release, in a checkout, with one attempt."""
+    """A data folder in a checkout, which still contains the folder of one attempt."""
     (home / "checkout/.git").mkdir(parents=True)
     data = home / "checkout/data/n1"
     for name in (*FOLDERS, "jobs/a.1"):
@@ -147,7 +147,7 @@ def test_jobs_do_not_leave_their_disk_because_of_credentials(
     assert "beside the node's credentials" in caplog.text
 
 
-def test_link_from_the_storage_of_an_earlier_release_to_the_data_folder_is_replaced(data: Path, home: Path) -> None:
+def test_link_from_the_storage_to_the_data_folder_is_replaced(data: Path, home: Path) -> None:
     owner = prepare(data, home).parent / job_storage.OWNER
     owner.unlink()
     owner.symlink_to(data)

@@ -163,7 +163,7 @@ async def test_linked_file_of_a_job_is_never_shared(node):
     source = node.source(model="ab")
     id, of_job = source.tree.entries[0].object, node.folder / "0/folder/model"
     arrival = node.store.receive(source.tree)
-    arrival.path_of(id).hardlink_to(of_job)  # as release 0.4.0 leaves it
+    arrival.path_of(id).hardlink_to(of_job)
     arrival.touched_at = 0
     of_job.chmod(0o644)
     of_job.write_bytes(content("zz"))

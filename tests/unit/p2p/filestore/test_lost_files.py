@@ -75,13 +75,6 @@ async def test_outputs_on_a_node_that_is_away_are_not_lost(watch: Watch) -> None
         await watch.leader.dispatcher.operator.retry("train", key="")
 
 
-async def test_completed_job_is_not_retried_while_a_voter_is_older(watch: Watch) -> None:
-    survey(watch, LOST, OUTPUT)
-    watch.leader.dispatcher.level = lambda: c.KEEPING - 1
-    with pytest.raises(Refused, match="upgrade"):
-        await watch.leader.dispatcher.operator.retry("train", key="")
-
-
 async def test_lost_inputs_matter_only_to_jobs_that_would_start(watch: Watch) -> None:
     survey(watch, LOST, INPUT)
     assert await watch.look() == {}

@@ -26,7 +26,7 @@ async def test_disk_reads_proceed_while_all_transfers_are_blocked(
     def wait(*arguments: object) -> dict[str, bool]:
         begun.append(arguments)
         go_on.wait(HUNG)
-        return {"has": True}
+        return {"has": True, "left": 0, "took": 0}
 
     monkeypatch.setattr(NodeFiles, "_post", wait)
     monkeypatch.setattr(Fetches, "_download", wait)

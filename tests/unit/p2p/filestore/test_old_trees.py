@@ -17,7 +17,7 @@ from p2p.filestore.freeing import old_trees
         ((), ["/trees/drop?roots=a,b"]),
         (("/trees/drop", "/trees/a/drop"), ["/trees/drop?roots=a,b", "/trees/a/drop", "/trees/b/drop"]),
     ],
-    ids=["this release", "older release"],
+    ids=["trusted", "untrusted"],
 )
 async def test_node_is_asked_once_for_all_unneeded_trees_unless_it_refuses(monkeypatch, refused, expected):
     posted = []
@@ -25,7 +25,7 @@ async def test_node_is_asked_once_for_all_unneeded_trees_unless_it_refuses(monke
     def post(path):
         posted.append(path)
         if path.startswith(refused):
-            raise LinkRefused(405, "no such route")
+            raise LinkRefused(403, "not allowed")
 
     monkeypatch.setattr(old_trees, "Link", lambda address: SimpleNamespace(post=post, close=lambda: None))
     files = SimpleNamespace(

@@ -21,9 +21,8 @@ FULL = -1
 class Sender:
     """Copies a tree to the first node. The nodes download at these `rates`, and share the sender's `uplink`."""
 
-    def __init__(self, uplink=math.inf, is_released=False, **rates):
+    def __init__(self, uplink=math.inf, **rates):
         self.uplink = uplink
-        self.is_released = is_released
         self.rates = rates
         self.seconds = 0
         self.asked = []
@@ -44,8 +43,9 @@ class Sender:
                 seconds += 1
                 took += min(self.rates[node], self.uplink / len(self.receiving))
                 if took and seconds % 3 == 0:
-                    measured = {} if self.is_released else {"measured": (took, seconds)}
-                    self.copies.note_progress(root, node, {"took": took, "left": SIZE - took, **measured})
+                    self.copies.note_progress(
+                        root, node, {"took": took, "left": SIZE - took, "measured": (took, seconds)}
+                    )
         finally:
             self.receiving.remove(node)
         return ""
@@ -70,9 +70,8 @@ def _no_real_waits(monkeypatch):
     monkeypatch.setattr("p2p.system.tasks.LOOK_SECONDS", 0)
 
 
-@pytest.mark.parametrize("is_released", [False, True])
-async def test_slow_copy_moves_and_its_rate_is_remembered(is_released):
-    sender = Sender(is_released=is_released, a=SLOW, b=FAST)
+async def test_slow_copy_moves_and_its_rate_is_remembered():
+    sender = Sender(a=SLOW, b=FAST)
     assert await sender.send() == ("b", "")
     assert SLOW <= sender.network.rate("me", "a") <= 2 * SLOW
 

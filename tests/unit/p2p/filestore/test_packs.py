@@ -121,8 +121,8 @@ def test_arrival_into_packs_resumes_with_the_parts_that_are_intact(tmp_path: Pat
     assert receive(store, source).verify(source.tree.root)
 
 
-def test_arrival_that_an_older_release_began_is_resumed(tmp_path: Path, source: Scanned) -> None:
-    """That release wrote every object to its own file. One is complete, and the other is not."""
+def test_arrival_with_a_file_for_each_object_is_resumed(tmp_path: Path, source: Scanned) -> None:
+    """One object is complete, and the other is not."""
     ids = [entry.object for entry in source.tree.entries[:2]]
     begun = {"tree": source.tree.raw, ids[0]: source.files[ids[0]].read_bytes(), ids[1]: b"con"}
     written(tmp_path / "store/incoming" / source.tree.root, begun)

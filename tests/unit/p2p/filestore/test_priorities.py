@@ -8,7 +8,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from coordination.http.link import LinkRefused
 from p2p.filestore.fetching import fetches
 from p2p.filestore.fetching.fetches import Fetches
 from p2p.filestore.fetching.priorities import Priority
@@ -106,7 +105,7 @@ async def test_small_trees_do_not_use_up_the_turn_of_a_paused_repair(node, tmp_p
 
 @pytest.mark.parametrize(("priority", "continues"), [(Priority.NORMAL, False), (None, True)])
 async def test_fetch_stops_when_the_polling_node_disconnects(here, priority, continues):  # noqa: F811
-    """A client of an earlier release may disconnect between its polls."""
+    """A client names no priority, and may disconnect between its polls."""
     here.files.fetches._sources = lambda fetch: asyncio.Event().wait()
     await here.files.hold("0" * 64, None, priority, lambda: True)
     assert bool(here.files.fetches.left) == continues
@@ -126,15 +125,3 @@ async def test_replicate_returns_when_the_tree_is_given_up(here, monkeypatch):  
     copies = await asyncio.wait_for(here.files.replicate(here.root), HUNG)
     assert copies == ([], 2, ["n1 no longer has these files"])
     assert [links.ended for links in asked] == [True]
-
-
-async def test_older_release_is_asked_without_a_priority(here):  # noqa: F811
-    del here.files.give
-
-    def post(links, addresses, path, body):
-        if "priority" in path:
-            raise LinkRefused(422, "there is no such parameter")
-        return {"has": path.endswith("?source=n1"), "why": "no source"}
-
-    here.files._post = post
-    assert await here.files.give(here.root, "n3", priority=Priority.REPAIR) == ""

@@ -23,7 +23,7 @@ class Sender:
         self.files = node.files
         self.files.store.has = lambda root: True
         self.files.store.find = lambda root: HeldTree(root, self.size_bytes, 1, 0.0)
-        self.files._pushes = Pushes(self._send, lambda node: True, lambda: self.now)
+        self.files._pushes = Pushes(self._send, lambda: self.now)
         self.files._senders = self.files._senders._replace(pushes=self.files._pushes)
         self.size_bytes = 100
         self.now = 0.0

@@ -175,7 +175,7 @@ async def test_only_the_nodes_own_write_blames_the_quota(volume, size, error, is
         jobs["b", 1] = replace(job, id="b")
     disk = FullDisk(Allocations("n", Offer(node="n"), volume.folder, 1), volume.quota.ballast)
     tenants = [SimpleNamespace(save_bytes=LARGE_BYTES)] if "saving" in error else []
-    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=tenants), jobs, lambda: True, disk)
+    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=tenants), jobs, disk)
     assert not faults.holds(job, report._replace(exit_code=0))
     assert faults.holds(job, report)
     released = asyncio.Queue()
@@ -193,7 +193,7 @@ def test_ballast_is_released_if_preparing_an_attempt_has_filled_the_volume(volum
     job = LocalJob(id="a", attempt=1, spec=ClaimedSpec({}), directory=str(volume.folder / "a.1"))
     job.enter(Phase.ENDED)
     disk = FullDisk(Allocations("n", Offer(node="n"), volume.folder, 1), volume.quota.ballast)
-    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), {job.key: job}, lambda: True, disk)
+    faults = QuotaFaults(volume.quota, SimpleNamespace(tenants=()), {job.key: job}, disk)
     faults._look([])
     assert volume.quota.ballast.missing_bytes() == 0  # its result may be about to be recorded
     faults._look([])

@@ -110,7 +110,7 @@ def test_backup_has_one_chunk_of_zeros_and_restores_holes(tmp_path: Path, source
     saver = Saver(archive, Links())
     saver.save(FolderSource(source), source.tree.root)
     assert saver.uploaded_bytes < 13 * CHUNK_BYTES and disk_bytes(tmp_path / "backup") < LITTLE_BYTES
-    assert archive.chunk(zero_digest(CHUNK_BYTES)) == bytes(CHUNK_BYTES), "older releases restore from it"
+    assert archive.chunk(zero_digest(CHUNK_BYTES)) == bytes(CHUNK_BYTES)
     store = Store(tmp_path / "store")
     arrival = store.receive(archive.tree(source.tree.root))
     assert archive.fill(arrival) == []

@@ -206,7 +206,7 @@ def test_received_data_is_never_written_into_a_hard_linked_file(tmp_path: Path) 
     source = written(tmp_path / "source", {"f": b"as it was"})
     store = Store(tmp_path / "store")
     arrival = store.receive(source.tree)
-    arrival.path_of(arrival.parts[0].object).hardlink_to(tmp_path / "source/f")  # as release 0.4.0 does
+    arrival.path_of(arrival.parts[0].object).hardlink_to(tmp_path / "source/f")
     (tmp_path / "source/f").write_bytes(b"as it is now")
     arrival = Store(tmp_path / "store").receive(source.tree)
     arrival.write(0, b"as it was")

@@ -201,11 +201,10 @@ async def test_copy_shows_its_progress(nodes):
     await asyncio.gather(copying, return_exceptions=True)
 
 
-@pytest.mark.parametrize("status", [404, 503], ids=["older leader", "no leader"])
-async def test_node_makes_the_entry_itself_if_the_leader_cannot_help(nodes, status, monkeypatch):
-    monkeypatch.setattr(tree_cache, "LEADERLESS_SECONDS", 0 if status == 503 else 3600)
+async def test_node_makes_the_entry_itself_without_a_leader(nodes, monkeypatch):
+    monkeypatch.setattr(tree_cache, "LEADERLESS_SECONDS", 0)
     await nodes[0].get()
-    nodes[0].leader.refusal = Refused(status, "no")
+    nodes[0].leader.refusal = Refused(503, "no")
     assert (await nodes[1].get()).note == b"n2"
 
 

@@ -21,7 +21,7 @@ def test_name_suggests_a_direction(expected):
     assert [name for name in NAMES[expected].split() if direction.by_name(name) != expected] == []
 
 
-def test_only_the_names_of_earlier_releases_are_rejected():
+def test_only_the_listed_names_are_rejected():
     assert list(filter(direction.needs_direction, NAMES["max"].split())) == ["val_acc", "metrics/mAP50(B)"]
 
 

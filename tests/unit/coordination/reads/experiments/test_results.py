@@ -182,7 +182,7 @@ def page(some: list[dict], sort: str | None = None, *, desc=False, metrics=(), m
     table = results.ResultCollector(sort, desc=desc, metrics=metrics, most_metrics=most)
     for row in some:
         table.add([dict(row)])
-    return table.page(offset, limit)
+    return {**table.page(offset, limit), "display_order": []}
 
 
 def order(found: dict) -> str:

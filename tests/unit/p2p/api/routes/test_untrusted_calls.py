@@ -103,7 +103,7 @@ async def test_member_of_a_gang_offers_only_its_own_part_of_a_snapshot(rented: R
     await rented.leader.grants.note_deposit("rented", root := "e" * 64, "b")
 
     async def snapshot_after(rank: int, nodes: int, token: str = CREDENTIAL) -> Any:
-        await rented.call("snapshots", {"offers": [offer(gang, root, rank, nodes)]}, token)
+        await rented.call("snapshots", {"offers": [offer(gang, root, rank, nodes)], "copying": [False]}, token)
         return (await rented.admin("GET", f"/jobs/{gang}"))["snapshot"]
 
     assert [await snapshot_after(*place) for place in ((0, 1), (0, 2), (1, 2))] == [None] * 3
@@ -128,7 +128,7 @@ async def test_malformed_reports_do_not_reach_the_journal(rented: Rented) -> Non
         ("keep", {"worker": "rented", "saved": [[own.job, 1, [5]]]}),
         ("heartbeat", {"worker": "rented", "first": False, "beats": [[own.job, 1, 1.0, 1, 1, True, None, {}]]}),
         ("heartbeat", {"worker": "rented", "first": False, "beats": [[own.job, 1, "1", 1, 1, True, None, 5]]}),
-        ("snapshots", {"offers": [[own.job, 1, 0, 1, False, [[1, huge, 0, 0, None]]]]}),
+        ("snapshots", {"offers": [[own.job, 1, 0, 1, False, [[1, huge, 0, 0, None]]]], "copying": [False]}),
         ("logs", {"worker": "rented", "root": "", "items": [[own.job, 1, 0, 1, 1 << 52, True]]}),
         ("leave", {"worker": "rented", "seconds": float("nan")}),
     ):
@@ -149,7 +149,7 @@ async def test_pool_and_labels_come_from_the_record_and_a_bad_offer_stops_no_rou
     for field, value in (
         ("cpus", float("inf")),
         ("memory_mb", "1"),
-        ("gpus", [{"uuid": "a", "compute_capability": ""}]),
+        ("gpus", [{"uuid": "a", "compute_capability": "", "links": []}]),
     ):
         body = room("rented")
         body["room"][1][field] = value

@@ -7,16 +7,12 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs import features
 from coordination.jobs.values.images import Pin, TagQuery, TagStatus
-from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
-from coordination.scheduling.fit import Offer
 from p2p.features.containers import tag_checks
 from p2p.features.containers.pinning import Pinning
 from p2p.features.containers.pull_output import PullOutput
@@ -120,7 +116,6 @@ async def test_retries_members_and_jobs_of_a_batch_keep_the_first_image(cluster:
 
 @pytest.mark.parametrize("fields", [{}, {"array": "1-2"}])
 async def test_retry_by_hand_gets_an_image_that_was_fixed_meanwhile(cluster: Cluster, fields: dict) -> None:
-    """As in 0.2.0."""
     (submitted,) = await cluster.post(JOB | fields | {"max_attempts": 1})
     job = f"{submitted}.1" if fields else submitted
     for version, warnings in (("one", 0), ("one", 0), ("two", 1)):
@@ -224,22 +219,6 @@ async def test_slow_check_takes_a_download_as_proof_that_the_tag_has_moved(print
     engine.pull = lambda known: asyncio.Event().wait()
     status = await tag_checks.check(engine, Pin(digest("one"), digest("id"), "a"), 0)
     assert (status.has_moved, bool(status.problem)) == (has_moved, not has_moved)
-
-
-async def test_older_leader_or_voter_leaves_the_tag_to_each_node(cluster: Cluster) -> None:
-    async def unknown_call(*_: Any) -> None:
-        raise Refused(404, "there is no call 'image'", field="call")
-
-    cluster.pinnings["b"] = Pinning("b", unknown_call, lambda ask: ask())
-    cluster.dispatcher.level, cluster.dispatcher.voters_below = lambda: 18, lambda level: ["v"] * (level > 18)
-    offer = Offer(node="w", features=frozenset({features.ENGINE}))
-    cluster.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 0))
-    cluster.dispatcher.note_contact("w")
-    response = await cluster.send(JOB | {"array": "1-4", "cache": False})
-    assert "may get different images" in response["warnings"][0] and response["warnings"][0].endswith("v, w")
-    for n, node in enumerate("abab", 1):
-        assert await cluster.attempt(f"{response['ids'][0]}.{n}", node) == "one"
-    assert [engine.pulls for engine in cluster.engines.values()] == [1, 1] and not dump(cluster.state)["image_pins"]
 
 
 async def test_invalid_pin_is_rejected_and_pins_are_deleted_with_their_jobs(cluster: Cluster) -> None:

@@ -6,6 +6,7 @@ import os
 import sys
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -127,3 +128,12 @@ def test_driver_does_not_inherit_the_local_rank_of_the_gang(monkeypatch: pytest.
     monkeypatch.setattr(sys, "argv", ["p2p-engine", "dask", "--", "/no/python", "driver.py"])
     assert main() == 127
     assert dict(os.environ) == ENVIRONMENT
+
+
+def test_gang_without_its_key_starts_no_engine(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    monkeypatch.setattr(os, "environ", {**ENVIRONMENT})
+    monkeypatch.setattr(sys, "argv", ["p2p-engine", "dask", "--", "python", "driver.py"])
+    monkeypatch.setattr("p2p.features.engines.main.lacks", lambda *_: None)
+    monkeypatch.setattr("p2p.features.engines.main.CLUSTERS", {"dask": SimpleNamespace(module="", package="")})
+    assert main() == 2
+    assert "P2P_GANG_KEY is not set" in capsys.readouterr().err

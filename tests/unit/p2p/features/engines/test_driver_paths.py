@@ -100,8 +100,3 @@ def test_sitecustomize_of_the_user_still_runs(member: EngineMember, tmp_path: Pa
     (tmp_path / "sitecustomize.py").write_text("print('mine')")
     with redirected(member, elsewhere(Path("/dev/null/j.1")), {"PYTHONPATH": str(tmp_path)}) as env:
         assert python(env, "").stdout == "mine\n"
-
-
-def test_environment_is_unchanged_under_a_rank_0_of_an_older_release(member: EngineMember) -> None:
-    with redirected(member, None, {"A": "b"}) as env:
-        assert env == {"A": "b"}

@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from p2p.features.engines.credentials import meeting_context
 from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
 from tests.support.platforms import old_kernel
@@ -142,7 +143,6 @@ def test_an_engine_that_does_not_start_fails_the_job(gang: Gang) -> None:
 
 
 def test_connection_from_another_job_is_rejected(gang: Gang) -> None:
-    gang.key = ""  # as with an older leader; test_security.py covers gangs with a key
     gang.start("exit 0", ranks=[0])  # rank 0 listens until all members have joined
 
     def door() -> socket.socket | None:
@@ -151,7 +151,7 @@ def test_connection_from_another_job_is_rejected(gang: Gang) -> None:
         except ConnectionError:
             return None  # not open yet
 
-    with wait_until(door) as connection:
+    with meeting_context(gang.key, server=False).wrap_socket(wait_until(door)) as connection:
         try:
             connection.sendall(b'["another job", "1"]\n')
             assert connection.recv(100) == b""

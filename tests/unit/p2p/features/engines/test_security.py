@@ -93,12 +93,6 @@ def test_dask_uses_tls_with_a_private_file_and_serves_http_on_loopback(member: E
     assert list(member.folder.iterdir()) == []
 
 
-def test_dask_gang_without_a_key_uses_tcp_like_older_releases(member: EngineMember) -> None:
-    cluster = DaskCluster(replace(member, key=""), DRIVER)
-    assert dict(pairwise(cluster.head("10.0.0.3")))["--protocol"] == "tcp"
-    assert cluster.driver(WELCOME) == {"DASK_SCHEDULER_ADDRESS": "there"}
-
-
 def test_ray_on_one_machine_gets_the_only_address_that_it_binds_to_loopback(
     member: EngineMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -172,10 +172,10 @@ async def test_log_is_capped(node):
 
 
 async def test_remains_of_builds_are_deleted(node):
-    for path in ("interrupted/___/work", "of-0.2.0/work", "old/work", "caches/uv"):
+    for path in ("interrupted/___/work", "recent/work", "old/work", "caches/uv"):
         (node.folder / "setup" / path).mkdir(parents=True)
     for name in ("old", "caches"):
         os.utime(node.folder / "setup" / name, (0, 0))
     node.work.tidy()
-    assert {path.name for path in node.folder.glob("setup/*")} == {"interrupted", "of-0.2.0", "caches"}
-    assert {path.parent.name for path in node.folder.glob("setup/*/*")} == {"of-0.2.0", "caches"}
+    assert {path.name for path in node.folder.glob("setup/*")} == {"interrupted", "recent", "caches"}
+    assert {path.parent.name for path in node.folder.glob("setup/*/*")} == {"recent", "caches"}

@@ -96,7 +96,7 @@ def test_metadata_shows_source_builds(tmp_path, files, expected):
 
 
 @pytest.mark.campaign("libraries")
-async def test_results_pass_between_releases_unless_they_may_be_for_another_gpu(make_node, tmp_path):
+async def test_stored_results_without_a_target_are_used_unless_they_may_be_for_another_gpu(make_node, tmp_path):
     release = unpack(WITHOUT_TARGETS, tmp_path / "release")
 
     def run_old_node(*arguments):
@@ -111,9 +111,6 @@ async def test_results_pass_between_releases_unless_they_may_be_for_another_gpu(
         assert node.builds == builds
     node.project["requirements.txt"] = "flavoured"
     assert await node.run(KERNELS, gpus=["a100"], **REQUIREMENTS) == "a100"
-    for packages, builds in (("other", 5), ("flavoured\ntiny", 6)):
-        run_old_node("h100", packages)
-        assert node.builds == builds
 
 
 async def test_environment_is_shared_only_within_an_architecture(make_node, monkeypatch):

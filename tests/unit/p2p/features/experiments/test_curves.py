@@ -12,9 +12,7 @@ import pytest
 from coordination.jobs.experiments.result_rows import in_display_order
 from coordination.queue import commands as c
 from coordination.reads.experiments.curves import ReportedSample
-from p2p.api.routes import peer
 from p2p.api.routes.jobs.stored_logs import COPY_FROM
-from p2p.api.server.bodies import check_query
 from p2p.features.experiments.routes import curves
 from p2p.worker.reports import progress_log
 from tests.unit.p2p.api.boxes import Box, Boxes, boxes
@@ -174,16 +172,6 @@ async def test_numbers_beyond_the_limit_give_a_warning(led: Boxes) -> None:
     assert (await led.a.ask("GET", f"/curves?jobs={job}")).body["warnings"] == [
         f"{job}, {where}: only the first 100 numbers of a report are drawn" for where in ("result.json", "attempt 1")
     ]
-
-
-async def test_reports_are_read_from_a_node_that_accepts_no_query(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Earlier releases reject every query parameter of ``/peer/progress``."""
-    monkeypatch.setattr(peer, "check_query", lambda request, *_: check_query(request))
-    job = await ran(led, "b")
-    (chart,) = (await led.a.ask("GET", f"/curves?jobs={job}&name=loss")).body["charts"]
-    assert chart["lines"][0]["points"] == [[1, 9], [2, 8]]
-    page = (await led.a.ask("GET", f"/jobs/{job}/reports?after=1000")).body
-    assert [row["numbers"]["step"] for row in page["reports"]] == [2]
 
 
 async def test_display_order_leaves_the_order_of_charts_and_metrics_unchanged(led: Boxes) -> None:

@@ -430,11 +430,10 @@ def test_invalid_patterns_are_rejected(fields, words):
 # -- results -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("is_stored", [True, False], ids=["upgraded", "older voter"])
-async def test_result_waits_for_its_metrics_without_delaying_other_results(node, monkeypatch, is_stored):
+async def test_result_waits_for_its_metrics_without_delaying_other_results(node, monkeypatch):
     monkeypatch.setattr(metric_watch, "SLICE_SECONDS", 0)
     monkeypatch.setattr(source, "BLOCK_BYTES", 100)
-    node.watch = MetricWatch(node.allocations, node, 1, voters_are_upgraded=lambda: is_stored)
+    node.watch = MetricWatch(node.allocations, node, 1)
     hooks = WorkerHooks()
     outbox = ResultOutbox(node, node.allocations, Counter(), Finisher(FinishingParts(hooks)))
     hooks.metrics = node.watch  # a node adds its features after it has built the worker
@@ -451,7 +450,7 @@ async def test_result_waits_for_its_metrics_without_delaying_other_results(node,
         await outbox.deliver(node)
     assert [item.id for item in node.results] == ["large result", "short", "long"]
     lasts = [item.metrics and json.loads(item.metrics)["loss"][0] for item in node.results]
-    assert lasts == ([2, 3, 1] if is_stored else [None] * 3)
+    assert lasts == [2, 3, 1]
 
 
 @pytest.mark.parametrize("fields", [{}, {"cwd": "/"}, {"working_dir": "root"}], ids=str)

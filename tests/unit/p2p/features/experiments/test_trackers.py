@@ -17,7 +17,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.hooks import WorkerHooks
 from p2p.worker.launch.start_specs import StartSpecs
 
-GANG = {"rank": 1, "members": ["a", "b"], "master_addr": "a", "master_port": 20_000}
+GANG = {"rank": 1, "members": ["a", "b"], "addresses": ["a", "b"], "master_addr": "a", "master_port": 20_000}
 GIT = {"commit": "c0ffee", "dirty": False}
 ARRAY = {"id": "1m85", "index": 7, "size": 9}
 

@@ -62,7 +62,7 @@ def failed_with(folder: Path, stderr: str, *warnings: job_warnings.JobWarning) -
 
 def test_cause_above_the_end_of_the_log_becomes_the_last_line_before_the_warnings(tmp_path: Path) -> None:
     done = failed_with(tmp_path, log("torchrun"), warning := job_warnings.METRICS("none"))
-    assert BATCH not in done.error, "an older leader decides by this text"
+    assert BATCH not in done.error, "the leader decides about a retry first"
     assert with_summary(done).error.endswith(f"====\n{BATCH}; {warning['message']}")
 
 

@@ -70,17 +70,6 @@ def end(job: str, attempt: int = 1) -> AttemptDone:
     return AttemptDone(job, attempt, WORKER, True, b'{"x":1}', None, 0, True, 5, "exit")
 
 
-async def test_job_ids_from_an_older_leader_refer_to_the_oldest_attempts(
-    client: DispatcherClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def answer(*_: object) -> dict[str, list[str]]:
-        return {"stale": ["a", "a", "gone"], "cancelled": ["b"]}
-
-    monkeypatch.setattr(client, "_call", answer)
-    beats = [Beat(ActivityReport(job, attempt), 5) for job, attempt in (("a", 3), ("b", 1), ("a", 2), ("a", 1))]
-    assert await client.heartbeat(WORKER, beats, first=False) == ([("a", 1), ("a", 2)], [("b", 1)])
-
-
 @pytest.mark.parametrize("leader", ["a", "b"], ids=["another node leads", "this node leads"])
 async def test_job_from_claim_to_finish(led: Boxes, client: DispatcherClient, leader: str) -> None:
     await led.elect(getattr(led, leader))
@@ -381,7 +370,7 @@ OFFERS = st.builds(
 @given(st.tuples(OFFERS, OFFERS, st.integers(0, 1 << 31)).map(lambda fields: WorkerCapacity(*fields)))
 def test_capacity_round_trips(room: WorkerCapacity) -> None:
     assert unpack_capacity(pack_capacity(room)) == room
-    beside = {"features", "arch", "unified_mb"}  # released leaders reject unknown fields inside the room
+    beside = {"features", "arch", "unified_mb"}  # a leader rejects unknown fields inside the room
     assert {field.name for field in dataclasses.fields(Offer)} == set(pack_capacity(room)[0]) | beside
     spark = room._replace(free=replace(room.free, arch="aarch64", unified_mb=1), total=None)
     assert beside <= capacity_message(spark).keys()
@@ -389,8 +378,7 @@ def test_capacity_round_trips(room: WorkerCapacity) -> None:
 
 
 @given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31), serial=st.integers(min_value=1)))
-def test_older_leader_can_read_a_capacity_with_exclusive_gpus(room: WorkerCapacity) -> None:
-    """It knows neither `alone` nor a fourth element of `room`, and ignores other keys of the message."""
+def test_exclusive_gpus_are_named_beside_the_room(room: WorkerCapacity) -> None:
     divided = room._replace(
         free=replace(room.free, gpus=tuple(replace(gpu, alone=True) for gpu in room.free.gpus)), total=None
     )
@@ -399,12 +387,11 @@ def test_older_leader_can_read_a_capacity_with_exclusive_gpus(room: WorkerCapaci
     assert capacity_of(body) == divided
 
 
-def test_older_leader_gives_no_whole_job_an_occupied_gpu() -> None:
+def test_occupied_gpus_are_named_beside_the_room() -> None:
     gpus = (GpuOffer(uuid="G0", occupied="by ann"), GpuOffer(uuid="G1"))
     capacity = WorkerCapacity(Offer(node="w", gpus=gpus), None, 1)
     body = capacity_message(capacity)
     assert "occupied" not in str(body["room"])
-    assert [gpu.share_free for gpu in unpack_capacity(body["room"]).free.gpus] == [0.999, 1.0]
     assert capacity_of(body) == capacity
 
 
@@ -414,8 +401,8 @@ def test_older_leader_gives_no_whole_job_an_occupied_gpu() -> None:
         ("claim", {}),
         ("claim", {"room": [], "worker": "w", "wait_seconds": 0}),
         ("claim", {"room": [1, 2, 3], "worker": "w", "wait_seconds": 0}),
-        ("claim", {"room": pack_capacity(NONE), "worker": "w", "wait_seconds": "x"}),
-        ("claim", {"room": pack_capacity(NONE), "worker": "w", "wait_seconds": float("nan")}),
+        ("claim", {**capacity_message(NONE), "worker": "w", "wait_seconds": "x"}),
+        ("claim", {**capacity_message(NONE), "worker": "w", "wait_seconds": float("nan")}),
         ("room", {"room": None}),
         ("heartbeat", {"worker": "w", "first": False, "beats": [[]]}),
         ("heartbeat", {"worker": "w", "first": False, "beats": [1]}),
@@ -439,7 +426,7 @@ async def test_unknown_call_is_404(led: Boxes) -> None:
 
 async def test_claim_wait_is_capped(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2p.worker.agent.dispatcher_client.MAX_WAIT_SECONDS", 0.01)
-    body = {"room": pack_capacity(NONE), "worker": "w", "wait_seconds": float("inf")}
+    body = {**capacity_message(NONE), "worker": "w", "wait_seconds": float("inf")}
     async with asyncio.timeout(HUNG):
         assert await serve(led.a.dispatcher, "claim", body, lambda: False) == {"jobs": [], "doomed": [], "mark": ""}
 

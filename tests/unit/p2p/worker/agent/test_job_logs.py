@@ -34,7 +34,7 @@ from p2p.worker.lifecycle.outbox import ResultOutbox
 class Worker:
     """A worker whose leader, runner and file transfers are this object. `events` has what the leader has received."""
 
-    def __init__(self, folder: Path, *, is_possible: bool = True) -> None:
+    def __init__(self, folder: Path) -> None:
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
         self.additions = Additions(self.store, self.run, asyncio.create_task)
         self.events: list[tuple[str, list[str]]] = []
@@ -43,7 +43,7 @@ class Worker:
         self.errors: list[str | None] = []  # of the results
         self.on_change = self.make_room = lambda *_: None
         self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", 9)
-        self.logs = JobLogs(self, self.allocations, self.record, lambda: is_possible)
+        self.logs = JobLogs(self, self.allocations, self.record)
         self.outbox = ResultOutbox(
             self, self.allocations, Counter(), Finisher(FinishingParts(WorkerHooks(), logs=self.logs))
         )
@@ -176,16 +176,6 @@ async def test_result_has_a_warning_if_no_node_takes_a_second_copy_of_the_logs(t
         await worker.deliver_all()
     [error] = worker.errors
     assert "only on w (other: no room)" in error if refusals else error is None
-
-
-async def test_nothing_is_stored_while_a_voter_is_older(tmp_path):
-    worker = Worker(tmp_path, is_possible=False)
-    async with worker.running():
-        worker.end("long", seconds=60)
-        await worker.deliver_all()
-        worker.start("running")
-        await worker.logs.flush()
-    assert (worker.events, worker.store.held()) == ([("results", ["long"])], [])
 
 
 async def test_a_running_job_is_copied_again_only_if_it_has_written_more(tmp_path):

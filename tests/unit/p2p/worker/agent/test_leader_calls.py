@@ -23,7 +23,6 @@ from coordination.leader.components.following import (
     Poll,
     Receipt,
     Serial,
-    SourceSnapshot,
     Ticket,
 )
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, CacheRequest, CacheTurn, ListedCacheEntry
@@ -87,7 +86,7 @@ CASES = [
         request={"worker": "w", "saved": [("j", 1, 5, b"1")]},
     ),
     Case("finish", "finish", {"items": (c.AttemptDone(*DONE),)}, [None], {"answers": [None]}, {"items": [DONE]}),
-    # Earlier releases ignore the key "details", but would reject longer rows.
+    # The details have a key of their own, because a leader rejects longer rows.
     Case(
         "finish",
         "finish",
@@ -183,13 +182,6 @@ CASES = [
         {"superseded": ["r"], "spare": [(SPARE, ["s"])]},
     ),
     Case(
-        "followed",
-        "followed",
-        {"worker": "w", "job": "j", "attempt": 1, "path": "models"},
-        [SourceSnapshot("k", 0, 1, 2, "r")],
-        {"sources": [("k", 0, 1, 2, "r")]},
-    ),
-    Case(
         "announce_edition",
         "edition",
         {"worker": "w", "announcement": Announcement("j", 1, 0, "models", "late", 2, ["r"], "'a'", 9, 3, Ticket(4, 5))},
@@ -218,7 +210,7 @@ CASES = [
         {"report": FilesReport(*FILES, 9)},
         True,
         {"taken": True},
-        {"report": FILES, "free_bytes": 9, "lacking_bytes": None},
+        {"report": FILES, "free_bytes": 9},
     ),
     Case(
         "report_files",
@@ -226,7 +218,7 @@ CASES = [
         {"report": FilesReport(*FILES, 9, StoreSpace(Space(90, 80), Space(7, 6), Space(2, 2), True))},
         True,
         {"taken": True},
-        {"report": FILES, "free_bytes": 9, "lacking_bytes": 2, "space": [[90, 80], [7, 6], [2, 2], True]},
+        {"report": FILES, "free_bytes": 9, "space": [[90, 80], [7, 6], [2, 2], True]},
     ),
     Case(
         "report_cache",

@@ -64,8 +64,8 @@ async def test_missing_version_is_tried_once(tmp_path, error):
 
 @pytest.mark.parametrize(
     "case",
-    [{"is_far": False}, {"age_seconds": 2 * SHORT_JOB_SECONDS}, {"size": 60}, {"leader_error": Refused(404, "no")}],
-    ids=["near", "long job", "little space", "older leader"],
+    [{"is_far": False}, {"age_seconds": 2 * SHORT_JOB_SECONDS}, {"size": 60}, {"leader_error": Refused(503, "no")}],
+    ids=["near", "long job", "little space", "no leader"],
 )
 async def test_nothing_is_downloaded(tmp_path, case):
     assert await downloads(tmp_path, **case) == []

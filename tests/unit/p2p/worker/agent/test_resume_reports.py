@@ -7,16 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs import error_text
 from coordination.queue import commands as c
 from coordination.reads import resume_warnings
 from p2p.cli import follow
-from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.attempt.job_spec import ClaimedSpec
-from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.attempt.records import Resumption
-from p2p.worker.snapshots.resume_check.checks import ResumeChecks, ResumeWarningDetails
-from tests.support.warning_texts import text_of
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.p2p.features.notifications.test_job_notifications import Leader
@@ -91,19 +84,6 @@ async def test_array_has_one_warning_and_one_notification(leader):
 async def test_invalid_report_is_rejected(leader):
     with pytest.raises(Refused, match="attempt numbers"):
         await leader.dispatcher.reports.keep_resume_checks([unread("a")._replace(attempt=1 << 63)])
-
-
-async def test_beside_an_older_voter_the_result_carries_the_warning(leader, monkeypatch):
-    monkeypatch.setattr(leader.dispatcher, "level", lambda: c.RESUMING - 1)
-    job = LocalJob(id="a", attempt=2, spec=ClaimedSpec({}), directory="", resumption=Resumption(steps_restarted=STEPS))
-    dispatcher = SimpleNamespace(keep_resume_checks=lambda items: leader.dispatcher.reports.keep_resume_checks(items))
-    monkeypatch.setattr(ResumeChecks, "details", lambda self, job: ResumeWarningDetails(restored_from=1))
-    reports = ResumeReports(ResumeChecks(), SimpleNamespace(jobs={job.key: job}), dispatcher)
-    (item,) = await reports.before_results((c.AttemptDone("a", 2, "w", False, None, "boom", 1, True, 1, "exit"),))
-    cause, _, warnings = error_text.split(item.error, error_text.parse(item.error))
-    warning = text_of(warnings)
-    assert (cause, f"attempt 2 did not resume: {STEPS}" in warning) == ("boom", True)
-    assert "fetch" not in warning
 
 
 def test_wait_also_looks_at_the_jobs_that_it_waits_for_later(monkeypatch):

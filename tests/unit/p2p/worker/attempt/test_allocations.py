@@ -197,6 +197,7 @@ def test_job_gets_its_cpus_and_memory_in_the_environment(tmp_path: Path) -> None
 def test_gang_member_gets_the_addresses_of_the_others(tmp_path: Path) -> None:
     place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, 8)
     gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "10.0.0.3", "master_port": 29_500, "key": "k"}
+    gang["addresses"] = ["10.0.0.3", "10.0.0.2"]
     env = (
         StartSpecs(place, WorkerHooks(), "http://x")
         .of(place.add({"id": "j", "attempt": 1, "command": ["true"], "gang": gang}), WorkerSettings())

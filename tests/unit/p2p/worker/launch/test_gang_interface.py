@@ -36,8 +36,8 @@ def test_loopback_is_chosen_only_if_it_leads_to_every_member(monkeypatch, hosts,
     assert gang_interface.interface_towards(hosts) == interface
 
 
-def test_a_gang_from_an_older_leader_has_only_the_address_of_rank_0():
-    found = gang_interface.variables({"master_addr": "127.0.0.1"})
+def test_interface_is_named_to_gloo_and_nccl():
+    found = gang_interface.variables({"addresses": ["127.0.0.1"]})
     assert found == {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "=lo"}
 
 

@@ -15,7 +15,7 @@ from p2p.worker.launch.start_specs import thread_limits
 from tests.unit.coordination.leader.submitting.test_submission import submit
 
 ONE = Kind.model_validate({"requires": {"cpus": 1}})
-KINDS = Kinds({"one": ONE, "any": Kind(), "command": ONE}, {})  # `command` as in the jobs.yaml of earlier releases
+KINDS = Kinds({"one": ONE, "any": Kind(), "command": ONE}, {})  # a stored definition may have the kind `command`
 
 
 def threads(body: dict[str, Any]) -> str | None:

@@ -11,10 +11,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from coordination.errors import OutcomeUnknown, Refused
+from coordination.errors import OutcomeUnknown
 from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.snapshots.recorder import SnapshotReceipt
-from coordination.queue.tables.files import Outputs, Saved
+from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.copies import Completion, CopyNode, StorageNodes
 from coordination.scheduling.fit import Offer
@@ -26,7 +26,6 @@ from p2p.filestore.storing.store import Store
 from p2p.runner.client import AttemptReport
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent import job_files
-from p2p.worker.agent.activity import activity_of
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.lifecycle.results import result_of
@@ -51,9 +50,9 @@ class Node:
         self.additions = Additions(self.store, self.run, asyncio.create_task)
         self.old = self.peers = self.leader = self.completions = self.targets = self
         self.completion = Completion.COMPLETES
-        self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
-        self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
-        self.stay, self.ranks = {"n1", "n2", "n3"}, True
+        self.away, self.takes, self.refusal = set(), ["n2"], None
+        self.copied, self.discarded, self.entries = [], set(), []
+        self.stay = {"n1", "n2", "n3"}
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", 64)
         self.snapshots = JobSnapshots(self, "n1")
 
@@ -67,9 +66,6 @@ class Node:
 
     def fleet(self):
         return StorageNodes({name: CopyNode(name) for name in self.stay})
-
-    def voters_without_files(self):
-        return self.older_voters
 
     def on_change(self): ...
 
@@ -105,10 +101,7 @@ class Node:
         if self.refusal is not None:
             raise self.refusal
         self.entries.append({offer.job: Snapshot.unpacked(offer.candidates[-1].packed) for offer in offers})
-        return SnapshotReceipt([offer.candidates[-1].serial for offer in offers], 0, ranks=self.ranks)
-
-    async def keep(self, worker, saved):
-        self.checkpoints += [Saved.unpacked(item.saved) for item in saved]
+        return SnapshotReceipt([offer.candidates[-1].serial for offer in offers], 0, [0] * len(offers), True)
 
     @property
     def recorded(self):
@@ -185,13 +178,12 @@ async def test_the_jobs_of_a_node_share_one_entry_which_is_repeated_until_a_lead
     assert [list(entry) for entry in node.entries] == [["a", "b"]]
 
 
-@pytest.mark.parametrize("ranks", [True, False], ids=["this release", "older leader"])
-async def test_doubtful_exit_is_offered_after_the_last_good_save_and_only_to_a_leader_that_ranks(node, ranks):
-    job, node.ranks = node.add("a"), ranks
+async def test_doubtful_exit_is_offered_after_the_last_good_save(node):
+    job = node.add("a")
     await node.save(job, name="step-1")
     (job.checkpoints_folder / "step-2.json").write_text('{"cut": ')
     await node.end(job)
-    assert [bool(snapshot.doubt) for snapshot in node.recorded] == ([False, True] if ranks else [False])
+    assert [bool(snapshot.doubt) for snapshot in node.recorded] == [False, True]
 
 
 async def test_small_replaced_snapshots_are_deleted_together_when_the_attempt_is_over(node):
@@ -261,39 +253,11 @@ async def test_a_member_of_a_gang_does_not_fall_back_to_an_older_snapshot_alone(
         await node.snapshots.restore(job)
 
 
-async def test_checkpoints_that_an_older_worker_recorded_are_restored(node):
+async def test_checkpoint_trees_that_a_claim_lists_are_restored(node):
     await node.inherited("step-1")
     job = node.add("a", checkpoints=[{"name": "step-1", "root": node.recorded[0].checkpoints.root}])
     await node.snapshots.restore(job)
     assert read(job.checkpoints_folder) == {"step-1": b"step-1"}
-
-
-@pytest.mark.parametrize("status", [404, 409], ids=["older leader", "older voter"])
-async def test_beside_an_older_voter_the_checkpoint_directory_is_recorded(node, status):
-    job, node.refusal = node.add("a"), Refused(status, "no snapshots")
-    await node.save(job, name="step-1")
-    await node.turn()
-    (job.checkpoints_folder / "step-2").write_text("step-2")
-    await node.end(job)
-    assert [
-        (saved.name, saved.files) for saved in (*node.checkpoints, Saved.unpacked(job.protection.last_checkpoint))
-    ] == [
-        ("step-1", 1),
-        ("step-2", 2),
-    ]
-
-
-async def test_a_result_with_files_waits_until_every_voter_can_record_them(node, monkeypatch):
-    monkeypatch.setattr(job_files, "UPGRADE_CHECK_SECONDS", 0)
-    job, node.older_voters = node.add("a"), ["n2"]
-    (job.checkpoints_folder / "step").write_text("1")
-    ending = asyncio.create_task(node.end(job))
-    while job.heartbeat.held_progress is None and not ending.done():
-        await asyncio.sleep(0)
-    assert b"after an upgrade of n2" in activity_of(job, None, None, None).progress
-    node.older_voters = []
-    await ending
-    assert [snapshot.name for snapshot in node.recorded] == ["step"]
 
 
 @pytest.mark.parametrize(

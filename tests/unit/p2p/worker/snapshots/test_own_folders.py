@@ -139,7 +139,7 @@ async def test_continued_component_gets_its_repository_and_modes(node, start):  
     assert (second.cwd / "shard").stat().st_mode & 0o777 == 0o444
 
 
-def test_attempt_of_an_older_release_leaves_out_every_repository(tmp_path):
+def test_attempt_without_a_record_of_its_given_paths_leaves_out_every_repository(tmp_path):
     job = Attempt(tmp_path, output_paths=["."]).job
     write(job.work, ".git/HEAD", "t/CACHEDIR.TAG", "model")
     places = SnapshotPlaces(job)

@@ -97,16 +97,16 @@ async def test_permissions_count_only_until_the_store_has_linked_the_files(node,
     assert not (await result(node, job))[0].has_modes
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_files_above_the_start_are_restored_unless_an_older_node_took_the_snapshot(node, start, is_older):  # noqa: F811
-    job = await start(project=None if is_older else "1" * 64)
+@pytest.mark.parametrize("lacks_project", [False, True])
+async def test_files_above_the_start_are_restored_if_the_snapshot_has_the_project(node, start, lacks_project):  # noqa: F811
+    job = await start(project=None if lacks_project else "1" * 64)
     (job.work / "data/gone").rename(job.work / "data/model")
     (job.work / "data/kept").chmod(0o750)
     await node.save(job, name="step-1")
     await node.turn()
     retry = await start("b", snapshots=[Recorded(1, 0, {0: node.recorded[-1]}).for_worker()])
-    assert {path.name for path in (retry.work / "data").iterdir()} == {"kept", "gone" if is_older else "model"}
-    assert is_older or (retry.work / "data/kept").stat().st_mode & 0o777 == 0o750
+    assert {path.name for path in (retry.work / "data").iterdir()} == {"kept", "gone" if lacks_project else "model"}
+    assert lacks_project or (retry.work / "data/kept").stat().st_mode & 0o777 == 0o750
 
 
 @pytest.mark.system

@@ -160,7 +160,7 @@ def test_player_that_is_never_quiet_is_delivered(source, name, most_seconds):
 
 
 @pytest.mark.parametrize(("path", "snapshots"), [("out/initial.pt", 1), ("learn.py", 0)])
-def test_files_with_which_the_source_starts_are_in_a_snapshot_for_older_followers(tmp_path, path, snapshots):
+def test_files_with_which_the_source_starts_are_in_a_snapshot(tmp_path, path, snapshots):
     """A learner may wait for games of its initial model."""
     source = Source(tmp_path, output_paths=["."])
     source.out.mkdir()

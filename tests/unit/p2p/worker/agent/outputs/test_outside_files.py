@@ -15,7 +15,6 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.job_warnings import Trait, has
-from coordination.jobs import error_text
 from coordination.leader.monitoring import snapshot_warnings
 from p2p.runner.client import ActivitySample
 from p2p.runner.containers import unkept
@@ -142,7 +141,6 @@ async def test_script_copies_exactly_the_files_that_were_written(host):
     assert await host.finish(job) == ["it's/out"]
     [warning] = host.warnings
     assert "(2 files, " in warning["message"] and "on node n1 (host box)" in warning["message"]
-    assert len(error_text.parse(error_text.compose("exit code 1", [warning])[0])) == 1, "older releases find it"
     (outputs := host.top / "outputs").mkdir()
     script = re.search(r"-- (sh \S+)\)$", warning["message"])[1]
     subprocess.run(script.split(), env=os.environ | {"P2P_OUTPUT_DIR": str(outputs)}, check=True)

@@ -195,7 +195,7 @@ def test_even_a_small_model_that_is_not_kept_is_named(tmp_path: Path, path: str)
     assert (path.removeprefix("work/") in warning["message"], "given" in warning["message"]) == (True, False)
 
 
-def test_manifest_of_a_released_node_is_understood(tmp_path: Path) -> None:
+def test_stored_manifest_of_sizes_and_ctimes_is_understood(tmp_path: Path) -> None:
     job = started(tmp_path)
     for name in ("old", "new"):
         write(job.work, name, size=3)
