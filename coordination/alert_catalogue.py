@@ -91,6 +91,9 @@ CONFINEMENT_OPEN = AlertType("confinement_open", "members", 15, WARNING, None,
     "`p2pctl cluster confinement allow NODE`.")
 NODE_LACKS = AlertType("node_lacks:NODE", "work", 8, INFO, 600,
     "Jobs run elsewhere because a node lacks a program or module.", "Install it, or cordon the node.")
+RUNNER_TOO_OLD = AlertType("runner_too_old", "runner", 9, WARNING, None,
+    "The node takes no jobs, because its runner is older than the previous release. The runner's jobs continue.",
+    "Wait until they have finished, or requeue them with `p2pctl nodes drain --deadline 0 --wait` and then `undrain`.")
 DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,
     "A background loop crashed five times in a row.", "Fix the cause, then run `p2pctl nodes daemons start`.")
 DAEMON_STOPPED = AlertType("daemon_stopped:DAEMON", "stopped_daemon", 9, INFO, 600,

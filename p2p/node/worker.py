@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 
 from config.settings import Settings, is_loopback
+from coordination.alert_catalogue import RUNNER_TOO_OLD
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
 from coordination.links import FAR_SECONDS
@@ -138,7 +139,7 @@ def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop
         route_checks=_route_checks(node, leader, site),
         poll_provider=node.poll_provider,
         is_far=partial(_is_far, node),
-        on_old_runner=lambda message: log.warning("%s", message) if message else None,
+        on_old_runner=lambda message: node.alerts.update(RUNNER_TOO_OLD.name, message, node.clock.now_ms()),
     )
     node.on_stop.append(worker.cancel_steps)
     hooks.attempts += _core_hooks(node, worker, logs)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from coordination.releases import UPGRADE_STEP, too_old
+from coordination.releases import why_too_old
 from p2p.runner.client import AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 
 log = logging.getLogger(__name__)
@@ -27,11 +27,11 @@ async def connect(runner: RunnerClient) -> list[AttemptReport]:
 
 
 def runner_too_old(node: str) -> str:
-    step = (
-        "Its jobs continue, and the node takes no new ones. It is replaced when they have finished. To requeue them "
-        f"and replace it now, run: p2pctl nodes drain {node} --deadline 0 --wait && p2pctl nodes undrain {node}"
+    return (
+        f"{why_too_old(f'the runner of {node}')}. Its jobs continue, and the node takes no new ones. It is replaced "
+        "when they have finished. To requeue them and replace it now, run: "
+        f"p2pctl nodes drain {node} --deadline 0 --wait && p2pctl nodes undrain {node}"
     )
-    return too_old(f"the runner of {node}").replace(UPGRADE_STEP, step)
 
 
 async def disconnect(runner: RunnerClient, *, is_idle: bool) -> None:

@@ -74,10 +74,13 @@ def test_jobs_of_too_old_a_runner_finish_and_new_ones_wait_for_its_replacement(t
         wait_until(lambda: node.job(late)["snapshot"])
         assert (node.job(new)["state"], runners(node)) == ("pending", {old})
         assert node.log_text.count(TOO_OLD) == 1
+        assert TOO_OLD in " ".join(p2pctl("alerts", via=node).out.split())
+        assert "runner" in node.job(new)["why_pending"]
 
         let_finish(node, "late")
         assert result_of(node, late) == ("late", 1)
         assert node.wait_for(new, "completed", "failed")["attempt"] == 1
+        assert "runner_too_old" not in p2pctl("alerts", via=node).out
         assert old not in runners(node)
 
 
