@@ -73,7 +73,7 @@ class Work:
     def _job(self) -> dict[str, Any]:
         n, game = next(self._n), self._draw.choice(["hex5", "hex7", "go9"])
         return {
-            "command": ["python", "-m", "examples.selfplay", "--board", game, "--seed", str(n), "--out", f"run-{n}"],
+            "command": ["python", "-m", "trainer.selfplay", "--board", game, "--seed", str(n), "--out", f"run-{n}"],
             "name": f"self-play {game} #{n}",
             "group": self._draw.choice(["red", "green", "blue"]),
             "priority": self._draw.choice([40, 50, 60]),

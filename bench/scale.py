@@ -58,7 +58,7 @@ def bodies(first: int, count: int) -> list[dict[str, Any]]:
     """`count` jobs of twenty shapes and mixed priorities."""
     return [
         {
-            "command": ["python", "-m", "examples.selfplay", "play", "--seed", str(n)],
+            "command": ["python", "-m", "examples.learner", "play", "--seed", str(n)],
             "requires": {"cpus": 0, "memory_mb": n % SHAPES},
             "priority": n % 100,
         }

@@ -14,7 +14,7 @@ from pathlib import Path
 from rich.console import Console
 
 from ..learner import plan
-from ..selfplay.flags import MAX_SEED, whole_number
+from ..learner.flags import MAX_SEED, whole_number
 from .cluster import ROOT, Cluster, DemoError, Json
 from .report import summary, versions_table, write_page
 

@@ -13,7 +13,7 @@
 
 To add a game, write a module like `connect_four` (`game` defines the interface). To add a model, follow `network`.
 
-``python -m examples.selfplay train`` runs the training as one job (`train`), and does not need the orchestrator.
+``python -m examples.learner train`` runs the training as one job (`train`), and does not need the orchestrator.
 ``python -m examples.learner plan`` splits it into many jobs (`plan`), whose steps are in `iteration`.
 ``config/jobs.yaml`` runs it without an end, as four kinds that do not wait for each other (`fleet`).
 """

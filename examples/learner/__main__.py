@@ -1,8 +1,14 @@
-"""`python -m examples.learner plan | play | improve`: the training loop, distributed over a cluster.
+"""`python -m examples.learner train | plan | play | improve`: the training, as one job or distributed over a cluster.
 
+    p2p-python -m examples.learner train --game hex5
     p2p-python -m examples.learner plan --game hex5 | p2pctl submit --file /dev/stdin
 
-`plan` prints the jobs, which run `play` and `improve`.
+`plan` prints the jobs, which run `play` and `improve`. A step writes `progress.json` and `result.json` to
+`$P2P_JOB_DIR`, or to a temporary directory outside a job. Its exit codes are:
+
+    0    success
+    2    invalid flag, bad file or missing package, explained in one line on stderr
+    143  `train` was stopped by SIGTERM, and a retry resumes from its checkpoint
 """
 
 from __future__ import annotations
@@ -10,16 +16,17 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import signal
 import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from ..selfplay.errors import ExampleError
-from ..selfplay.flags import MAX_SEED, Parser, whole_number
-from ..selfplay.report import job_folder
 from . import plan
-from .game import GAMES, load_rules
+from .errors import ExampleError, Stopped, not_installed
+from .flags import MAX_SEED, Parser, whole_number
+from .report import default_seed, job_folder
+from .stop import stop_on_signals
 
 MAX_TURNS = 500
 MAX_GAMES = 100_000
@@ -31,6 +38,10 @@ def build_parser() -> Parser:
     )
     steps = parser.add_subparsers(dest="step", required=True, metavar="STEP")
     number = whole_number(1, MAX_GAMES)
+
+    step = _add_step(steps, "train", "train a network in a single job", seed=default_seed())
+    step.add_argument("--games", type=number, default=10_000, metavar="N", help="(10000)")
+    step.add_argument("--simulations", type=number, default=32, metavar="S", help="simulations per move (32)")
 
     step = _add_step(steps, "plan", "print the whole loop as a file for p2pctl submit --file")
     step.add_argument("--turns", type=whole_number(1, MAX_TURNS), default=10, metavar="N", help="(10)")
@@ -53,12 +64,10 @@ def build_parser() -> Parser:
     return parser
 
 
-def _add_step(steps: argparse._SubParsersAction[Parser], name: str, summary: str) -> Parser:
+def _add_step(steps: argparse._SubParsersAction[Parser], name: str, summary: str, *, seed: int = 1) -> Parser:
     step = steps.add_parser(name, help=summary, description=summary[0].upper() + summary[1:] + ".")
-    step.add_argument("--game", default="connect_four", metavar="G", help=" or ".join(GAMES))
-    step.add_argument(
-        "--seed", type=whole_number(0, MAX_SEED), default=1, metavar="K", help="random seed of the loop (1)"
-    )
+    step.add_argument("--game", default="connect_four", metavar="G", help="name of the game (connect_four)")
+    step.add_argument("--seed", type=whole_number(0, MAX_SEED), default=seed, metavar="K", help=f"random seed ({seed})")
     return step
 
 
@@ -75,19 +84,44 @@ def _add_folders(step: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> None:
-    """Raises ExampleError, OSError."""
-    load_rules(args.game)  # rejects an unknown game before any job is submitted
-    if args.step == "plan":
-        given = {name: vars(args)[name] for name in ("game", "seed", "turns", "players", "games", "simulations")}
-        json.dump(plan.jobs(**given, token_file=args.token_file), sys.stdout, indent=1)
-        print()
-        return
+    """Raises ExampleError, OSError, Stopped. The steps import NumPy late, so that its absence gets a short message."""
     try:
-        from threadpoolctl import threadpool_limits
-
-        from . import earlier, iteration
+        {"train": _train, "plan": _print_plan}.get(args.step, _run_planned_step)(args)
     except ModuleNotFoundError as error:
-        raise ExampleError(f"{error.name} is not installed: pip install numpy threadpoolctl") from None
+        raise not_installed(error) from None
+
+
+def _train(args: argparse.Namespace) -> None:
+    with stop_on_signals() as stop:
+        from . import train
+
+        folder, checkpoints = job_folder(), os.environ.get("P2P_CHECKPOINT_DIR")
+        options = train.TrainOptions(
+            game=args.game,
+            games=args.games,
+            simulations=args.simulations,
+            seed=args.seed,
+            folder=folder,
+            checkpoints=Path(checkpoints) if checkpoints else None,
+            outputs=Path(os.environ.get("P2P_OUTPUT_DIR") or folder),
+        )
+        train.run(options, stop)
+
+
+def _print_plan(args: argparse.Namespace) -> None:
+    from .game import load_rules
+
+    load_rules(args.game)  # rejects an unknown game before any job is submitted
+    given = {name: vars(args)[name] for name in ("game", "seed", "turns", "players", "games", "simulations")}
+    json.dump(plan.jobs(**given, token_file=args.token_file), sys.stdout, indent=1)
+    print()
+
+
+def _run_planned_step(args: argparse.Namespace) -> None:
+    from threadpoolctl import threadpool_limits
+
+    from . import earlier, iteration
+
     with tempfile.TemporaryDirectory() as fetched, threadpool_limits(1):
         if args.earlier is None:
             earlier.fetch(Path(fetched))
@@ -110,6 +144,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     except (ExampleError, OSError) as error:
         print(f"learner {args.step}: {error}", file=sys.stderr)
         return 2
+    except Stopped as stopped:
+        name = signal.Signals(stopped.signum).name
+        print(f"learner {args.step}: stopped by {name}; a retry resumes from here", file=sys.stderr)
+        return 128 + stopped.signum
     return 0
 
 

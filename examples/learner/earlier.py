@@ -11,7 +11,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from ..selfplay.errors import ExampleError
+from .errors import ExampleError
 
 
 def fetch(folder: Path) -> None:

@@ -14,9 +14,9 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from ..selfplay.errors import ExampleError
-from ..selfplay.flags import MAX_SEED, Parser, whole_number
-from ..selfplay.report import job_folder, write_json
+from .errors import ExampleError, not_installed
+from .flags import MAX_SEED, Parser, whole_number
+from .report import job_folder, write_json
 
 MAX_COUNT = 1_000_000
 STEPS = {
@@ -49,8 +49,7 @@ def run(args: argparse.Namespace) -> None:
 
         from .fleet_steps import Steps
     except ModuleNotFoundError as error:
-        remedy = "run `scripts/setup examples` on this node, or install the package with the extra `examples`"
-        raise ExampleError(f"{error.name} is not installed; {remedy}") from None
+        raise not_installed(error) from None
     folder = job_folder()
     step = getattr(Steps(args.game, args.seed, folder), args.step)
     with threadpool_limits(1):

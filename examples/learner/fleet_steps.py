@@ -13,12 +13,12 @@ from zipfile import BadZipFile
 
 import numpy as np
 
-from ..selfplay.errors import ExampleError
-from ..selfplay.report import Progress, write_json
 from . import ladder
+from .errors import ExampleError
 from .game import load_rules
 from .judging import match, measured_accuracy
 from .models import Model, load_model, new_model
+from .report import Progress, write_json
 from .selfplay import AT_ONCE, Lessons, play
 from .training import learn
 

@@ -13,7 +13,7 @@ from typing import Protocol, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from ..selfplay.errors import ExampleError
+from .errors import ExampleError
 
 Boards = NDArray[np.uint64]  # [board, 2]
 Moves = NDArray[np.intp]

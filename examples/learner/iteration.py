@@ -21,12 +21,12 @@ from typing import Any, Self
 
 import numpy as np
 
-from ..selfplay.elo import elo_difference, rate
-from ..selfplay.errors import ExampleError
-from ..selfplay.report import Progress, write_json
+from .elo import elo_difference, rate
+from .errors import ExampleError
 from .game import Rules, load_rules
 from .judging import Score, gauntlet, match, measured_accuracy, sample_game
 from .models import Model, load_model, new_model
+from .report import Progress, write_json
 from .selfplay import Lessons, play
 from .training import learn
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from ..selfplay.elo import expected_score
+from .elo import expected_score
 from .game import Boards, Flags, Rules
 from .search import Judge, look_ahead
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from ..selfplay.elo import PRIOR_GAMES, expected_score
+from .elo import PRIOR_GAMES, expected_score
 from .models import Model
 
 RUNG_DISTANCE = 100  # the Elo by which a network must exceed the highest rung to become one

@@ -9,7 +9,7 @@ import os
 from pathlib import Path
 from typing import Protocol
 
-from ..selfplay.errors import ExampleError
+from .errors import ExampleError
 from .game import Flags, Numbers, Rules
 from .network import Loss, Network
 from .search import Judge

@@ -17,14 +17,14 @@ from typing import Any
 import numpy as np
 from threadpoolctl import threadpool_limits
 
-from ..selfplay.errors import ExampleError, Stopped
-from ..selfplay.report import write_json
-from ..selfplay.stop import StopRequest
+from .errors import ExampleError, Stopped
 from .game import Rules, load_rules
 from .judging import accuracy, load_positions, match
 from .models import Model, load_model, new_model
 from .network import Loss
+from .report import write_json
 from .selfplay import Lessons, play
+from .stop import StopRequest
 from .training import learn
 
 ROUND, WINDOW = 500, 10

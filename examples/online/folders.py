@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from ..selfplay.report import write_json
+from ..learner.report import write_json
 
 GAMES, MODELS = Path("games"), Path("models")
 NETWORK, STATE = MODELS / "network.npz", MODELS / "state.json"

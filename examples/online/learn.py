@@ -9,15 +9,15 @@ from pathlib import Path
 import numpy as np
 from threadpoolctl import threadpool_limits
 
+from ..learner.errors import ExampleError
+from ..learner.flags import MAX_SEED, Parser, whole_number
 from ..learner.game import GAMES, load_rules
 from ..learner.iteration import GAMES_A_STEP, RATING_PAIRS, SIMULATIONS
 from ..learner.judging import match, measured_accuracy
 from ..learner.models import Model, load_model, new_model
+from ..learner.report import job_folder, write_json
 from ..learner.selfplay import Lessons
 from ..learner.training import learn
-from ..selfplay.errors import ExampleError
-from ..selfplay.flags import MAX_SEED, Parser, whole_number
-from ..selfplay.report import job_folder, write_json
 from .folders import NETWORK, POLL_SECONDS, State, batches, save_whole
 
 REPLAY = Path("replay")  # the games of recent rounds, each named by the number of games before it

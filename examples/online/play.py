@@ -7,10 +7,10 @@ import time
 import numpy as np
 from threadpoolctl import threadpool_limits
 
+from ..learner.flags import Parser, whole_number
 from ..learner.game import load_rules
 from ..learner.models import load_model
 from ..learner.selfplay import play
-from ..selfplay.flags import Parser, whole_number
 from .folders import NETWORK, POLL_SECONDS, Batch, State, batches, save_whole
 
 ROUND = 500  # games in one batch of every player

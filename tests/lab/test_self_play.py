@@ -38,7 +38,7 @@ def test_guide_keeps_three_checkouts_playing_with_the_newest_model(after_guide):
     for host in operator.hosts:
         assert operator.get("/populator", host)["is_healthy"]
         assert operator.get("/nodes")["nodes"][host]["address"] == f"{operator.lab[host].address}:8770"
-        operator.lab[host].run("p2p/.venv/bin/python -c 'import pyspiel'", code=1)
+        operator.lab[host].run("p2p/.venv/bin/python -c 'import threadpoolctl'", code=1)
 
 
 @pytest.fixture

@@ -44,8 +44,8 @@ INTERACTIVE = "p2p-interactive"  # the main process of a shell or a notebook (`p
 COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, INTERACTIVE, BATCH, MASK, "python", "uv", "uvx")
 UV_CACHE = "uv-cache"  # in the node's data folder
 UV_LOCK_SECONDS = "3600"  # while one job downloads PyTorch the others wait; by default uv gives up after 300
-OWN_PROGRAM = "examples.selfplay"
-EXAMPLE_PACKAGES = ("numpy", "threadpoolctl", "pyspiel")  # the extra `examples`
+EXAMPLE_PACKAGES = ("numpy", "threadpoolctl")  # the extra `examples`
+SETUP_RECORD = ".made-for"  # in a virtual environment; ``scripts/setup`` lists the extras there
 GUARDS = "guards"  # beside the folder of `COMMANDS`; the first folder in ``PATH``
 VENV = ".venv"
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
@@ -185,15 +185,11 @@ def command_line(command: Sequence[str], *, stdin: bool = False, home: str | Non
     """The command that the runner starts. With `stdin` a shell first opens `STDIN_FILE` of the job's folder as standard
     input, and is then replaced by the command.
 
-    The kinds of ``config/jobs.yaml`` run a program of this project, ``python -m examples.selfplay``, so the node's
-    Python runs it. A ``~`` at the start of the program is `home`, by default that of the node's user.
-    Arguments stay as they are.
+    A ``~`` at the start of the program is `home`, by default that of the node's user. Arguments stay as they are.
     """
     arguments = list(command)
     for at in programs(arguments):
         arguments[at] = _with_home(arguments[at], home)
-    if arguments[:3] == ["python", "-m", OWN_PROGRAM]:
-        arguments[0] = OWN_PYTHON
     if stdin:
         arguments = ["/bin/sh", "-c", f'exec "$@" < "$P2P_JOB_DIR/{STDIN_FILE}"', "sh", *arguments]
     return arguments
@@ -223,7 +219,16 @@ def can_run_example(jobs_file: Path | None) -> bool:
     """Whether to populate the kinds that run the examples. Installing their extra is how an operator asks for that. A
     node that was given another `jobs_file` may do so for workers that have the extra."""
     shipped = jobs_file is not None and _real(jobs_file) == _real(ROOT / "config/jobs.yaml")
-    return not shipped or all(map(importlib.util.find_spec, EXAMPLE_PACKAGES))
+    return not shipped or _has_example_extra()
+
+
+def _has_example_extra() -> bool:
+    """scikit-learn brings the same packages, and must not make a node fill its cores with games."""
+    if not all(map(importlib.util.find_spec, EXAMPLE_PACKAGES)):
+        return False
+    record = Path(sys.prefix, SETUP_RECORD)
+    is_recorded = record.is_file() and b"extra examples" in record.read_bytes().splitlines()
+    return is_recorded or importlib.util.find_spec("sklearn") is None
 
 
 def folder(cwd: str | None, home: str | None = None) -> str | None:

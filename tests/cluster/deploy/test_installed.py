@@ -153,7 +153,7 @@ def test_conflicting_package_is_installed_before_ours(running: tuple[Environment
     told = place.run("python", "-m", "scripts.train")
     assert json.loads(told)[:4] == ["theirs", "theirs", "theirs", "scripts.train"]
     assert place.run(*p2pctl, "submit", "--wait", "--", "python", "-m", "scripts.train") == told
-    tools = "p2pctl --help && p2p-python -m examples.selfplay --help"
+    tools = "p2pctl --help && p2p-python -m examples.learner.fleet --help"
     said = place.run(*p2pctl, "submit", "--wait", "--", "sh", "-c", tools)
     assert "Usage: p2pctl" in said and "tournament" in said
 

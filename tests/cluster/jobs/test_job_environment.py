@@ -72,7 +72,7 @@ def test_tilde_means_the_home_folder_of_the_node(node: NodeProcess, project: Pat
 
 
 def test_example_modules_can_run_as_jobs(node: NodeProcess) -> None:
-    id = node.submit(command=["python", "-m", "examples.selfplay", "--help"])
+    id = node.submit(command=["p2p-python", "-m", "examples.learner", "--help"])
     node.wait_for(id, "completed")
 
 

@@ -1,4 +1,4 @@
-"""Each test gets its own job folder and store."""
+"""Each test gets its own job folder."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from examples.selfplay.__main__ import main
+from examples.learner.__main__ import main
 
 
 @pytest.fixture(autouse=True)
@@ -19,13 +19,7 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("P2P_JOB_ID", "job-1")
     monkeypatch.setenv("P2P_ATTEMPT", "1")
     monkeypatch.setenv("P2P_JOB_DIR", str(folder))
-    monkeypatch.setenv("SELFPLAY_STORE", str(tmp_path / "store"))
     return folder
-
-
-@pytest.fixture
-def store(tmp_path: Path) -> Path:
-    return tmp_path / "store"
 
 
 @pytest.fixture

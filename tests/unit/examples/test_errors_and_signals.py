@@ -1,49 +1,35 @@
-"""Invalid input gives a one-line error and exit code 2, and a stop signal stops a step promptly."""
+"""Invalid input gives a one-line error and exit code 2, and a stop signal stops the training promptly."""
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from examples.selfplay.__main__ import main
-from examples.selfplay.errors import Stopped
-from examples.selfplay.report import Report
-from examples.selfplay.stop import PATIENCE_SECONDS, StopRequest
+from examples.learner.__main__ import build_parser
 from tests.support.patience import HUNG
+from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.system
 
-ROOT = Path(__file__).resolve().parents[3]
 Refused = Callable[..., str]
+WITHOUT_NUMPY = "import runpy, sys; sys.modules['numpy'] = None; runpy.run_module('examples.learner', None, '__main__')"
 
 
 @pytest.mark.parametrize(
     ("argv", "words"),
     [
-        pytest.param("play --game conect_four", ["--game", "did you mean connect_four?"], id="game"),
-        pytest.param("play --games many", ["--games", "whole number", "'many'"], id="games-word"),
-        pytest.param("play --games 0", ["--games", "between 1 and"], id="games-zero"),
-        pytest.param("play --simulations 1.5", ["--simulations", "'1.5'"], id="simulations-fraction"),
-        pytest.param("play --simulations 1000000000", ["--simulations", "1000000"], id="simulations-huge"),
-        pytest.param("play --seed -1", ["--seed", "between 0 and"], id="seed-negative"),
-        pytest.param("play --opening-plies x", ["--opening-plies"], id="plies"),
-        pytest.param("evaluate --baseline-simulations 0", ["--baseline-simulations"], id="baseline"),
-        pytest.param("evaluate --newest /nowhere/model.json", ["--newest", "/nowhere/model.json"], id="newest"),
-        pytest.param("evaluate --window 201", ["--window"], id="window"),
-        pytest.param("tournament --players mcts25", ["--players", "2 to 16"], id="one-player"),
-        pytest.param("tournament --players mcts25,alphazero", ["--players", "'alphazero'", "mcts100"], id="player"),
-        pytest.param("tournament --players mcts0,random", ["--players", "'mcts0'"], id="no-budget"),
-        pytest.param("tournament --players random,random", ["--players", "twice"], id="same-player"),
-        pytest.param("tournament --rounds 0", ["--rounds"], id="rounds"),
-        pytest.param("play --bord hex5", ["--bord"], id="unknown-flag"),
+        pytest.param("plan --game conect_four", ["--game", "choose from connect_four"], id="game"),
+        pytest.param("train --games many", ["--games", "whole number", "'many'"], id="games-word"),
+        pytest.param("train --games 0", ["--games", "between 1 and"], id="games-zero"),
+        pytest.param("train --simulations 1.5", ["--simulations", "'1.5'"], id="simulations-fraction"),
+        pytest.param("train --seed -1", ["--seed", "between 0 and"], id="seed-negative"),
+        pytest.param("train --bord hex5", ["--bord"], id="unknown-flag"),
         pytest.param("learn", ["train", "play"], id="unknown-step"),
         pytest.param("", ["STEP"], id="no-step"),
     ],
@@ -53,100 +39,44 @@ def test_invalid_flag_is_named_in_the_error(argv: str, words: list[str], refused
     assert all(word in sentence for word in words), sentence
 
 
-@pytest.mark.parametrize("step", ["play", "evaluate", "tournament"])
-def test_missing_openspiel_gives_an_install_hint(step: str, refused: Refused, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "pyspiel", None)
-    assert "OpenSpiel is not installed: pip install open_spiel" in refused(step)
+@pytest.mark.parametrize("step", ["train", "plan", "play"])
+def test_missing_numpy_gives_an_install_hint(step: str) -> None:
+    command = [sys.executable, "-c", WITHOUT_NUMPY, step]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=HUNG, check=False)
+    assert done.returncode == 2
+    assert done.stderr.startswith(f"learner {step}: numpy is not installed; run `scripts/setup examples`")
 
 
-def test_a_folder_that_cannot_be_used_is_named(refused: Refused, tmp_path: Path) -> None:
-    (tmp_path / "file").write_text("")
-    assert str(tmp_path / "file") in refused("play", "--games=1", "--simulations=1", "--out", str(tmp_path / "file"))
+def test_a_folder_that_cannot_be_used_is_named(refused: Refused, job: Path) -> None:
+    job.write_text("")
+    assert str(job) in refused("train", "--games=1", "--simulations=1")
 
 
-@pytest.mark.parametrize("argv", [["--help"], ["play", "--help"], ["evaluate", "--help"], ["tournament", "--help"]])
-def test_help_needs_no_openspiel(
-    argv: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setitem(sys.modules, "pyspiel", None)
-    with pytest.raises(SystemExit) as done:
-        main(argv)
-    assert done.value.code == 0
-    assert "usage: selfplay" in capsys.readouterr().out
+def test_trainings_differ_by_default_and_retries_do_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    first = build_parser().parse_args(["train"]).seed
+    monkeypatch.setenv("P2P_ATTEMPT", "2")
+    assert build_parser().parse_args(["train"]).seed == first
+    monkeypatch.setenv("P2P_JOB_ID", "job-2")
+    assert build_parser().parse_args(["train"]).seed != first
 
 
-def test_main_restores_the_signal_handlers() -> None:
+def test_main_restores_the_signal_handlers(refused: Refused) -> None:
     before = signal.getsignal(signal.SIGTERM)
-    assert main(["play", "--game=hex5", "--games=1", "--simulations=1"]) == 0
+    refused("train", "--game=go")
     assert signal.getsignal(signal.SIGTERM) is before
 
 
-@contextmanager
-def running(folder: Path, *argv: str) -> Iterator[subprocess.Popen[str]]:
-    """Run a step in its own process, and kill it on exit if it is still running."""
-    command = [sys.executable, "-m", "examples.selfplay", *argv]
-    env = {**os.environ, "P2P_JOB_DIR": str(folder)}
-    with subprocess.Popen(
-        command, cwd=ROOT, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE
-    ) as process:
+def test_sigterm_stops_the_training_with_a_checkpoint(job: Path, tmp_path: Path) -> None:
+    (checkpoints := tmp_path / "checkpoints").mkdir()
+    command = [sys.executable, "-m", "examples.learner", "train", "--game=hex5", "--games=100000", "--simulations=1"]
+    env = {**os.environ, "P2P_CHECKPOINT_DIR": str(checkpoints)}
+    with subprocess.Popen(command, cwd=ROOT, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as run:
         try:
-            yield process
+            assert run.stdout.readline().startswith("game 500 of")
+            run.send_signal(signal.SIGTERM)
+            assert run.wait(timeout=HUNG) == 143
         finally:
-            process.kill()
-
-
-@pytest.mark.parametrize("step", ["play", "evaluate"])
-def test_sigterm_lets_the_game_finish_and_keeps_the_count(step: str, job: Path, store: Path) -> None:
-    with running(job, step, "--game=connect_four", "--games=50000", "--simulations=50") as process:
-        assert process.stdout is not None and process.stderr is not None
-        while not process.stdout.readline().startswith("game 1/"):
-            pass
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(timeout=HUNG) == 143
-        assert process.stderr.read() == f"selfplay {step}: stopped by SIGTERM; a retry starts over\n"
-    progress = json.loads((job / "progress.json").read_text())
-    assert progress["stopped"] is True
-    assert 1 <= progress["done"] < progress["total"] == 50000
+            run.kill()
+        assert run.stderr.read() == "learner train: stopped by SIGTERM; a retry resumes from here\n"
+    assert any(checkpoints.iterdir())
     assert not (job / "result.json").exists()
-    assert not store.exists()  # A partial run is not published, because its retry would count the same games again.
-
-
-def test_sigterm_does_not_wait_for_the_end_of_a_long_game(job: Path) -> None:
-    with running(job, "play", "--game=connect_four", "--games=2", "--simulations=20000") as process:
-        assert process.stdout is not None
-        process.stdout.readline()
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(timeout=HUNG) == 143
-    progress = json.loads((job / "progress.json").read_text())
-    assert (progress["stopped"], progress["done"]) == (True, 0)
-
-
-def test_stop_request_takes_effect_between_games_but_not_after_the_last(tmp_path: Path) -> None:
-    stop = StopRequest()
-    with (
-        pytest.raises(Stopped),
-        Report(tmp_path, kind="selfplay", game="hex5", total=2, stop=stop) as report,
-    ):
-        stop.request(signal.SIGTERM)
-        report.advance("draw", {"draws": 1})
-    progress = json.loads((tmp_path / "progress.json").read_text())
-    assert (progress["stopped"], progress["done"], progress["draws"]) == (True, 1, 1)
-    report.advance("draw", {"draws": 2})
-
-
-def test_grace_period_starts_at_the_first_signal() -> None:
-    now = 100.0
-    stop = StopRequest(clock=lambda: now)
-    stop.check()
-    stop.check_patience()
-    stop.request(signal.SIGTERM)
-    stop.check_patience()
-    with pytest.raises(Stopped):
-        stop.check()
-    now += PATIENCE_SECONDS * 0.9
-    stop.request(signal.SIGINT)
-    stop.check_patience()
-    now += PATIENCE_SECONDS * 0.2
-    with pytest.raises(Stopped) as stopped:
-        stop.check_patience()
-    assert stopped.value.signum == signal.SIGTERM

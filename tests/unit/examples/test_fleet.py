@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from examples.learner import ladder
+from examples.learner.elo import expected_score
 from examples.learner.fleet import main
 from examples.learner.network import Network
-from examples.selfplay.elo import expected_score
 
 SMALL = ("--games", "10", "--simulations", "4")
 

@@ -8,21 +8,20 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import pyspiel
 import pytest
 from threadpoolctl import threadpool_limits
 
 from examples.learner import train
+from examples.learner.__main__ import main
+from examples.learner.errors import Stopped
 from examples.learner.game import GAMES, load_rules
 from examples.learner.judging import POSITIONS, load_positions, match
 from examples.learner.network import Network
 from examples.learner.search import look_ahead
 from examples.learner.selfplay import play
+from examples.learner.stop import StopRequest
 from examples.learner.training import learn
-from examples.selfplay.__main__ import main
-from examples.selfplay.errors import Stopped
-from examples.selfplay.games import GAMES as OPENSPIEL
-from examples.selfplay.stop import StopRequest
+from tests.unit.examples.plain_rules import EMPTY_BOARDS, Position
 
 pytestmark = [pytest.mark.usefixtures("one_thread"), pytest.mark.system]
 both = pytest.mark.parametrize("game", GAMES)
@@ -34,36 +33,27 @@ def one_thread() -> Iterator[None]:
         yield
 
 
-def spiel_action(game: str, ply: int, move: int) -> int:
-    """Convert a move to OpenSpiel's. Our hex board is transposed after each move, and OpenSpiel's is not."""
+def plain_move(game: str, ply: int, move: int) -> int:
+    """The learner's hex board is transposed after each move, and that of the plain rules is not."""
     return move if game == "connect_four" or ply % 2 == 0 else move % 5 * 5 + move // 5
 
 
 @both
-def test_rules_match_openspiel(game: str) -> None:
+def test_rules_match_the_plain_rules(game: str) -> None:
     rules, rng = load_rules(game), np.random.default_rng(1)
-    boards = np.zeros((60, 2), np.uint64)
-    states = [pyspiel.load_game(OPENSPIEL[game]).new_initial_state() for _ in boards]
-    ended = 0
-    for ply in range(43):
+    boards, positions = np.zeros((60, 2), np.uint64), [EMPTY_BOARDS[game]] * 60
+    for ply in range(42):
         legal = rules.legal(boards)
-        for allowed, state in zip(legal, states, strict=True):
-            assert {spiel_action(game, ply, int(move)) for move in np.flatnonzero(allowed)} == set(
-                state.legal_actions()
-            )
+        for allowed, position in zip(legal, positions, strict=True):
+            assert {plain_move(game, ply, int(move)) for move in np.flatnonzero(allowed)} == position.moves().keys()
         moves = (legal * rng.random(legal.shape)).argmax(axis=1)
         boards, worth = rules.play(boards, moves)
-        for move, state, value in zip(moves, states, worth, strict=True):
-            state.apply_action(spiel_action(game, ply, int(move)))
-            assert state.is_terminal() is not bool(np.isnan(value))
-            if state.is_terminal():
-                assert value == state.returns()[(ply + 1) % 2]
-                ended += 1
-        goes_on = np.isnan(worth)
-        boards, states = boards[goes_on], [state for state, on in zip(states, goes_on, strict=True) if on]
-        if not states:
+        positions = [old.after(plain_move(game, ply, int(move))) for old, move in zip(positions, moves, strict=True)]
+        assert [None if np.isnan(value) else -value for value in worth] == [position.result for position in positions]
+        boards, positions = boards[np.isnan(worth)], [position for position in positions if position.result is None]
+        if not positions:
             break
-    assert ended == 60
+    assert not positions
 
 
 @both
@@ -83,15 +73,15 @@ def test_a_mirrored_game_is_the_same_game(game: str) -> None:
 @both
 def test_known_positions_match_exhaustive_search(game: str) -> None:
     """Only positions with few free cells are checked. The solver produced the others in the same way."""
-    rules, spiel, checked = load_rules(game), pyspiel.load_game(OPENSPIEL[game]), 0
+    rules, checked = load_rules(game), 0
 
-    def worth(state: Any) -> float:
+    def worth(position: Position) -> int:
         """Return the value of the game for the player who has just moved."""
-        if state.is_terminal():
-            return float(state.returns()[1 - len(state.history()) % 2])
-        best = -1.0
-        for action in state.legal_actions():
-            best = max(best, worth(state.child(action)))
+        if position.result is not None:
+            return position.result
+        best = -1
+        for move in position.moves():
+            best = max(best, worth(position.after(move)))
             if best == 1:
                 break
         return -best
@@ -104,12 +94,12 @@ def test_known_positions_match_exhaustive_search(game: str) -> None:
         moves = before.split()
         if len(moves) < {"connect_four": 30, "hex5": 16}[game]:
             continue
-        state = spiel.new_initial_state()
+        position = EMPTY_BOARDS[game]
         for ply, move in enumerate(moves):
-            state.apply_action(spiel_action(game, ply, int(move)))
-        values = {action: worth(state.child(action)) for action in state.legal_actions()}
-        best = {action for action, value in values.items() if value == max(values.values())}
-        assert best == {spiel_action(game, len(moves), int(move)) for move in right.split()}
+            position = position.after(plain_move(game, ply, int(move)))
+        values = {move: worth(position.after(move)) for move in position.moves()}
+        best = {move for move, value in values.items() if value == max(values.values())}
+        assert best == {plain_move(game, len(moves), int(move)) for move in right.split()}
         checked += 1
         if checked == 5:
             break

@@ -8,10 +8,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from examples.learner.errors import ExampleError
 from examples.learner.game import Rules, load_rules
 from examples.learner.models import VARIABLE, Model, load_model, new_model
 from examples.learner.network import Network
-from examples.selfplay.errors import ExampleError
 
 RULES = load_rules("connect_four")
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from examples.learner.errors import ExampleError
 from examples.learner.network import Network
 from examples.learner.selfplay import Lessons
 from examples.online import learn, play
 from examples.online.folders import GAMES, NETWORK, State, batches
-from examples.selfplay.errors import ExampleError
 from tests.support.cli import environment
 from tests.support.patience import HUNG
 

@@ -108,10 +108,26 @@ def test_node_continues_without_uv(
     assert "jobs will not have uv: Could not find the uv binary" in caplog.text
 
 
-def test_the_demos_program_is_run_by_the_nodes_python() -> None:
-    play = ["python", "-m", "examples.selfplay", "play"]
-    assert job_environment.command_line(play) == ["p2p-python", *play[1:]]
-    assert job_environment.command_line(["python", "-m", "examples.train"])[0] == "python"
+@pytest.mark.parametrize(
+    ("packages", "extras", "is_populated"),
+    [
+        ("numpy", "", False),
+        ("numpy threadpoolctl", "", True),
+        ("numpy threadpoolctl sklearn", "", False),
+        ("numpy threadpoolctl sklearn", "extra dev\n", False),
+        ("numpy threadpoolctl sklearn", "extra examples\n", True),
+    ],
+)
+def test_shipped_loop_runs_only_if_its_extra_was_installed(
+    packages: str, extras: str, is_populated: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if extras:
+        (tmp_path / ".made-for").write_text(f"1 2 /checkout\n{extras}")
+    with monkeypatch.context() as patched:
+        patched.setattr(sys, "prefix", str(tmp_path))
+        patched.setattr("importlib.util.find_spec", lambda name: name in packages.split() or None)
+        assert job_environment.can_run_example(job_environment.ROOT / "config/jobs.yaml") is is_populated
+        assert job_environment.can_run_example(tmp_path / "jobs.yaml")
 
 
 @pytest.mark.parametrize(
