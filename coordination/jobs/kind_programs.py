@@ -15,6 +15,7 @@ from coordination.jobs.job import JobSpec
 from coordination.jobs.values.output_paths import is_on_host
 
 FIELDS = tuple(name for name, field in DECLARED.items() if field.in_kind is not None)
+FILES = ("inputs", "outputs", "publish", "publish_if")  # those by which kinds feed each other
 _SETTINGS = {name for name in FIELDS if DECLARED[name].in_kind is InKind.SETTING}
 _MERGED: dict[str, Callable[[Any], Any]] = {
     "inputs": inputs_by_path,

@@ -39,13 +39,8 @@ MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fit
 RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides their defaults, but no given value
 MAX_TRIGGERS = 1_000  # of one kind
 MAX_KEPT = 100_000
-# The kinds of the shipped loop, each with the further names under which a node's timeouts and totals apply to it.
-SHIPPED_LOOP = {
-    "hex5-selfplay": ("selfplay",),
-    "hex5-training": ("training",),
-    "hex5-evaluation": ("evaluation", "gauntlet"),
-    "hex5-tournament": ("tournament",),
-}
+EXAMPLE = ["p2p-python", "-m", "examples.learner.fleet"]  # the program of the shipped kinds
+SHIPPED_LOOP: dict[str, tuple[str, ...]] = {}
 _PLACEHOLDER = name_params.PLACEHOLDER
 _SHELL_VARIABLE = re.compile(rf"\${_PLACEHOLDER.pattern}")
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
@@ -122,6 +117,15 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
         outputs: list[str] = Field(default_factory=list)
         publish: str | None = None
         publish_if: object = None
+
+    @property
+    def runs_example(self) -> bool:
+        return self.working_dir is None and (self.command or [])[: len(EXAMPLE)] == EXAMPLE
+
+    def lends_only_defaults(self, job: Mapping[str, Any]) -> bool:
+        """Whether this kind runs the example, and the job, which may be unvalidated, has its own command or that of an
+        image. Such a job has nothing to do with the example's loop."""
+        return self.runs_example and (job.get("command") is not None or follows_docker(job.get("image_mode")))
 
     @property
     def trigger(self) -> Mapping[str, int]:
@@ -270,13 +274,20 @@ class Kinds:
         kinds.folders = dict(folders)
         return kinds
 
+    def program_for(self, name: str, job: Mapping[str, Any]) -> Mapping[str, Any]:
+        """The fields that a kind offers to an unvalidated job."""
+        program = self.programs.get(name, {})
+        if program and self.by_name[name].lends_only_defaults(job):
+            return {field: value for field, value in program.items() if field not in kind_programs.FILES}
+        return program
+
     def with_program(self, body: Any, warn: Callable[[list[str]], None]) -> Any:
         """An unvalidated job with the folder, environment and files of its kind. A rerun has those of its original.
         Raises InvalidInput."""
         if not self.programs or not isinstance(body, dict) or body.get("rerun_of") is not None:
             return body
         name = self._names.get(str(body.get("kind", "command")), "")
-        if (program := self.programs.get(name)) is None:
+        if not (program := self.program_for(name, body)):
             return body
         withheld, own = kind_programs.withheld(body, program, kind_has_command=self.by_name[name].command is not None)
         if lacking := ", ".join(sorted(withheld - (body.keys() - {"working_dir"}) - {"publish_if"})):
@@ -332,7 +343,7 @@ class Kinds:
         kind = self.by_name[name]
         if spec.command is not None:
             return self.filled(spec.command, spec, name) if spec.params else spec.command
-        if kind.command is None and follows_docker(spec.image_mode):
+        if (kind.command is None or kind.runs_example) and follows_docker(spec.image_mode):
             return []  # the image's CMD
         if kind.command is None:
             raise InvalidInput("command", f"kind {name!r} has no command of its own, so the job must give one")
@@ -388,7 +399,7 @@ def field_steps(field: str) -> list[str | int]:
 
 def timeout_variables(name: str, kind: Kind) -> list[str]:
     """The variables that override a kind's timeout. The first that is set counts."""
-    names = (name, *kind.aliases, *SHIPPED_LOOP.get(name, ()))
+    names = (name, *kind.aliases)
     return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', spelling).upper()}_TIMEOUT" for spelling in names]
 
 

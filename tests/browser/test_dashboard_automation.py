@@ -133,7 +133,7 @@ def test_populator_shows_its_targets_and_health(tab: Watched) -> None:
     page = tab.go("#/automation")
     populator = page.get_by_role("region", name="Populator", exact=True)
     expect(populator).to_contain_text("It is switched off; populate by hand with force.")
-    expect(row(page, "hex5-selfplay")).to_contain_text("0 of 12")
+    expect(row(page, "selfplay")).to_contain_text("0 of 12")
     page.get_by_role("button", name="Populate").click()
     expect(page.get_by_role("dialog")).to_contain_text("Fill the queue now")
     page.keyboard.press("Escape")

@@ -9,7 +9,6 @@ import numpy as np
 import yaml
 from threadpoolctl import threadpool_limits
 
-from coordination.jobs.kinds import SHIPPED_LOOP
 from examples.learner.game import load_rules
 from examples.learner.judging import match
 from examples.learner.models import load_model
@@ -17,20 +16,20 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess
 from tests.support.repository import ROOT
 
-SELFPLAY, TRAINING, EVALUATION, TOURNAMENT = SHIPPED_LOOP
+SELFPLAY, TRAINING, EVALUATION, TOURNAMENT = KINDS = "selfplay", "training", "evaluation", "tournament"
 GAME = "hex5"
 MATCH_PAIRS, MATCH_SIMULATIONS = 500, 16
 
 
 def shipped_kinds() -> dict[str, Any]:
-    """The four kinds of the loop, as they are written."""
-    kinds = yaml.safe_load((ROOT / "config/jobs.yaml").read_text())["kinds"]
-    return {name: kinds[name] for name in SHIPPED_LOOP}
+    """The four kinds of the loop, with the game filled in."""
+    kinds = yaml.safe_load((ROOT / "config/jobs.yaml").read_text().replace("{game}", GAME))["kinds"]
+    return {name: kinds[name] for name in KINDS}
 
 
 def one_core_flags(folder: Path) -> list[str]:
     """The flags of a node that runs one of the loop's jobs at a time."""
-    (file := folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 1, "memory_mb": 1_000, "gpus": []}))
+    (file := folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 1, "memory_mb": 2_048, "gpus": []}))
     return ["--resources", str(file)]
 
 

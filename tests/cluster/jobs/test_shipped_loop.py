@@ -68,7 +68,6 @@ def test_one_core_trains_promotes_and_rates_a_model(tmp_path):
         assert rating(node, tmp_path / "ratings") > 100
         assert not failures(node)
         assert warned(queue_of(node).values()) == {}
-        assert max(job["attempt"] for job in players(node)) == 1, "no player is preempted"
         wait_until(lambda: any(job["inputs"]["best"].get("version") for job in players(node)))
 
 

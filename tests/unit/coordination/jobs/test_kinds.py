@@ -11,7 +11,7 @@ import pytest
 from config.settings import ROOT
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
-from coordination.jobs.kinds import SHIPPED_LOOP, Kind, Kinds
+from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.submitting.submission import Submission
 
 PLAY = Kind.model_validate(
@@ -144,12 +144,6 @@ def test_override_may_use_an_alias_but_the_kind_name_takes_precedence() -> None:
         ("gauntlet", "RINGRIFT_GAUNTLET_TIMEOUT", 3_600),
         ("gauntlet", "RINGRIFT_EVALUATION_TIMEOUT", 3_600),
         ("tournament", "RINGRIFT_TOURNAMENT_TIMEOUT", 3_600),
-        ("hex5-selfplay", "RINGRIFT_SELFPLAY_TIMEOUT", 7_200),
-        ("hex5-selfplay", "RINGRIFT_HEX5_SELFPLAY_TIMEOUT", 7_200),
-        ("hex5-training", "RINGRIFT_TRAINING_TIMEOUT", 86_400),
-        ("hex5-evaluation", "RINGRIFT_EVALUATION_TIMEOUT", 3_600),
-        ("hex5-evaluation", "RINGRIFT_GAUNTLET_TIMEOUT", 3_600),
-        ("hex5-tournament", "RINGRIFT_TOURNAMENT_TIMEOUT", 3_600),
     ],
 )
 def test_timeouts_of_bundled_kinds_can_be_overridden(kind: str, variable: str, default: int) -> None:
@@ -266,8 +260,14 @@ def test_bundled_kinds_have_the_expected_priority_and_timeout(name: str, priorit
 
 def test_shipped_catalogue_as_a_whole() -> None:
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
-    assert set(shipped.by_name) == {"training", "evaluation", "tournament", "selfplay", "command", *SHIPPED_LOOP}
-    assert {name for name, kind in shipped.by_name.items() if kind.populate or kind.publish} == set(SHIPPED_LOOP)
+    published = {name: kind.publish.format(**kind.params) for name, kind in shipped.by_name.items() if kind.populate}
+    assert published == {
+        "selfplay": "hex5-games",
+        "training": "hex5-network",
+        "evaluation": "hex5-best",
+        "tournament": "hex5-ratings",
+    }
+    assert shipped.by_name.keys() == {*published, "command"}
     assert shipped.canonical("gauntlet") == "evaluation"
     others = max(shipped.by_name[name].requires.memory_mb for name in ("evaluation", "tournament", "selfplay"))
     assert shipped.by_name["training"].requires.memory_mb > others, "training goes to high-memory nodes"

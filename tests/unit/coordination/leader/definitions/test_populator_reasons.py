@@ -8,7 +8,7 @@ from coordination.errors import InvalidInput
 from coordination.reads.reader import QueueReader
 from p2p.loops.queue_populator import QueuePopulatorLoop
 
-EXAMPLE = "  example: {command: [python, -m, examples.selfplay], populate: {pending: 1}}\n"
+EXAMPLE = "  example: {command: [p2p-python, -m, examples.learner.fleet], populate: {pending: 1}}\n"
 SHIPPED = (ROOT / "config/jobs.yaml").read_text()
 OWN = "  own: {command: [play], populate: {pending: 10}}\n"
 
@@ -17,12 +17,12 @@ async def test_only_the_kinds_of_the_example_need_its_packages(fleet):
     await fleet.elect(f"kinds:\n{EXAMPLE}", can_run_example=False)
     assert not fleet.populator.enabled
     health = await fleet.health()
-    assert "OpenSpiel" in health["message"] and not health["details"]["problems"]
+    assert "extra `examples`" in health["message"] and not health["details"]["problems"]
     fleet.file.write_text(f"kinds:\n{EXAMPLE}{OWN}")
     assert await fleet.applier.read_file_again() == []
     assert fleet.populator.enabled and await fleet.turn() == 10
     health = await fleet.health()
-    assert health["is_healthy"] and "OpenSpiel" in health["details"]["kinds"]["example"]
+    assert health["is_healthy"] and "extra `examples`" in health["details"]["kinds"]["example"]
 
 
 async def test_shipped_loop_without_its_extra_submits_nothing_and_says_once_what_to_do(fleet, caplog):
@@ -41,7 +41,7 @@ async def test_shipped_file_is_applied_without_a_warning_and_starts_with_players
     assert await fleet.turn() == 12
 
 
-async def test_total_of_selfplay_also_limits_the_players_of_the_shipped_loop(fleet):
+async def test_total_of_selfplay_limits_the_players_of_the_shipped_loop(fleet):
     await fleet.elect(SHIPPED, totals={"selfplay": 3})
     assert await fleet.turn() == 3
 

@@ -162,10 +162,10 @@ def test_edit_that_the_populator_would_reject_is_invalid(node):
 
 
 @pytest.mark.parametrize("is_shipped", [True, False])
-def test_missing_open_spiel_is_a_difference_only_for_the_kinds_of_the_example(node, is_shipped):
+def test_missing_extra_is_a_difference_only_for_the_kinds_of_the_example(node, is_shipped):
     text = (ROOT / "config/jobs.yaml").read_text() if is_shipped else JOBS
     report = node("n2", text).report().model_copy(update={"can_run_example": False})
-    assert ["OpenSpiel" in cause.says for cause in causes(node("n1", text), [report])] == [True] * is_shipped
+    assert ["NumPy" in cause.says for cause in causes(node("n1", text), [report])] == [True] * is_shipped
 
 
 def test_deleted_file_raises_an_alert_only_while_files_are_in_force(node):
