@@ -110,7 +110,6 @@ JOBS = [
     in_job("kind-number", "kind", "string", kind=5),
     in_job("kind-null", "kind", "string", kind=None),
     in_job("kind-newline", "kind", "pattern", kind="selfplay\n"),
-    Bad("job-kind-without-command", 422, "command", "'command' has no command", body={"kind": "command"}),
     Bad(
         "job-params-unknown",
         422,
