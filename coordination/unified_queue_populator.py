@@ -21,7 +21,7 @@ from coordination.answers import Answer, Count
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.definition_digests import of_definition
-from coordination.jobs.kinds import SHIPPED_LOOP, Kind, Kinds, field_steps
+from coordination.jobs.kinds import Kind, Kinds, field_steps
 from coordination.jobs.training_loops import name_of
 from coordination.leader.auto_submit.health import NOTHING_RUNS, SWITCHED_OFF, PopulatorHealth
 from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, WantedJobs, targets, wanted_of
@@ -34,8 +34,7 @@ from coordination.queue import commands as c
 
 WAIT_SECONDS = 0.01
 MOST_REJECTED = 20  # series of a kind that are left out in one turn; with more, the whole kind is at fault
-EXAMPLES = (["python", "-m", "examples.selfplay"], ["p2p-python", "-m", "examples.learner.fleet"])
-NO_EXTRA = "the extra `examples` (NumPy, OpenSpiel) is missing; run `scripts/setup examples`, and restart the node"
+NO_EXTRA = "the extra `examples` (NumPy) is missing; run `scripts/setup examples`, and restart the node"
 IDLE_WITHOUT_EXTRA = f"idle, because its only kinds are the example's, and {NO_EXTRA}"
 
 
@@ -55,8 +54,7 @@ class Populator:
         self.loops = TrainingLoopRunner(dispatcher)
         self._is_switched_on = enabled
         self._can_run_example = can_run_example
-        own = dict(totals or {})
-        self._totals = {kind: own[name] for kind, (name, *_) in SHIPPED_LOOP.items() if name in own} | own
+        self._totals = dict(totals or {})
         self._added_at: dict[str, tuple[int, int]] = {}  # kind -> (term, monotonic ms)
         self._filling = threading.Lock()  # not an asyncio lock, because operators' calls run on their own event loops
         self.last_populate_ms: int | None = None
@@ -89,7 +87,7 @@ class Populator:
         return self._is_switched_on and bool(missing) and all(missing) and not kinds.loops
 
     def _missing_package(self, kind: Kind) -> str:
-        return f"it runs the example, but {NO_EXTRA}" if is_example(kind) and not self._can_run_example else ""
+        return f"it runs the example, but {NO_EXTRA}" if kind.runs_example and not self._can_run_example else ""
 
     def when_ready(self, callback: Callable[[], None]) -> None:
         """Calls `callback` when there may be jobs to add before the next interval."""
@@ -349,7 +347,7 @@ class Populator:
         kinds = self._dispatcher.kinds
         populated = {name: kind for name, kind in kinds.by_name.items() if kind.populate}
         if not self.enabled:
-            has_own_work = kinds.loops or not all(map(is_example, populated.values()))
+            has_own_work = kinds.loops or not all(kind.runs_example for kind in populated.values())
             return [NOTHING_RUNS] if has_own_work else []
         stalled = [f"kind {name}: {self._why[name]}" for name in sorted(stalled_kinds & populated.keys())]
         failed = [f"the last attempt failed: {self.last_error}"] if self.last_error else []
@@ -383,10 +381,6 @@ def _position_in_batch(error: InvalidInput) -> int:
         case ["jobs", int(position), *_]:
             return position
     return 0
-
-
-def is_example(kind: Kind) -> bool:
-    return kind.working_dir is None and (kind.command or [])[:3] in EXAMPLES
 
 
 class QueuePopulator:

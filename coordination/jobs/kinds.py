@@ -40,7 +40,6 @@ RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides t
 MAX_TRIGGERS = 1_000  # of one kind
 MAX_KEPT = 100_000
 EXAMPLE = ["p2p-python", "-m", "examples.learner.fleet"]  # the program of the shipped kinds
-SHIPPED_LOOP: dict[str, tuple[str, ...]] = {}
 _PLACEHOLDER = name_params.PLACEHOLDER
 _SHELL_VARIABLE = re.compile(rf"\${_PLACEHOLDER.pattern}")
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
@@ -259,6 +258,11 @@ class Kinds:
     @property
     def floors(self) -> dict[str, float]:
         return {name: kind.floor for name, kind in self.by_name.items() if kind.floor is not None}
+
+    @property
+    def of_one_program(self) -> set[str]:
+        """The kinds whose jobs are alike. Users also submit their own programs under the example's kinds."""
+        return {name for name, kind in self.by_name.items() if kind.command is not None and not kind.runs_example}
 
     @property
     def named_folders(self) -> dict[str, str]:

@@ -238,7 +238,7 @@ class NodeMaintenance:
         """The most common error on the node, or None if the node is not to blame (`coordination.scheduling.blame`)."""
         jobs = dict.fromkeys([*self._failing.failed_last(node, MOST_LOOKED_AT), *self._failing.failed_earlier(node)])
         others_fail, now_ms = self._failing.others_fail(node), self._clock.now_ms()
-        made_of_kinds = {name for name, kind in self._leader.kinds.by_name.items() if kind.command is not None}
+        made_of_kinds = self._leader.kinds.of_one_program
 
         def read(reader: QueueReader) -> tuple[list[TriedJob], list[BlameEvidence]]:
             tried, runs = reader.tried(jobs), reader.runs_since(now_ms - WINDOW_MS, MOST_DONE)

@@ -54,8 +54,6 @@ ENVIRONMENT = """The cluster token is never written in a settings file. It is re
 cluster.yaml. `P2P_NODE_ID` sets `node_id`. `RINGRIFT_<KIND>_TIMEOUT` (`7200` or `2h`) sets a kind's `timeout_seconds`.
 For the shipped kinds these are `RINGRIFT_SELFPLAY_TIMEOUT`, `RINGRIFT_TRAINING_TIMEOUT`, and
 `RINGRIFT_EVALUATION_TIMEOUT`. They do not affect an applied jobs.yaml.
-The variables and the `populator.totals` of `selfplay`, `training`, `evaluation` and `tournament` also apply to
-`hex5-selfplay` and the other kinds of the shipped loop, unless such a kind has its own.
 """
 KINDS = """## jobs.yaml
 
@@ -66,7 +64,8 @@ A kind's program consists of `working_dir`, `environment`, `setup`, `image`, `in
 `resume_with` and `secrets`. A job adds its own inputs and secrets to these, and can drop a field, as with
 `publish: null`. It inherits none of them if it is a rerun, or has a folder of its own, as under `p2pctl run`. A job
 that replaces the command does not inherit `publish`. An input gets the version that is the newest when the job is
-submitted. The jobs of schedules and loops get a folder by naming a kind.
+submitted. The jobs of schedules and loops get a folder by naming a kind. The shipped example's kinds pass no `inputs`
+or `outputs` either to a job that replaces the command.
 
 An applied file has at most 256 KiB.
 """

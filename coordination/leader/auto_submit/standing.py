@@ -40,6 +40,8 @@ class SubmissionState:
         for name, kind in self.kinds.by_name.items():
             if kind.populate is None:
                 continue
+            if kind.runs_example:  # users' own programs have this kind too, and must not hold back the loop
+                unfinished[name] = _unfinished_in_series(reader, name)
             counts[name] = KindCounts(
                 unfinished=unfinished[name],
                 submitted_ever=counted_jobs(totals, name),
@@ -119,3 +121,8 @@ class SubmissionState:
     def _since(self, at_ms: int | None) -> float:
         """In seconds, and negative if the clock has gone back."""
         return math.inf if at_ms is None else (self.now_ms - at_ms) / 1000
+
+
+def _unfinished_in_series(reader: QueueReader, kind: str) -> int:
+    keys = set(reader.series.keys(kind))
+    return sum(jobs for (key, _state), jobs in reader.series.unfinished().items() if key in keys)

@@ -75,7 +75,8 @@ def flow_of_series(name: str, kind: Kind, params: Mapping[str, Any]) -> Flow:
 def flow_of_job(place: Place, job: JobSpec, kinds: Kinds) -> Flow:
     name = kinds.canonical(job.kind)
     kind: Kind = kinds.by_name[name]
-    body, program = job.model_dump(exclude_unset=True), kinds.programs.get(name, {})
+    body = job.model_dump(exclude_unset=True)
+    program = kinds.program_for(name, body)
     withheld, _ = kind_programs.withheld(body, program, kind_has_command=kind.command is not None)
     body = kind_programs.inherit(body, {field: value for field, value in program.items() if field not in withheld})
     return _flow(place, name, body.get("inputs", {}), body.get("publish"), {}, kind.param_texts(job.params))

@@ -56,7 +56,7 @@ def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> 
         unstarted_runs=reader.streaks.unstarted_of_schedules(),
         schedules=reader.schedules(),
         loops=loops,
-        kinds_with_command={name for name, kind in kinds.by_name.items() if kind.command is not None},
+        kinds_with_command=kinds.of_one_program,
         due_series={
             streak.name
             for streak in streaks

@@ -60,7 +60,7 @@ def with_params(spec: JobSpec, kind: Kind) -> JobSpec:
 
 def about_rerun(spec: JobSpec, kind: Kind) -> list[str]:
     """A rerun keeps the names of its original, even if a param that they were made from has changed."""
-    if spec.rerun_of is None or not kind.params_of_names:
+    if spec.rerun_of is None or not kind.params_of_names or kind.lends_only_defaults(vars(spec)):
         return []
     with suppress(InvalidInput):
         of_kind = with_params(spec.model_copy(update={"inputs": kind.inputs, "publish": kind.publish}), kind)
@@ -76,7 +76,7 @@ def _names(spec: JobSpec) -> set[str]:
 
 def mark_of(spec: JobSpec, name: str, kind: Kind, by: Submitter) -> SeriesMark | None:
     """The job's place in a series of its kind `name`, if it needs one. Raises InvalidInput."""
-    if name == "command" and kind.populate is None and kind.keep is None:
+    if (name == "command" and kind.populate is None and kind.keep is None) or kind.lends_only_defaults(vars(spec)):
         by = "user"  # such jobs have nothing in common
     unused = [text for text in spec.inputs.values() if _is_unchosen_new(text)]
     if unused and not kind.trigger:

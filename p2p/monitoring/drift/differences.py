@@ -18,7 +18,6 @@ from coordination.alert_catalogue import (
 from coordination.alerts import MAX_MESSAGE
 from coordination.jobs.kinds import Kinds, timeout_variables
 from coordination.responses import says
-from coordination.unified_queue_populator import is_example
 from coordination.wording import few
 from p2p.monitoring.drift.report import ConfigurationReport
 from p2p.monitoring.drift.scopes import POOL_SETTINGS
@@ -150,10 +149,10 @@ class DriftComparison:
                 yield DriftCause(VOTERS_DIFFER.name, text, _ALIGN)
 
     def _packages(self, report: ConfigurationReport) -> Iterator[DriftCause]:
-        is_needed = any(kind.populate and is_example(kind) for kind in self.kinds.by_name.values())
+        is_needed = any(kind.populate and kind.runs_example for kind in self.kinds.by_name.values())
         if is_needed and {report.can_run_example, self.leader.can_run_example} == {True, False}:
             verb = "add" if report.can_run_example else "leave out"
-            kinds = "the example's kinds, which need NumPy and OpenSpiel"
+            kinds = "the example's kinds, which need NumPy"
             text = f"the populator would {verb} {kinds}, unlike {self._at_leader}"
             yield DriftCause(
                 VOTERS_DIFFER.name, text, "Run `scripts/setup examples` on the voters that lack it, and restart them"

@@ -11,7 +11,7 @@ import pytest
 
 from coordination.daemon_types import DaemonState
 from coordination.errors import OutcomeUnknown
-from coordination.jobs.kinds import Kind, Kinds
+from coordination.jobs.kinds import EXAMPLE, Kind, Kinds
 from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.auto_submit import iterations
 from coordination.leader.auto_submit.training_loops import KEPT_VERSIONS, REMEDY, REPORTED_SECONDS, TrainingLoopRunner
@@ -20,7 +20,7 @@ from coordination.queue import commands as c
 from coordination.queue.tables.definition import Applied
 from coordination.queue.tables.files import Outputs
 from coordination.reads.files.names import NameVersion
-from coordination.unified_queue_populator import EXAMPLES, Populator
+from coordination.unified_queue_populator import Populator
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 LOOP: dict[str, Any] = {
@@ -463,7 +463,7 @@ async def test_populator_health_names_the_paused_loop(site: Site) -> None:
 
 
 async def test_loops_run_without_the_packages_of_the_example(site: Site) -> None:
-    games = Kind.model_validate({"command": EXAMPLES[0], "populate": {"pending": 3}})
+    games = Kind.model_validate({"command": EXAMPLE, "populate": {"pending": 3}})
     site.dispatcher.kinds = Kinds({"games": games}, {}, loops=site.loops)
     populator = Populator(site.dispatcher, can_run_example=False)
     assert await populator.populate_by_itself() == 2

@@ -5,7 +5,10 @@ import json
 import pytest
 
 from config.settings import ROOT
+from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
+from coordination.leader.definitions.flows import flow_of_job
+from coordination.leader.monitoring import recurring_facts, recurring_work
 from coordination.leader.submitting.submission import Submission
 
 SHIPPED = (ROOT / "config/jobs.yaml").read_text()
@@ -64,3 +67,38 @@ async def test_renamed_kinds_continue_from_the_published_versions(fleet):
     queued, renamed = fleet.finish_all()
     assert (queued["series"]["key"], renamed["series"]["key"]) == ("hex5-training", "training")
     assert (queued["inputs"], queued["publish"]) == (renamed["inputs"], renamed["publish"])
+
+
+async def test_jobs_with_their_own_command_do_not_hold_back_the_players(fleet):
+    await fleet.elect(SHIPPED)
+    await fleet.submit(kind="selfplay", command=["mine"])
+    assert (await fleet.turn(), await fleet.turn()) == (12, 0)
+
+
+async def test_scheduled_job_with_its_own_command_is_in_no_series_so_that_keep_spares_it(fleet):
+    schedule = "schedules: {mine: {cron: '* * * * *', job: {kind: evaluation, command: [mine]}}}"
+    assert (await fleet.define(SHIPPED + schedule))["warnings"] == []
+    fleet.clock.now += 60_000
+    await fleet.turn()
+    (spec,) = (spec for spec in fleet.finish_all() if spec["command"] == ["mine"])
+    assert spec["recurring"] and "series" not in spec
+
+
+def test_flow_of_a_job_with_its_own_command_reads_nothing():
+    flow = flow_of_job((), JobSpec(kind="training", command=["mine"]), Kinds.parse(SHIPPED))
+    assert (flow.readings, flow.publishes) == ((), "")
+
+
+def test_rerun_of_a_job_with_its_own_command_gets_no_warning_about_the_names_of_the_loop():
+    body = {"kind": "training", "command": ["mine"], "outputs": ["model"], "publish": "mine", "rerun_of": "1" * 21}
+    assert submitted(SHIPPED, body)[1] == []
+
+
+async def test_failed_jobs_with_their_own_commands_raise_no_alert_about_the_kind(fleet):
+    await fleet.elect(SHIPPED, enabled=False)
+    await fleet.dispatcher.declare_work()
+    for number in range(recurring_work.JOBS_IN_A_ROW):
+        await fleet.submit(kind="training", command=[f"mine-{number}"])
+    fleet.finish_all(ok=False)
+    facts = recurring_facts.read(fleet.dispatcher.kinds, fleet.clock.now, fleet.reader, populates=False)
+    assert recurring_work.check(facts) == []
