@@ -30,7 +30,6 @@ from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring import failing_work
 from coordination.leader.monitoring.flow_states import PopulatorView
-from coordination.queue import commands as c
 
 WAIT_SECONDS = 0.01
 MOST_REJECTED = 20  # series of a kind that are left out in one turn; with more, the whole kind is at fault
@@ -159,9 +158,6 @@ class Populator:
                 break  # the next turn follows immediately
             if not by_hand and self._missing_package(kinds.by_name[name]):
                 continue
-            if upgrade := self._dispatcher.keeper.awaited_upgrade(name):
-                self._note(name, f"waits, because {upgrade}", is_paused=True)
-                continue
             try:
                 added += await self._fill(name, kinds.by_name[name], have, force=force)
             except (InvalidInput, Refused) as error:  # the other kinds continue
@@ -228,9 +224,7 @@ class Populator:
         now = dispatcher.now_ms()
         changes = (self._changed_ms, applied.at_ms if applied else 0)
         changed_ms = max((at_ms for at_ms in changes if at_ms <= now), default=0)  # the clock may have gone back
-        standing = SubmissionState(
-            dispatcher.kinds, now, changed_ms, dispatcher.keeper.held, dispatcher.level() >= c.SERIES
-        )
+        standing = SubmissionState(dispatcher.kinds, now, changed_ms, dispatcher.keeper.held)
         counts = await dispatcher.ask(standing.read)
         return {
             kind: replace(found, since_added=self._since_added(kind, found.since_added))

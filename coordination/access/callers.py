@@ -52,7 +52,7 @@ class Caller(NamedTuple):
 
     def signed(self, reason: str) -> str:
         """The reason for a job's history, with the caller's name. With the cluster token, a reason other than the
-        default stays unchanged, because programs written for earlier releases read it back."""
+        default stays unchanged, so that a program can read it back."""
         if not self.signature:
             return reason
         if reason == "operator":

@@ -57,7 +57,7 @@ def _options(spelling: Spelling) -> dict[str, str]:
 
 
 def reworded(warning: JobWarning, record: AnyRecord) -> JobWarning:
-    """The stored text of these warnings is fixed, because old journals replay to it and older releases parse it."""
+    """The stored text of these warnings is fixed, because journals replay to it."""
     message = warning["message"]
     if job_warnings.FILES_OUTSIDE.matches(warning):
         message = message.replace(job_warnings.FILES_OUTSIDE.prefix, "some files were not stored: ", 1)

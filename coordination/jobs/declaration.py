@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Any
@@ -39,23 +38,12 @@ class InKind(Enum):
 
 
 @dataclass(frozen=True)
-class Feature:
-    """A capability that older releases lack. A job that needs it is placed only on nodes that advertise it."""
-
-    name: str  # stored in lanes and sent between nodes, so it never changes
-    description: str  # completes "needs support for"
-    level: int  # the `commands.LEVEL` of the first build that has the feature
-    when: Callable[[Any], bool] | None = None  # the values that need it; None means all but the field's default
-    all_voters: bool = True  # an older leader would drop the field, so the job is rejected while an older node votes
-    runner_field: str | None = None  # a field of `StartSpec` that the node's runner must know
-
-
-@dataclass(frozen=True)
 class Declaration:
     """The keywords of `job_field`."""
 
     route: FieldRoute = FieldRoute.WORKER
-    feature: Feature | None = None  # None means that every release runs a job with this field correctly
+    is_new: bool = False  # the previous release does not know it, so it is rejected until all voters are upgraded
+    is_plain: bool = False  # an external worker may get a job with it, even if that worker ignores it (`features`)
     kind_default: Any = None  # if set, kinds have the field too, with this default, and a job's None takes the kind's
     in_kind: InKind | None = None  # if set, kinds have the field too, and a job that omits it takes the kind's
     stored_as: str | None = None  # its name in the spec, if that differs

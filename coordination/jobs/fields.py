@@ -11,6 +11,7 @@ from typing import Any, get_args, get_type_hints
 
 from coordination.jobs.declaration import FieldRoute, declarations
 from coordination.jobs.job import JobSpec
+from coordination.jobs.requirements import Requires
 
 DECLARED = declarations(JobSpec)
 KIND_DEFAULTS = {name: field.kind_default for name, field in DECLARED.items() if field.kind_default is not None}
@@ -19,6 +20,8 @@ DEFAULTS = {
 } | KIND_DEFAULTS
 PER_REQUEST = [name for name, field in DECLARED.items() if field.per_request]
 CHECKED = {name: field.checked for name, field in DECLARED.items() if field.checked}
+_OF_REQUIRES = {f"requires.{name}": field for name, field in declarations(Requires).items()}
+NEW = frozenset(name for name, field in (DECLARED | _OF_REQUIRES).items() if field.is_new)
 
 # These use the names that the fields have in a spec.
 STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not FieldRoute.QUEUE}

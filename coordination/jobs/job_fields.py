@@ -6,7 +6,6 @@ Sizes, times and lists have the same syntax as in flags (`config.units`). `job` 
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, WithJsonSchema
@@ -15,7 +14,7 @@ from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
 from coordination.jobs.compound_fields import ComponentField, GitState, SlurmBatch, SourceField, SourcePath
-from coordination.jobs.declaration import Affects, Feature, FieldRoute, InKind, job_field
+from coordination.jobs.declaration import Affects, FieldRoute, InKind, job_field
 from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.field_types import (
     AS_WRITTEN,
@@ -73,17 +72,6 @@ _Condition = Annotated[
 ]
 
 
-def _has_paths(outputs: list[Any]) -> bool:
-    """Whether `outputs` is the submitted field. In a job's record, the same key lists the published trees."""
-    return any(isinstance(item, str) for item in outputs)
-
-
-_FILES = Feature("files", "working directories and inputs", level=6, when=bool)
-_ENVIRONMENTS = Feature("environments", "shared environments", level=13)
-_GRIDS = Feature("grids", "grids", level=12)
-_SERVICES = Feature("services", "services", level=14)
-# A terminal is attached through the runner. The releases whose runner can do that also know `container`.
-_INTERACTIVE = Feature("interactive", "interactive jobs", level=14, runner_field="container")
 _VALID_TIME = "a time with a unit is valid, and not too long"
 _SETUP = "shell command that prepares `working_dir`, once per node"
 _SUBMITTER = "the submitter: a login name, `populator`, `schedule NAME` or `loop NAME`"
@@ -106,6 +94,7 @@ class DeclaredFields(StrictModel, defer_build=True):
             checked="it is given if the kind and the `image_mode` provide none",
             in_array=True,
             is_keyword=False,
+            is_plain=True,
         )
     )
     params: dict[ShortWord, Scalar] = job_field(
@@ -116,6 +105,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="the command of the kind uses them; whole numbers have at most 64 bits",
         in_array=True,
         is_keyword=False,
+        is_plain=True,
     )
     requires: Requires | None = job_field(
         "resources that the job needs on each node",
@@ -151,18 +141,21 @@ class DeclaredFields(StrictModel, defer_build=True):
         affects=Affects.RUN,
         is_keyword=False,
         in_kind=InKind.SETTING,
+        is_plain=True,
     )
     long_logs: bool = job_field(
         "whether the node keeps 64 times `work.log_cap_mb` of each log, up to 1 GiB; `p2pctl run` sets it",
         False,
         affects=Affects.NOTHING,
         is_keyword=False,
+        is_plain=True,
     )
     piped_logs: bool = job_field(
         "whether the program writes its logs through pipes; `p2pctl run` sets it if its own output is a pipe",
         False,
         affects=Affects.NOTHING,
         is_keyword=False,
+        is_plain=True,
     )
     retry_backoff_seconds: Annotated[Seconds, Field(ge=0, le=600)] | None = job_field(
         "delay before the second attempt; it doubles with each retry, up to 600; unless it is set, there is none "
@@ -192,7 +185,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "outputs, or is unfinished, its id is returned and no job is created",
         False,
         route=FieldRoute.RECORD,
-        feature=Feature("cache", "cached steps", level=12),
         checked="there is no `unique_key`, no `cwd` on the node, no URL input, no input that is chosen at the "
         "start, no `publish_if`, and no `samples` without a `seed`",
     )
@@ -211,6 +203,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         le=1000,
         route=FieldRoute.RECORD,
         in_kind=InKind.SETTING,
+        is_plain=True,
     )
     env: dict[str, Argument] = job_field(
         "environment variables",
@@ -222,6 +215,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         in_shell=True,
         about_job="environment variables; values that look like secrets by their name are shown as ***",
+        is_plain=True,
     )
     secrets: Annotated[dict[str, SecretName], BeforeValidator(secrets_by_variable)] = job_field(
         "names of secrets (`p2pctl jobs secrets`), by the environment variable that gets the value; "
@@ -230,7 +224,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         dict,
         max_length=secret_names.MAX_PER_JOB,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
-        feature=Feature("secrets", "secrets", level=10, when=bool, runner_field="secrets"),
         per_request=True,
         checked="each secret exists, for the job's user or shared; no variable is in `env` or is set by the node",
         in_shell=True,
@@ -239,7 +232,6 @@ class DeclaredFields(StrictModel, defer_build=True):
     trusted_only: bool = job_field(
         "whether the job is kept off untrusted nodes, such as rented machines, as it is by a trusted-only secret",
         False,
-        feature=Feature("trusted_only", "trusted-only jobs", level=19),
         in_shell=True,
         in_kind=InKind.SETTING,
     )
@@ -248,7 +240,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "jobs runs it with a warning",
         False,
         route=FieldRoute.RECORD,
-        feature=Feature("confine_any", "confining any job", level=23),
         in_shell=True,
         is_keyword=False,
         in_kind=InKind.SETTING,
@@ -257,11 +248,11 @@ class DeclaredFields(StrictModel, defer_build=True):
         "where the job starts: an absolute path, ~/… in the home of the node's user, or with `working_dir` a path "
         "inside that directory; by default `working_dir`, or else the attempt's own folder",
         route=FieldRoute.WORKER_ALWAYS,
-        feature=Feature("home_cwd", "~ in cwd", level=6, when=lambda path: path.startswith("~"), all_voters=False),
         checked="it begins with / or ~/; with `working_dir` it is a path inside that folder",
         in_shell=True,
         is_keyword=False,
         in_kind=InKind.PROGRAM,
+        is_plain=True,
     )
     grace_seconds: Annotated[Seconds, Field(ge=0, le=3600)] | None = job_field(
         "time between SIGTERM and SIGKILL to all processes of the job",
@@ -269,6 +260,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         kind_default=30.0,
         checked=_VALID_TIME,
         affects=Affects.RUN,
+        is_plain=True,
     )
     lost_after_seconds: Annotated[Seconds, Field(gt=0, le=86_400)] | None = job_field(
         "how long the job's node may be silent before another attempt starts; at least one lease; by default a tenth "
@@ -278,6 +270,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         affects=Affects.RUN,
         about_job="null: derived from the unsaved work",
         in_kind=InKind.SETTING,
+        is_plain=True,
     )
     fence: Literal["attempt", "strict"] = job_field(
         "behaviour of a disconnected node; strict: kill the job before its lease expires; attempt: keep it running",
@@ -285,17 +278,16 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=FieldRoute.WORKER_ALWAYS,
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
+        is_plain=True,
     )
     on_hang: Literal["warn", "restart", "resume"] = job_field(
         "response to a hang; warn: only report it; restart: also start another attempt; resume: restart only if the "
         "job has a snapshot",
         "warn",
         route=FieldRoute.RECORD,
-        feature=Feature("hang_restarts", "restarts of hung jobs", level=18),
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
     )
-    # The first release always signals the whole process group, which is acceptable for both values.
     signal: Literal["main", "group"] = job_field(
         "which processes get SIGTERM; main: the main process first, and the others when it has exited or is idle "
         "after a quarter of the grace period; group: all processes together",
@@ -303,19 +295,18 @@ class DeclaredFields(StrictModel, defer_build=True):
         route=FieldRoute.WORKER_ALWAYS,
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
+        is_plain=True,
     )
     cuda_devices: Literal["uuid", "index"] = job_field(
         "how CUDA_VISIBLE_DEVICES names the job's GPUs; index is for programs that expect numbers",
         "uuid",
         route=FieldRoute.WORKER_ALWAYS,
-        feature=Feature("gpu_indexes", "cuda_devices: index", level=6),
         affects=Affects.RUN,
         in_shell=True,
         in_kind=InKind.SETTING,
     )
     working_dir: Root | None = job_field(
         "the root of an uploaded tree; the job runs in a copy of it",
-        feature=_FILES,
         in_array=True,
         in_shell=True,
         is_keyword=False,
@@ -325,7 +316,6 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     image: Annotated[str, Field(max_length=500), AfterValidator(images.checked)] | None = job_field(
         "a container image to run the command in, such as `python:3.12`; the node needs Docker, Podman or Apptainer",
-        feature=Feature("images", "container images", level=13, runner_field="container"),
         checked="it is a valid reference; the job has a folder, and neither `environment` nor `slurm`; "
         f"`{images.PASSWORD}` is a secret, and comes with `{images.USERNAME}`",
         in_array=True,
@@ -338,7 +328,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "USER, and an absolute `cwd`, input or output is in the container; no-entrypoint: likewise, without the "
         "ENTRYPOINT; plain: only with its files and ENV",
         "plain",
-        feature=Feature("image_modes", "images that run as with docker run", level=19),
         checked="there is an `image`",
         needs=("image", "says how an image is run, and there is none"),
         in_array=True,
@@ -348,7 +337,6 @@ class DeclaredFields(StrictModel, defer_build=True):
     environment: InputPath | None = job_field(
         "a file in `working_dir` that defines the job's packages: a requirements file, `environment.yml`, "
         "`pyproject.toml`, `setup.py`, `pixi.toml` or a lock file; it is built once per cluster and activated",
-        feature=_ENVIRONMENTS,
         checked="there is a `working_dir`; the file's name shows its format",
         in_array=True,
         in_shell=True,
@@ -358,7 +346,6 @@ class DeclaredFields(StrictModel, defer_build=True):
     setup: Annotated[Argument, Field(min_length=1)] | None = job_field(
         "a shell command that prepares `working_dir`; it runs once on each node, and again when a file that it read "
         "has changed",
-        feature=_FILES,
         checked="there is a `working_dir`",
         needs=("working_dir", "prepares a working_dir, and there is none"),
         in_array=True,
@@ -372,7 +359,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         list,
         max_length=100,
         json_schema_extra={"x-or": [{"type": "string"}]},
-        feature=replace(_ENVIRONMENTS, when=bool),
         checked="there is a `setup`; each is inside `working_dir`",
         needs=("setup", "lists the files that a setup reads, and there is no setup"),
         in_array=True,
@@ -385,7 +371,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "it for links that lead out of the directory",
         dict,
         max_length=100,
-        feature=Feature("links", "links that lead out of a working directory", level=8, when=bool),
         checked="there is a `working_dir`; each path is inside it, overlaps no other link or input, and holds no "
         "output",
         needs=("working_dir", "describes a working_dir, and there is none"),
@@ -396,7 +381,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         about_array="symbolic links in each working directory: targets on the node, by path",
         about_claim="symbolic links to create in `working_dir`: targets by path",
     )
-    # This needs no feature, because clients omit it while a voter does not know it.
     not_sent: Annotated[dict[Text, list[Text]], AfterValidator(short_path_lists)] = job_field(
         "the paths that were left out of `working_dir`, by the rule that ignores them; used to explain a failure, and "
         "to create the directories of declared outputs; `p2pctl` and `Client` set it",
@@ -409,8 +393,8 @@ class DeclaredFields(StrictModel, defer_build=True):
         is_keyword=False,
         about_job="paths that were left out of its working directory, by rule",
         about_claim="paths that were left out of `working_dir`, by rule",
+        is_plain=True,
     )
-    # This needs no feature either. An older worker ignores it, and its result shows that.
     project: Root | None = job_field(
         "the root of an uploaded manifest with the modification times of `working_dir`; the output `.` then covers "
         "all of that directory, and results report times and deletions; `p2pctl run` sets it",
@@ -420,8 +404,8 @@ class DeclaredFields(StrictModel, defer_build=True):
         is_keyword=False,
         about_job="root of the manifest that `p2pctl run` uploaded with its working directory",
         about_claim="root of the manifest that `p2pctl run` uploaded with `working_dir`",
+        is_plain=True,
     )
-    # This and `rerun_of` need no feature, because clients omit them if the leader does not know them.
     git: GitState | None = job_field(
         "the checkout that the job was submitted from, which it gets as `P2P_GIT_COMMIT`, `P2P_GIT_BRANCH` and "
         "`P2P_GIT_DIRTY` (1 if tracked files have uncommitted changes, otherwise 0); `p2pctl` and `Client` set it",
@@ -430,6 +414,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_shell=True,
         is_keyword=False,
         about_array="the checkout that the array was submitted from",
+        is_plain=True,
     )
     rerun_of: ShortWord | None = job_field(
         "id of the job that this one was derived from; `p2pctl rerun` sets it",
@@ -438,6 +423,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         is_keyword=False,
         about_array="the job that the array was derived from",
+        is_plain=True,
     )
     inputs: Annotated[dict[InputPlace, InputName], BeforeValidator(inputs_by_path)] = job_field(
         "files to place in the job's folder, by path: a name, `name@3` for that version, or a URL; `name@latest`, "
@@ -446,7 +432,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         dict,
         max_length=100,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
-        feature=_FILES,
         checked="the named files exist, unless they are `@latest` or a window; the kind of `@new` has `populate.after`",
         in_array=True,
         in_shell=True,
@@ -462,7 +447,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         dict,
         max_length=MAX_SOURCES,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
-        feature=Feature("job_sources", "files from other jobs", level=12, when=bool),
         per_request=True,
         checked="these jobs exist; `best` is for arrays; an array without it has at most 1,000 runs; no path is "
         "also that of an input, or of a declared output of its source; `.` is not for a whole array or a `cwd` on the "
@@ -473,7 +457,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "a file name, in which `{param}` is replaced; when the job completes, its outputs become the newest version "
         "of that name, unless they equal it",
         route=FieldRoute.RECORD,
-        feature=Feature("publish_outputs", "publishing outputs", level=12),
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
         affects=Affects.NOTHING,
@@ -482,7 +465,6 @@ class DeclaredFields(StrictModel, defer_build=True):
     publish_if: _Condition | None = job_field(
         "thresholds on the job's result or metrics that must all hold for `publish`: a number is a minimum, and "
         "`{max: 0.3}` a maximum; or `has_outputs`, for a job that may leave none",
-        feature=Feature("publish_if", "conditional publishing", level=32),
         checked="there is a `publish`; each threshold is a finite number",
         needs=("publish", "decides whether the job publishes, and there is no publish"),
         affects=Affects.NOTHING,
@@ -495,7 +477,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         max_length=output_paths.MAX_PATHS,
         json_schema_extra={"x-or": [{"type": "string"}, *AS_WRITTEN["x-or"]]},
         stored_as="output_paths",
-        feature=Feature("snapshots", "declared outputs and snapshots", level=8, when=_has_paths),
         checked="each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
         "array with an absolute `cwd`, each has `{array_index}`",
         in_array=True,
@@ -510,7 +491,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         list,
         max_length=resume_arguments.MAX_WORDS,
         json_schema_extra={"x-or": [{"type": "string"}]},
-        feature=Feature("resume_with", "arguments for resuming", level=17, when=bool),
         checked="the job has a folder, and is not `interactive`; a path is in a declared output; a shell script reads "
         "its arguments",
         in_array=True,
@@ -520,7 +500,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "the files that each node of a gang gets before a retry; all: those of all nodes; own: only those that its "
         "rank wrote, which is faster for programs whose ranks read no others",
         "all",
-        feature=Feature("own_restores", "restores of a rank's own files", level=22),
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
     )
@@ -533,7 +512,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "number; a list has `NAME=PATTERN`",
         dict,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
-        feature=Feature("metrics", "metrics from a job's output", level=12, when=bool),
         checked=f"there are at most {metric_patterns.MOST_PATTERNS}; each name has only letters, digits and "
         "`_./-@`; each pattern is valid and has a group",
         in_kind=InKind.SETTING,
@@ -541,18 +519,15 @@ class DeclaredFields(StrictModel, defer_build=True):
     stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = job_field(
         "text for the job's standard input, which is otherwise empty",
         route=FieldRoute.WORKER_ALWAYS,
-        feature=Feature("stdin", "standard input", level=6),
         is_keyword=False,
         in_kind=InKind.PROGRAM,
     )
     slurm: SlurmBatch | None = job_field(
         "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl slurm sbatch` sets it",
-        feature=Feature("slurm", "Slurm batch scripts", level=11),
         checked="its environment has no variable that the node sets itself",
         in_array=True,
         is_keyword=False,
     )
-    # The first release always creates a folder, which does no harm.
     folder: bool = job_field(
         "false is for large numbers of short commands: the job gets no folder, its output is discarded, and without "
         "`cwd` it starts in the home of the node's user",
@@ -560,9 +535,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked="it is true with `working_dir`, `inputs`, `outputs`, `metrics`, `stdin` or `slurm`",
         about_claim="false if the job needs no folder and no logs",
         in_kind=InKind.PROGRAM,
+        is_plain=True,
     )
     preemptible: bool | None = job_field(
-        "whether more urgent jobs may preempt the job", route=FieldRoute.RECORD, kind_default=True, affects=Affects.RUN
+        "whether more urgent jobs may preempt the job",
+        route=FieldRoute.RECORD,
+        kind_default=True,
+        affects=Affects.RUN,
+        is_plain=True,
     )
     no_retry_exit_codes: ExitCodes | None = job_field(
         'exit codes, or ranges such as "64-78", that fail the job without a retry; a code or range that starts above '
@@ -590,28 +570,24 @@ class DeclaredFields(StrictModel, defer_build=True):
         "creates an array with one job for each combination of these values, such as `{lr: [1e-3, 1e-2]}`, or for "
         "each row of a list; with `samples`, a name may have a range such as `loguniform(1e-5,1e-2)`",
         route=FieldRoute.QUEUE,
-        feature=_GRIDS,
         checked="it has 1 to 100,000 runs and no duplicates; each name is used as `{name}` and is not in `params`; "
         "there is no `array`",
     )
     samples: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
         "number of runs to draw at random from `grid`",
         route=FieldRoute.QUEUE,
-        feature=_GRIDS,
         checked="there is a `grid` with at least this many combinations",
         needs=("grid", "are drawn from a grid, and there is none"),
     )
     seed: Annotated[Whole, Field(ge=0, le=10**15)] | None = job_field(
         "seed for `samples`; by default a random one, which the array's record shows",
         route=FieldRoute.QUEUE,
-        feature=_GRIDS,
         checked="there are `samples`",
         needs=("samples", "is the seed for `samples`, and there are none; it is not passed to the program"),
     )
     at_once: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
         "maximum number of concurrent runs of `grid`",
         route=FieldRoute.QUEUE,
-        feature=_GRIDS,
         checked="there is a `grid`",
         needs=("grid", "limits a grid, and there is none; an array takes its limit as in 1-100%5"),
     )
@@ -622,7 +598,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         max_length=20,
         json_schema_extra={"x-or": [{"type": "string"}]},
         route=FieldRoute.RECORD,
-        feature=Feature("notify", "notifications", level=12, when=bool),
         per_request=True,
         checked="each is an event or an e-mail address; with an address there is an event; at most 5 are addresses",
         affects=Affects.NOTHING,
@@ -636,6 +611,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         affects=Affects.NOTHING,
         in_array=True,
         in_kind=InKind.SETTING,
+        is_plain=True,
     )
     user: _UserName | None = job_field(
         "the owner; with a user's token always that user, and otherwise by default the P2P-User header",
@@ -643,25 +619,23 @@ class DeclaredFields(StrictModel, defer_build=True):
         in_array=True,
         about_job=_SUBMITTER,
         about_array=_SUBMITTER,
+        is_plain=True,
     )
     stop_early: Annotated[Text, Field(max_length=300), AfterValidator(halving_rule)] | None = job_field(
         "the metric by which poor runs of an array or a grid are stopped early: `val` if lower is better, or "
         "`acc:max`; options may follow, as in `val,after=5,factor=2`",
-        feature=Feature("stop_early", "early stopping", level=12),
         checked="it names one metric and valid options; the job is an array or a grid, with one node and a folder",
         in_array=True,
     )
     service: bool = job_field(
         "whether the job is restarted whenever it exits, and is reached by its `name`",
         False,
-        feature=_SERVICES,
         checked="it has a `name` of letters, digits, `-` and `_` that starts with a letter, and that no unfinished "
         "service of its user has; it has a folder, and no `array`, `grid`, `max_attempts`, `unique_key`, `cache`, "
         "`publish` or `interactive`",
     )
     port: Annotated[Whole, Field(ge=1, le=65_535)] | None = job_field(
         "the TCP port on which a `service` takes requests; by default the only one on which it listens",
-        feature=_SERVICES,
         checked="the job is a `service`",
         needs=("service", "only a service (--service) can have one"),
     )
@@ -669,7 +643,6 @@ class DeclaredFields(StrictModel, defer_build=True):
         "the HTTP path of a readiness probe, such as `/health`; the `service` is ready while a GET returns a status "
         "from 200 to 399 within 3 seconds, and is probed every 5 seconds once it is ready; by default it is ready "
         "while it listens",
-        feature=_SERVICES,
         checked="the job is a `service`",
         needs=("service", "only a service (--service) can have one"),
     )
@@ -679,14 +652,12 @@ class DeclaredFields(StrictModel, defer_build=True):
         max_length=100,
         json_schema_extra={"x-or": [{"type": "string"}]},
         route=FieldRoute.RECORD,
-        feature=Feature("shared_services", "shared services", level=19, when=bool),
         checked="the job is a `service` with a `port`; each user exists",
         needs=("service", "only a service (--service) can be shared"),
         affects=Affects.NOTHING,
     )
     component: ComponentField | None = job_field(
         "joins jobs and arrays of one batch into a job with components, which start together and end with the first",
-        feature=Feature("components", "components", level=24),
         per_request=True,
         checked="the job is in a batch; the components exist and form no cycle; one with "
         "`ports` has one copy; it has a folder, and no `grid`, `service`, `interactive`, `cache`, `unique_key`, "
@@ -698,13 +669,11 @@ class DeclaredFields(StrictModel, defer_build=True):
         "whether a person works in the job, as in a shell or a notebook; it never runs a second time, is by default "
         "not `preemptible`, and stops after `idle_seconds`",
         False,
-        feature=_INTERACTIVE,
         checked="it has a folder, at most one attempt, and no `array`, `grid` or `cache`",
         is_keyword=False,
     )
     idle_seconds: Annotated[Seconds, Field(ge=0, le=30 * 86_400)] | None = job_field(
         "how long an `interactive` job may be idle before it is stopped; by default one hour; 0: no limit",
-        feature=_INTERACTIVE,
         checked=f"the job is `interactive`; {_VALID_TIME}",
         needs=("interactive", "only an interactive job (--interactive) is stopped when it is idle"),
         in_shell=True,

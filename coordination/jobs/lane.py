@@ -2,7 +2,7 @@
 
 The queue stores each distinct text once (`shapes`) and does not interpret it. It contains the submitted requirements,
 the required `features`, the hints from failed attempts (`HINTS`), and a `LaneKey` under
-``lane``. The key's user is under ``user``, because earlier releases read ``lane`` as exactly four values.
+``lane``. The key's user is under ``user``.
 
 *Tags* stand for the cached files that a job needs, so that placement can prefer the nodes that have them.
 """
@@ -43,7 +43,7 @@ class LaneKey(NamedTuple):
     kind: str = "command"
     bound_ms: int = 0
     preemptible: bool = True
-    user: str = ""  # empty if the job has none, or was submitted while a voter ran a release without quotas
+    user: str = ""  # empty if the job has none, or its lane was stored without one
 
 
 class Head(NamedTuple):
@@ -111,7 +111,7 @@ def _with_features(text: str, features: frozenset[str]) -> str:
 
 @lane_cache
 def lane_key(text: str) -> LaneKey:
-    """The key that `lane_text` was given, or the defaults for a text from a version without lanes."""
+    """The key that `lane_text` was given, or the defaults for a text that was stored without one."""
     lane = json_text.read(text)
     return LaneKey(*lane.get("lane", ()))._replace(user=lane.get("user", ""))
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 if TYPE_CHECKING:
     from coordination.jobs.job import JobSpec
 
-LEVEL = 12  # the first `commands.LEVEL` whose leader accepts the fields `git` and `rerun_of`
 INDIRECT: Final = "indirect"  # in a job's spec: another job or a schedule submitted it, so `last` skips it
 DEFINITION_VERSION: Final = "definition_version"  # in a job's spec: the applied jobs.yaml that has shaped it
 TEMPLATE: Final = "template"  # in a job's spec: the fields that `params` have changed, as they were submitted

@@ -1,7 +1,7 @@
 """Where a client's responses about jobs get their types. It needs no pydantic.
 
 `AnyRecord` is a plain dict. Type checkers see every key that the record of a job, of an array or of a member to come
-may have (``any_record.pyi``, generated from `records`). None is required, because older nodes lack some.
+may have (``any_record.pyi``, generated from `records`). None is required, because each of these records lacks some.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The types of the records of jobs and arrays, as the reader builds them and the API returns them.
 
-The fields that are declared in `JobSpec` come from `stored`. A client reads records of any kind and release, so it
+The fields that are declared in `JobSpec` come from `stored`. A client reads records of any kind, so it
 uses the looser type of `received`.
 """
 

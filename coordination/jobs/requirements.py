@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
-from coordination.jobs.declaration import Feature, job_field
+from coordination.jobs.declaration import job_field
 from coordination.jobs.field_types import (
     AS_WRITTEN,
     Mib,
@@ -53,14 +53,12 @@ class Requires(StrictModel):
         "ids of nodes that must not run the job",
         list,
         max_length=1_000,
-        feature=Feature("not_nodes", "excluded nodes", level=11, when=bool),
     )
     anti_affinity: ShortWord | None = Field(None, description="a node runs at most one job with this value at a time")
     routes: Literal["prefer", "require", "ignore"] = job_field(
         "whether the nodes of a gang must be able to connect to each other; with `prefer`, a gang for which there are "
         "no such nodes starts on others after a while",
         "prefer",
-        feature=Feature("routes", "a choice about the routes of a gang", level=18),
     )
 
     @model_validator(mode="after")

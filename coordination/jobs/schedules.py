@@ -82,7 +82,6 @@ class Schedule(StrictModel):
         for name in ("not_before", "depends_on", "from"):
             if getattr(self.job, name) not in (None, [], {}):
                 raise ValueError(f"job: {name} cannot be given: the schedule determines when runs start")
-            self.job.model_fields_set.discard(name)  # older nodes reject a stored schedule that has the default
         if self.job.cache:
             raise ValueError("job: cache cannot be given: a schedule creates a job each time that it is due")
         if self.overlap and self.job.unique_key is not None:

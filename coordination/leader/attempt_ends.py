@@ -20,7 +20,6 @@ from coordination.scheduling.fit import need_of
 SILENT_SHARE = 0.4  # of a lease: a member that was silent for this long has missed two heartbeats
 LOOK_SECONDS = 0.05
 MOST_WAIT_SECONDS = 12.0  # a worker waits 15 s for the response to its results
-MAX_ERROR_CHARS = 7_500  # leaves space to append why the job is not retried
 
 
 async def with_rulings(
@@ -29,7 +28,7 @@ async def with_rulings(
     """Returns the results as they are to be journaled, and the rulings on those that failed."""
     ids = {done.id for done in items if not done.ok}
     jobs = await leader.ask(lambda reader: reader.standings(ids)) if ids else {}
-    results, rulings, has_rulings = list(items), [], leader.level() >= c.RULINGS
+    results, rulings = list(items), []
     down = await _needs_down(leader, items, jobs) if jobs and not are_lapses else {}
     for n, done in enumerate(items):
         if done.ok or (job := jobs.get(done.id)) is None or job.attempt != done.attempt:
@@ -38,12 +37,12 @@ async def with_rulings(
         failure = failure._replace(is_lapse=are_lapses, need_down=down.get(done.id, ""))
         if failure.missing:
             failure = failure._replace(has_untried_node=await _has_untried_node(leader, failure))
-        elif failure.is_unexplained and has_rulings and not failure.need_down:
+        elif failure.is_unexplained and not failure.need_down:
             failure = await _with_fault_of_gang(leader, failure)
         decision = decide(failure)
-        results[n] = _journaled(failure, decision, has_ruling=has_rulings)
+        results[n] = _journaled(failure, decision)
         rulings.append(decision.ruling)
-    return tuple(results), rulings if has_rulings else []
+    return tuple(results), rulings
 
 
 async def _needs_down(
@@ -58,13 +57,8 @@ async def _needs_down(
 def failure_of(leader: LeaderCore, done: c.AttemptDone, job: JobStanding) -> AttemptFailure:
     if done.worker == job.worker and _has_changed(done.checkpoint, job.checkpoint):
         job = job._replace(saved=SavedWork(1))
-    policy = job.policy
-    if leader.level() < c.RULINGS:  # the journal cannot carry a renewal yet
-        policy = policy._replace(renews=False, waives_own_codes=False)
-    if leader.level() < c.RANKING:
-        job = job._replace(can_fall_back=False, is_fallback=False)
     was_alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
-    return AttemptFailure(done, policy, job, leader.now_ms(), signs_of(done), was_alone)
+    return AttemptFailure(done, job.policy, job, leader.now_ms(), signs_of(done), was_alone)
 
 
 def rulings_of(items: Sequence[c.AttemptDone | c.Lapse], rulings: Sequence[c.Ruling]) -> tuple[c.Ruling, ...]:
@@ -73,17 +67,14 @@ def rulings_of(items: Sequence[c.AttemptDone | c.Lapse], rulings: Sequence[c.Rul
     return tuple(ruling for ruling in rulings if ruling.id in ids and ruling != c.Ruling(*ruling[:3]))
 
 
-def _journaled(failure: AttemptFailure, decision: RetryDecision, *, has_ruling: bool) -> c.AttemptDone:
+def _journaled(failure: AttemptFailure, decision: RetryDecision) -> c.AttemptDone:
     """The result, with those parts of the decision that the queue does not take from a ruling."""
     done, ruling = with_summary(failure.done)._replace(cause=decision.cause), decision.ruling
     if done.details is not None:
         done = done._replace(details=done.details | {"rule": decision.rule})
     if failure.policy.is_service and ruling.is_last and failure.signal_code:
         done = done._replace(cause=f"{done.cause}: code {failure.signal_code}", is_final=True)
-    if has_ruling or not (ruling.is_last and ruling.ending):
-        return done
-    error = (done.error or "failed")[:MAX_ERROR_CHARS]
-    return done._replace(retryable=False, error=f"{error} (not tried again: {ruling.ending})")
+    return done
 
 
 def _has_changed(saved: bytes | None, received: bytes | None) -> bool:

@@ -31,11 +31,8 @@ class WorkerNote(NamedTuple):
 
 
 async def from_worker(leader: LeaderCore, worker: str, clock_ms: int, items: Sequence[WorkerNote]) -> None:
-    """`clock_ms` is the worker's time now. Raises Refused: 409 while a voter cannot read the entry, and 422 for an
-    invalid note."""
+    """`clock_ms` is the worker's time now. Raises Refused (422) for an invalid note."""
     leader.check_leads()
-    if leader.level() < c.TIMELINES:
-        raise Refused(409, "notes about attempts are stored once every voter is upgraded; nothing was done")
     now, notes = leader.now_ms(), []
     for job, attempt, sent in items:
         facts = _checked(attempt, sent)
@@ -86,8 +83,7 @@ def of_verdicts(leader: LeaderCore, verdicts: Sequence[LeaseVerdict]) -> list[c.
 async def keep(leader: LeaderCore, notes: Sequence[c.AttemptNote]) -> None:
     """A timeline without these notes says that its times are estimates, so a failure is not raised."""
     try:
-        if leader.level() >= c.TIMELINES:
-            await _propose(leader, notes)
+        await _propose(leader, notes)
     except (Refused, OutcomeUnknown) as error:
         log.info("the times of %d lost attempts were not recorded: %s", len(notes), error)
 

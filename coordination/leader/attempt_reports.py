@@ -14,7 +14,6 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.job_warnings import JobWarning
-from coordination.jobs import error_text
 from coordination.jobs.experiments import halving
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.values.images import Pin
@@ -37,8 +36,8 @@ class LiveMetrics(NamedTuple):
     job: str
     attempt: int
     summary: bytes | None  # see `metric_summary.packed`
-    warnings: tuple[str, ...]
-    details: list[JobWarning] | None = None  # the same with their codes; older workers send none
+    warnings: tuple[str, ...]  # the messages of `details`, for a leader of 0.6.0
+    details: list[JobWarning] | None = None
     bar: BarProgress | None = None
 
 
@@ -50,7 +49,8 @@ class AttemptReports:
         for item in items:
             lease = self._leader.leases.by_job.get(item.job)
             if lease is not None and lease.attempt == item.attempt:
-                lease.metrics, lease.metric_warnings = item.summary, error_text.received(item.warnings, item.details)
+                lease.metrics = item.summary
+                lease.metric_warnings = item.details if job_warnings.are_valid(item.details) else []
                 lease.bar = item.bar if item.bar is not None and item.bar.is_valid else None
                 lease.bar_at = self._leader.clock.mono_ms()
 
@@ -59,10 +59,8 @@ class AttemptReports:
         return {lease.seq: lease.metrics for lease in self._leader.leases.by_job.values() if lease.metrics is not None}
 
     async def keep_logs(self, worker: str, root: str, items: Sequence[c.AttemptLog]) -> None:
-        """Raises Refused: 409 while a voter cannot read the entry, and 422 if no voter could apply it."""
+        """Raises Refused (422) if no voter could apply it."""
         self._leader.check_leads()
-        if self._leader.level() < (c.EMPTY_LOGS if root == EMPTY else c.KEEPING):
-            raise Refused(409, "logs are stored once every voter is upgraded; nothing was done")
         if root != EMPTY and not _ROOT.fullmatch(root):
             raise Refused(422, "must be 64 hexadecimal digits", field="root")
         if not all(map(_is_valid_log, items)):
@@ -71,7 +69,7 @@ class AttemptReports:
 
     async def reach_rungs(self, job: str, attempt: int, values: Sequence[c.Rung], trend: float | None = None) -> bool:
         """Returns whether the job must stop. Raises Refused (422) if no voter could apply the entry.
-        `trend` is that of the reports up to the last of these rungs. Workers of earlier releases send none."""
+        `trend` is that of the reports up to the last of these rungs."""
         self._leader.check_leads()
         if len(values) > MOST_RUNGS or not all(map(_is_valid_rung, values)):
             raise Refused(422, "each must be a positive number of reports, and a finite number or null", field="values")
@@ -92,16 +90,15 @@ class AttemptReports:
     async def note_resume(
         self, job: str, attempt: int, arguments: Sequence[str], warnings: str, details: list[JobWarning] | None = None
     ) -> None:
-        """Records the arguments of `resume_with` that an attempt is about to get. Does nothing while a voter cannot
-        read the entry. Raises Refused (422) if it is too large."""
+        """Records the arguments of `resume_with` that an attempt is about to get. Raises Refused (422) if it is
+        too large."""
         self._leader.check_leads()
         if sum(map(len, (*arguments, warnings))) > MAX_JOB_BYTES:
             raise Refused(422, "are longer than a job may be", field="arguments")
-        if self._leader.level() >= c.RESUMING:
-            valid = details if job_warnings.are_valid(details) else None
-            details = valid and [job_warnings.masked(warning, masked_text) for warning in valid]
-            note = c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), masked_text(warnings), details)
-            await self._leader.propose(note)
+        valid = details if job_warnings.are_valid(details) else None
+        details = valid and [job_warnings.masked(warning, masked_text) for warning in valid]
+        note = c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), masked_text(warnings), details)
+        await self._leader.propose(note)
 
     async def note_attempts(self, worker: str, clock_ms: int, items: Sequence[attempt_notes.WorkerNote]) -> None:
         """See `attempt_notes.from_worker`."""
@@ -114,8 +111,6 @@ class AttemptReports:
     async def keep_resume_checks(self, items: Sequence[c.ResumeCheck]) -> None:
         """Records whether attempts resumed. Raises Refused as `keep_logs` does."""
         self._leader.check_leads()
-        if self._leader.level() < c.RESUMING:
-            raise Refused(409, "these warnings are stored once every voter is upgraded; nothing was done")
         if not all(map(_is_valid_check, items)):
             raise Refused(422, "each must have two attempt numbers, a flag and four short texts", field="items")
         if news := await self._leader.ask(lambda reader: tuple(_news(reader, items))):

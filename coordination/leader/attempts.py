@@ -110,7 +110,7 @@ class Attempts:
         leader = self._leader
         items = tuple(map(_lapse, verdicts))
         for item in items:
-            if item.may_return and item.may_have_started and leader.level() >= c.UNCONFIRMED:
+            if item.may_return and item.may_have_started:
                 leader.leases.unconfirmed.setdefault(item.worker, set()).add(AttemptId(item.id, item.attempt))
         notes = attempt_notes.of_verdicts(leader, verdicts)
         _, rulings = await with_rulings(leader, list(map(_as_result, verdicts)), are_lapses=True)
@@ -147,14 +147,12 @@ class Attempts:
         """Resumes attempts that were given up while their worker was silent, unless a new attempt has started.
         `attempts` maps each to its start time (0 if not started). Returns those that were resumed."""
         leader = self._leader
-        if not attempts or (level := leader.level()) < 2:
+        if not attempts:
             return set()
         returning = tuple(
             c.Began(attempt.job, attempt.attempt, started_ms)
             for attempt, started_ms in attempts.items()
-            if (started_ms or level >= c.UNCONFIRMED)
-            and attempt.job not in leader.leases.by_job
-            and attempt not in self._ended
+            if attempt.job not in leader.leases.by_job and attempt not in self._ended
         )
         jobs: set[str] = set()
         for part in entry_slices(returning):

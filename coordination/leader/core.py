@@ -22,6 +22,7 @@ from coordination.leader.files.holders import FileHolders
 from coordination.leader.leases import LeaseTable
 from coordination.leader.proposals import LeaderJournal, Proposals, after_events, entry_slices
 from coordination.leader.rounds import PlacementRounds
+from coordination.leader.voters import UPGRADED, Voters
 from coordination.queue import commands as c
 from coordination.queue.commands import Command
 from coordination.queue.parts import is_blind
@@ -81,8 +82,7 @@ class LeaderCore:
     lease_ms: int = 30_000
     suspect_ms: int = 10_000  # a worker that is silent for this long is suspected; see `next_hosts`
     translate: Callable[[Exception], Exception] = lambda error: error  # see `Proposals`
-    level: Callable[[], int] = lambda: c.LEVEL  # the entry format that all voters read; see `commands.LATER`
-    voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
+    voters: Callable[[], Voters] = lambda: UPGRADED
     is_confirmed: Callable[[], bool] = lambda: True  # whether a majority has followed this leader lately
     members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
     doubted: Callable[[], Collection[str]] = lambda: ()  # the members that have not responded to gossip's probes
@@ -143,7 +143,7 @@ class LeaderCore:
         self.check_leads()
         if self.state.parts.left and not is_blind(commands[0]):
             await self.finish_batches()  # else this entry would have to create their jobs
-        return self.proposals.send_together(commands, self.level())
+        return self.proposals.send_together(commands, self.voters().level)
 
     async def finish_batches(self) -> None:
         """Waits until all jobs have been created that were submitted by now."""
@@ -159,9 +159,7 @@ class LeaderCore:
         """Releases the jobs that are in progress, and skips the others."""
         released = []
         for some in entry_slices(tuple(ids)):
-            # Earlier versions reject a single invalid id, but skip invalid ids in a longer list.
-            listed = some if self.level() >= c.LATER["Release"]["skip_invalid"] else (*some, some[0])
-            released += await self.propose(c.Release(self.now_ms(), listed, reason, skip_invalid=True))
+            released += await self.propose(c.Release(self.now_ms(), some, reason, skip_invalid=True))
         return released
 
     async def ask(self, question: Callable[[QueueReader], T]) -> T:

@@ -1,7 +1,4 @@
-"""Extracts the facts that matter for a retry from the `details` of a failed attempt's result. Pure.
-
-The wording of its error matters only if an older worker has sent no details.
-"""
+"""Extracts the facts that matter for a retry from the `details` of a failed attempt's result. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ MAX_IMPORT_ERROR_CHARS = 120
 MAX_SUMMARY_CHARS = 2_000
 _IMPORT = re.compile(r"(?:ModuleNotFoundError|ImportError): ")
 _BUG = re.compile(r"(?:Name|UnboundLocal|Attribute|Type|Key|Index|ZeroDivision|Syntax|Import|ModuleNotFound)Error\b")
-_NO_DIRECTORY = "cannot enter the directory"  # runners of all releases report a missing folder in these words
+_NO_DIRECTORY = "cannot enter the directory"  # the runner reports a missing folder in these words
 
 
 class FailureSigns(NamedTuple):
@@ -35,7 +32,7 @@ class FailureSigns(NamedTuple):
 
 
 def signs_of(done: c.AttemptDone) -> FailureSigns:
-    details = done.details or _parsed(done)
+    details = done.details or _plain_details(done)
     unparsed = next(filter(job_warnings.UNPARSED_UUID.matches, details["warnings"]), None)
     line = details.get("last_line", "")
     bug = _BUG.match(line)
@@ -55,21 +52,19 @@ def details_of(ending: str, warnings: list[JobWarning]) -> c.Details:
 
 
 def with_valid_details(done: c.AttemptDone) -> c.AttemptDone:
-    """A result is never rejected for its details. If they are missing or invalid, they are taken from its error."""
+    """A result is never rejected for its details. They may be invalid, and an external worker sends none."""
     if not done.error:
         return done if done.details is None else done._replace(details=None)
-    return done._replace(details=_checked(done.details) or _parsed(done))
+    return done._replace(details=_checked(done.details) or _plain_details(done))
 
 
 def with_summary(done: c.AttemptDone) -> c.AttemptDone:
-    """Makes the worker's guess the last line of the failure, which is the one that lists and messages show. A worker
-    must not do this itself, because an older leader decides by that line."""
+    """Makes the worker's guess the last line of the failure, which is the one that lists and messages show."""
     if done.details is None or "summary" not in done.details:
         return done
     details, error = done.details.copy(), done.error or ""
     summary, failure = details.pop("summary"), error_text.split(error, details["warnings"]).failure or ""
-    # The leader has replaced the error of a hung attempt. Older voters and clients find warnings in the last line.
-    if done.cause == HUNG or error_text.parse(f"\n{summary}"):
+    if done.cause == HUNG:  # the leader has replaced its error
         return done._replace(details=details)
     separator = "\n" if ": " in failure else ": "
     shown = summary if summary.startswith(failure) else f"{failure}{separator}{summary}"
@@ -91,6 +86,7 @@ def _checked(reported: Any) -> c.Details | None:
     return known
 
 
-def _parsed(done: c.AttemptDone) -> c.Details:
-    warnings = error_text.parse(done.error, completed=done.ok)
-    return details_of(error_text.split(done.error or "", warnings).failure or "", warnings)
+def _plain_details(done: c.AttemptDone) -> c.Details:
+    """The whole error is the failure, or one warning if the attempt has completed."""
+    error = done.error or ""
+    return details_of("", [job_warnings.OTHER(error)]) if done.ok and error else details_of(error, [])

@@ -58,15 +58,13 @@ class FileExpiry:
         return min(self._jobs_read * (URGENT_PAUSE_MS_PER_JOB if is_urgent else PAUSE_MS_PER_JOB), HOUR_MS) // 1000
 
     def knows_space(self, alive: Collection[str]) -> bool:
-        """Whether the nodes have reported their space to this leader. Those of older releases may never do."""
+        """Whether the nodes have reported their space to this leader. It does not wait long for a silent one."""
         leader = self._dispatcher
         return leader.files.space.keys() >= set(alive) or leader.led_for_seconds() >= REPORT_SECONDS
 
     async def run(self, alive: Collection[str]) -> str | None:
         """Deletes what is due. Returns the message of the alert if unfetched outputs are to be deleted."""
         leader, hours, count = self._dispatcher, self._policy.keep_finished_hours, self._policy.keep_finished
-        if leader.level() < c.KEEPING:
-            return None
         plan = await self._plan(alive)
         await self._delete(plan.delete)
         self._lacked_space, self.shortage = bool(plan.short), space_survey.shortage_in_words(plan)

@@ -122,7 +122,7 @@ class Hangs:
         return evidence
 
     async def _notify(self, record: JobRecord, text: str, *, is_restart: bool) -> None:
-        if record.get("notify") and self._leader.level() >= c.HANGS:
+        if record.get("notify"):
             await self._leader.propose(
                 c.NoteHang(self._leader.now_ms(), record["id"], record["attempt"], text, is_restart)
             )

@@ -7,8 +7,7 @@ from typing import NamedTuple
 
 from coordination.causes import NOT_RECEIVED
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.job_warnings import JobWarning
-from coordination.jobs import error_text
+from coordination.job_warnings import JobWarning, are_valid
 from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
@@ -37,8 +36,8 @@ class LiveWarning(NamedTuple):
 
     job: str
     attempt: int
-    text: str
-    details: list[JobWarning] | None = None  # the same with its code; older workers send none
+    text: str  # the message of `details`, for a leader of 0.6.0
+    details: list[JobWarning] | None = None  # the warning, or none if it has ended
 
 
 class HeartbeatReceiver:
@@ -81,7 +80,7 @@ class HeartbeatReceiver:
             raise OutcomeUnknown("a majority of the voters has not confirmed this leader lately")
         for warning in warnings:
             if lease := leader.leases.of_attempt(worker, warning.job, warning.attempt):
-                lease.warning = error_text.received([warning.text], warning.details)[0] if warning.text else None
+                lease.warning = warning.details[0] if are_valid(warning.details) and warning.details else None
         for report in saves:
             if lease := leader.leases.of_attempt(worker, report.job, report.attempt):
                 lease.save_report = report
@@ -162,14 +161,7 @@ class HeartbeatReceiver:
         return returning
 
     async def keep_checkpoints(self, worker: str, saved: tuple[c.Began, ...]) -> None:
-        """Journals checkpoints of running attempts. Raises Refused (503) while a voter runs a build that cannot read
-        them."""
-        if self._leader.level() < c.LATER["Began"]["checkpoint"]:
-            raise Refused(
-                503, "a voter runs an earlier version that cannot store running checkpoints; nothing was done"
-            )
-        if any(item.saved is not None for item in saved) and self._leader.level() < c.FILES:
-            raise Refused(503, "a voter runs an earlier version that cannot store checkpoint files; nothing was done")
+        """Journals checkpoints of running attempts. Raises Refused and OutcomeUnknown."""
         check_trees(saved)
         await self._leader.propose(c.Begin(self._clock.now_ms(), worker, saved, dated=True))
         for item in saved:

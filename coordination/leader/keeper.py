@@ -10,7 +10,6 @@ from functools import lru_cache, partial
 from typing import NamedTuple
 
 from coordination.errors import InvalidInput
-from coordination.jobs import newer_keys
 from coordination.jobs.grids import fill
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
@@ -52,7 +51,7 @@ class SeriesKeeper:
     async def run(self, *, at_once: bool = False) -> None:
         """Does nothing soon after the previous run, unless `at_once` is set."""
         leader, now = self._leader, self._leader.mono_ms()
-        if leader.level() < c.SERIES or not any(kind.keep for kind in leader.kinds.by_name.values()):
+        if not any(kind.keep for kind in leader.kinds.by_name.values()):
             self.held = []
             return
         if not at_once and self._ran_at is not None and now - self._ran_at < LEAST_PAUSE_MS:
@@ -91,16 +90,7 @@ class SeriesKeeper:
         kind = self._leader.kinds.by_name[name]
         publishes = fill(job.publish or kind.publish or "", kind.param_texts(job.params))
         held = (held.why for held in self.held if (held.kind, held.name) == (name, publishes))
-        return self.awaited_upgrade(name) or next(held, "")
-
-    def awaited_upgrade(self, name: str) -> str:
-        """Why no job of this kind can be submitted automatically yet, or ""."""
-        leader = self._leader
-        kind = leader.kinds.by_name.get(name)
-        if leader.level() >= c.SERIES or kind is None or not newer_keys.needs_series(kind):
-            return ""
-        older = ", ".join(leader.voters_below(c.SERIES)) or "the other voters"
-        return f"after, keep, publish_if and inputs such as @latest need an upgrade of {older}"
+        return next(held, "")
 
 
 def _plan(kinds: Kinds, now_ms: int, reader: QueueReader) -> _Plan:

@@ -18,7 +18,7 @@ from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from config.urls import is_of_hub
-from coordination.jobs.features import EXTERNAL, needed_by
+from coordination.jobs.features import NODE, needed_by
 from coordination.jobs.lane import runs_uv, with_features
 from coordination.leader import trust_rules
 from coordination.leader.core import LeaderCore
@@ -245,7 +245,7 @@ class NextHosts:
         if name in self._leader.untrusted_nodes():
             return False
         node = self._leader.rounds.planner.candidates.nodes.get(name)
-        return node is not None and EXTERNAL not in node.features and not self._is_silent(name)
+        return node is not None and NODE in node.features and not self._is_silent(name)
 
     # -- spare copies of environments and models ---------------------------------------------------------------------
 

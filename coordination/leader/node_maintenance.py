@@ -291,7 +291,7 @@ def _has_expired(mark: NodeMark, now_ms: int) -> bool:
 
 
 def _until_ms(mark: NodeMark) -> int:
-    """When an automatic cordon expires. Earlier versions stored no deadline."""
+    """When an automatic cordon expires. One that is stored without a deadline lasts for the first pause."""
     return mark.deadline_ms or mark.since_ms + FIRST_PAUSE_MS
 
 

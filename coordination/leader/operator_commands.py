@@ -9,7 +9,6 @@ from __future__ import annotations
 from functools import partial
 
 from coordination.access.callers import CALLER
-from coordination.errors import Refused
 from coordination.jobs.states import IN_PROGRESS, NOT_STARTED
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import lost_for_retry
@@ -45,8 +44,7 @@ class OperatorCommands:
     async def retry(self, job_id: str, *, key: str, completed: bool = False) -> None:
         """Without `completed`, a completed job is accepted only if its outputs are lost."""
         lost, lacks_outputs = await lost_for_retry(self._leader, job_id)
-        rerun = lacks_outputs or (completed and self._leader.level() >= c.KEEPING)
-        command = c.Retry(self._leader.now_ms(), job_id, key, lost=lost, rerun=rerun)
+        command = c.Retry(self._leader.now_ms(), job_id, key, lost=lost, rerun=lacks_outputs or completed)
         await self._leader.propose(command)
 
     async def retry_failed(
@@ -90,8 +88,6 @@ class OperatorCommands:
     async def _clear_user(self, user: str, upto: int, *, include_running: bool) -> int:
         """Closes the user's arrays first, so that they create no members behind the scan."""
         leader = self._leader
-        if leader.level() < c.TEAMS:
-            raise Refused(409, "one user's jobs can be cleared once every voter is upgraded", field="user")
 
         async def clear(numbers: list[int]) -> int:
             slices = entry_slices(tuple(numbers), CLEAR_SLICE)

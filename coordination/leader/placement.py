@@ -70,7 +70,7 @@ class Placement:
             lanes=partial(self.restores.lanes, self._changed_lanes),
             propose=leader.propose,
             give_back=leader.release_in_progress,
-            level=lambda: leader.level(),  # noqa: PLW0108 - as above
+            is_upgraded=lambda: leader.voters().are_upgraded,
             mono_ms=self._clock.mono_ms,
             now_ms=self._clock.now_ms,
             arrived=self._scoring.arrived,

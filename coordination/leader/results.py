@@ -7,8 +7,7 @@ from functools import partial
 
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
-from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader import older_voters
+from coordination.errors import Refused
 from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
@@ -18,7 +17,7 @@ from coordination.leader.hangs import Hangs
 from coordination.leader.leases import AttemptId
 from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
 from coordination.queue import commands as c
-from coordination.queue.tables.files import Outputs, Saved
+from coordination.queue.tables.files import Outputs
 from coordination.reads.masking import masked_text
 
 
@@ -27,19 +26,11 @@ class ResultRecorder:
         self._leader, self._clock, self._attempts, self._hangs = leader, leader.clock, attempts, hangs
 
     async def finish(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
-        """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt).
-
-        While a voter cannot read results with files, only the others are recorded, and OutcomeUnknown is raised. The
-        worker then keeps all of them and reports them again.
-        """
+        """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt)."""
         self._leader.check_leads()
         check_trees(items)
-        if self._leader.level() < c.FILES and (held := [item for item in items if older_voters.has_files(item)]):
-            await self.finish(tuple(item for item in items if not older_voters.has_files(item)))
-            self._show_held(held)
-            raise OutcomeUnknown("results with files are recorded once every voter is upgraded")
         items = tuple(map(with_valid_details, items))
-        items = tuple(_without_passwords(self._warn_of_no_outputs(self._hangs.explained(item))) for item in items)
+        items = tuple(_without_passwords(self._hangs.explained(item)) for item in items)
         refusals = await self._record_ends(items)
         if any(refusals) and (late := await self._resume_late(items, refusals)):
             for n, refusal in zip(late, await self._record_ends(tuple(items[n] for n in late)), strict=True):
@@ -55,7 +46,7 @@ class ResultRecorder:
             if refusal is not None and refusal.status == 409:
                 attempt = AttemptId(item.id, item.attempt)
                 self._leader.leases.unconfirmed.get(item.worker, set()).discard(attempt)
-                if item.cause in ("exit", STOPPED_EARLY) and item.started_ms and self._leader.level() >= c.UNCONFIRMED:
+                if item.cause in ("exit", STOPPED_EARLY) and item.started_ms:
                     by_worker.setdefault(item.worker, {})[attempt] = item.started_ms
                     late.append(n)
         for worker, attempts in by_worker.items():
@@ -78,21 +69,6 @@ class ResultRecorder:
                 self._note_ends(part.items, results)
                 refusals += results
         return refusals
-
-    def _show_held(self, items: Iterable[c.AttemptDone]) -> None:
-        progress = older_voters.held_progress(self._leader.voters_below(c.FILES))
-        for item in items:
-            if lease := self._leader.leases.of_attempt(item.worker, item.id, item.attempt):
-                lease.progress, lease.moves_files, lease.alive_at = progress, True, self._clock.mono_ms()
-
-    def _warn_of_no_outputs(self, item: c.AttemptDone) -> c.AttemptDone:
-        """Adds a warning to a job that completed on a node without outputs: its program may have tried to write
-        some."""
-        capacity = self._leader.rounds.capacities.get(item.worker)
-        if not item.ok or capacity is None or "outputs" in capacity.free.features:
-            return item
-        text = f"{item.worker} runs an older release, which sets no $P2P_OUTPUT_DIR and keeps no outputs"
-        return item.with_warning(job_warnings.OLDER_NODE(text, node=item.worker))
 
     def _note_ends(self, items: Sequence[c.AttemptDone], refusals: list[Refused | None]) -> None:
         leader = self._leader
@@ -122,7 +98,7 @@ def check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:
     for item in items:
         try:
             if item.saved is not None:
-                Saved.unpacked(item.saved)
+                raise ValueError("saved: checkpoint files are stored as snapshots")
             if isinstance(item, c.AttemptDone) and item.outputs is not None:
                 Outputs.unpacked(item.outputs)
                 Outputs.project_in(item.outputs)

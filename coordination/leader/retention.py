@@ -14,7 +14,6 @@ from functools import partial
 from itertools import islice
 
 from config.settings import QueueSettings
-from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import entry_slices
 from coordination.leader.warning_ages import WarningAges
@@ -58,9 +57,7 @@ class Retention:
         self.warning_ages = WarningAges(leader)
 
     async def mark(self, ids: Sequence[str], mark: str) -> list[str]:
-        """Returns the ids that exist. Raises Refused (409) while a voter runs an older release."""
-        if self._leader.level() < c.KEEPING:
-            raise Refused(409, "pins and fetches can be recorded after an upgrade of every voter", field="ids")
+        """Returns the ids that exist."""
         found: list[str] = []
         for some in entry_slices(tuple(ids), PAGE):
             found += await self._leader.propose(c.MarkJobs(self._leader.now_ms(), some, mark))
@@ -118,8 +115,6 @@ class Retention:
             jobs = await self._leader.ask(partial(_oldest, cursor.after, before_ms, min(most, PAGE)))
             if not jobs:
                 break
-            if self._leader.level() < c.KEEPING:
-                return deleted + await self._sweep_in_upgrade(cursor, jobs, stays)
             only = tuple(job.seq for job in jobs if not job.is_pinned and not stays(job))
             now, last = self._leader.now_ms(), jobs[-1]
             command = c.Prune(now, STATES, 0, -1, PAGE, now - AGE_MS, only, last.finished_ms)
@@ -128,20 +123,6 @@ class Retention:
             cursor.after, cursor.spared = (last.finished_ms, last.seq), cursor.spared + len(jobs) - gone
             deleted, most = deleted + gone, most - len(jobs)
         return deleted
-
-    async def _sweep_in_upgrade(
-        self, cursor: _Cursor, jobs: list[FinishedJob], stays: Callable[[FinishedJob], bool]
-    ) -> int:
-        """An older voter cannot skip jobs, so deletion stops at the first job that stays."""
-        if cursor.spared:
-            return 0
-        number = next((at for at, job in enumerate(jobs) if job.is_pinned or stays(job)), len(jobs))
-        if not number:
-            return 0
-        now = self._leader.now_ms()
-        gone = await self._delete(c.Prune(now, STATES, jobs[number - 1].finished_ms + 1, -1, number, now - AGE_MS))
-        await self._note_unfetched(cursor, jobs[:number])
-        return gone
 
     async def _note_unfetched(self, cursor: _Cursor, chosen: list[FinishedJob]) -> None:
         """A warning cannot say when the count limit will be reached, so its deletions are also reported afterwards."""

@@ -42,7 +42,7 @@ STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
 CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom", DISK_QUOTA}
 INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
 _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
-_ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE)  # `HUB_CACHE` renews the attempts instead, which released programs rely on
+_ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE)  # `HUB_CACHE` renews the attempts instead
 
 
 class RetryOutcome(Enum):

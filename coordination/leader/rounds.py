@@ -26,7 +26,7 @@ from config import json_text
 from coordination import repetitions
 from coordination.causes import HUNG_UP
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
+from coordination.jobs.features import NODE, is_outdated, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.jobs.lane_caches import lane_cache
@@ -115,17 +115,18 @@ class PlacementRounds:
         lanes: Callable[[int, int], Awaitable[ChangedLanes]],
         propose: Callable[[c.Command], Awaitable[Any]],
         give_back: Callable[[list[str], str], Awaitable[Any]],
-        level: Callable[[], int],
+        is_upgraded: Callable[[], bool],
         mono_ms: Callable[[], int],
         now_ms: Callable[[], int],
         arrived: Callable[[Need, int], None] = lambda need, nodes: None,
         component_waits: Callable[[], None] = lambda: None,
     ) -> None:
         """`lanes(limit, since)` reads the changed lanes. `give_back` releases jobs that no worker received. `arrived`
-        is called for every placed job."""
+        is called for every placed job. `is_upgraded` tells whether all voters run this release."""
         self.planner, self._leases = planner, leases
         self._lanes, self._propose, self._give_back = lanes, propose, give_back
-        self._level = level
+        self._is_upgraded = is_upgraded
+        self._bars_outdated = False  # the value of `is_upgraded` that the planner's nodes follow
         self._mono_ms, self._now_ms, self._arrived = mono_ms, now_ms, arrived
         self.capacities: dict[str, WorkerCapacity] = {}
         self._leaves_ms: dict[str, int] = {}  # monotonic; of the workers that report `leaves_in_ms`
@@ -259,7 +260,7 @@ class PlacementRounds:
     # -- running attempts ----------------------------------------------------------------------------------------------
 
     def restore(self, row: HeldRow, steady_ms: int, grace_ms: int, user: str = "") -> None:
-        """An attempt that was in progress when the term began. `user` is its owner, which older lanes do not name."""
+        """An attempt that was in progress when the term began. `user` is its owner, which its lane may not name."""
         key = lane_key(row.requires)
         limit = row.timeout_ms + grace_ms + ENDS_SLACK_MS
         ends = self._mono_ms() + max((row.started_ms or steady_ms) - steady_ms + limit, 0) if row.timeout_ms else NEVER
@@ -384,6 +385,7 @@ class PlacementRounds:
                 self.planner.drop_lane(gone)
         for lane in changed:
             self._set_lane(lane)
+        self._note_upgrade()
         thorough, self._all = self._all, False
         everything = thorough or bool(self._stale)
         self._set_nodes()
@@ -401,6 +403,7 @@ class PlacementRounds:
         it now. The claim must be the entry directly after the submission, so that it finds this job or none."""
         if self._closed or not self._parked or self.planner.lanes or traits.is_component(job.requires):
             return None
+        self._note_upgrade()
         self._set_nodes()
         self._set_lane(ReadyLane(NEW, 1, job.requires, (Head(seq, job.priority, NEW),)))
         decided = self._take_claims(self.planner.plan(self._mono_ms(), [NEW], thorough=False).assignments)
@@ -444,12 +447,23 @@ class PlacementRounds:
             )
         )
 
+    def is_outdated(self, worker: str) -> bool:
+        """Whether a worker only finishes its jobs, because it or its runner is behind the voters' release."""
+        capacity = self.capacities.get(worker)
+        return self._bars_outdated and capacity is not None and is_outdated(capacity.free.features)
+
+    def _note_upgrade(self) -> None:
+        """Precedes every plan, because a job with a new field is accepted as soon as the last voter is upgraded."""
+        if self._is_upgraded() != self._bars_outdated:
+            self._bars_outdated = not self._bars_outdated
+            self._stale.update(self.capacities)
+
     def _set_nodes(self) -> None:
         for worker in self._stale:
             capacity = self.capacities.get(worker)
             if capacity is None:
                 continue
-            if worker in self.unschedulable:
+            if worker in self.unschedulable or self.is_outdated(worker):
                 self.planner.remove_node(worker)
             else:
                 self.planner.set_node(
@@ -557,7 +571,7 @@ class PlacementRounds:
                 if not began:
                     self._reads_all_lanes = True  # the job may still be pending
         self._hold_back(jobs, self._forbidden(jobs, claimed.values()), "its worker may not run it")
-        self._hold_back(jobs, self._unsupported(jobs, claimed), "its worker needs an upgrade to run it")
+        self._hold_back(jobs, self._unsupported(jobs, claimed), "its worker cannot run it")
         if self.trust.restricts_untrusted_code:
             self._keep_off_open_hosts(jobs, claimed.values())
         causes = {job.id: cause for job in claimed.values() if (cause := trust_rules.cause_of(job))}
@@ -582,10 +596,6 @@ class PlacementRounds:
         }
         if not unfit:
             return
-        if self._level() < c.OPEN_HOSTS:  # an older voter has joined, so the queue cannot mark the lanes
-            for id, job in unfit.items():
-                self.late_features.add(job, needs[id])
-            self._reads_all_lanes = True
         self._own(self._release_untrusted(tuple(unfit)))
         _drop(jobs, unfit)
 
@@ -597,7 +607,7 @@ class PlacementRounds:
 
     def _forbidden(self, jobs: Mapping[str, list[dict[str, Any]]], claimed: Iterable[Claimed]) -> list[dict[str, Any]]:
         """Of the claimed jobs, by worker, those that `trust` keeps off their worker. Either the rules have changed
-        since the decision, or the lane dates from an older release and does not name the job's user or secrets."""
+        since the decision, or the lane was stored without the job's user or secrets."""
         found = {}
         for worker, its in jobs.items():
             if not self.trust.restricts and worker in self.capacities:
@@ -623,12 +633,12 @@ class PlacementRounds:
     def _unsupported(
         self, jobs: Mapping[str, list[dict[str, Any]]], claimed: Mapping[int, Claimed]
     ) -> list[dict[str, Any]]:
-        """Of the claimed jobs, by worker, those that need a feature which their worker lacks. Their lanes did not list
-        it, and require it from now on (`late_features`)."""
+        """Of the claimed jobs, by worker, those that need a feature which their external worker lacks. Their lanes did
+        not list it, and require it from now on (`late_features`)."""
         found = {}
         for worker, its in jobs.items():
             capacity = self.capacities.get(worker)
-            if capacity is None or capacity.free.features.issuperset(FEATURES):
+            if capacity is None or NODE in capacity.free.features:
                 continue
             features = self.features_of(worker)
             for _, group in groupby(its, lambda job: _source_of_features(claimed[job["number"]])):
@@ -643,10 +653,8 @@ class PlacementRounds:
     def _meetings(self, decision: PlannedAssignment, claimed: Claimed) -> list[dict[str, Any]]:
         """What each member of a gang needs to connect to the others. They authenticate each other with the key, which
         is sent only to them and is not stored."""
-        meeting: dict[str, Any] = {"master_port": self._meeting_port(decision, claimed)}
+        meeting: dict[str, Any] = {"master_port": self._meeting_port(decision, claimed), "key": secrets.token_hex(32)}
         capacities = [self.capacities.get(worker) for worker, _ in decision.members]
-        if all(capacity is None or GANG_KEY in capacity.free.features for capacity in capacities):
-            meeting["key"] = secrets.token_hex(32)
         architectures = {capacity.free.arch for capacity in capacities if capacity is not None} - {""}
         if len(architectures) > 1:
             meeting["architectures"] = sorted(architectures)

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.job_warnings import MOST_NAMED, first_of
-from coordination.jobs.features import CONFINE, CONFINE_ANY, NO_WAY_OUT
+from coordination.jobs.features import CONFINE, NO_WAY_OUT
 from coordination.jobs.lane import with_features
 from coordination.jobs.spelling import spelling_of
 from coordination.queue import commands as c
@@ -147,8 +147,7 @@ def confine(
         note["because"] = "; ".join(filter(None, cause))
     elif not is_members:
         return Confinement(exposed_on=[], because=cause.text) if cause else {}
-    # An older worker would give an admin's job a credential with which it could submit an unconfined one.
-    if CONFINE in features and (is_members or CONFINE_ANY in features):
+    if CONFINE in features:
         job |= {"confined": True} | ({"confined_because": note["because"]} if "because" in note else {})
     return note
 

@@ -16,6 +16,7 @@ from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.placement import Placement
 from coordination.queue import commands as c
 from coordination.queue.state_machine import CLOCK_STEP_MS
+from coordination.scheduling.fit import PlannedNode
 from coordination.scheduling.pending_reasons import AbsentNode, PendingReasons, nobody_asks
 from coordination.scheduling.reasons import Miss
 from coordination.wording import count
@@ -81,14 +82,34 @@ class WaitingJobs:
         present = [node for name, node in planner.candidates.nodes.items() if leader.is_present(name)]
         marks = self._maintenance.marked(leader.rounds.capacities)
         marked = [mark for mark in marks if not self._is_past_pool_node(mark.node)]
-        if not present:
+        outdated = self._outdated()
+        if not (present or outdated):
             known = [name for name in leader.rounds.capacities if not self._is_past_pool_node(name)]
             return nobody_asks(marked, len(known), any(map(leader.is_present, known)))
         excluded = sum(not self._maintenance.removal_ms(mark.node) for mark in marked)
         reasons = PendingReasons(
-            planner, present, excluded, leader.mono_ms(), leader.rounds.more_features, self._absent, self._closed
+            planner,
+            present,
+            excluded,
+            leader.mono_ms(),
+            leader.rounds.more_features,
+            self._absent,
+            self._closed,
+            outdated,
         )
         return reasons.why(record, ahead, cache, self._placement.restores.misses(record["id"]))
+
+    def _outdated(self) -> list[PlannedNode]:
+        rounds, nodes = self._leader.rounds, []
+        for name in filter(self._is_only_outdated, rounds.capacities):
+            nodes.append(node := PlannedNode.of(rounds.capacities[name].free, rounds.capacities[name].total))
+            node.features = rounds.features_of(name)
+        return nodes
+
+    def _is_only_outdated(self, name: str) -> bool:
+        """Whether only its release keeps a node out of placement."""
+        rounds = self._leader.rounds
+        return rounds.is_outdated(name) and name not in rounds.unschedulable and self._leader.is_present(name)
 
     def _closed(self, name: str) -> Miss | None:
         """Why a node takes no job at all."""
@@ -110,7 +131,7 @@ class WaitingJobs:
         pooled = leader.pool_nodes()
         for name in sorted(name for name in set(leader.nodes()) if not self._maintenance.removal_ms(name)):
             present, capacity = leader.is_present(name), leader.rounds.capacities.get(name)
-            if pooled.get(name) or self._is_past_pool_node(name):
+            if pooled.get(name) or self._is_past_pool_node(name) or self._is_only_outdated(name):
                 continue
             if not present or name not in leader.rounds.planner.candidates.nodes:
                 total = None

@@ -56,6 +56,7 @@ class NodeFacts(NamedTuple):
 
     is_present: bool = False  # it has asked this leader for work, and is still in contact
     jobs: int = 0
+    is_outdated: bool = False  # it gets no new jobs until it is upgraded
     is_drained: bool = False  # for removal
     is_safe_to_stop: bool = False
     had_notice: bool = False  # its provider has announced that it ends

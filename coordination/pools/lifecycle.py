@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from coordination.pools.facts import PoolFacts
 from coordination.pools.records import MachinePool, MachineState, Presence, RentedMachine
+from coordination.releases import PREVIOUS_RELEASE
 from coordination.wording import span
 
 SETTLE_SECONDS = 30.0  # how long after a request has ended its machine may appear in the provider's list
@@ -75,11 +76,13 @@ def _with_news(machine: RentedMachine, pool: MachinePool, facts: PoolFacts) -> R
 
 def _while_coming(machine: RentedMachine, pool: MachinePool, facts: PoolFacts) -> MachineTransition:
     now, listed, result = facts.now_ms, facts.listed(machine), facts.ups.get(machine.name)
-    if facts.node(machine).is_present:
+    if (node := facts.node(machine)).is_present:
         started_ms = now if machine.started_ms is None else machine.started_ms
-        return MachineTransition(
-            replace(machine, state=MachineState.READY, started_ms=started_ms, joined_ms=now, token_digest="")
-        )
+        ready = replace(machine, state=MachineState.READY, started_ms=started_ms, joined_ms=now, token_digest="")
+        if node.is_outdated and not node.jobs:  # without a failure, the pool would rent such machines without end
+            reason = f"it has joined with release {PREVIOUS_RELEASE}, which gets no new jobs"
+            return MachineTransition(leave(ready, reason), failed=True, lost=True)
+        return MachineTransition(ready)
     if not facts.knows_workers:
         return MachineTransition(machine)  # it may have joined just before the leader changed
     if machine.failure:

@@ -65,7 +65,7 @@ def why_paused(pool: MachinePool) -> str:
 
 
 def _current(pool: MachinePool) -> Losses:
-    """A leader of an earlier release resumes a pool without knowing of its losses."""
+    """A stored pool may have been resumed without a change of its losses."""
     return Losses() if pool.losses.has_paused and not pool.paused else pool.losses
 
 

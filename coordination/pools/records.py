@@ -100,7 +100,7 @@ class RentedMachine:
     gpus: int = 0
     trusted: bool = True  # as its pool was when it was requested
     token_digest: str = ""  # the SHA-256 of its join token, until that is used
-    report_digest: str = ""  # the SHA-256 of the key of its reports; empty if an earlier release requested it
+    report_digest: str = ""  # the SHA-256 of the key of its reports; empty if it sends none
     step: str = ""  # the last step of joining that it has reported
     failure: str = ""  # why it cannot join, as it has reported
     reason: str = ""  # why it is leaving or was released

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coordination.jobs.features import CLOSED_HOST, CONFINE, FEATURES, GANG_KEY, OF_MACHINE, TRUSTED
+from coordination.jobs.features import CLOSED_HOST, CONFINE, CURRENT, OF_MACHINE, TRUSTED
 from coordination.pools.facts import NodeCapacity
 from coordination.pools.records import MachinePool
 from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Offer, PlannedNode
@@ -28,7 +28,7 @@ def template(pool: MachinePool, trust: Trust = NO_RULES) -> NodeCapacity:
         )
         for number in range(resources.gpus)
     )
-    advertised = frozenset({*FEATURES, *OF_MACHINE, GANG_KEY, *([] if pool.cannot_confine else [CONFINE])})
+    advertised = frozenset({*CURRENT, *OF_MACHINE, *([] if pool.cannot_confine else [CONFINE])})
     if not (pool.is_open or pool.cannot_confine):
         advertised |= {CLOSED_HOST}
     features = trust.of_node(new_node_of(pool.name), pool.name, advertised)

@@ -51,7 +51,8 @@ def explain(
     fitting.sort(key=lambda outlook: (not outlook.coming, outlook.pool.price_per_hour))
     notes = "; ".join(_note(job, outlook) for outlook in fitting[:MOST_POOLS])
     if never_starts and any(_can_serve(job, outlook) for outlook in fitting):
-        return pending.reason(pending.WAITS, f"waits for a node of a pool: {notes}")
+        upgrade = reason.details if pending.UPGRADE in reason.lacks else ()
+        return pending.reason(pending.WAITS, f"waits for a node of a pool: {notes}").with_details(*upgrade)
     return reason.with_details(notes)
 
 

@@ -2,7 +2,7 @@
 
 The same requirements install other packages on another architecture, such as a PyTorch without CUDA. A gang therefore
 mixes architectures only if none has enough nodes that could ever run it, or after `MIX_AFTER_MS`, since the job on one
-of them may never end. A node of an earlier release does not report its architecture, and goes with any.
+of them may never end. An external worker does not report its architecture, and goes with any.
 """
 
 from __future__ import annotations

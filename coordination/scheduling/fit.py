@@ -18,9 +18,10 @@ from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from config import json_text
-from coordination.jobs.features import SECOND_RELEASE
+from coordination.jobs.features import CURRENT
 from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.names import model_pattern
+from coordination.migrations import lanes
 
 WHOLE = 1000  # thousandths of one GPU, and of one core
 NO_END = 1 << 63  # later than any time plus any time limit
@@ -59,7 +60,7 @@ class Offer:
     disk_mb: int = 0
     gpus: tuple[GpuOffer, ...] = ()
     labels: dict[str, str] = field(default_factory=dict)
-    features: frozenset[str] = SECOND_RELEASE  # see `coordination.jobs.features`
+    features: frozenset[str] = CURRENT  # see `coordination.jobs.features`
     arch: str = ""  # as `uname -m` prints it; "": not reported
     unified_mb: int = 0  # the size of the one memory that holds both its RAM and its GPUs' memory; 0: they are separate
 
@@ -177,7 +178,7 @@ _INTERNED = WeakValueDictionary[str, Need]()  # a need keeps its identity for as
 @lane_cache
 def need_of(requires: str) -> Need:
     """The interned need of a lane's canonical JSON, ignoring its group, user, kind, time limit and secrets."""
-    requirements = json_text.read(requires)
+    requirements = json_text.read(lanes.upgraded(requires))
     for key in ("lane", "user", "secrets"):
         requirements.pop(key, None)
     text = json_text.compact(requirements).decode()
@@ -263,7 +264,7 @@ class PlannedNode:
     version: int = 0  # incremented whenever the free resources change; see `Candidates`
     _admitted: dict[Need, tuple[int, ...] | None] = field(default_factory=dict)
     _number: dict[str, int] = field(default_factory=dict)  # of each GPU, by uuid
-    features: frozenset[str] = SECOND_RELEASE
+    features: frozenset[str] = CURRENT
     pool: str = ""
     leaves_ms: int = NO_END
     arch: str = ""

@@ -1,7 +1,7 @@
 """Features that jobs turn out to need although their lane does not list them. Pure, and in the leader's memory only.
 
-A lane lists the features that were known at submission. A job that an older leader accepted has none listed, and a job
-may save checkpoint files later. When such a job is claimed for a worker that cannot run it, the leader releases the job
+A lane lists the features that were known at submission. A stored lane may name neither those nor the job's user, and a
+job may save snapshots later. When such a job is claimed for a worker that cannot run it, the leader releases the job
 before the worker receives it, and records the feature here. Placement cannot tell the jobs of a lane apart, so the
 feature applies to all pending jobs of the same group, kind and requirements.
 """

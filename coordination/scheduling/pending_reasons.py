@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from coordination.findings import pending
@@ -56,6 +57,7 @@ class PendingReasons(NamedTuple):
     more_features: Callable[[JobRecord], Set[str]]  # those that a job needs although its fields do not say so
     absent: Callable[[], Iterable[AbsentNode]]
     closed: Callable[[str], Miss | None] = lambda name: None  # why a node takes no job at all
+    outdated: Sequence[PlannedNode] = ()  # they request work too, but get none (`PlacementRounds.is_outdated`)
 
     def why(
         self, record: JobRecord, ahead: int | None, cache: dict[str, Any], no_room: Mapping[str, Miss] = {}
@@ -76,13 +78,15 @@ class PendingReasons(NamedTuple):
         need = could or without_hints(need)[-1]
         if text not in cache:
             more = {**no_room, **{node.name: miss for node in self.nodes if (miss := self.closed(node.name))}}
-            cache[text] = [unmet(need, self.nodes, more, idle=i, bound_ms=bound_ms, now_ms=now) for i in (True, False)]
+            examine = partial(unmet, need, self.nodes, more, bound_ms=bound_ms, now_ms=now, outdated=self.outdated)
+            cache[text] = [examine(idle=True), examine(idle=False)]
         when_idle, at_present = cache[text][:2]
         if (missing := need.nodes - (when_idle.total - when_idle.failed)) > 0:
             if len(cache[text]) == 2:
                 cache[text].append(waits_for(need, missing, self.absent()))
             if awaited := cache[text][2]:
-                return pending.reason(pending.WAITS, awaited)
+                upgrade = when_idle.sentences if pending.UPGRADE in when_idle.codes else ()
+                return pending.reason(pending.WAITS, awaited).with_details(*upgrade)
         if wait.missing and not wait.is_waived:
             return self._no_route(need, wait)
         if missing > 0:

@@ -10,25 +10,13 @@ from typing import NamedTuple
 
 from coordination.findings import pending
 from coordination.job_warnings import first_of
-from coordination.jobs.features import (
-    EXTERNAL,
-    NO_WAY_OUT,
-    OF_MACHINE,
-    TAKES_MEMBERS,
-    TRUSTED,
-    describe,
-    lacks_only_runner,
-)
+from coordination.jobs.features import BASIC, CURRENT_NODE, NO_WAY_OUT, NODE, OF_MACHINE, TAKES_MEMBERS, TRUSTED
 from coordination.jobs.names import shortened_list
+from coordination.releases import PREVIOUS_RELEASE
 from coordination.scheduling.fit import ARCH_LABEL, WHOLE, Need, PlannedGpu, PlannedNode, may_combine
 from coordination.scheduling.trust import ALLOW
 from coordination.scheduling.wall_time import may_run
 from coordination.wording import size, span
-
-_OLD_RUNNER = (
-    "waits for the old runner on {} to be replaced: an upgraded node does that as soon as it runs no job "
-    "(p2pctl nodes cordon keeps new jobs off a busy node)"
-)
 
 
 class Miss(NamedTuple):
@@ -68,6 +56,18 @@ _OF_TRUST = {
         "needs a trusted node, because it runs p2pctl, or it or one of its secrets is trusted-only", 0, "untrusted: {}"
     ),
 }
+_OUTDATED_NODE = Miss(
+    f"needs an upgraded node, because those of {PREVIOUS_RELEASE} get no new jobs",
+    0,
+    "upgrade {}",
+    code=pending.UPGRADE,
+)
+_OUTDATED_RUNNER = Miss(
+    f"needs an upgraded runner, because those of {PREVIOUS_RELEASE} get no new jobs",
+    0,
+    "wait until the runner on {} has no job and is replaced, or run `p2pctl nodes drain NODE --wait` and then "
+    "`p2pctl nodes undrain NODE`",
+)
 
 
 def misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
@@ -88,7 +88,7 @@ def misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
     if need.node is not None and need.node != node.name:
         found["node"] = Miss(f"asks for node {need.node}", 0, "")
     else:
-        found |= _feature_misses(need, node, idle=idle)
+        found |= _feature_misses(need, node)
     for label, value in need.labels:
         if node.labels.get(label) != value:
             there_is = node.labels.get(label)
@@ -119,22 +119,26 @@ def misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
     return found
 
 
-def _feature_misses(need: Need, node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
+def _feature_misses(need: Need, node: PlannedNode) -> dict[str, Miss]:
     found = {}
     for feature in sorted(need.features - node.features):
-        wants = f"needs support for {describe(feature)}"
         if feature in _OF_TRUST:
             found[f"feature {feature}"] = _OF_TRUST[feature]._replace(lacking=node.name)
         elif feature in OF_MACHINE:
-            if "images" in node.features or lacks_only_runner("images", node.features):  # or it reports no engine
-                found[f"feature {feature}"] = Miss(f"needs {OF_MACHINE[feature]}", 0, "")
-        elif EXTERNAL in node.features:
-            found[f"external {feature}"] = Miss(wants, 0, "not offered by the external worker {}", node.name)
-        elif not lacks_only_runner(feature, node.features):
-            found[f"feature {feature}"] = Miss(wants, 0, "waits for an upgrade of {}", node.name, pending.UPGRADE)
-        elif not idle:
-            found[f"runner {feature}"] = Miss(wants, 0, _OLD_RUNNER, node.name)
+            found[f"feature {feature}"] = Miss(f"needs {OF_MACHINE[feature]}", 0, "")
+        elif feature in BASIC:
+            wants = f"needs support for {BASIC[feature]}"
+            found[f"feature {feature}"] = Miss(wants, 0, "not offered by the external worker {}", node.name)
+        else:
+            found[f"feature {NODE}"] = Miss("needs a node", 0, "the external worker {} cannot run it", node.name)
     return found
+
+
+def _release_misses(node: PlannedNode, *, idle: bool) -> dict[str, Miss]:
+    """Why an outdated node gets no new job. Its runner is replaced when it is idle."""
+    if CURRENT_NODE not in node.features:
+        return {"release": _OUTDATED_NODE._replace(lacking=node.name)}
+    return {} if idle else {"runner": _OUTDATED_RUNNER._replace(lacking=node.name)}
 
 
 def _cores(milli: int) -> tuple[str, str]:
@@ -227,14 +231,17 @@ def unmet(
     idle: bool,
     bound_ms: int = 0,
     now_ms: int = 0,
+    outdated: Sequence[PlannedNode] = (),
 ) -> Unmet:
-    """For `bound_ms` and `now_ms`, see `wall_time`. `more` has what else keeps the job off a node that fits now."""
+    """For `bound_ms` and `now_ms`, see `wall_time`. `more` has what else keeps the job off a node that fits now.
+    `outdated` are further nodes, which get no new jobs."""
     failing: dict[str, list[Miss]] = {}
     failed = total = 0
     models: set[str] = set()
     architectures: set[str] = set()
+    barred = set(outdated)
     model = need.model if need.gpus else None  # the model is irrelevant without GPUs
-    for node in nodes:
+    for node in (*nodes, *outdated):
         if model is not None:
             models.update(gpu.model for gpu in node.gpus)
         if ARCH_LABEL in node.labels:
@@ -243,6 +250,8 @@ def unmet(
         found = misses(need, node, idle=idle)
         if not may_run(bound_ms, node, now_ms):
             found["time"] = _time_miss(bound_ms, node, now_ms)
+        if node in barred and node.admits(need) is not None:
+            found |= _release_misses(node, idle=idle)
         if not (found or idle) and (other := more.get(node.name)):
             found[other.wants] = other
         failed += bool(found)

@@ -27,7 +27,7 @@ class MeasuredRoute(NamedTuple):
 
 class MeasuredRoutes:
     def __init__(self) -> None:
-        self.measurable: set[str] = set()  # the others run an older release, or are external workers
+        self.measurable: set[str] = set()  # those with `features.ROUTE_CHECKS`
         self.silent: set[str] = set()  # nodes that do not respond to a request for a measurement
         self.wanted: dict[str, set[str]] = {}  # source -> targets
         self.working: dict[str, dict[str, MeasuredRoute]] = {}

@@ -1,7 +1,7 @@
 """Whether a cluster confines its members' jobs, which is an access record (`p2p.access.records`).
 
-A new cluster starts with the record. One without it confines nothing, as in the releases that predate it. Placement
-applies the record through `coordination.scheduling.trust`.
+A new cluster starts with the record. One without it confines nothing. Placement applies the record through
+`coordination.scheduling.trust`.
 """
 
 from __future__ import annotations
@@ -10,10 +10,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from coordination.access.callers import Role
-from coordination.errors import Refused
-from coordination.jobs.names import shortened_list
 from coordination.leader.dispatcher import Dispatcher
-from coordination.queue.commands import CONFINEMENT, ChangeAccess
+from coordination.queue.commands import ChangeAccess
 from coordination.scheduling import trust
 from coordination.wording import plain
 from p2p.access import users
@@ -50,14 +48,6 @@ async def turn_on_if_unset(access: AccessRecords, dispatcher: Dispatcher) -> Non
     because it may get a token later. Raises Refused and OutcomeUnknown."""
     if not await dispatcher.ask(lambda reader: reader.access.body(KIND, NAME)):
         command = ChangeAccess(dispatcher.now_ms(), (RecordChange(KIND, NAME, NEW_CLUSTER).for_journal(),))
-        (sent,) = dispatcher.proposals.send_together([command], CONFINEMENT)
+        (sent,) = dispatcher.proposals.send_together([command], dispatcher.voters().level)
         await dispatcher.proposals.answer(sent)
     await access.read_queue()
-
-
-def check_voters(dispatcher: Dispatcher, what: str, level: int = CONFINEMENT) -> None:
-    """Raises Refused while a voter could become a leader that ignores `what`."""
-    if dispatcher.level() < level:
-        if older := shortened_list(dispatcher.voters_below(level)):
-            raise Refused(409, f"an older release would ignore {what}; first upgrade these voters: {older}")
-        raise Refused(503, "the release of some voter is not known yet; nothing was done")

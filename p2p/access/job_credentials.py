@@ -44,8 +44,7 @@ class JobCredentials:
         self._key, self._running = key, running
 
     def issue(self, claim: CredentialClaim) -> str:
-        stated = claim if claim.is_barred else claim[:-1]  # as earlier releases read it
-        return self._signed(_encoded(json.dumps(stated, separators=(",", ":")).encode()))
+        return self._signed(_encoded(json.dumps(claim, separators=(",", ":")).encode()))
 
     def verify(self, credential: str) -> CredentialClaim | None:
         """The claim of a valid credential, or None. Raises Refused (403) for one that is barred."""

@@ -16,8 +16,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from coordination.errors import Refused
-from coordination.jobs.names import shortened_list
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import DEFINITION
@@ -126,10 +124,8 @@ class AccessRecords:
         async with self._refreshing:
             if self._refreshes == begun:
                 self._refreshes, self._is_refreshed = self._refreshes + 1, False
-                try:
+                with suppress(*UNREACHED):
                     self._is_refreshed = await self.sync()
-                except UNREACHED as error:  # a leader that responds with 404 runs a release without access records
-                    self._is_refreshed = isinstance(error, PeerRefused) and error.status == 404
             return self._is_refreshed
 
     async def sync(self, wait_seconds: int = 0) -> bool:
@@ -158,10 +154,6 @@ class AccessRecords:
     async def change(self, *changes: RecordChange) -> None:
         """On the leader: journals the changes as one entry. Raises Refused and OutcomeUnknown."""
         dispatcher = self._dispatcher
-        if dispatcher.level() < c.TEAMS:
-            if older := dispatcher.voters_below(c.TEAMS):
-                raise Refused(409, f"upgrade every voter first; on an older release: {shortened_list(older)}")
-            raise Refused(503, "the release of some voter is not known yet; nothing was done")
         await dispatcher.propose(c.ChangeAccess(dispatcher.now_ms(), tuple(change.for_journal() for change in changes)))
         with suppress(*UNREACHED):  # leadership may have moved on
             await self.sync()

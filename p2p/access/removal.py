@@ -31,7 +31,7 @@ CertificateOutcome = Annotated[
 
 
 class LockOut(TypedDict):
-    locked: Annotated[bool, says("false while a voter runs an older release")]
+    locked: Annotated[bool, says("always true; clients of 0.6.0 read it")]
     certificate: CertificateOutcome
     warnings: Annotated[list[str], says("what the lock-out does not prevent")]
 
@@ -125,7 +125,7 @@ class Removals:
         return record
 
     def _judge_certificate(self, node: str, certificate: object) -> str | None:
-        """Nodes announce their certificates by gossip. One of an older release does not, and might have this one."""
+        """Nodes announce their certificates by gossip. One that has announced none might have this one."""
         if self._cluster.settings.tls_ca is None:
             return None
         gone = self._cluster.lock_out.nodes | {node}

@@ -18,14 +18,12 @@ from typing_extensions import TypedDict
 
 from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
-from coordination.queue.commands import TEAMS
 from coordination.responses import At, says
 from p2p.access import token_delivery
 from p2p.access.cluster_token import KIND, NAME, ClusterToken, Digests, digest
 from p2p.access.records import AccessRecords, RecordChange
 from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster
-from p2p.cluster.releases import level_of
 
 log = logging.getLogger(__name__)
 
@@ -51,8 +49,6 @@ class Rotation:
 
     async def prepare(self, new: str) -> PreparedToken:
         stored = await self._stored()
-        if older := [str(m.node) for m in token_delivery.receivers(self._cluster) if level_of(m) < TEAMS]:
-            raise Refused(409, f"upgrade every node first; on an older release: {shortened_list(sorted(older))}")
         # The record does not apply if all nodes were restarted with another token.
         first = {"serial": stored["serial"] if stored else 0, "current": digest(self._current())}
         digests = stored if stored and self._token.digests else {**first, "pending": [], "former": []}

@@ -21,15 +21,11 @@ from collections.abc import Mapping
 
 from config.access import WORKER_PREFIX
 from coordination.errors import Refused
-from coordination.jobs.names import shortened_list
-from coordination.leader.dispatcher import Dispatcher
-from coordination.queue.commands import UNTRUSTED
 from coordination.queue.tables.access import UNTRUSTED_NODE
 from p2p.access import cluster_token
 from p2p.access.records import AccessRecords, Record, RecordChange
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.untrusted import is_marked
-from p2p.cluster.releases import level_of
 from p2p.system.ids import NodeId, node_of
 
 KIND = UNTRUSTED_NODE
@@ -92,11 +88,7 @@ def check_name(access: AccessRecords, cluster: Cluster, node: str) -> None:
         raise Refused(409, f"{node} is a trusted node, and cannot become an untrusted one; {advice}", field="node")
 
 
-def check_cluster(cluster: Cluster, dispatcher: Dispatcher) -> None:
-    """On the leader: raises Refused (409) unless all nodes that an untrusted one may connect to would accept it."""
+def check_cluster(cluster: Cluster) -> None:
+    """Raises Refused (409) unless the cluster can have untrusted nodes."""
     if cluster.settings.auth_token is None:
         raise Refused(409, "a cluster without a token cannot have untrusted nodes", field="trusted")
-    older = {str(m.node) for m in cluster.members() if m.state.here and m.address and level_of(m) < UNTRUSTED}
-    if older := older.union(dispatcher.voters_below(UNTRUSTED)):
-        names = shortened_list(sorted(older))
-        raise Refused(409, f"untrusted nodes need an upgrade of {names}; until then, pass --trusted", field="trusted")

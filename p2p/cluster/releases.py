@@ -1,10 +1,19 @@
-"""Which members run an older release, judged by the journal level (`commands.LEVEL`) that they announce."""
+"""Which members run the previous release, judged by the level that they announce (`coordination.releases`)."""
 
 from __future__ import annotations
 
+from coordination.leader.voters import UPGRADED, Voters
+from coordination.releases import LEVEL
 from p2p.cluster.cluster import Cluster
-from p2p.cluster.outdated_nodes import level_of as level_of
+from p2p.cluster.outdated_nodes import level_of
 from p2p.system.ids import NodeId, node_of
+
+
+def voters_of(cluster: Cluster) -> Voters:
+    """The leader's answer to whether all voters run this release."""
+    if cluster.least_level(LEVEL) >= LEVEL:
+        return UPGRADED
+    return Voters(are_upgraded=False, outdated=tuple(voters_below(cluster, LEVEL)))
 
 
 def is_below(cluster: Cluster, node: str | None, level: int) -> bool:

@@ -7,12 +7,10 @@ from contextlib import suppress
 
 from coordination.events import Event, EventType
 from coordination.leader.dispatcher import Dispatcher
-from coordination.queue.commands import TEAMS
 from coordination.retries import SLOW
 from p2p.access.records import UNREACHED, AccessRecords
 from p2p.access.removal import Removals
 from p2p.cluster.leader_tracker import LeaderTracker
-from p2p.cluster.peer_client import PeerRefused
 from p2p.loops.base import Loop
 
 WAIT_SECONDS = 20  # of a long poll
@@ -36,10 +34,9 @@ class AccessSyncLoop(Loop):
                 await self._leadership.change(SLOW.pause_seconds())
             elif self._leads():
                 await self._leadership.change(LEADER_SECONDS)
-        except UNREACHED as error:
+        except UNREACHED:
             self.stats["failed"] += 1
-            is_older = isinstance(error, PeerRefused) and error.status == 404  # that release has no access records
-            await self._leadership.change(WAIT_SECONDS if is_older else SLOW.pause_seconds())
+            await self._leadership.change(SLOW.pause_seconds())
 
 
 class LockOutLoop(Loop):
@@ -57,7 +54,7 @@ class LockOutLoop(Loop):
             self.poke()
 
     async def turn(self) -> None:
-        if self._dispatcher.leads and self._dispatcher.level() >= TEAMS:
+        if self._dispatcher.leads:
             await self._removals.lock_out_departed()
         with suppress(*UNREACHED):
             await self._removals.catch_up()

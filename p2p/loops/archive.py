@@ -249,11 +249,7 @@ class LeaderCheck:
         elif leader != self._checked and leader.address is not None:
             try:
                 url = (await self._peers.call("GET", leader.address, "/admin/archive", seconds=RESPONSE_SECONDS))["url"]
-            except PeerRefused as error:
-                if error.status != 404:
-                    return
-                url = None  # a leader of an earlier release
-            except PeerUnreachable:
+            except (PeerRefused, PeerUnreachable):
                 return
             theirs = f"archives to {url}" if url else "has no archive.url"
             message = f"nothing is written to {self._url}, because the leader {leader.node} {theirs}"

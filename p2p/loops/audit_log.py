@@ -31,8 +31,6 @@ _UNDELIVERED = (*TRANSIENT_ERRORS, PeerRefused, PeerUnreachable, TimeoutError)
 
 async def journal(dispatcher: Dispatcher, records: Sequence[c.AuditRecord]) -> None:
     """On the leader: stores records. Repeating it is harmless. Raises Refused and OutcomeUnknown."""
-    if dispatcher.level() < c.TEAMS:
-        raise Refused(409, "the audit log starts once every voter is upgraded")
     await dispatcher.propose(c.Audit(dispatcher.now_ms(), tuple(records)))
 
 

@@ -136,7 +136,7 @@ class FileAlertsLoop(Loop):
         return {self._node, *self._files.others()}
 
     def _knows_holders(self) -> bool:
-        """Whether every node has reported its trees to this leader. Nodes of older releases never do."""
+        """Whether every node has reported its trees to this leader. It does not wait long for a silent one."""
         known = self._alive() <= self._dispatcher.files.reported
         return known or self._dispatcher.led_for_seconds() >= GATHER_SECONDS
 

@@ -14,7 +14,6 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring.queue_stats import QueueStats
-from coordination.queue.commands import LEVEL
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from coordination.scheduling import quotas
@@ -26,7 +25,7 @@ from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerClient
-from p2p.cluster.releases import voters_below
+from p2p.cluster.releases import voters_of
 from p2p.node import credentials, start_kinds
 from p2p.node.leadership_change import LeadershipChange
 from p2p.node.parts import NodeParts, StartError, log, version
@@ -213,8 +212,7 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
         doubted=lambda: {member.node for member in node.cluster.members() if member.state is not State.ALIVE},
         pool_nodes=node.cluster.pool_nodes,
         untrusted_nodes=lambda: node.access.all(untrusted.KIND),
-        level=lambda: node.cluster.least_level(LEVEL),
-        voters_below=lambda level: voters_below(node.cluster, level),
+        voters=lambda: voters_of(node.cluster),
         secrets=lambda: node.secrets,
         on_trouble=lambda name, why: node.leadership_change.on_cordoned(name, why),  # noqa: PLW0108 - it is created later
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from coordination.jobs.features import FEATURES, OF_MACHINE, of_node
+from coordination.jobs.features import CURRENT, OF_MACHINE
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot
@@ -41,7 +41,7 @@ class Subject(NamedTuple):
 
 
 def room(node: str, **more: Any) -> dict[str, Any]:
-    offer = Offer(node=node, cpus=1, features=of_node(()).union(FEATURES, OF_MACHINE), **more)
+    offer = Offer(node=node, cpus=1, features=CURRENT.union(OF_MACHINE), **more)
     return capacity_message(WorkerCapacity(offer, offer, 1))
 
 

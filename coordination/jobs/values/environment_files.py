@@ -24,8 +24,6 @@ _BY_NAME = {
     r"pixi\.(toml|lock)": EnvironmentFormat.PIXI,
     r".+\.(txt|in)": EnvironmentFormat.REQUIREMENTS,
     r".+\.ya?ml": EnvironmentFormat.CONDA,
-}
-_BY_NEWER_NAME = {  # see `is_newer`
     r"poetry\.lock": EnvironmentFormat.POETRY,
     r"pylock(\.[^.]+)?\.toml": EnvironmentFormat.PYLOCK,
     r"setup\.(py|cfg)": EnvironmentFormat.SETUPTOOLS,
@@ -46,8 +44,10 @@ EXPORTS = {
 
 def format_of(path: str) -> EnvironmentFormat:
     """Raises ValueError if the name has no known format."""
-    if found := _find(path, _BY_NAME) or _find(path, _BY_NEWER_NAME):
-        return found
+    name = PurePosixPath(path.lower()).name
+    for pattern, found in _BY_NAME.items():
+        if re.fullmatch(pattern, name):
+            return found
     if export := EXPORTS.get(PurePosixPath(path).name):
         raise ValueError(f"environment: {path[:80]!r} cannot be installed; run `{export}`, and name that file")
     raise ValueError(
@@ -55,13 +55,3 @@ def format_of(path: str) -> EnvironmentFormat:
         "pyproject.toml, setup.py, pixi.toml or a lock file of uv, Poetry, pip or pixi; for other tools use setup, "
         "and for variables use env"
     )
-
-
-def is_newer(path: str) -> bool:
-    """Whether the first release with environments does not know this name."""
-    return _find(path, _BY_NEWER_NAME) is not None
-
-
-def _find(path: str, formats: dict[str, EnvironmentFormat]) -> EnvironmentFormat | None:
-    name = PurePosixPath(path.lower()).name
-    return next((found for pattern, found in formats.items() if re.fullmatch(pattern, name)), None)

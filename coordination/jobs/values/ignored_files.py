@@ -1,6 +1,6 @@
 """The request of ``p2pctl run`` for the files that an upload lacks, if the command names the project's folder. Pure.
 
-It is sent in a variable of the job, which nodes of earlier releases accept and do not use.
+It is sent in a variable of the job.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 ``p2pctl run`` writes such a path as `START` and the path from the directory where the job starts. The node makes it
 absolute again, so that it stays valid in a program that changes its directory. `START` is a relative path to the same
-directory, so a node of an earlier release runs the command too.
+directory, so the command also runs on an external worker.
 """
 
 from __future__ import annotations

@@ -72,7 +72,7 @@ class LoopProgress(NamedTuple):
 class Try(NamedTuple):
     """One submission of an iteration."""
 
-    definition: str = ""  # a digest (`definition_digests`); release 0.5.0 has recorded none
+    definition: str = ""  # a digest (`definition_digests`), or empty if the iteration's keys have none
     number: int = 1  # under that definition
 
     @classmethod

@@ -19,11 +19,11 @@ from pydantic import ValidationError
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs import due_times, newer_keys
+from coordination.jobs import due_times
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.schedules import UNSUBMITTED, Schedule, ScheduleRecord, zone_named
 from coordination.jobs.validation import join, validated
-from coordination.leader import older_voters, quota_rules
+from coordination.leader import quota_rules
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.submitting.steps import PublishingUser
 from coordination.leader.submitting.submission import Submission
@@ -46,7 +46,8 @@ class Scheduler:
 
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
-        self._followed: tuple[Kinds, int] | None = None  # the definition that the schedules match, and in which term
+        # The definition that the schedules match, in which term, and whether the voters were upgraded.
+        self._followed: tuple[Kinds, int, bool] | None = None
         self._following = asyncio.Lock()
         self._skipped: dict[str, str] = {}  # messages about the schedules of jobs.yaml that could not be stored
         self._waiting: dict[str, str] = {}  # likewise, about any schedule that is due and must wait
@@ -89,9 +90,6 @@ class Scheduler:
         """Checks the job like a submission, and returns the warnings. Raises InvalidInput or Refused."""
         dispatcher, submission = self._dispatcher, await self._submission(name, schedule)
         jobs, _ = submission.finish()
-        if (key := next(newer_keys.in_job(schedule.job), None)) is not None:  # an older leader could not read it
-            older_voters.check_level(c.SERIES, f"this form of job.{key}", dispatcher.level(), dispatcher.voters_below)
-        older_voters.check_jobs(jobs, dispatcher.level(), dispatcher.voters_below)  # any voter may lead when it is due
         if submission.steps:
             await dispatcher.ask(submission.steps.check)
         await dispatcher.secrets().check({key: join("job", at) for key, at in submission.secrets.items()})
@@ -132,14 +130,11 @@ class Scheduler:
             self._dispatcher.now_ms(),
             batch=False,
             nodes=list(self._dispatcher.nodes()),
-            lanes_by_user=self._dispatcher.submitter.lanes_by_user,
-            lanes_by_secrets=self._dispatcher.level() >= c.CONFINEMENT,
             user=f"schedule {name}",
             indirect=True,
-            by=self._dispatcher.submitter.as_submitted_by(
-                "user" if self._is_users_own(name, schedule) else "recurring"
-            ),
-            definition_version=self._dispatcher.submitter.definition_version,
+            by="user" if self._is_users_own(name, schedule) else "recurring",
+            definition_version=self._dispatcher.definition_version,
+            voters=self._dispatcher.voters(),
             publisher=PublishingUser(schedule.job.user or "", only_own=schedule.job.user is not None),
         )
         await self._aside(lambda: submission.add(schedule.job.model_dump(exclude_unset=True)))
@@ -155,18 +150,17 @@ class Scheduler:
     async def _job(self, name: str, schedule: Schedule) -> c.NewJob:
         submission = await self._submission(name, schedule)
         ((job,), _) = submission.finish(files=await self._dispatcher.submitter.versions_of(submission))
-        older_voters.check_jobs([job], self._dispatcher.level(), self._dispatcher.voters_below)
         if job.unique_key is None and not schedule.overlap:
             job = job._replace(unique_key=f"schedule:{name}")
         return job
 
     async def follow_definition(self) -> None:
-        """Calls `sync` once for each definition and term. A follower only keeps its kinds up to date."""
+        """Calls `sync` once for each definition and term, and after an upgrade. A follower only updates its kinds."""
         dispatcher = self._dispatcher
         async with self._following:
             await dispatcher.definitions.refresh_if_changed()
             await dispatcher.declare_work()
-            current = (dispatcher.kinds, dispatcher.terms_begun)
+            current = (dispatcher.kinds, dispatcher.terms_begun, dispatcher.voters().are_upgraded)
             if self.leads and current != self._followed and not dispatcher.definitions.unreadable:
                 await self.sync(dispatcher.kinds.schedules)
                 self._followed = current
@@ -230,7 +224,7 @@ class Scheduler:
                 jobs = (await self._job(name, schedule),)
         except (InvalidInput, ValidationError, Refused) as error:
             if isinstance(error, Refused) and error.status != HTTPStatus.CONFLICT:
-                raise  # the run stays due, unless an older voter lacks what it needs
+                raise  # the run stays due, unless it conflicts with the state of the cluster
             # Its kind was removed or changed. The schedule stays active, so that it runs once that is fixed.
             note = f"{UNSUBMITTED}{error}"
             next_ms = next_ms or now + LATE_MS

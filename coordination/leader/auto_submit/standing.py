@@ -21,14 +21,12 @@ from coordination.reads.series import SeriesRow
 
 @dataclass(frozen=True)
 class SubmissionState:
-    """`changed_ms` is when the definition came into force. It may be a fix, so earlier failures cause no delay.
-    The queue `has_series` once no voter runs release 0.5.0."""
+    """`changed_ms` is when the definition came into force. It may be a fix, so earlier failures cause no delay."""
 
     kinds: Kinds
     now_ms: int
     changed_ms: int
     held: Sequence[HeldSeries]
-    has_series: bool = True
 
     def read(self, reader: QueueReader) -> dict[str, KindCounts]:
         """The counts of each populated kind."""
@@ -58,26 +56,9 @@ class SubmissionState:
         return self._since(reader.series.populated_ms(name, until_ms))
 
     def _whole(self, reader: QueueReader, name: str) -> SeriesState:
-        if not self.has_series:
-            return self._whole_by_minutes(reader, name)
         row = reader.series.rows(name, least_failures=PAUSE_AFTER_FAILURES).get(name, SeriesRow())
         since_added = self._since_added(reader, name, LONGEST_DELAY_SECONDS)
         return replace(self._state(reader, name, name, row), since_added=since_added)
-
-    def _whole_by_minutes(self, reader: QueueReader, name: str) -> SeriesState:
-        """An estimate from the counters of the last hour, in which each minute with failures counts as one try."""
-        now = self.now_ms // 60_000
-        ends = [
-            (minute, what, jobs)
-            for minute, kind, what, jobs in reader.ends_since(max(now - 59, self.changed_ms // 60_000))
-            if kind == name and minute <= now + 1
-        ]
-        completed = max((minute for minute, what, _ in ends if what == "completed"), default=0)
-        failed = {minute: jobs for minute, what, jobs in ends if what == "failed" and minute > completed}
-        if sum(failed.values()) < PAUSE_AFTER_FAILURES:
-            return SeriesState()
-        failures = min(sum(failed.values()), PAUSE_AFTER_FAILURES + len(failed) - 1)
-        return SeriesState(failures=failures, since_failed=self._since((max(failed) + 1) * 60_000), since_added=0.0)
 
     def _with_trouble(self, reader: QueueReader, name: str, kind: Kind) -> dict[str, SeriesState]:
         """Leaves out the series of earlier definitions."""

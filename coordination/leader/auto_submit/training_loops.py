@@ -77,8 +77,6 @@ class TrainingLoopRunner:
         self.paused_groups.add(name_of(name))
 
     async def _advance(self, name: str, loop: TrainingLoop, *, force: bool) -> int:
-        if self._dispatcher.level() < c.FILES:
-            raise _Waits("a voter runs an earlier version that does not support files; upgrade it")
         progress, record = await self._dispatcher.ask(
             lambda reader: (
                 iterations.LoopProgress.of(loop, reader.files.find(name_of(name), 0)),

@@ -181,7 +181,7 @@ class Admission:
     async def _restart_with_needed(self, job: ComponentJob, component: Component, copies: list[ComponentCopy]) -> None:
         """An attempt that has certainly not started keeps its claim, and waits for the needed component's next one."""
         needed = max(component.field["needs"], key=job.restarted_at)
-        held = tuple(copy.id for copy in copies if self._leader.level() >= c.WAITING_COPIES and self._is_held(copy))
+        held = tuple(copy.id for copy in copies if self._is_held(copy))
         await self._release([copy.id for copy in copies if copy.id not in held], f"it restarts with {needed}")
         if held:
             await self._leader.propose(c.NoteWaiting(self._leader.now_ms(), held, job.restarted_at(needed)))

@@ -11,14 +11,11 @@ from typing import Annotated, NamedTuple, Protocol
 
 from typing_extensions import TypedDict
 
-from config.typed import join
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
-from coordination.jobs import newer_keys
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.values import choices
 from coordination.jobs.values.file_names import split_version
-from coordination.leader import older_voters
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
 from coordination.leader.definitions import changes, checks, history, replacing
 from coordination.leader.definitions.changes import DefinitionChange
@@ -26,7 +23,6 @@ from coordination.leader.definitions.flows import Flow
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.submitting.named_files import about_promotion
-from coordination.queue import commands as c
 from coordination.queue.keys import new_key
 from coordination.queue.tables.definition import Applied
 from coordination.reads.reader import QueueReader
@@ -87,16 +83,12 @@ class DefinitionApplier:
     ) -> DefinitionPlan:
         """Applying the same file and folders again changes nothing. For a `revert`, `kinds` come from `stored`."""
         async with self._changing:
-            await self._catch_up(replace=replace)
-            if self._dispatcher.level() < c.DEFINITIONS:
-                raise Refused(503, "it is not known yet whether every voter supports definitions; nothing was done")
-            if newer := next(newer_keys.in_definition(kinds), None):
-                self._check_level(c.SERIES, f"{join(*newer)} as it is written")
+            await self._catch_up()
             versions = await self._definitions.versions()
             if revert and not dry_run and (done := next((old for old in versions if old.key == revert.key), None)):
                 return await self._repeat(revert, done)
             kinds, about_folders = self._with_earlier_folders(kinds)
-            plan = await self._plan(kinds, dry_run=dry_run, rejects_mistakes=newer is not None)
+            plan = await self._plan(kinds, dry_run=dry_run, rejects_mistakes=revert is None)
             plan["warnings"][:0] = about_folders
             if list_files is not None:
                 await self._compare_code(kinds, plan, list_files)
@@ -119,7 +111,7 @@ class DefinitionApplier:
     async def return_to_files(self, *, dry_run: bool, replace: bool = False) -> DefinitionPlan:
         """Puts the leader's file in force as it is now."""
         async with self._changing:
-            await self._catch_up(replace=replace)
+            await self._catch_up()
             kinds = await asyncio.to_thread(Kinds.load, self._definitions.file)
             plan = await self._plan(kinds, dry_run=dry_run)
             plan["warnings"] += _missing_folders(kinds)
@@ -145,6 +137,8 @@ class DefinitionApplier:
             except InvalidInput as error:
                 log.error("jobs.yaml is not read again: %s", error)
                 return [f"the file is invalid, so nothing has changed: {error}"]
+            except Refused as error:
+                return [f"nothing has changed: {error}"]
             self._definitions.use_file(kinds)
             if self._definitions.applied is not None:
                 return [f"{file} has no effect, because {self._definitions.origin} is in force"]
@@ -153,14 +147,9 @@ class DefinitionApplier:
             await self._update_schedules()
             return [*_missing_folders(kinds), *map(str, await self._mistakes(kinds, required))]
 
-    async def _catch_up(self, *, replace: bool) -> None:
+    async def _catch_up(self) -> None:
         self._dispatcher.check_leads()
-        if replace:
-            self._check_level(c.HISTORY, "replacing the populator's jobs")
         await self._definitions.refresh()
-
-    def _check_level(self, level: int, what: str) -> None:
-        older_voters.check_level(level, what, self._dispatcher.level(), self._dispatcher.voters_below)
 
     def _record(self, kinds: Kinds, plan: DefinitionPlan, revert: Revert | None) -> Applied:
         summary = history.summary_of(plan["changes"], plan["changed_files"])
@@ -235,11 +224,15 @@ class DefinitionApplier:
                 raise kinds.error_at(("kinds", kind), "working_dir", f"the folder {folder} was not sent; {remedy}")
         return kinds.with_folders(folders), warnings
 
-    async def _check(self, kinds: Kinds) -> checks.Requirements:
-        return await self._dispatcher.submitter.validator.run(partial(checks.check, kinds, self._dispatcher.now_ms()))
+    async def _check(self, kinds: Kinds, *, rejects_mistakes: bool = False) -> checks.Requirements:
+        dispatcher = self._dispatcher
+        check = partial(
+            checks.check, kinds, dispatcher.now_ms(), dispatcher.voters(), rejects_mistakes=rejects_mistakes
+        )
+        return await dispatcher.submitter.validator.run(check)
 
     async def _plan(self, kinds: Kinds, *, dry_run: bool, rejects_mistakes: bool = False) -> DefinitionPlan:
-        required = await self._check(kinds)
+        required = await self._check(kinds, rejects_mistakes=rejects_mistakes)
         mistakes = await self._mistakes(kinds, required)
         if rejects_mistakes and (certain := next((mistake for mistake in mistakes if mistake.is_certain), None)):
             raise kinds.error_at(certain.place, certain.field, certain.text)

@@ -17,6 +17,7 @@ from coordination.jobs.values import choices
 from coordination.leader.auto_submit import iterations, population
 from coordination.leader.definitions.flows import Flow, flows_of
 from coordination.leader.submitting.submission import Submission
+from coordination.leader.voters import UPGRADED, Voters
 
 ANY_ROOT = "0" * 64
 WITH_STATE = iterations.LoopProgress(version=1)  # of a loop after its first iteration
@@ -40,13 +41,14 @@ class _Sample(NamedTuple):
     has_real_names: bool = True  # false if they are filled in with made-up params
 
 
-def check(kinds: Kinds, now_ms: int) -> Requirements:
-    """Raises InvalidInput with the file's line. The folders need not have been uploaded."""
+def check(kinds: Kinds, now_ms: int, voters: Voters = UPGRADED, *, rejects_mistakes: bool = False) -> Requirements:
+    """Raises InvalidInput with the file's line, and Refused if `voters` could not read it. The folders need not have
+    been uploaded."""
     kinds = kinds.with_folders({folder: {"working_dir": ANY_ROOT} for folder in kinds.named_folders} | kinds.folders)
     required = Requirements()
     states = {f"{name_of(loop)}@{WITH_STATE.version}" for loop in kinds.loops}
     for sample in _samples(kinds):
-        submission = Submission(kinds, now_ms, batch=sample.is_batch, by=sample.by)
+        submission = Submission(kinds, now_ms, batch=sample.is_batch, by=sample.by, voters=voters)
         try:
             submission.add_all(sample.jobs)
             submission.finish()
@@ -55,7 +57,9 @@ def check(kinds: Kinds, now_ms: int) -> Requirements:
         required.warnings += [f"{join(*sample.place)}.{warning}" for warning in submission.warnings]
         try:
             submission.steps.check_within_batch()
-        except InvalidInput as error:  # only a warning, because release 0.5.0 applies such a file
+        except InvalidInput as error:
+            if rejects_mistakes:
+                raise kinds.error_at(sample.place, error.field, error.detail) from None
             required.warnings.append(f"{join(*sample.place)} cannot be submitted: {error}")
         pinned = filterfalse(choices.is_late, submission.named_files.keys() - states)
         for name in sorted(pinned) if sample.has_real_names else ():

@@ -33,7 +33,7 @@ class DefinitionVersion(VersionSummary):
     applied_at: At
     user: Annotated[str | None, says("who has applied it; null if the caller had no name")]
     reverted_to: Annotated[int | None, says("the version to which it has returned, if any")]
-    changes_known: Annotated[bool, says("false if an earlier release has stored it without its changes")]
+    changes_known: Annotated[bool, says("false if it was stored without its changes")]
 
 
 class DefinitionHistory(TypedDict):

@@ -1,6 +1,7 @@
 """Finds the valid definitions under which a fleet would stall, learn nothing or fill its disks. Pure.
 
-A mistake is an error, except in a file that release 0.5.0 accepts (`coordination.jobs.newer_keys`).
+A mistake is an error in a file that is applied. It is a warning in a node's own file, and in a version to which the
+cluster returns.
 """
 
 from __future__ import annotations

@@ -12,7 +12,6 @@ from coordination.jobs.values import file_times
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import LOST, Absence
 from coordination.queue import specs
-from coordination.queue.commands import KEEPING
 from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.reads.reader import QueueReader
 
@@ -25,7 +24,6 @@ class ReportDispatcher(Protocol):
 
     files: FileHolders
 
-    def level(self) -> int: ...
     async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
 
 
@@ -93,8 +91,6 @@ async def lost_for_retry(leader: ReportDispatcher, id: str) -> tuple[tuple[str, 
         if (absence := leader.files.absence(root)) is not None and absence.state == LOST:
             raise Refused(409, f"its working directory or inputs are {absence}; submit it again", field="id")
     lost = [missing.owner for missing in await missing_of_job(leader, id) if missing.absence.state == LOST]
-    if lost and leader.level() < KEEPING:
-        raise Refused(409, "a job with lost files can be retried after an upgrade of every voter", field="id")
     return tuple(sorted({owner.root for owner in lost})), any(owner.kind != LOGS for owner in lost)
 
 

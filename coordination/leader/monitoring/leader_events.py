@@ -92,9 +92,8 @@ class LeaderEvents:
         """Waits up to `seconds` for events that `node` has not received. Returns ``{"life", "number", "changes",
         "alerts", "events"}``."""
         known = upto if upto.life == self.life else HeardUpTo(self.life)
-        if node:  # earlier releases send no name, and expect an immediate response
-            self._received[node] = (known.changes, time.monotonic())
-            self.wake()
+        self._received[node] = (known.changes, time.monotonic())
+        self.wake()
         await self._until(lambda: stopping() or known != self._position(), seconds)
         with self._lock:
             events = [event.as_json() for number, event in self._kept if number > known.number]

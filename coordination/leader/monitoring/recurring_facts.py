@@ -17,7 +17,6 @@ from coordination.leader.auto_submit.health import NOTHING_RUNS, PopulatorHealth
 from coordination.leader.auto_submit.iterations import LoopProgress
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring.recurring_work import JOBS_IN_A_ROW, RecurringWorkFacts, unsubmitted
-from coordination.leader.submitting.watched_work import uncounted_streaks
 from coordination.queue.tables.streaks import SERIES
 from coordination.reads.reader import QueueReader
 from coordination.reads.streaks import Streak
@@ -44,7 +43,7 @@ async def gather(dispatcher: Dispatcher, populator: PopulatorHealth, node: str =
 
 def read(kinds: Kinds, now_ms: int, reader: QueueReader, *, populates: bool) -> RecurringWorkFacts:
     """`populates` is false if the populator is switched off, so that no kind or loop is due."""
-    streaks = reader.streaks.all() + ([] if reader.streaks.digests() else uncounted_streaks(now_ms, reader))
+    streaks = reader.streaks.all()
     populated = {name for name, kind in kinds.by_name.items() if kind.populate and populates}
     loops = [name for name in sorted(kinds.loops) if populates and not _is_over(kinds, name, reader)]
     unstarted = [work for work in reader.streaks.unstarted_of_series() if work.kind in populated] if populated else []

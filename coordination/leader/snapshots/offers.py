@@ -89,7 +89,7 @@ class SnapshotOffers:
     def __init__(self) -> None:
         self._gangs: dict[AttemptId, _Gang] = {}
 
-    def choose(self, offer: OfferedSnapshots, now: int, *, may_mix: bool = True) -> Sequence[Timed]:
+    def choose(self, offer: OfferedSnapshots, now: int) -> Sequence[Timed]:
         """The snapshots to record now, by rank; empty if there is nothing new. A gang's moments come in the order of
         `PREFERENCES`, one with each call."""
         timed = [_timed(candidate, now) for candidate in offer.candidates]
@@ -112,7 +112,7 @@ class SnapshotOffers:
             if _differ(chosen, gang.recorded):
                 return chosen
             gang.recorded = chosen  # the same files may have new serial numbers
-        return _mixture(gang, members, now) if may_mix and all(members) else ()
+        return _mixture(gang, members, now) if all(members) else ()
 
     def note_recorded(self, offer: OfferedSnapshots, chosen: Sequence[Timed], now: int) -> None:
         if (gang := self._gangs.get(AttemptId(offer.job, offer.attempt))) is not None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import all_missing
-from coordination.leader.snapshots.offers import FUTILE, PREFERENCES, OfferedSnapshots, SnapshotOffers, Timed
+from coordination.leader.snapshots.offers import FUTILE, PREFERENCES, OfferedSnapshots, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
@@ -23,12 +23,12 @@ MAX_LISTED = 1_000  # superseded trees, and spare snapshots, in one response
 class SnapshotReceipt(NamedTuple):
     """`serials`: for each offer, its newest recorded candidate. `clock_ms` is the leader's clock, by which the members
     of a gang take their snapshots at the same time. `waits_ms`: for each offer, how long no snapshot is to be taken
-    (`turns`), or `FUTILE`; an older leader sends none. `ranks`: the queue can pass over a doubtful snapshot."""
+    (`turns`), or `FUTILE`."""
 
     serials: Sequence[int]
     clock_ms: int
     waits_ms: Sequence[int] = ()
-    ranks: bool = False
+    ranks: bool = True  # without it, a worker of 0.6.0 does not offer a doubtful last snapshot
 
 
 class OldSnapshots(NamedTuple):
@@ -47,11 +47,9 @@ class SnapshotRecorder:
         self._superseded: dict[str, None] = {}  # the oldest first
 
     async def offer(self, offers: Sequence[OfferedSnapshots]) -> SnapshotReceipt:
-        """Raises Refused: 409 while a voter cannot read snapshots, and 422 for one that no voter could apply."""
+        """Raises Refused (422) for a snapshot that no voter could apply."""
         leader = self._leader
         leader.check_leads()
-        if leader.level() < c.SNAPSHOTS:
-            raise Refused(409, "snapshots are recorded once every voter is upgraded; nothing was done")
         for offer in offers:
             _check(offer)
         now, now_ms = leader.mono_ms(), leader.now_ms()
@@ -61,14 +59,13 @@ class SnapshotRecorder:
             recorded = await self._record([offer for offer in recorded if offer.ended and offer.nodes > 1], now, now_ms)
         waits = [FUTILE if await self._is_futile(offer) else self._offers.wait_ms(offer, now) for offer in offers]
         serials = [self._offers.recorded_serial(offer) for offer in offers]
-        return SnapshotReceipt(serials, leader.mono_ms(), waits, ranks=leader.level() >= c.RANKING)
+        return SnapshotReceipt(serials, leader.mono_ms(), waits)
 
     async def _record(self, offers: Sequence[OfferedSnapshots], now: int, now_ms: int) -> list[OfferedSnapshots]:
         """Returns the offers that have led to a new snapshot."""
         leader = self._leader
-        ranks = leader.level() >= c.RANKING
         at_other_sites = await self._at_other_sites(offers)
-        chosen = [(offer, members) for offer in offers if (members := self._offers.choose(offer, now, may_mix=ranks))]
+        chosen = [(offer, members) for offer in offers if (members := self._offers.choose(offer, now))]
         items = tuple(
             c.JobSnapshot(
                 offer.job,
@@ -77,11 +74,11 @@ class SnapshotRecorder:
                 tuple(member.packed for member in members),
             )
             for offer, members in chosen
-            if any(member.packed for member in members) and (ranks or not any(map(_needs_ranking, members)))
+            if any(member.packed for member in members)
         )
         if items:
             command = c.KeepSnapshots(
-                now_ms, items, by_attempt=True, ranks=ranks, knows_flaws=True, also_keeps=at_other_sites
+                now_ms, items, by_attempt=True, ranks=True, knows_flaws=True, also_keeps=at_other_sites
             )
             self._note_superseded(await leader.propose(command))
         for offer, members in chosen:
@@ -113,7 +110,7 @@ class SnapshotRecorder:
     async def old_on(self, node: str) -> OldSnapshots:
         """A job with missing files keeps its fallback, which may be the only snapshot that it has left."""
         leader = self._leader
-        spare = await leader.ask(lambda reader: reader.files.spare_snapshots()) if leader.level() >= c.RESUMING else []
+        spare = await leader.ask(lambda reader: reader.files.spare_snapshots())
         lacking = {loss.owner.id for loss in await all_missing(leader)}
         spare = [old for old in spare if old.snapshot.attempt or old.snapshot.id not in lacking]
         return OldSnapshots(
@@ -122,10 +119,7 @@ class SnapshotRecorder:
         )
 
     async def drop_spare(self, node: str, items: Sequence[c.SpareSnapshot]) -> None:
-        """Raises Refused (409) while a voter cannot read the entry."""
         leader = self._leader
-        if leader.level() < c.RESUMING:
-            raise Refused(409, "snapshots are dropped for space once every voter is upgraded; nothing was done")
         command = c.DropSnapshots(leader.now_ms(), tuple(items), f"space was needed on {node}")
         self._note_superseded(await leader.propose(command))
 
@@ -134,10 +128,6 @@ class SnapshotRecorder:
         if len(self._superseded) > MAX_SUPERSEDED:
             held = [root for root in self._superseded if self._leader.files.ever_had(root)]
             self._superseded = dict.fromkeys(held[-MAX_SUPERSEDED // 2 :])
-
-
-def _needs_ranking(member: Timed) -> bool:
-    return member.packed is not None and Snapshot.unpacked(member.packed).needs_ranking
 
 
 def _check(offer: OfferedSnapshots) -> None:

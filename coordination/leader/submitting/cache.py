@@ -9,8 +9,8 @@ the failure.
 
 Members that have failed again with the same limits are not retried if the later steps are cached and accept
 failures. Otherwise a member that always fails would keep those steps from being reused. The whole array runs again
-if no member has a result, if records of members were deleted, if the step has another kind or group or a
-`not_before`, or while a voter runs an earlier release.
+if no member has a result, if records of members were deleted, or if the step has another kind or group or a
+`not_before`.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
 from coordination.leader.proposals import entry_slices
 from coordination.leader.submitting.image_tags import TagChecks
+from coordination.migrations import lanes
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.dependencies import renamed, split
@@ -132,8 +133,7 @@ class CacheLookups:
             return []  # a repeated request starts nothing
         if self._may_fail(job) and await self._leader.ask(partial(_keeps_failing, earlier, job)):
             return [_stays_failed(earlier)]  # otherwise the later steps could never be reused
-        level, now_ms = self._leader.level(), self._leader.now_ms()
-        obstacle = await self._leader.ask(partial(_obstacle, earlier, job, level, now_ms))
+        obstacle = await self._leader.ask(partial(_obstacle, earlier, job, self._leader.now_ms()))
         if not obstacle:
             self._retried[earlier.id] = (earlier, job)
             return [_runs_again(earlier, job)]
@@ -219,13 +219,11 @@ def _with_versions(job: c.NewJob, published: Mapping[str, Input], untrusted: set
 # -- arrays that lack some results -------------------------------------------------------------------------------------
 
 
-def _obstacle(earlier: CachedJob, job: c.NewJob, level: int, now_ms: int, reader: QueueReader) -> str:
+def _obstacle(earlier: CachedJob, job: c.NewJob, now_ms: int, reader: QueueReader) -> str:
     """Why the missing members of `earlier` cannot run as `job` asks, or ""."""
     record = reader.array_row(earlier.id)
     if record is None or earlier.is_pruned:
         return "the records of some runs were deleted"
-    if level < c.RESUMING:
-        return "a voter runs an earlier release"
     if (record["kind"], record["group"]) != (job.kind, job.group):
         return "its missing runs cannot move to another kind or group"
     return "its missing runs cannot wait for `not_before`" if job.not_before_ms > now_ms else ""
@@ -236,7 +234,8 @@ def _keeps_failing(earlier: CachedJob, job: c.NewJob, reader: QueueReader) -> bo
     stored = reader.stored.find(earlier.id)
     if stored is None or earlier.unmade or earlier.is_pruned:
         return False
-    return _settings(stored.job) == _settings(job) and reader.cached.failed_again(earlier.again)
+    before, now = (_settings(one._replace(requires=lanes.upgraded(one.requires))) for one in (stored.job, job))
+    return before == now and reader.cached.failed_again(earlier.again)
 
 
 def _retries(earlier: CachedJob, job: c.NewJob, now_ms: int) -> Iterator[c.RetryArray]:

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
-from coordination.errors import InvalidInput, Refused
-from coordination.jobs.features import upgrade_first
+from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.lane import as_component
 from coordination.jobs.validation import join
 from coordination.jobs.values import components, output_paths
 from coordination.jobs.values.indexes import parse
-from coordination.queue import origins, specs, traits
-from coordination.queue.commands import FIRST_COPIES, NewJob
+from coordination.queue import origins, specs
+from coordination.queue.commands import NewJob
 from coordination.reads.reader import QueueReader
 
 
@@ -38,17 +37,6 @@ def link(jobs: list[NewJob], given: Mapping[int, JobSpec]) -> None:
             ) from None
         for n, job in zip(places, linked, strict=True):
             jobs[n] = job
-
-
-def check_voters(jobs: Sequence[NewJob], level: int, voters_below: Callable[[int], Sequence[str]]) -> None:
-    """Like `older_voters.check_jobs`, for a first component with copies. Workers need no feature for it."""
-    arrays = (job for job in jobs if job.array and traits.is_component(job.requires))
-    if level >= FIRST_COPIES or all(specs.parsed(job.spec)["component"]["job"] != job.id for job in arrays):
-        return
-    what = "copies of the first component (`count`)"
-    if voters := voters_below(FIRST_COPIES):
-        raise Refused(409, upgrade_first(what, voters))
-    raise Refused(503, f"it is not known yet whether every voter supports {what}")
 
 
 def with_earlier_files(

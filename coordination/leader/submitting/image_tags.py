@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from coordination.errors import Refused
-from coordination.jobs import features
-from coordination.jobs.names import shortened_list
+from coordination.jobs.features import ENGINE, NODE
 from coordination.jobs.states import IN_PROGRESS
 from coordination.jobs.values import images
 from coordination.jobs.values.images import Pin, TagQuery, TagStatus
@@ -39,24 +38,16 @@ def prepared(leader: LeaderCore, jobs: tuple[c.NewJob, ...]) -> tuple[tuple[c.Ne
     if len(tagged) > 1:
         start = f'{{"{images.BATCH}":"{jobs[0].id}",'.encode()
         jobs = tuple(job._replace(spec=start + job.spec[1:]) if job.id in tagged else job for job in jobs)
-    older = {*_nodes(leader, features.ENGINE)}.difference(_nodes(leader, features.PINS))
-    older.update(leader.voters_below(c.IMAGE_PINS))
-    problem = "attempts and runs may get different images if the tag moves, until these nodes are upgraded"
-    warnings = [f"{problem}: {shortened_list(sorted(older))}"] if older else []
-    if leader.untrusted_nodes().keys() & _nodes(leader, features.ENGINE):
-        warnings.append(NOT_PINNED)
-    return jobs, warnings
+    return jobs, [NOT_PINNED] if leader.untrusted_nodes().keys() & _with_engine(leader) else []
 
 
 def _has_tag(spec: StoredSpec) -> bool:
     return "image" in spec and not images.is_pinned(spec["image"])
 
 
-def _nodes(leader: LeaderCore, feature: str) -> list[str]:
-    capacities = leader.rounds.capacities
-    return [
-        node for node, capacity in capacities.items() if feature in capacity.free.features and leader.is_present(node)
-    ]
+def _with_engine(leader: LeaderCore) -> list[str]:
+    nodes = leader.rounds.capacities.items()
+    return [node for node, its in nodes if its.free.features >= {NODE, ENGINE} and leader.is_present(node)]
 
 
 # -- pins --------------------------------------------------------------------------------------------------------------
@@ -64,16 +55,14 @@ def _nodes(leader: LeaderCore, feature: str) -> list[str]:
 
 async def pin(leader: LeaderCore, id: str, attempt: int, pulled: Pin | None, *, replaces: bool) -> Pin | None:
     """The image that this job must use. `pulled` becomes that image if it has none yet. With `replaces`, the attempt's
-    node cannot get the job's image, and has pulled the tag again. None if there is no image yet, or if a voter could
-    not read the entry. Raises Refused (422) for an invalid `pulled`."""
+    node cannot get the job's image, and has pulled the tag again. None if there is no image yet.
+    Raises Refused (422) for an invalid `pulled`."""
     leader.check_leads()
     if pulled is not None and not pulled.is_valid():
         raise Refused(422, "must have SHA-256 digests and short texts", field="pulled")
     job = await leader.ask(lambda reader: reader.images.tagged(id))
     if job is None:
         return None
-    if leader.level() < c.IMAGE_PINS:
-        return job.pinned.pin if job.pinned else None
     if job.pinned is None and (first := job.of_batch or pulled):
         original = job.of_original.packed() if job.of_original else ""
         await leader.propose(c.PinImage(leader.now_ms(), job.owner, job.batch, first.packed(), original))
@@ -128,7 +117,7 @@ class TagChecks:
         except Refused as error:
             return TagStatus(problem=error.detail)
         query = TagQuery(spec["image"], pin, images.login_of({**spec.get("env", {}), **secrets}), seconds)
-        trusted = [node for node in _nodes(leader, features.PINS) if node not in leader.untrusted_nodes()]
+        trusted = [node for node in _with_engine(leader) if node not in leader.untrusted_nodes()]
         node = pin.node if names or pin.is_own else _preferring(pin.node, trusted)
         for check in leader.hooks.check_tag:
             return await check(node, query)

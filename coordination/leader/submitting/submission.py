@@ -16,7 +16,7 @@ from config import json_text
 from coordination.errors import InvalidInput
 from coordination.jobs import definition_digests, fields, provenance
 from coordination.jobs.experiments import halving
-from coordination.jobs.features import TRUSTED, needed_by
+from coordination.jobs.features import needed_by
 from coordination.jobs.field_types import exit_codes
 from coordination.jobs.grids import fill, param_text
 from coordination.jobs.ids import new_ids
@@ -46,6 +46,7 @@ from coordination.leader.submitting.similar_jobs import OWN, Pattern, pattern_of
 from coordination.leader.submitting.steps import PipelineSteps, PublishingUser
 from coordination.leader.submitting.user_names import SharedService
 from coordination.leader.submitting.validator import check_filled, check_size
+from coordination.leader.voters import UPGRADED, Voters
 from coordination.queue.commands import Needs, NewJob
 
 LISTED = 10  # a list of at least this many dependencies is stored once for all jobs that share it
@@ -73,21 +74,18 @@ class Submission:
         env: Mapping[str, str] | None = None,
         nodes: Iterable[str] = (),
         user: str | None = None,
-        lanes_by_user: bool = True,
-        lanes_by_secrets: bool = True,
         publisher: PublishingUser | None = None,
         indirect: bool = False,
         by: Submitter = "user",
         definition_version: int = 0,
+        voters: Voters = UPGRADED,
     ) -> None:
         """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes.
-        `lanes_by_user` is whether every voter can read a lane that names a user, and `lanes_by_secrets` likewise.
-        `publisher` is by default the caller. `indirect` is whether a job or a schedule submits. `by` decides
-        whether the jobs are part of their kinds' series, which every voter must support. `definition_version`
-        is that of the applied `kinds`, for the jobs' records."""
+        `publisher` is by default the caller. `indirect` is whether a job or a schedule submits. `by` decides whether
+        the jobs are part of their kinds' series. `definition_version` is that of the applied `kinds`, for the jobs'
+        records. Until the `voters` are upgraded, a job with a new field is rejected."""
         self._by, self._definition_version = by, definition_version
-        self._lanes_by_secrets = lanes_by_secrets
-        self._user, self._lanes_by_user, self._indirect = user, lanes_by_user, indirect
+        self._user, self._indirect, self._voters = user, indirect, voters
         self._nodes = nodes
         self._kinds = kinds
         self._env = dict(env or {})
@@ -130,7 +128,7 @@ class Submission:
     @property
     def _given(self) -> tuple[object, ...]:
         definition = (self._kinds, self._definition_version)
-        return *definition, self._env, self._user, self._lanes_by_user, self._indirect, self._by
+        return *definition, self._env, self._user, self._indirect, self._by, self._voters
 
     def _new_id(self) -> str:
         """Generates ids in growing batches. One system call per id would be a quarter of the leader's time per job."""
@@ -162,7 +160,7 @@ class Submission:
             self.add(body)
 
     def add(self, body: Any) -> None:
-        """Validates one job. Raises InvalidInput; its field is prefixed with ``jobs[n]`` in a batch."""
+        """Validates one job. Raises Refused, and InvalidInput with a field that starts with ``jobs[n]`` in a batch."""
         n = len(self._jobs)
         if n >= MAX_BATCH_JOBS:
             raise InvalidInput("jobs", f"at most {MAX_BATCH_JOBS} jobs per batch")
@@ -216,6 +214,9 @@ class Submission:
         timeout = spec.timeout_seconds if spec.timeout_seconds is not None else kinds.timeout_seconds(name)
         values = vars(spec) | {key: getattr(kind, key) for key in fields.KIND_DEFAULTS if getattr(spec, key) is None}
         requires = values["requires"]
+        if not self._voters.are_upgraded:
+            given = spec.model_fields_set | (kind.model_fields_set & fields.KIND_DEFAULTS.keys())
+            self._voters.check_fields(given, requires.model_fields_set)
         values["user"] = spec.user or self._user or None
         if spec.service:
             timeout = spec.timeout_seconds
@@ -246,7 +247,8 @@ class Submission:
         if spec.links:
             _check_links(spec, values["outputs"])
         carried = {key: values[key] for key in OWN if values[key] is not None} | fields.to_store(values)
-        carried["grace_seconds"] = values["grace_seconds"]  # released builds expect it even if it is the default
+        features = needed_by({**carried, "requires": vars(requires)})
+        carried["grace_seconds"] = values["grace_seconds"]  # even the default, because `cache` compares specs
         carried["given"] = _given_retry_fields(spec, kind)
         if "cuda_devices" in spec.model_fields_set:  # a job that has chosen UUIDs is never switched to indexes
             carried["cuda_devices"] = spec.cuda_devices
@@ -275,12 +277,8 @@ class Submission:
             carried["own_limit"] = True
         timeout_ms = max(round(timeout * 1000), 1) if timeout is not None else 0  # 0 means: none
         bound_ms = timeout_ms + round(carried["grace_seconds"] * 1000) if timeout_ms else 0
-        user = values["user"] if self._lanes_by_user else None
-        key = LaneKey(spec.group, name, bound_ms, values["preemptible"], user or "")
-        features = needed_by({**values, "requires": vars(requires)}) - {"grids"}  # its members are plain jobs
-        if not self._lanes_by_secrets:
-            features -= {TRUSTED}  # an older leader would grant it to no node
-        secrets = frozenset(spec.secrets.values() if self._lanes_by_secrets else ())
+        key = LaneKey(spec.group, name, bound_ms, values["preemptible"], values["user"] or "")
+        secrets = frozenset(spec.secrets.values())
         same = (*key, spec.nodes, features, secrets, *requires.amounts())
         shape = self._lanes.get(same)
         if shape is None:
@@ -293,7 +291,7 @@ class Submission:
             shape = self._lanes[same] = with_secrets(with_features(text, features), secrets)
         if spec.working_dir is not None or spec.inputs:
             shape = self._with_tags(shape, values)
-        # The jobs.yaml of earlier releases spells out the default for the kind `command`.
+        # A jobs.yaml may spell out the default for the kind `command`, which is no request for one CPU.
         is_asked = (spec.requires is not None or name != "command") and "cpus" in requires.model_fields_set
         if is_asked and requires.cpus == 1 and spec.slurm is None:
             carried[ONE_CPU] = True
@@ -434,7 +432,7 @@ def _field_prefix(n: int, *, batch: bool) -> str:
 
 
 def _given_retry_fields(spec: JobSpec, kind: Kind) -> list[str]:
-    """The list is stored even if it is empty, to distinguish the job from one of an earlier release."""
+    """The list is stored even if it is empty, because a spec without it counts as having given them all."""
     fixed = kind.model_fields_set | ({"max_attempts"} if spec.interactive else set())
     return [name for name in RETRY_FIELDS if getattr(spec, name) is not None or name in fixed]
 

@@ -11,7 +11,7 @@ from typing import Any
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs import series
 from coordination.jobs.values.indexes import parse
-from coordination.leader import ended_services, older_voters, quota_rules, trust_rules
+from coordination.leader import ended_services, quota_rules, trust_rules
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
 from coordination.leader.submitting import components, image_tags, named_files
@@ -62,34 +62,25 @@ class Submitter:
             env=env,
             nodes=leader.nodes() if is_quick else list(leader.nodes()),
             user=user,
-            lanes_by_user=self.lanes_by_user,
-            lanes_by_secrets=leader.level() >= c.CONFINEMENT,
             indirect=indirect,
-            by=self.as_submitted_by(by),
-            definition_version=self.definition_version,
+            by=by,
+            definition_version=leader.definition_version,
+            voters=leader.voters(),
         )
         submission.follow(self._precedent)
         await self.validator.run(partial(submission.add_all, bodies), is_quick=is_quick)
-        self._precedent, level = submission.precedent, leader.level()
-        bounded = level >= c.BOUNDED
+        self._precedent = submission.precedent
         if submission.steps:
             await leader.ask(submission.steps.check)
-        shares = bounded and not (submission.with_cache or submission.reruns)  # their keys include their dependencies
+        shares = not (submission.with_cache or submission.reruns)  # their keys include their dependencies
         finish = partial(submission.finish, lists=shares, files=await self.versions_of(submission))
         jobs, lists = await self.validator.run(finish, is_quick=is_quick or not submission.has_links)
-        if level < c.LEVEL:
-            older_voters.check_jobs(jobs, level, leader.voters_below)
-            components.check_voters(jobs, level, leader.voters_below)
         if submission.secrets:
             await leader.secrets().check(submission.secrets)
         if submission.shares:
             submission.steps.warnings += await leader.ask(partial(check_shares, submission.shares))
         if check_quota:
             quota_rules.check_jobs(leader.rounds.planner.quotas, jobs, batch=batch)
-        if not bounded and any(":" in dep for job in jobs for dep in job.depends_on):
-            raise Refused(
-                503, "a voter runs an earlier version that does not support :ended and :failed; upgrade it first"
-            )
         jobs, about_images = image_tags.prepared(leader, jobs)
         if (trust := leader.rounds.trust).restricts:
             submission.steps.warnings += trust_rules.warnings(trust, leader.rounds.planner.candidates, jobs)
@@ -105,43 +96,26 @@ class Submitter:
             exits = ended_services.ExitingServices.of(leader)
             submission.steps.warnings += await leader.ask(partial(ended_services.warnings, jobs, exits))
         reuse = CacheLookups(leader, jobs, submission.with_cache, key) if submission.with_cache else None
-        result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest, bounded=bounded)
+        result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest)
         for describe in leader.hooks.describe_notify if submission.notify else ():
             result = {**result, **describe(submission.notify)}
         if warnings := [*submission.warnings, *submission.steps.warnings, *about_images]:
             result = {**result, "warnings": [*warnings, *result.get("warnings", ())]}
         return reuse.response(result) if reuse else result
 
-    async def _create(
-        self, jobs: tuple[c.NewJob, ...], lists: tuple[c.Needs, ...], key: str, digest: str, *, bounded: bool
-    ) -> Any:
+    async def _create(self, jobs: tuple[c.NewJob, ...], lists: tuple[c.Needs, ...], key: str, digest: str) -> Any:
         unfinished = self._state.unfinished_total + self._state.array_backlog
         if unfinished + sum(parse(job.array).size if job.array else 1 for job in jobs) > self._max_unfinished:
             raise Refused(429, f"the queue holds {unfinished} unfinished jobs; try again later")
         if not jobs:
             return {"ids": [], "created": []}
-        command = c.Submit(self._clock.now_ms(), jobs, key, digest, bounded=bounded, lists=lists)
+        command = c.Submit(self._clock.now_ms(), jobs, key, digest, bounded=True, lists=lists)
         result = await (self._submit_large(command) if len(parts_of(jobs, lists)) > 1 else self._submit_small(command))
         try:
             await self._leader.finish_batches()
         except Refused as refused:  # the next leader has the jobs, and creates them
             raise OutcomeUnknown("the jobs are still being created; retry with the same idempotency key") from refused
         return result
-
-    @property
-    def lanes_by_user(self) -> bool:
-        """Whether every voter can read a lane that names a user. A stored quota proves that, even while the release of
-        some voter is unknown."""
-        return bool(self._leader.rounds.planner.quotas) or self._leader.level() >= c.TEAMS
-
-    @property
-    def definition_version(self) -> int:
-        """No job names one while an older voter could lead, because that would include it in the job's cache key."""
-        return self._leader.definition_version if self._leader.level() >= c.HISTORY else 0
-
-    def as_submitted_by(self, by: series.Submitter) -> series.Submitter:
-        """No job is part of a series while a voter would not track it."""
-        return by if self._leader.level() >= c.SERIES else "user"
 
     async def number_of(self, id: str) -> int | None:
         """The number of a submitted job or array, or None if its record has been deleted."""
@@ -169,7 +143,7 @@ class Submitter:
         if placed is None:
             return await leader.propose(command)
         try:
-            submitted, claimed = proposals.send_together([command, placed.claim], leader.level())
+            submitted, claimed = proposals.send_together([command, placed.claim], leader.voters().level)
         except Exception as error:
             placed.settle(_raise(error))
             raise
@@ -181,18 +155,17 @@ class Submitter:
     async def _submit_large(self, command: c.Submit) -> Any:
         """Submits a batch that is cut into parts: see `batches`."""
         leader = self._leader
-        if leader.level() >= c.LAID:
-            async with leader.forgetting:
-                for _ in range(LAY_TRIES):
-                    lay, made = await laid_out(command, leader.ask, self.validator)
-                    making = [c.Wake(self._clock.now_ms(), 0)] * min(len(lay.parts), TOGETHER)
-                    laid, *_ = await leader.send_together([lay, *making])
-                    result = await leader.proposals.answer(laid)
-                    if result is True:
-                        return {**made.remembered(), "created": made.created}
-                    if result is not False:
-                        return result
-        return await leader.propose(replace(command, at_once=MOST_ITEMS if leader.level() >= c.IN_PARTS else 0))
+        async with leader.forgetting:
+            for _ in range(LAY_TRIES):
+                lay, made = await laid_out(command, leader.ask, self.validator)
+                making = [c.Wake(self._clock.now_ms(), 0)] * min(len(lay.parts), TOGETHER)
+                laid, *_ = await leader.send_together([lay, *making])
+                result = await leader.proposals.answer(laid)
+                if result is True:
+                    return {**made.remembered(), "created": made.created}
+                if result is not False:
+                    return result
+        return await leader.propose(replace(command, at_once=MOST_ITEMS))
 
 
 async def _raise(error: Exception) -> None:

@@ -28,7 +28,7 @@ class WatchedWork:
     async def declare(self) -> None:
         """Journals the definition's digests if they have changed. Raises Refused and OutcomeUnknown."""
         leader = self._leader
-        if leader.kinds is self._declared or not leader.leads or leader.level() < c.STREAKS:
+        if leader.kinds is self._declared or not leader.leads:
             return
         async with self._declaring:
             kinds = leader.kinds
@@ -43,7 +43,7 @@ def _watch(kinds: Kinds, now_ms: int, reader: QueueReader) -> c.Watch | None:
         return None
     earlier = {
         (streak.type, streak.name): (streak.failures, streak.failed_ms, streak.job, streak.worker, streak.error)
-        for streak in uncounted_streaks(now_ms, reader)
+        for streak in _uncounted_streaks(now_ms, reader)
     }
     return c.Watch(now_ms, tuple(c.Watched(*key, digest, *earlier.get(key, ())) for key, digest in digests.items()))
 
@@ -57,9 +57,9 @@ def _digests(kinds: Kinds) -> dict[tuple[str, str], str]:
     return digests | {(LOOP, name_of(name)): definition_digests.of_loop(loop) for name, loop in kinds.loops.items()}
 
 
-def uncounted_streaks(now_ms: int, reader: QueueReader) -> list[Streak]:
-    """The streaks of kinds according to the last hour's job records. They stand in while a voter is too old to count,
-    and the counts start from them. Failures in the minute of a completion are left out."""
+def _uncounted_streaks(now_ms: int, reader: QueueReader) -> list[Streak]:
+    """The streaks of kinds according to the last hour's job records. The count of a kind that is newly watched
+    starts from them. Failures in the minute of a completion are left out."""
     first_minute = now_ms // 60_000 - 59
     ends = sorted(reader.ends_since(first_minute))
     last_completion = {kind: minute for minute, kind, what, jobs in ends if what == "completed" and jobs}

@@ -110,7 +110,6 @@ class UntrustedCalls(FileCalls):
         self.check_own(worker)
         given = await self._given(beat.activity for beat in beats)
         own = await asyncio.to_thread(lambda: [_checked_beat(beat) for beat in beats if beat.activity[:2] in given])
-        warnings = [warning._replace(text=warning.text[:MOST_CHARS]) for warning in warnings]
         saves = [
             save for save in saves if abs(save.copy_seconds) <= MOST_SECONDS and len(save.short_of_disk) <= MOST_CHARS
         ]
@@ -121,7 +120,7 @@ class UntrustedCalls(FileCalls):
 
     async def keep(self, worker: str, saved: tuple[c.Began, ...]) -> None:
         self.check_own(worker)
-        own = tuple(item._replace(saved=None) for item in saved if self._holds(item))
+        own = tuple(item for item in saved if self._holds(item))
         for item in own:
             formats.check_time(item.started_ms)
             await asyncio.to_thread(formats.parsed, item.checkpoint)
@@ -174,8 +173,7 @@ class UntrustedCalls(FileCalls):
     async def metrics(self, items: Sequence[LiveMetrics]) -> None:
         for item in filter(self._holds, items):
             summary = await asyncio.to_thread(formats.valid_metrics, item.summary)
-            warnings = tuple(text[:MOST_CHARS] for text in item.warnings[:MOST_WARNINGS])
-            await self.leader.reports.note_metrics([item._replace(summary=summary, warnings=warnings)])
+            await self.leader.reports.note_metrics([item._replace(summary=summary)])
 
     async def rungs(self, job: str, attempt: int, values: Sequence[c.Rung], trend: float | None = None) -> bool:
         is_own = bool(await self._given([(job, attempt)]))

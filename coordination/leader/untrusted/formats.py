@@ -118,7 +118,7 @@ def checked_snapshot(packed: bytes) -> Snapshot:
 
 
 def checked_result(item: c.AttemptDone) -> c.AttemptDone:
-    """Without the fields that only the leader sets, or that only voters of older releases need."""
+    """Without the fields that only the leader sets."""
     require(_CAUSE.fullmatch(item.cause), "cause: must be a word")
     require(abs(item.exit_code or 0) <= 255 and item.gpu_memory_mb >= 0, "a number is out of range")
     check_time(item.started_ms)
@@ -128,4 +128,4 @@ def checked_result(item: c.AttemptDone) -> c.AttemptDone:
         check_type(Outputs.of(parsed(item.outputs)), Outputs, "outputs")
         Outputs.project_in(item.outputs)
     error, metrics = item.error and item.error[:MOST_CHARS], valid_metrics(item.metrics)
-    return item._replace(error=error, metrics=metrics, saved=None, is_final=False)
+    return item._replace(error=error, metrics=metrics, is_final=False)

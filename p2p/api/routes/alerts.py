@@ -155,7 +155,7 @@ def _rows(node: str, alerts: Iterable[Mapping[str, Any]]) -> list[NodeAlert]:
             "message": str(alert["message"]),
             "since": float(alert["since"]),
             "source": str(alert["source"]),
-            "over": (over := alert.get("over") is True),  # earlier releases omit it
+            "over": (over := alert["over"] is True),
             "rank": rank(str(alert["alert"]), str(alert["severity"]), over=over),
         }
         for alert in alerts

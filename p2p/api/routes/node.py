@@ -13,11 +13,10 @@ from coordination.health import from_a_copy
 from coordination.jobs.field_types import Number, StrictModel, Text
 from coordination.leader.files.departures import FOR_REMOVAL, Departure, Remaining
 from coordination.operation_results import Cordon, Marks
-from coordination.queue.commands import KEEPING
 from coordination.removal import DONE
 from coordination.responses import AsOf, says
 from p2p.access.removal import LockOut
-from p2p.api.routes.access.removal import NODE, check_known, lock_out_if_gone, removals
+from p2p.api.routes.access.removal import NODE, check_known, removals
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import ProblemError
@@ -33,7 +32,6 @@ from p2p.api.server.operation import (
     operation_of,
 )
 from p2p.api.server.policy import ADMIN, LOCAL, OPEN, PAGE, VIEWER, Policy, Routes
-from p2p.cluster.releases import is_below
 from p2p.monitoring.status.node_info import Resources
 from p2p.monitoring.status.node_status import NetworkRecord, NodeRecord, NodeSummary, Role, StateName, WholeStatus
 
@@ -239,7 +237,7 @@ async def mark(request: web.Request, body: MarkBody) -> Json[Mark]:
     if verb == "undrain":
         await removals(node_context).readmit(node_id, new_certificate=False)
     elif body.remove and reason.endswith(DONE):
-        row["lock_out"] = await lock_out_if_gone(node_context, node_id)
+        row["lock_out"] = await removals(node_context).lock_out(node_id)
     row["departure"] = None
     _add_departure(node_context, node_id, row)
     return answer(request, row)
@@ -280,6 +278,4 @@ def _remaining(context: Context, node: str, *, is_up: bool, silent_seconds: floa
     if not is_up:
         blocked = silent_seconds is None or silent_seconds >= RESTART_SECONDS
         return Remaining(("the node is not running, so it cannot hand anything over",), blocked)
-    if is_below(context.cluster, node, KEEPING):
-        return Remaining(("the node runs an older release, which cannot hand over its files; upgrade it",), True)
     return Remaining(("the node has not reported yet",))

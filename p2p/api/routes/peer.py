@@ -95,7 +95,7 @@ async def links(request: web.Request) -> web.Response:
 async def alerts(request: web.Request) -> web.Response:
     """Returns the cluster's alerts and the leader-only events, for nodes with a copy of the queue.
 
-    With ?by= (the caller) and its read position (`LeaderEvents.more`), the request long-polls for changes.
+    The request long-polls for changes. It has ?by= (the caller) and its read position (`LeaderEvents.more`).
     """
     check_query(request, "by", "life", "number", "changes")
     node_context, query = context(request), request.query

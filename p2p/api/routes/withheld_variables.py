@@ -31,7 +31,7 @@ class WithheldVariables(TypedDict):
     """The names of the variables that an admin's job inherits from each node, and a confined job does not."""
 
     nodes: dict[str, list[str]]
-    unreachable: Annotated[list[str], says("nodes that did not respond, or run an older release")]
+    unreachable: Annotated[list[str], says("nodes that did not respond")]
 
 
 @routes.get("/withheld-variables", Policy(ADMIN, LOCAL))

@@ -42,7 +42,6 @@ from p2p.api.server import caller_header
 from p2p.api.server.bodies import read_raw
 from p2p.api.server.context import MADE_KEY, Context
 from p2p.api.server.errors import Defect, ProblemError, problem_of
-from p2p.api.server.older_releases import check_leader
 from p2p.api.server.operation import WAIT
 from p2p.api.server.policy import LOCAL, PAGE, policy_for
 from p2p.cluster.leader_tracker import AskerGone, Deposed, KnownLeader
@@ -127,7 +126,6 @@ class Forwarder:
         """Returns the response of the local handler or of the leader. Raises the handler's errors, and Problem."""
         ENTRIES_READ.set([])  # one task handles all requests of a connection
         REQUEST_NAME.set(RequestName())
-        check_leader(self._context, request)
         policy = policy_for(request)
         if policy.check is not None:
             await policy.check(request)

@@ -17,9 +17,9 @@ from p2p.system.ids import NodeId
 
 
 async def relayed(cluster: Cluster, peers: PeerClient, node: str, path: str) -> ByteStream:
-    """Tries each route to the node once. An anchor finds the node in `path`. Raises Refused (404, 503)."""
+    """Tries each route to the node once. An anchor finds the node in `path`. Raises Refused (503)."""
     reason = NO_ROUTE
-    for address, prefix in cluster.routes_to(node, open_tunnel=True):
+    for address, _ in cluster.routes_to(node, open_tunnel=True):
         if address is None:
             return await through_tunnel(cluster, node, path)
         try:
@@ -28,8 +28,6 @@ async def relayed(cluster: Cluster, peers: PeerClient, node: str, path: str) -> 
                     await peers.relay_session.ws_connect(peers.url(address, path), headers={DIRECT: "1"})
                 )
         except aiohttp.WSServerHandshakeError as error:
-            if error.status == 404:
-                raise _too_old(f"{node}, or the node that relays for it," if prefix else node) from None
             reason = f"{address} responded with HTTP {error.status}"
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             reason = "timed out" if isinstance(error, TimeoutError) else tls.describe_error(error)
@@ -37,15 +35,11 @@ async def relayed(cluster: Cluster, peers: PeerClient, node: str, path: str) -> 
 
 
 async def through_tunnel(cluster: Cluster, node: str, path: str) -> ByteStream:
-    """Raises Refused (404, 503)."""
+    """Raises Refused (503)."""
     try:
         stream = await cluster.tunnel.connect(NodeId(node), path, timeout=BEGIN_SECONDS)
     except TunnelError as error:
         raise Refused(503, f"the job's node {node[:80]} is unreachable: {error}", field="node") from None
     if stream is None:
-        raise _too_old(node)
+        raise Refused(503, f"the job's node {node[:80]} has rejected the connection", field="node")
     return OverTunnel(stream)
-
-
-def _too_old(node: str) -> Refused:
-    return Refused(404, f"{node} runs an earlier release, whose jobs cannot be entered", field="node")

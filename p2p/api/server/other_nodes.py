@@ -22,8 +22,8 @@ LOOK_UP_SECONDS = 2.0
 async def gather(
     node_context: Context, nodes: Sequence[str], path: str, read: Callable[[str, Any], T], *, shape: Any = Any
 ) -> tuple[dict[str, T], list[str]]:
-    """Sends ``GET path`` to each node. Returns `read(node, body)` by node, and the nodes without a valid response,
-    including those whose release lacks the endpoint. `shape`: see `ask`."""
+    """Sends ``GET path`` to each node. Returns `read(node, body)` by node, and the nodes without a valid response.
+    `shape`: see `ask`."""
     room = asyncio.Semaphore(AT_ONCE)
 
     async def answer_of(node: str) -> list[T]:

@@ -6,7 +6,6 @@ import asyncio
 from contextlib import suppress
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.queue.commands import NOTIFICATIONS
 from p2p.features.notifications.destinations import Destinations
 from p2p.features.notifications.sender import NotificationSender
 from p2p.loops.base import Loop
@@ -32,7 +31,5 @@ class JobNotificationsLoop(Loop):
         dispatcher, wait = self._dispatcher, None
         self.interval_seconds = AFTER_ERROR_SECONDS
         if dispatcher.leads and await dispatcher.ask(lambda reader: bool(reader.notifications.pending((0, 0, 0), 1))):
-            if dispatcher.level() < NOTIFICATIONS:
-                return  # the outcome cannot be journaled until the release of every voter is known
             wait = await self._sender.send_pending()
         self.interval_seconds = IDLE_SECONDS if wait is None else min(wait, IDLE_SECONDS)

@@ -50,11 +50,12 @@ class PoolObserver:
             name: NodeFacts(
                 is_present=self.is_present(name),
                 jobs=len(leases.by_worker.get(name, ())),
+                is_outdated=self._is_outdated(name),
                 is_drained=bool(maintenance.removal_ms(name)),
                 is_safe_to_stop=self._is_safe_to_stop(name),
                 had_notice=name in with_notice,
                 can_confine=self._advertises(name, features.CONFINE),
-                is_closed=self._is_closed(name),
+                is_closed=self._advertises(name, features.CLOSED_HOST),
             )
             for name in names
         }
@@ -76,20 +77,12 @@ class PoolObserver:
         """The running nodes that say that they belong to a pool."""
         return [member.node for member in self._cluster.members() if member.state.here and "pool" in member.meta]
 
-    def _is_closed(self, name: str) -> bool | None:
-        """Release 0.4.0 confines jobs, but does not say whether its host is open."""
-        is_closed = self._advertises(name, features.CLOSED_HOST)
-        is_checked = is_closed or self._advertises(name, features.OPEN_HOST)
-        if self._advertises(name, features.CONFINE) and not is_checked:
-            return None
-        return is_closed
-
     def _advertises(self, name: str, feature: str) -> bool | None:
-        """A machine of an older release says nothing about the next one."""
         capacity = self._dispatcher.rounds.capacities.get(name)
-        if capacity is None or not features.knows_confinement(capacity.free.features):
-            return None
-        return feature in capacity.free.features
+        return None if capacity is None else feature in capacity.free.features
+
+    def _is_outdated(self, name: str) -> bool:
+        return self._dispatcher.rounds.is_outdated(name) and not self._advertises(name, features.CURRENT_NODE)
 
     def _is_safe_to_stop(self, name: str) -> bool:
         """A node that an admin has locked out can hand nothing over any more."""

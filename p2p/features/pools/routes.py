@@ -9,10 +9,8 @@ from aiohttp import web
 
 from coordination.access.callers import CALLER, Role
 from coordination.errors import Refused
-from coordination.jobs.names import shortened_list
 from coordination.pools.names import POOL_NAME
 from coordination.pools.records import Losses, MachinePool, MachineState
-from coordination.queue.commands import POOLS
 from coordination.retries import IMMEDIATE
 from p2p.access import untrusted
 from p2p.api.routes.access.invites import trusts_new_machines
@@ -62,11 +60,7 @@ async def listing(request: web.Request) -> Json[PoolList]:
 @operation("addPool", body=NewPool, example=EXAMPLE, problems=(409,), beyond=BEYOND)
 async def add(request: web.Request, body: NewPool) -> Json[PoolList]:
     """Adds a pool, and returns all pools."""
-    loop, dispatcher = request.app[LOOP], context(request).dispatcher
-    if dispatcher.level() < POOLS:
-        if older := dispatcher.voters_below(POOLS):
-            raise Refused(409, f"upgrade every voter first; on an older release: {shortened_list(older)}")
-        raise Refused(503, "the release of some voter is not known yet; nothing was done")
+    loop = request.app[LOOP]
     trusted = trusts_new_machines(context(request))
     pool = await _checked(request, settings.new_pool(body, label=loop.label, admin=CALLER.get().name, trusted=trusted))
 
@@ -161,7 +155,7 @@ def _named(request: web.Request, stored: StoredPools) -> MachinePool:
 
 async def _checked(request: web.Request, pool: MachinePool) -> MachinePool:
     if not pool.trusted:
-        untrusted.check_cluster(context(request).cluster, context(request).dispatcher)
+        untrusted.check_cluster(context(request).cluster)
     await context(request).secrets.check({(pool.owner, name): f"secrets.{key}" for key, name in pool.secrets.items()})
     return await node_options.check(pool, context(request))
 

@@ -119,20 +119,15 @@ class AlertWatchLoop(Loop):
         query = f"by={quote(self._node, safe='')}"
         if position.life:
             query += f"&life={quote(position.life, safe='')}&number={position.number}&changes={position.changes}"
-        try:
-            return await self._peers.call("GET", address, f"/peer/alerts?{query}", seconds=ASK_SECONDS, patient=True)
-        except PeerRefused as error:
-            if error.status != 400:
-                raise
-        return await self._peers.call("GET", address, "/peer/alerts", seconds=ASK_SECONDS)  # an older release
+        return await self._peers.call("GET", address, f"/peer/alerts?{query}", seconds=ASK_SECONDS, patient=True)
 
     def _apply(self, response: dict[str, Any], leader: KnownLeader) -> bool:
         rows, events = response.get("alerts"), response.get("events")
-        if not isinstance(rows, list) or self._leadership.leader != leader or self._leads():
+        if not (isinstance(rows, list) and isinstance(events, list)):
+            return False
+        if self._leadership.leader != leader or self._leads():
             return False
         self._alerts.replace_shadow(rows)
-        if not isinstance(events, list):
-            return False
         self._bus.publish(self._leader_events.news(filter(None, map(_event, events))))
         try:
             self._position = HeardUpTo(str(response["life"]), int(response["number"]), int(response["changes"]))

@@ -19,7 +19,7 @@ class FileState(BaseModel):
 
 class ConfigurationReport(BaseModel):
     node: NodeName
-    code: str  # the report is void once the node runs other code, which may be too old to replace the report
+    code: str  # the report is void once the node runs other code
     file: FileState
     read: Outline  # the file as the node last read it
     can_run_example: bool | None = None  # None if its populator is off

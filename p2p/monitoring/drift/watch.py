@@ -1,8 +1,8 @@
 """Sends this node's report to the leader. On the leader, collects the reports and compares them.
 
 A node reports when its configuration or the leader changes, so a steady cluster sends almost nothing, and gossip
-carries nothing. Nodes of older releases send no report, and are not compared. Neither are untrusted nodes and those of
-pools, which never lead, and whose files no operator edits.
+carries nothing. Untrusted nodes and those of pools are not compared, because they never lead, and no operator edits
+their files.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ RESEND_SECONDS = 600.0  # the leader forgets the report of a node that has left
 
 class Drift(TypedDict):
     differences: list[Difference]
-    not_compared: Annotated[list[str], says("live nodes that have just started, or run an older release")]
+    not_compared: Annotated[list[str], says("live nodes that have just started")]
 
 
 class DriftWatch:
@@ -80,11 +80,8 @@ class DriftWatch:
             await self._peers.call(
                 "POST", leader.address, "/peer/config", report.model_dump(), seconds=SEND_SECONDS, patient=True
             )
-        except PeerUnreachable:
+        except (PeerUnreachable, PeerRefused):
             return  # the next iteration retries
-        except PeerRefused as error:
-            if error.status != 404:  # a leader of an older release is not asked again
-                return
         self._sent, self._sent_at = (leader, report), time.monotonic()
 
     def receive(self, report: ConfigurationReport) -> None:

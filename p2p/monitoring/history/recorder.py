@@ -94,8 +94,6 @@ class FleetHistoryLoop(Loop):
         term = await self._present_term()
         if dispatcher.is_confirmed():
             self.led_until_ms = dispatcher.now_ms()
-        if dispatcher.level() < c.HISTORY:
-            return
         ongoing, gpu_jobs_wait = await dispatcher.ask_again(_from_queue)
         troubles = await self._troubles.now(ongoing)
         if not dispatcher.leads or term.number != dispatcher.terms_begun:

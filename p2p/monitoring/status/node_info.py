@@ -12,7 +12,7 @@ from typing import Annotated, Any, NamedTuple, NotRequired
 from typing_extensions import TypedDict
 
 from coordination.alerts import AlertBook
-from coordination.queue.commands import LEVEL
+from coordination.releases import LEVEL
 from coordination.responses import says
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop

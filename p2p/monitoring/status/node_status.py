@@ -68,7 +68,7 @@ class NodeRecord(TypedDict):
     pool: Annotated[str | None, says("the pool that started the node; null for the cluster's own nodes")]
     untrusted: Annotated[bool, says("whether the node has a worker's credential in place of the cluster token")]
     version: str | None
-    code: Annotated[str | None, says("digest of the node's code; null for older releases")]
+    code: Annotated[str | None, says("digest of the node's code; null until the node has announced it")]
     alerts: Annotated[int, says("number of active alerts on the node")]
     network: NetworkRecord
 

@@ -15,7 +15,7 @@ from coordination.jobs import features
 from coordination.leader.leases import AttemptId, Exit
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
-from p2p.runner.client import AttemptReport, StartSpec
+from p2p.runner.client import AttemptReport
 from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
@@ -61,7 +61,7 @@ class CapacityReporter:
 
     def set_features(self, more: Iterable[frozenset[str]], *, has_current_runner: bool) -> None:
         """Advertises the features of this release, and `more`."""
-        self._features = features.of_node(StartSpec._fields).union(*more)
+        self._features = features.of_node(has_current_runner=has_current_runner).union(*more)
 
     def defer(self) -> None:
         """Notes a change that the leader needs only with the next results, unless those take over `SLOW_SECONDS`."""

@@ -13,8 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.jobs.features import FEATURES
-from coordination.queue.commands import LEVEL
+from coordination.jobs.features import BASIC
 from tests.support.cli import SECONDS, environment
 from tests.support.nodes import PROGRAM, ROOT, NodeProcess
 
@@ -33,7 +32,7 @@ def documented_snippets() -> list[str]:
     section = (ROOT / "docs/internals/queue.md").read_text(encoding="utf-8").partition("## A new field of a job")[2]
     snippets = re.findall(r"```text\n(.*?) *```", section, re.DOTALL)[: len(EDITS)]
     snippets = [text.replace('_flag("threads"', '_flag("example-threads"') for text in snippets]
-    snippets = [re.sub(r"(?<![\w-])threads", NAME, text).replace("level=N", f"level={LEVEL + 1}") for text in snippets]
+    snippets = [re.sub(r"(?<![\w-])threads", NAME, text) for text in snippets]
     return [textwrap.dedent(text) for text in snippets]
 
 
@@ -100,32 +99,25 @@ def test_the_api_description_has_the_field(node: NodeProcess) -> None:
     assert all(NAME in schemas[shape]["properties"] for shape in ("JobSpec", "JobRecord", "ClaimedJob"))
 
 
-def test_a_worker_without_the_feature_does_not_get_the_job(node: NodeProcess) -> None:
+def test_an_external_worker_does_not_get_the_job(node: NodeProcess) -> None:
     labels = {"external": "yes"}
     job = node.submit(command=["true"], requires={"labels": labels}, **{NAME: 2})
-
-    def claim(*features: str) -> list[tuple[str, int]]:
-        body = {"worker": "w", "resources": {"cpus": 1, "labels": labels}, "features": features, "wait_seconds": 0}
-        return [(claimed["id"], claimed[NAME]) for claimed in node.request("POST", "/worker/claim", body)[1]["jobs"]]
-
-    assert claim(*FEATURES) == []
-    assert "needs support for thread limits" in node.job(job)["why_pending"]
-    assert claim(*FEATURES, NAME) == [(job, 2)]
+    body = {"worker": "w", "resources": {"cpus": 1, "labels": labels}, "features": list(BASIC), "wait_seconds": 0}
+    assert node.request("POST", "/worker/claim", body)[1]["jobs"] == []
+    assert "the external worker w cannot run it" in node.job(job)["why_pending"]
 
 
-def test_the_job_is_rejected_while_a_voter_has_the_previous_level(source: Path) -> None:
+def test_the_job_is_rejected_while_a_voter_runs_the_previous_release(source: Path) -> None:
     code = f"""
         from coordination.errors import Refused
         from coordination.jobs.kinds import Kinds
-        from coordination.leader.older_voters import check_jobs
         from coordination.leader.submitting.submission import Submission
-        from coordination.queue.commands import LEVEL
+        from coordination.leader.voters import Voters
 
-        submission = Submission(Kinds({{}}), 0, batch=False)
-        submission.add({{"command": ["true"], "{NAME}": 2}})
+        submission = Submission(Kinds({{}}), 0, batch=False, voters=Voters(False, ("n2",)))
         try:
-            check_jobs(submission.finish()[0], {LEVEL}, lambda level: ["n2"])
+            submission.add({{"command": ["true"], "{NAME}": 2}})
         except Refused as error:
-            print(LEVEL, error.status)
+            print(error.status)
     """
-    assert python(source, "-c", textwrap.dedent(code)) == f"{LEVEL + 1} 409"
+    assert python(source, "-c", textwrap.dedent(code)) == "409"

@@ -8,7 +8,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.heartbeats import Beat
@@ -99,7 +99,7 @@ class Machine:
             self._start(job)
 
     def _offer(self, slots: int) -> Offer:
-        return Offer(node=self.name, cpus=slots, memory_mb=1 << 20, disk_mb=1 << 20, features=frozenset(FEATURES))
+        return Offer(node=self.name, cpus=slots, memory_mb=1 << 20, disk_mb=1 << 20, features=CURRENT)
 
     def _start(self, job: dict[str, Any]) -> None:
         world = self._world

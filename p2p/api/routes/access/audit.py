@@ -66,8 +66,8 @@ async def listing(request: web.Request) -> Json[AuditPage]:
     """Lists the writes that users and their jobs have made, newest first.
 
     The log also has writes whose outcome is unknown, and a user's first connection in an hour to a shared service.
-    While there is no leader, or a voter runs an older release, records wait in the memory of the node that received
-    the write. They go to its `p2p.log` if it stops or has 10,000 of them, and are lost if it is killed.
+    While there is no leader, records wait in the memory of the node that received the write. They go to its
+    `p2p.log` if it stops or has 10,000 of them, and are lost if it is killed.
     """
     node_context, limit, before = context(request), LIMIT.of(request), CURSOR.of(request)
     user, text = (

@@ -13,7 +13,6 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs import features
 from coordination.jobs.field_types import ShortWord, StrictModel
 from coordination.leader.dispatcher import Dispatcher
-from coordination.queue.commands import CONFINEMENT, OPEN_HOSTS, ORIGINS
 from coordination.reads.reader import QueueReader
 from coordination.responses import says
 from coordination.wording import plain
@@ -78,7 +77,7 @@ class Confinement(TypedDict):
     unconfined_jobs: Annotated[
         list[UnconfinedJob], says(f"up to {MOST_JOBS} jobs in progress that started before they had to be confined")
     ]
-    older_voters: Annotated[list[str], says("voters of an older release, which would confine less as the leader")]
+    older_voters: Annotated[list[str], says("always empty; clients of 0.6.0 read it")]
 
 
 @routes.get("/confinement", Policy(VIEWER))
@@ -105,12 +104,6 @@ async def change(request: web.Request, body: ConfinementChange) -> Json[Confinem
         raise InvalidInput(
             "(body)", "must have at least one of enabled, untrusted_code, avoid_open_hosts, allow and disallow"
         )
-    if body.enabled:
-        confinement.check_voters(node.dispatcher, "confinement")
-    if body.untrusted_code:
-        confinement.check_voters(node.dispatcher, "the confinement of untrusted code", ORIGINS)
-    if body.avoid_open_hosts:
-        confinement.check_voters(node.dispatcher, "that jobs must avoid open hosts", OPEN_HOSTS)
     before = (await node.access.stored(confinement.KIND)).get(confinement.NAME)
     record = {"enabled": False, "allowed": [], **(before or {})}
     if body.disallow is not None and body.disallow not in record["allowed"]:
@@ -137,14 +130,8 @@ async def _report(node: Context) -> Confinement:
         "nodes": _nodes(node),
         "trusted_pools": [name for name, pool in stored["pool"].items() if has_token and pool.get("trusted", True)],
         "unconfined_jobs": await _unconfined_jobs(dispatcher),
-        "older_voters": list(dispatcher.voters_below(_level_of(record))),
+        "older_voters": [],
     }
-
-
-def _level_of(record: Mapping[str, Any]) -> int:
-    if record.get("avoid_open_hosts"):
-        return OPEN_HOSTS
-    return ORIGINS if record.get("untrusted_code") else CONFINEMENT
 
 
 def _nodes(node: Context) -> list[ConfiningNode]:
@@ -170,8 +157,6 @@ def _obstacle(advertised: frozenset[str], capabilities: Mapping[str, Any] | None
         return None
     if features.EXTERNAL in advertised:
         return "it is an external worker"
-    if not features.knows_confinement(advertised):
-        return "it runs an older release"
     match capabilities:
         case {"confinement": {"obstacle": str(reported)}} if reported:
             return plain(reported[:500])

@@ -138,7 +138,7 @@ async def add(request: web.Request, body: NewInvite) -> Json[IssuedInvite]:
     if pool := (node_context.access.get(untrusted.KIND, body.node) or {}).get("pool"):
         raise Refused(409, f"{body.node} is a machine of the pool {pool}; choose another name", field="node")
     if not body.trusted:
-        untrusted.check_cluster(node_context.cluster, node_context.dispatcher)
+        untrusted.check_cluster(node_context.cluster)
         untrusted.check_name(node_context.access, node_context.cluster, body.node)
     release = {"root": body.root, "size": body.size}
     invite, token = await _invites(node_context).create(

@@ -11,7 +11,6 @@ from typing_extensions import TypedDict
 from coordination.errors import Refused
 from coordination.jobs.field_types import StrictModel
 from coordination.leader.files.departures import FOR_REMOVAL
-from coordination.queue.commands import TEAMS
 from coordination.removal import DONE
 from coordination.responses import At, says
 from p2p.access import untrusted
@@ -26,7 +25,6 @@ from p2p.cluster.lock_out import KIND
 routes = Routes()
 
 NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
-OLDER_VOTERS = "the node is not locked out until every voter is upgraded"
 
 
 class ReadmitBody(StrictModel):
@@ -62,8 +60,6 @@ async def remove(request: web.Request, body: Nothing) -> Json[NodeRemoved]:
     """Removes a node and locks it out, even if it is running. It hands nothing over. Idempotent."""
     node_context, node = context(request), request.match_info["id"]
     check_known(node_context, node)
-    if node_context.dispatcher.level() < TEAMS:
-        raise Refused(409, "upgrade every voter first; nothing was done")
     if node == node_context.settings.node_id:
         if node_context.cluster.is_sole_voter():
             raise Refused(409, f"{node} is the only voter; nothing was done", field="id")
@@ -123,10 +119,3 @@ def check_known(node_context: Context, node: str) -> None:
     )
     if not any(node in names for names in known):
         raise ProblemError(404, f"there is no node {node[:80]!r}", field="id")
-
-
-async def lock_out_if_gone(node_context: Context, node: str) -> LockOut:
-    """Locks out a node that a drain has declared gone."""
-    if node_context.dispatcher.level() < TEAMS:
-        return {"locked": False, "certificate": None, "warnings": [OLDER_VOTERS]}
-    return await removals(node_context).lock_out(node)

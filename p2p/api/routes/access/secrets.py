@@ -14,7 +14,6 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel
 from coordination.jobs.validation import validated
 from coordination.responses import AsOf, says
-from p2p.access import confinement
 from p2p.access.secrets import SecretOwner, SecretRecord
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.bodies import read_object
@@ -85,8 +84,6 @@ async def put(request: web.Request) -> Json[SecretRecord]:
     except ValueError as error:
         raise InvalidInput("value", str(error)) from None
     secret = validated(SecretValue, body)
-    if secret.trusted_only:
-        confinement.check_voters(context(request).dispatcher, "that a secret is trusted-only")
     return answer(request, await context(request).secrets.put(owner, name, secret.value, secret.trusted_only))
 
 

@@ -33,7 +33,6 @@ from p2p.api.server.other_nodes import AT_ONCE, gather
 from p2p.api.server.policy import LOCAL, MEMBER, NODE, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.cluster.releases import voters_below
 from p2p.system import disk_space
 from p2p.system.tasks import spawn
 from p2p.worker.folders.job_folders import delete_attempts
@@ -169,9 +168,6 @@ async def delete(request: web.Request, body: JobsToClear) -> Json[DeletedJobFile
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
-    if dispatcher.level() < c.KEEPING:
-        older = ", ".join(voters_below(node_context.cluster, c.KEEPING)) or "unknown"
-        raise Refused(409, f"files of jobs can be deleted once every voter is upgraded; on an older release: {older}")
     await ownership.check_jobs(node_context, body.ids, field="ids")
     reason = f"requested by {CALLER.get().name or 'a user'}"
     found = await dispatcher.ask(lambda reader: {id: reader.files.targets(id) for id in body.ids})

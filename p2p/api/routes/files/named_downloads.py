@@ -1,8 +1,7 @@
 """``/download/{name}``: the content of a named version, for clients such as curl.
 
 A response that has all the bytes of its Content-Length is correct: the receiving node verifies every chunk, takes a
-missing or corrupt one from another node, and aborts the connection if no node has it. It stores nothing, and the other
-nodes may run any release.
+missing or corrupt one from another node, and aborts the connection if no node has it. It stores nothing.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ from p2p.api.routes.files.job_space import Freed, free_trees
 from p2p.api.routes.files.outputs import holders
 from p2p.api.routes.history import NODE
 from p2p.api.routes.jobs.queue import Nothing
-from p2p.api.server import older_releases, ownership
+from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, Json, Relayed, fresh, integer, operation, string
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
@@ -176,7 +176,7 @@ def _named(request: web.Request) -> tuple[str, int]:
         raise Refused(404, str(error), field="name") from None
 
 
-@routes.post("/files", Policy(MEMBER, check=older_releases.check_files))
+@routes.post("/files", Policy(MEMBER))
 @operation("putFiles", fresh(), body=NewFiles, example=EXAMPLE, problems=(409,))
 async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     """Registers an uploaded tree as the newest version of a name, unless it already is. A name belongs to the user
@@ -187,8 +187,6 @@ async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     await _check_there(node_context, body.root)
     if times_root := file_times.root_of(body.times):
         await _check_there(node_context, times_root)
-    if dispatcher.level() < c.FILES:
-        raise Refused(503, "a voter of an earlier version does not support named files; upgrade it first")
     if body.name.startswith(name_of("")):
         ownership.check_owner(f"the state of a training loop ({body.name})", None, field="name")
     if ownership.is_restricted() and await dispatcher.ask(lambda reader: reader.files.find(body.name, 0)) is None:

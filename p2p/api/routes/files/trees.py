@@ -17,8 +17,6 @@ from aiohttp import web
 
 from coordination.errors import Refused
 from coordination.http.link import BYTES
-from coordination.jobs import provenance
-from coordination.queue.commands import CONTINUED_COPIES, FILE_TIMES, PROJECTS, SNAPSHOTS
 from p2p.api.routes.files import archived
 from p2p.api.routes.files.tree_requests import (
     checked_size,
@@ -30,14 +28,12 @@ from p2p.api.routes.files.tree_requests import (
     root_of,
 )
 from p2p.api.routes.files.untrusted import check_deposited, check_reads
-from p2p.api.server import older_releases
 from p2p.api.server.bodies import check_query, query_int, query_text, read_raw
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.file_body import ObjectRange, send
 from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
-from p2p.cluster.releases import voters_below
 from p2p.filestore.backup.archive import BackupArchive
 from p2p.filestore.copying import bundles
 from p2p.filestore.fetching import priorities
@@ -53,6 +49,9 @@ from p2p.transfer.sparse_body import SPARSE, Span, head_of
 from p2p.transfer.tree import ROOT, Tree
 
 routes = Routes()
+
+# Without these keys in the response about a tree's copies, a client of 0.6.0 silently omits those fields and the times.
+_FOR_0_6_0 = {"job_fields": ["links", "not_sent", "git", "project", "continues"], "keeps_times": True}
 
 KEEP_SECONDS = 8.0
 LOOK_SECONDS, REFUSED_SECONDS = 0.05, 2.0
@@ -70,7 +69,7 @@ def _roots_of(request: web.Request) -> list[str]:
 # -- uploads -----------------------------------------------------------------------------------------------------------
 
 
-@routes.post("/trees", Policy(MEMBER, LOCAL, check=older_releases.check_files, audit="response", accepts_bytes=True))
+@routes.post("/trees", Policy(MEMBER, LOCAL, audit="response", accepts_bytes=True))
 async def begin(request: web.Request) -> web.Response:
     """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks. With
     ``"copying": true``, the node is still taking parts from its other files, and the client may repeat the request.
@@ -153,10 +152,9 @@ def _settle(arrival: IncomingTree) -> str:
 async def keep(request: web.Request) -> web.Response:
     """Replicates a tree to ?copies= nodes (by default `files.copies`), and reports it to the leader.
 
-    Responds within seconds with ``{"nodes", "wanted", "done", "refused", "job_fields"}``, and the client polls until
-    `done`. `refused` means that too few nodes accept a copy. `job_fields` lists the optional fields that every voter
-    accepts in a job with this `working_dir`. If there is one copy because the other nodes are away, `away` lists them.
-    ``keeps_times`` means that ``POST /files`` accepts `times`.
+    Responds within seconds with ``{"nodes", "wanted", "done", "refused"}``, and the client polls until `done`.
+    `refused` means that too few nodes accept a copy. If there is one copy because the other nodes are away, `away`
+    lists them.
     """
     check_query(request, "copies")
     return answer(request, await _replicate(context(request), root_of(request), _copies_of(request)))
@@ -182,12 +180,7 @@ async def _replicate(node_context: Context, root: str, copies: int) -> dict[str,
                     await asyncio.sleep(REFUSED_SECONDS if refused else LOOK_SECONDS)
     except TimeoutError:
         pass  # replication continues
-    fields = [] if voters_below(node_context.cluster, SNAPSHOTS) else ["links", "not_sent"]
-    fields += [] if voters_below(node_context.cluster, provenance.LEVEL) else ["git"]
-    fields += [] if voters_below(node_context.cluster, PROJECTS) else ["project"]
-    fields += [] if voters_below(node_context.cluster, CONTINUED_COPIES) else ["continues"]
-    response = {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields}
-    response["keeps_times"] = not voters_below(node_context.cluster, FILE_TIMES)
+    response = {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, **_FOR_0_6_0}
     away = sorted(files.targets.absent()) if len(nodes) < min(copies, 2) else []
     return response | {"away": away} if away else response
 

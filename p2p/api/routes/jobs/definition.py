@@ -10,17 +10,14 @@ from typing import Any
 from aiohttp import web
 from pydantic import Field, create_model
 
-from coordination.errors import InvalidInput, Refused
+from coordination.errors import InvalidInput
 from coordination.http.link import BYTES
 from coordination.jobs import kind_programs
-from coordination.jobs.features import upgrade_first
 from coordination.jobs.field_types import Root, StrictModel, Text, Whole
 from coordination.jobs.kinds import MAX_APPLIED_BYTES, Kinds
-from coordination.jobs.names import shortened_list
 from coordination.leader.definitions import history
 from coordination.leader.definitions.applying import DefinitionPlan, Revert
 from coordination.leader.definitions.history import DefinitionHistory
-from coordination.queue.commands import DEFINITIONS, HISTORY
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.bodies import read_model, read_raw
@@ -28,7 +25,6 @@ from p2p.api.server.context import Context, answer, context, idempotency_key
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.operation import KEY, TEXT, DeclaredAnswer, Header, Json, flag, integer, operation
 from p2p.api.server.policy import ADMIN, Policy, Routes
-from p2p.cluster.releases import voters_below
 from p2p.transfer.download import Unavailable
 
 routes = Routes()
@@ -66,18 +62,9 @@ class EarlierDefinition(StrictModel):
     version: Whole = Field(ge=1, le=MAX_VERSION, description="one of those that `GET /definition/history` lists")
 
 
-async def check_voters(request: web.Request) -> None:
-    """Raises Refused (409) during an upgrade. Also receives the body, so that a slow client keeps its deadline."""
+async def receive_body(request: web.Request) -> None:
+    """Receives the body before the request is forwarded, so that a slow client keeps its deadline."""
     await read_raw(request)
-    if older := voters_below(context(request).cluster, DEFINITIONS):
-        raise Refused(409, f"upgrade every voter first; these would use their own jobs.yaml: {shortened_list(older)}")
-
-
-async def check_voters_replace(request: web.Request) -> None:
-    """Like `check_voters`, for a return."""
-    await read_raw(request)
-    if older := voters_below(context(request).cluster, HISTORY):
-        raise Refused(409, upgrade_first("returning to an earlier definition", older))
 
 
 @routes.get("/definition", Policy(ADMIN))
@@ -110,7 +97,7 @@ async def versions(request: web.Request) -> Json[DefinitionHistory]:
 
 
 @routes.post(
-    "/definition", Policy(ADMIN, extra_seconds=UPLOAD_SECONDS, check=check_voters, audit="response", accepts_bytes=True)
+    "/definition", Policy(ADMIN, extra_seconds=UPLOAD_SECONDS, check=receive_body, audit="response", accepts_bytes=True)
 )
 @operation(
     "applyDefinition",
@@ -140,7 +127,7 @@ async def apply(request: web.Request) -> Json[DefinitionPlan]:
 
 @routes.post(
     "/definition/revert",
-    Policy(ADMIN, extra_seconds=UPLOAD_SECONDS, keyed=True, check=check_voters_replace, audit="response"),
+    Policy(ADMIN, extra_seconds=UPLOAD_SECONDS, keyed=True, check=receive_body, audit="response"),
 )
 @operation(
     "revertDefinition",
@@ -170,7 +157,7 @@ async def revert(request: web.Request, body: EarlierDefinition) -> Json[Definiti
     return answer(request, plan)
 
 
-@routes.delete("/definition", Policy(ADMIN, check=check_voters, audit="response"))
+@routes.delete("/definition", Policy(ADMIN, check=receive_body, audit="response"))
 @operation("resetDefinition", query=(DRY_RUN, REPLACE), body=Nothing, problems=(409,))
 async def reset(request: web.Request, body: Nothing) -> Json[DefinitionPlan]:
     """Deletes the applied definition, so that the leader's own jobs.yaml is in force again. The history keeps it."""

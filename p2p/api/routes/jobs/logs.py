@@ -229,7 +229,7 @@ async def _send_remote(
     """Sends the log of another node, or its stored copy. Returns None if the attempt is live on a node that is unknown
     here, unless the client named that node (`is_named`)."""
     node_context = context(request)
-    why = stored_logs.why_none(node_context, log.node, cut_off=log.live or log.lost or bool(wanted.offset))
+    why = stored_logs.why_none(cut_off=log.live or log.lost or bool(wanted.offset))
     if stored_logs.is_away(node_context, log.node):
         if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
             return await _send_copy(request, wanted, log, copy)
@@ -261,7 +261,7 @@ async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> we
             if not live:
                 if copy := await stored_logs.find(node_context, job, attempt, node):
                     return await _send_copy(request, wanted, log, copy)
-                why = stored_logs.why_none(node_context, node, cut_off=lost)
+                why = stored_logs.why_none(cut_off=lost)
                 detail = f"the logs of attempt {attempt} of job {job} are no longer kept on {node}, and {why}"
                 raise Refused(404, detail, field="attempt")
         elif not live and (copy := await stored_logs.longer_copy(node_context, job, attempt, (wanted.stream,))):

@@ -104,7 +104,7 @@ async def check_job_owner(request: web.Request, job_id: str) -> None:
 async def ask_its_node(
     node_context: Context, running: AttemptLocation, what: str, query: str = "", shape: Any = dict
 ) -> Any:
-    """Queries the attempt's node. Raises Refused (404) and Problem (503)."""
+    """Queries the attempt's node. Raises Problem (404, 503)."""
     assert running.node is not None
     path = f"/peer/{what}/{quote(running.job, safe='')}/{running.attempt}{query}"
     try:
@@ -112,10 +112,6 @@ async def ask_its_node(
         # A client connects to the attempt that the response names, which the node must not choose.
         return found | {key: value for key, value in running._asdict().items() if key in found}
     except PeerRefused as error:
-        if error.status == 404 and error.field is None:
-            raise Refused(
-                404, f"{running.node} runs an earlier release, which does not support this", field="id"
-            ) from None
         raise ProblemError(error.status, error.detail, field="id") from None
     except PeerUnreachable as error:
         raise ProblemError(503, f"the job's node {running.node} is unreachable: {error}", field="id") from None

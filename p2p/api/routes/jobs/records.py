@@ -33,7 +33,7 @@ from coordination.reads.job_names import NameSearch
 from coordination.reads.reader import MAX_PAGE
 from coordination.responses import AsOf
 from p2p.api.routes.jobs.submitted import digest_of, read_jobs
-from p2p.api.server import older_releases, owner_filter, ownership
+from p2p.api.server import new_fields, owner_filter, ownership
 from p2p.api.server.bodies import by_size, ids_in, read_raw
 from p2p.api.server.context import answer, context, idempotency_key
 from p2p.api.server.errors import problem_of
@@ -107,7 +107,7 @@ class Batch(StrictModel):
     jobs: list[JobSpec] = Field(min_length=1, max_length=MAX_BATCH_JOBS, description="the jobs, in order")
 
 
-@routes.post("/jobs", Policy(MEMBER, keyed=True, check=older_releases.check_jobs, audit="response"))
+@routes.post("/jobs", Policy(MEMBER, keyed=True, check=new_fields.check_jobs, audit="response"))
 @operation(
     "submit",
     {

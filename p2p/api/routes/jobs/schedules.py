@@ -13,7 +13,7 @@ from coordination.jobs.schedules import Schedule, ScheduleRecord
 from coordination.operation_results import Dropped, Schedules
 from coordination.responses import AsOf
 from p2p.api.routes.jobs.queue import Nothing
-from p2p.api.server import ownership
+from p2p.api.server import new_fields, ownership
 from p2p.api.server.bodies import read_object
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, Json, Link, fresh, operation
@@ -51,7 +51,7 @@ async def one(request: web.Request) -> Json[ScheduleRecord]:
     return answer(request, {**schedule, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/schedules", Policy(MEMBER))
+@routes.post("/schedules", Policy(MEMBER, check=new_fields.check_jobs))
 @operation(
     "putSchedule",
     fresh(),

@@ -12,13 +12,10 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from coordination.errors import Refused
-from coordination.queue.commands import KEEPING
 from coordination.queue.tables.logs import EMPTY, StoredLog
 from p2p.api.server.context import Context
 from p2p.api.server.errors import ProblemError
 from p2p.api.server.other_nodes import from_leader
-from p2p.cluster.peer_client import PeerRefused
-from p2p.cluster.releases import is_below, voters_below
 from p2p.filestore.fetching.tree_reader import TreeReader
 from p2p.filestore.storing.store import Missing
 from p2p.runner.stream import CapturedStream
@@ -39,10 +36,7 @@ async def recorded_here(node_context: Context, job: str, attempt: int) -> list[S
 
 async def recorded(node_context: Context, job: str, attempt: int) -> list[StoredLog]:
     """The copies of an attempt by rank, from the leader if there is one. Raises Refused (503)."""
-    try:
-        response = await from_leader(node_context, f"/peer/logs/{quote(job, safe='')}/{attempt}")
-    except PeerRefused:  # a leader of an earlier release
-        return []
+    response = await from_leader(node_context, f"/peer/logs/{quote(job, safe='')}/{attempt}")
     if response is None:
         return await recorded_here(node_context, job, attempt)
     return [StoredLog(*row) for row in response["logs"]]
@@ -77,13 +71,9 @@ async def longer_copy(node_context: Context, job: str, attempt: int, names: tupl
     return None
 
 
-def why_none(node_context: Context, node: str | None, *, cut_off: bool = False) -> str:
-    """Why the queue has no copy of what an attempt has written on this node. `cut_off` means that the attempt was
-    running when the node was last seen."""
-    if is_below(node_context.cluster, node, KEEPING):
-        return "no copy is stored, because that node's release does not store logs"
-    if voters := voters_below(node_context.cluster, KEEPING):
-        return f"no copy is stored, because logs are stored only after an upgrade of {', '.join(voters)}"
+def why_none(*, cut_off: bool = False) -> str:
+    """Why the queue has no copy of what an attempt has written. `cut_off` means that the attempt was running when its
+    node was last seen."""
     if cut_off:
         return "no copy was stored before contact with that node was lost"
     return "no copy is stored on another node"

@@ -12,7 +12,7 @@ from pydantic import Field
 
 from config import json_text
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.features import EXTERNAL, SECOND_RELEASE
+from coordination.jobs import features
 from coordination.jobs.field_types import Number, ShortWord, StrictModel, Text, Whole
 from coordination.jobs.validation import validated
 from coordination.leader.heartbeats import Beat
@@ -91,9 +91,10 @@ class ClaimBody(StrictModel):
     max_jobs: Whole = Field(1, ge=0, le=1_000, description="maximum number of jobs to claim")
     wait_seconds: Number = Field(0.0, ge=0, le=60, description="how long to wait for a job")
     features: list[ShortWord] = Field(
-        sorted(SECOND_RELEASE),
+        sorted(features.BASIC),
         max_length=256,
-        description="supported features; the worker gets no job that needs another, and none that has secrets",
+        description="those of the default's features that the worker supports; it gets no job that needs another, and "
+        "none that needs a node, such as one with secrets, an image or declared outputs",
     )
 
 
@@ -221,7 +222,8 @@ def _ms(seconds: float | None) -> int:
 async def claim(request: web.Request, body: ClaimBody) -> Json[Claimed]:
     """Claims jobs for a worker. Responds as soon as there is a job to run or cancel, or after `wait_seconds`."""
     dispatcher = context(request).dispatcher
-    free = replace(body.resources.offer(body.worker), features=frozenset([*body.features, EXTERNAL]) - {"secrets"})
+    supported = frozenset([*body.features, features.EXTERNAL]) - {features.NODE}
+    free = replace(body.resources.offer(body.worker), features=supported)
     total = body.capacity.offer(body.worker) if body.capacity else None
     dispatcher.placement.update_capacity(WorkerCapacity(free, total, body.max_jobs))
     jobs, notices = await dispatcher.placement.claim(

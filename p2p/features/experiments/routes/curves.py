@@ -212,7 +212,7 @@ async def _from_copy(
     try:
         copy = await stored_logs.find(node_context, job, attempt, node)
         if copy is None:
-            return stored_logs.why_none(node_context, node)
+            return stored_logs.why_none()
         found = await stored_logs.read_restored(
             node_context, job, copy, CURVES, lambda folder: progress_log.read(folder, None, wanted)
         )

@@ -214,14 +214,12 @@ def _delete(folder: Path) -> None:
 
 
 def _report_step(plan: JsonObject, text: str) -> None:
-    if "report_to" in plan:  # the join script of an earlier release does not report
-        join_script.Reporter(*plan["report_to"]).step(text)
+    join_script.Reporter(*plan["report_to"]).step(text)
 
 
 def _report_failure(plan: JsonObject, problem: str, output: Iterable[str] = ()) -> None:
     """Tells the cluster why a pool's node did not start, with the end of its output."""
-    if "report_to" in plan:
-        join_script.Reporter(*plan["report_to"]).failure(problem, "".join(output))
+    join_script.Reporter(*plan["report_to"]).failure(problem, "".join(output))
 
 
 @contextlib.contextmanager

@@ -72,7 +72,7 @@ class OddNodes:
         try:
             await self._peers.call("POST", address, "/peer/refused", {"nodes": refused}, seconds=TELL_SECONDS)
         except (PeerUnreachable, PeerRefused):
-            pass  # retried in the next iteration; a leader of an older release has no such endpoint
+            pass  # retried in the next iteration
 
 
 def open_hosts(

@@ -1,11 +1,10 @@
-"""A pool that is switched to untrusted machines after an upgrade."""
+"""A pool that is switched to untrusted machines."""
 
 import shlex
 
 import pytest
 
 from tests.support.nodes import NodeProcess, wait_until
-from tests.support.platforms import builds
 from tests.support.pools.pool_machines import ManualPool
 from tests.support.secured import TOKEN, log_of
 from tests.support.untrusted_nodes import node_with
@@ -23,11 +22,10 @@ def with_token(folder, name, *flags):
     return node
 
 
-def test_pool_of_an_older_release_keeps_its_machine_and_is_switched_for_new_ones(tmp_path, cache):
-    own, released = with_token(tmp_path, "n1"), builds.node_prefix(builds.THIRD_RELEASE, tmp_path / "released")
-    own.prefix = released
+def test_trusted_pool_keeps_its_machine_and_is_switched_for_new_ones(tmp_path, cache):
+    own = with_token(tmp_path, "n1")
     with own, ManualPool(tmp_path / "pool", own, cache, P2P_TOKEN=TOKEN) as pool:
-        assert pool.add().code == 0
+        assert pool.add(more=("--trusted",)).code == 0
         job = pool.submit(f"until [ -e {tmp_path}/go ]; do sleep 0.1; done; p2pctl nodes")
         first, command = pool.next_request()
         token = {"P2P-Join-Token": shlex.split(command)[-2]}
@@ -36,12 +34,8 @@ def test_pool_of_an_older_release_keeps_its_machine_and_is_switched_for_new_ones
         settings = plan["settings"] | {"resources": str(tmp_path / "resources.yaml")}
         settings |= {"advertise": "none", "host": "127.0.0.1"}  # as the join script does
         old = node_with(plan["cluster_token"], own, tmp_path / "old", first, **settings)
-        old.prefix = released
         with old:
             own.wait_for(job, "running")
-            own.kill()
-            own.prefix = []
-            own.start()
             assert pool.p2pctl("cluster", "confinement", "on").code == 0
             assert own.request("GET", "/pools")[1]["pools"][0]["trusted"]
 

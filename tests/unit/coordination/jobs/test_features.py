@@ -1,8 +1,7 @@
-"""A job is placed only on a worker that has the features it needs, and waits with a reason otherwise."""
+"""A node runs every job that its machine allows. An external worker gets only those that it supports."""
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -10,36 +9,31 @@ from typing import Any
 
 import pytest
 
-from coordination.alert_catalogue import as_alerts
-from coordination.errors import OutcomeUnknown, Refused
 from coordination.findings.checks import PendingJobs
-from coordination.jobs import features
-from coordination.jobs.declaration import Feature, declarations
-from coordination.jobs.features import FEATURES, FIRST_RELEASE, SECOND_RELEASE
-from coordination.jobs.job import JobSpec
-from coordination.jobs.requirements import Requires
+from coordination.jobs.features import BASIC, CURRENT, ENGINE, EXTERNAL, of_node
 from coordination.leader.job_secrets import NoSecrets, Wanted
-from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer
-from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import leading
 
 ROOT = "a" * 64
-EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
+DEFAULT_EXTERNAL = frozenset({*BASIC, EXTERNAL})
+# Each job is under the name that a leader of 0.6.0 requires of its worker.
+BASIC_JOBS: dict[str, dict[str, Any]] = {
     "files": {"working_dir": ROOT},
     "outputs": {"command": ["sh", "-c", 'date > "$P2P_OUTPUT_DIR/date"']},
     "checkpoint_files": {"command": ["sh", "-c", "ls ${P2P_CHECKPOINT_DIR}"]},
     "stdin": {"stdin": ""},
-    "cache": {"cache": True},
-    "metrics": {"metrics": "val=val loss ([0-9.]+)"},
-    "grids": {"command": ["echo", "{n}"], "grid": {"n": [1]}},
     "gpu_indexes": {"cuda_devices": "index"},
     "home_cwd": {"cwd": "~/project"},
     "job_commands": {"command": ["p2p-engine", "dask"]},
+}
+NODE_JOBS: dict[str, dict[str, Any]] = {
+    "cache": {"cache": True},
+    "metrics": {"metrics": "val=val loss ([0-9.]+)"},
     "home_program": {"command": ["~/venv/bin/python", "train.py"]},
     "secrets": {"secrets": ["HF_TOKEN"]},
     "trusted_only": {"trusted_only": True},
@@ -48,7 +42,6 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
     "stop_early": {"array": 1, "stop_early": "val"},
     "resume_with": {"resume_with": "--resume"},
-    "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
     "routes": {"requires": {"routes": "require"}},
     "job_sources": {"from": "source"},
     "publish_outputs": {"publish": "models/best"},
@@ -67,22 +60,12 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "interactive": {"interactive": True},
     "slurm": {"slurm": {"script": "#!/bin/sh\n"}},
 }
-WITHOUT_FEATURE = {
-    "command",  # its features depend on the text
-    "not_sent", "folder", "signal", "user", "lost_after_seconds",  # an older worker runs the job correctly without them
-    "piped_logs",  # an older worker gives it files, and `p2pctl run` reports a truncated one
-    "long_logs",  # an older worker keeps less, and `p2pctl run` reports what is missing
-    "project",  # an older worker reports no project tree, which `p2pctl run` mentions
-    "restart_crashes",  # only the leader reads it
-    "git", "rerun_of",  # these only describe the job
-    # Every release knows these.
-    "kind", "params", "requires", "priority", "group", "timeout_seconds", "max_attempts", "retry_backoff_seconds",
-    "depends_on", "unique_key", "not_before", "nodes", "env", "grace_seconds", "fence", "preemptible",
-    "no_retry_exit_codes", "array", "name",
-    "requires.gpus", "requires.gpu_memory_mb", "requires.gpu_model", "requires.gpu_share", "requires.cpus",
-    "requires.min_compute_capability", "requires.memory_mb", "requires.disk_mb", "requires.labels", "requires.node",
-    "requires.not_labels", "requires.anti_affinity",
-}  # fmt: skip
+PLAIN_JOBS: dict[str, dict[str, Any]] = {
+    "grids": {"command": ["echo", "{n}"], "grid": {"n": [1]}},
+    "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
+    "gang_key": {"env": {"A": "b"}, "cwd": "/srv", "folder": False, "signal": "group", "name": "plain"},
+}
+EXAMPLES = BASIC_JOBS | NODE_JOBS | PLAIN_JOBS
 
 
 class AcceptsAnySecret(NoSecrets):
@@ -95,7 +78,7 @@ class Leader(LeaderWithWorkers):
         bodies = [{"command": ["true"], **job} for job in jobs]
         return list((await self.dispatcher.submitter.submit(bodies, batch=True, key="", digest=""))["ids"])
 
-    async def claim(self, worker: str, has: frozenset[str]) -> list[str]:
+    async def claim(self, worker: str, has: frozenset[str] = CURRENT) -> list[str]:
         offer = Offer(node=worker, cpus=8, features=has)
         self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
         jobs, _ = await self.dispatcher.placement.claim(worker, wait_seconds=0)
@@ -124,9 +107,6 @@ class Leader(LeaderWithWorkers):
             (c.AttemptDone("source", 1, "n0", True, None, None, 0, True, 1, "exit", outputs=outputs),)
         )
 
-    def has_an_old_voter(self) -> None:
-        self.dispatcher.level, self.dispatcher.voters_below = lambda: 1, lambda level: ["n2"]
-
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
@@ -135,131 +115,75 @@ async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
         yield made
 
 
-def test_every_field_has_a_feature_or_works_on_every_release() -> None:
-    """If this fails, decide what a node must support for the new field: see docs/internals/queue.md."""
-    declared = declarations(JobSpec) | {f"requires.{name}": field for name, field in declarations(Requires).items()}
-    assert {name for name, field in declared.items() if field.feature is None} == WITHOUT_FEATURE
-
-
-def test_every_feature_has_an_example_and_a_level_that_separates_the_releases() -> None:
-    assert EXAMPLES.keys() == FEATURES.keys()
-    assert all(feature.level <= c.LEVEL for feature in FEATURES.values())
-    assert features.beyond(c.FILES, FEATURES) == sorted(FEATURES.keys() - SECOND_RELEASE)
-
-
-def test_a_feature_that_needs_the_runner_is_advertised_only_if_the_runner_has_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setitem(FEATURES, "nice", Feature("nice", "niceness", c.LEVEL, runner_field="nice"))
-    assert features.of_node({"argv", "nice"}) - features.of_node({"argv"}) == {"nice"}
-
-
-async def test_the_members_of_a_grid_run_on_every_release(leader: Leader) -> None:
-    (array,) = await leader.post(EXAMPLES["grids"])
-    assert await leader.claim("old", FIRST_RELEASE) == [f"{array}.1"]
-
-
-@pytest.mark.parametrize("name", [name for name in EXAMPLES if name != "grids"])
-async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: str) -> None:
+async def submitted(leader: Leader, name: str) -> str:
+    """Submits an example, and returns the id of its job or of its only member."""
     await leader.add_source()
-    job, plain = await leader.post(EXAMPLES[name], {})
+    (job,) = await leader.post(EXAMPLES[name])
     await leader.dispatcher.waiting.wake_due()
-    job += ".1" * ("array" in EXAMPLES[name])
-    others = frozenset(FEATURES) - {name}
-    if FEATURES[name].runner_field:  # only a build without the later features needs an upgrade for this one
-        others -= {*features.beyond(FEATURES[name].level - 1, FEATURES)}
-    assert await leader.claim("n1", others) == [plain]
-    assert await leader.claim("n2", others) == []
-    assert f"needs support for {FEATURES[name].description}; waits for an upgrade of n1, n2" in leader.why(job)
-    assert await leader.claim("n1", frozenset([*FEATURES, features.ENGINE])) == [job]
+    return job + ".1" * bool({"array", "grid"} & EXAMPLES[name].keys())
+
+
+@pytest.mark.parametrize("name", PLAIN_JOBS)
+async def test_external_worker_without_features_gets_a_plain_job(leader: Leader, name: str) -> None:
+    job = await submitted(leader, name)
+    assert await leader.claim("script", frozenset({EXTERNAL})) == [job]
+
+
+@pytest.mark.parametrize("name", BASIC)
+async def test_external_worker_gets_a_job_only_if_it_lists_its_feature(leader: Leader, name: str) -> None:
+    job = await submitted(leader, name)
+    assert await leader.claim("script", DEFAULT_EXTERNAL - {name}) == []
+    assert f"needs support for {BASIC[name]}; not offered by the external worker script" in leader.why(job)
+    assert await leader.claim("script", frozenset({EXTERNAL, name})) == [job]
+    assert leader.record(job)["attempt"] == 1
+
+
+@pytest.mark.parametrize("name", NODE_JOBS)
+async def test_job_with_another_field_waits_for_a_node(leader: Leader, name: str) -> None:
+    job = await submitted(leader, name)
+    (plain,) = await leader.post({})
+    assert await leader.claim("script", DEFAULT_EXTERNAL) == [plain]
+    assert await leader.claim("script", DEFAULT_EXTERNAL) == []
+    assert "needs a node; the external worker script cannot run it" in leader.why(job)
+    assert await leader.claim("n1", CURRENT | {ENGINE}) == [job]
     assert (leader.record(job)["attempt"], leader.record(job)["requires"]) == (1, EXAMPLES[name].get("requires", {}))
 
 
-@pytest.mark.parametrize("name", ["secrets", "images", "interactive"])
-async def test_an_upgraded_node_with_an_old_runner_is_not_reported_as_needing_an_upgrade(
-    leader: Leader, name: str
-) -> None:
-    (job,) = await leader.post(EXAMPLES[name])
-    assert await leader.claim("busy", features.of_node(()) | {features.ENGINE}) == []
-    assert await leader.claim("old", SECOND_RELEASE) == []
-    assert await leader.claim("script", frozenset(FEATURES) - {name} | {features.EXTERNAL}) == []
-    why = leader.why(job)
-    assert "waits for the old runner on busy to be replaced" in why
-    assert "waits for an upgrade of old (" in why and "not offered by the external worker script (" in why
-    assert as_alerts(work_alerts([leader.waiting(job)], [], workers=3)) == {}, "it fits once the node is idle"
+async def test_job_with_an_image_waits_for_an_engine(leader: Leader) -> None:
+    job = await submitted(leader, "images")
+    assert await leader.claim("n1") == []
+    assert "needs a container engine" in leader.why(job)
 
 
 async def test_jobs_that_differ_only_in_their_command_have_their_own_features(leader: Leader) -> None:
     first, _, third = await leader.post({}, EXAMPLES["outputs"], {})
-    assert await leader.claim("old", FIRST_RELEASE) == [first, third]
+    assert await leader.claim("script", frozenset({EXTERNAL})) == [first, third]
 
 
-async def test_a_gang_waits_until_enough_workers_have_its_feature(leader: Leader) -> None:
-    (gang,) = await leader.post({"nodes": 2, "stdin": "x"})
-    assert await asyncio.gather(leader.claim("old", FIRST_RELEASE), leader.claim("new", SECOND_RELEASE)) == [[], []]
-    assert "waits for an upgrade of old" in leader.why(gang)
-    (alert,) = as_alerts(work_alerts([leader.waiting(gang)], [], workers=2)).values()
-    assert alert.endswith(
-        "waits for an upgrade of old (fails on 1 of 2 nodes). Finish the upgrade: p2pctl fleet upgrade"
-    )
-
-
-async def test_a_job_from_an_older_leader_is_not_sent_to_a_worker_that_lacks_its_feature(leader: Leader) -> None:
-    leader.submit("a", spec=json.dumps({"command": ["true"], "working_dir": ROOT}).encode())
+async def test_job_whose_lane_lacks_its_feature_is_not_sent_to_an_external_worker(leader: Leader) -> None:
+    leader.submit("a", spec=json.dumps({"command": ["true"], "output_paths": ["out"]}).encode())
     for _ in range(3):
-        assert await leader.claim("old", FIRST_RELEASE) == []
+        assert await leader.claim("script", DEFAULT_EXTERNAL) == []
         await leader.turn()
     record = leader.record("a")
     assert (record["state"], record["attempt"], record["failed_attempts"]) == ("pending", 1, 0)
-    assert "waits for an upgrade of old" in leader.why("a")
-    assert await leader.claim("new", SECOND_RELEASE) == ["a"]
+    assert "the external worker script cannot run it" in leader.why("a")
+    assert await leader.claim("n1") == ["a"]
 
 
 async def test_only_the_unsupported_jobs_of_a_claim_are_held_back(leader: Leader) -> None:
     for id, fields in {"a": {}, "b": {"stdin": "x"}, "c": {"stdin": "x"}, "d": {}}.items():
         leader.submit(id, spec=json.dumps({"command": ["true"], **fields}).encode())
-    assert await leader.claim("old", FIRST_RELEASE) == ["a", "d"]
+    assert await leader.claim("script", frozenset({EXTERNAL})) == ["a", "d"]
+
+
+def test_node_advertises_every_name_that_a_leader_of_0_6_0_requires() -> None:
+    assert EXAMPLES.keys() <= of_node(has_current_runner=False)
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-async def test_a_field_that_an_older_leader_would_drop_is_rejected_while_it_votes(leader: Leader, name: str) -> None:
-    await leader.add_source()
-    leader.has_an_old_voter()
-    if not FEATURES[name].all_voters:
-        assert await leader.post(EXAMPLES[name])
-        return
-    with pytest.raises(Refused, match="still on an older release: n2") as refused:
-        await leader.post(EXAMPLES[name])
-    assert refused.value.status == 409
-
-
-async def test_a_result_with_outputs_is_not_recorded_without_them(leader: Leader) -> None:
-    leader.has_an_old_voter()
-    jobs = await leader.post({}, {})
-    await leader.claim("w", SECOND_RELEASE)
-    with_files, without = (c.AttemptDone(job, 1, "w", True, None, None, 0, True, 0, "exit") for job in jobs)
-    results = (with_files._replace(outputs=Outputs(ROOT, 5, 1).packed()), without)
-    with pytest.raises(OutcomeUnknown):
-        await leader.dispatcher.results.finish(results)
-    assert [leader.record(job)["state"] for job in jobs] == ["claimed", "completed"]
-    assert b"upgrade of n2" in (leader.dispatcher.leases.by_job[jobs[0]].progress or b"")
-    leader.dispatcher.level = lambda: c.LEVEL
-    await leader.dispatcher.results.finish(results)
-    assert [left["root"] for left in leader.record(jobs[0])["outputs"]] == [ROOT]
-
-
-async def test_a_job_that_completes_on_a_worker_without_outputs_gets_a_warning(leader: Leader) -> None:
-    (job,) = await leader.post({})
-    await leader.claim("old", FIRST_RELEASE)
-    await leader.dispatcher.results.finish((c.AttemptDone(job, 1, "old", True, None, None, 0, True, 0, "exit"),))
-    assert leader.record(job)["state"] == "completed"
-    assert "old runs an older release, which sets no $P2P_OUTPUT_DIR" in leader.record(job)["error"]
-
-
-def test_features_of_released_workers_are_inferred_from_their_claims() -> None:
-    offer = Offer(node="w", features=frozenset({"stdin", "of_a_later_build"}))
-    message = capacity_message(WorkerCapacity(offer, offer, 1))
-    assert "features" not in message["room"][0], "released leaders reject unknown fields there"
-    assert capacity_of(message).free.features == offer.features
-    assert capacity_of({"room": message["room"], "alone": [], "ports": []}).free.features == SECOND_RELEASE
-    assert capacity_of({"room": message["room"]}).free.features == FIRST_RELEASE
+async def test_lane_lists_only_what_nodes_of_0_6_0_have_and_keeps_the_traits(leader: Leader, name: str) -> None:
+    job = await submitted(leader, name)
+    listed = set(json.loads(leader.reader.stored.find(job).job.requires).get("features", ()))
+    assert listed <= {*EXAMPLES, "container_engine", "trusted"}
+    assert name in listed or name not in ("publish_outputs", "interactive", "services", "slurm")

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from coordination.errors import InvalidInput, Refused
-from coordination.jobs.features import FEATURES, needed_by
+from coordination.errors import InvalidInput
+from coordination.jobs.features import CURRENT, NODE, needed_by
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.rounds import WorkerCapacity
@@ -100,7 +100,7 @@ def test_invalid_outputs_are_rejected_with_the_reason(fields: dict[str, Any], me
 
 async def test_output_paths_reach_the_records_and_the_worker(leader: Leader) -> None:
     (array,) = await leader.post({"outputs": "out/{array_index}", "array": "4"})
-    offer = Offer(node="n1", cpus=8, features=frozenset(FEATURES))
+    offer = Offer(node="n1", cpus=8, features=CURRENT)
     leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
     (claimed,), _ = await leader.dispatcher.placement.claim("n1", wait_seconds=0)
     (described,) = (await leader.dispatcher.attempts.describe([(claimed["id"], 1)])).values()
@@ -120,19 +120,10 @@ async def test_the_job_of_a_schedule_has_its_outputs(leader: Leader) -> None:
     assert record["output_paths"] == ["out"]
 
 
-async def test_a_schedule_with_outputs_is_rejected_while_an_older_node_votes(leader: Leader) -> None:
-    scheduler, body = Scheduler(leader.dispatcher), {"cron": "@daily", "job": {"command": ["true"], "outputs": "out"}}
-    await scheduler.put("nightly", body)
-    leader.has_an_old_voter()
-    with pytest.raises(Refused, match="still on an older release: n2"):
-        await scheduler.put("other", body)
-    await scheduler.switch("nightly", enabled=False)
-
-
-def test_published_trees_in_a_record_do_not_need_snapshots() -> None:
+def test_published_trees_in_a_record_do_not_need_a_node() -> None:
     assert needed_by({"outputs": [{"root": ROOT}], "output_paths": []}) == frozenset()
-    assert needed_by({"outputs": "out"}) == needed_by({"output_paths": ["out"]}) == {"snapshots"}
-    assert needed_by({"snapshots": [{"attempt": 1}]}) == {"snapshots"}
+    assert needed_by({"output_paths": ["out"]}) == {NODE}
+    assert needed_by({"snapshots": [{"attempt": 1}]}) == {NODE}
 
 
 @pytest.mark.parametrize(

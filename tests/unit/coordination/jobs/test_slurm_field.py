@@ -10,7 +10,7 @@ import pytest
 from pydantic import ValidationError
 
 from coordination.jobs.compound_fields import SlurmBatch
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values.slurm import SubmittedScript
 from coordination.leader.rounds import WorkerCapacity
@@ -28,7 +28,7 @@ def test_api_and_runtime_agree_on_fields_and_defaults() -> None:
 
 async def test_worker_gets_the_script_unchanged_and_records_omit_it(leader: Leader) -> None:  # noqa: F811
     (array,) = await leader.post({"slurm": BATCH, "array": "7", "name": "n{array_index}"})
-    offer = Offer(node="w", cpus=8, features=frozenset(FEATURES))
+    offer = Offer(node="w", cpus=8, features=CURRENT)
     leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
     (job,), _ = await leader.dispatcher.placement.claim("w", wait_seconds=0)
     assert (job["name"], job["slurm"]) == ("n7", BATCH)

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Any
 
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.jobs.states import FINISHED
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, Exit
@@ -59,7 +59,7 @@ class Cluster(LeaderWithWorkers):
 
     def add_node(self, name: str, *, gpus: int = 0, cpus: float = 4) -> None:
         cards = tuple(GpuOffer(uuid=f"{name}-{n}", memory_mb=16_000, memory_free_mb=16_000) for n in range(gpus))
-        self.workers[name] = Worker(Offer(node=name, cpus=cpus, gpus=cards, features=frozenset(FEATURES)))
+        self.workers[name] = Worker(Offer(node=name, cpus=cpus, gpus=cards, features=CURRENT))
 
     async def post(self, *bodies: dict[str, Any], seconds: float = 1e9, **shared: Any) -> list[str]:
         """Submits the components of one job, or an ordinary job."""

@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 from coordination.job_warnings import UNPARSED_UUID
-from coordination.jobs.error_text import NO_INDEXES
 from coordination.leader.leases import LeaseVerdict
 from coordination.queue import commands as c
 from coordination.queue.retry import MAX_BACKOFF_MS
@@ -22,7 +21,7 @@ NODES = ("n1", "n2", "n3")
 UUIDS = f"exit code 1; {UNPARSED_UUID.prefix}it needs indexes"
 RESULTS = [
     *(("exit", code, "boom") for code in (1, 1, 1, 3, 127, 143, 200, -9, -11)),
-    *(("exit", 1, error) for error in ("TypeError: x", "ImportError: x", UUIDS, f"{UUIDS}, which {NO_INDEXES}")),
+    *(("exit", 1, error) for error in ("TypeError: x", "ImportError: x", UUIDS, f"{UUIDS}, which its node lacks")),
     *((cause, -9, "killed") for cause in ("hung", "memory_limit", "out_of_memory", "gpu_failed", "timeout")),
     *((cause, None, "stopped") for cause in ("preempted", "drained", "machine_restarted", "secret_missing")),
     ("cuda_oom", 1, "CUDA out of memory"),
@@ -92,7 +91,7 @@ def _ending(rng: random.Random) -> Ending:
 
 
 async def play(
-    leader: LeaderWithWorkers, id: str, seed: int, *, as_copy: bool = False, suspects: bool = True
+    leader: LeaderWithWorkers, id: str, seed: int, *, as_copy: bool = False
 ) -> AsyncIterator[tuple[Ending, Any, Any]]:
     """Yields each ending, with the job's record before and after it."""
     rng = random.Random(seed)
@@ -103,8 +102,7 @@ async def play(
         fields |= {"spec": json.dumps(spec).encode(), "requires": '{"cpus":1.0}', "max_attempts": 3}
     leader.submit(id, **fields)
     record = leader.reader.job(id, history=False)
-    drawn = [ending if suspects else ending._replace(suspects=()) for ending in endings(rng)]
-    for ending in [PORT_TAKEN, CACHE_MISS] * as_copy + drawn:
+    for ending in [PORT_TAKEN, CACHE_MISS] * as_copy + list(endings(rng)):
         if record["state"] == "waiting":
             leader.clock.advance(MAX_BACKOFF_MS)
             leader.apply(c.Wake(leader.clock.now, 1))
@@ -147,6 +145,9 @@ async def _fail(leader: LeaderWithWorkers, id: str, ending: Ending, started_ms: 
     done = c.AttemptDone(
         id, attempt, ending.node, False, None, ending.error, ending.exit_code, retryable, started_ms, ending.cause
     )
+    if ending.error.startswith(UUIDS):
+        warning = UNPARSED_UUID("it needs indexes", node_lacks_indexes=ending.error != UUIDS)
+        done = done._replace(error="exit code 1").with_warning(warning)
     if ending.suspects:
         done = done._replace(details={"warnings": [known.warning("a sign") for known in ending.suspects]})
     checkpoint = b"[%d]" % attempt if ending.saves == "in the result" else None

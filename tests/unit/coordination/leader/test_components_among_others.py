@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.leader import attempt_ends
 from coordination.leader.components import admission
 from coordination.queue import commands as c
@@ -51,7 +51,7 @@ async def test_copy_is_replaced_beside_a_learner_whose_hint_no_gpu_satisfies(clu
 
 async def test_hint_is_ignored_if_the_only_larger_gpu_is_needed_by_another_component(cluster: Cluster) -> None:
     large = GpuOffer(uuid="large", memory_mb=80_000, memory_free_mb=80_000)
-    cluster.workers["large"] = Worker(Offer(node="large", cpus=4, gpus=(large,), features=frozenset(FEATURES)))
+    cluster.workers["large"] = Worker(Offer(node="large", cpus=4, gpus=(large,), features=CURRENT))
     cluster.add_node("small", gpus=1)
     ids = await started(cluster, component("learner", gpus=1, requires={"node": "large"}), component("player", gpus=1))
     await run_out_of_gpu_memory(cluster, ids[1])

@@ -115,13 +115,6 @@ async def test_memory_limit_is_retried_only_after_saved_work(job, snapshot, expe
     assert await job.attempt(snapshot, cause="memory_limit", code=-9) == (expected, A)
 
 
-async def test_older_voters_get_no_doubtful_exit_and_no_fallback(job, monkeypatch):
-    monkeypatch.setattr(job.dispatcher, "level", lambda: c.RANKING - 1)
-    job.add(**RUN)
-    assert await job.attempt(state(A, 1), state(B, 2, **OVERDUE), state(C, 3, ending=FAILED, **DOUBT)) == ("pending", B)
-    assert await job.attempt() == ("failed", B)
-
-
 async def test_overdue_save_falls_back_to_the_undoubted_one_and_not_to_its_later_half(job):
     job.add(**RUN)
     assert await job.attempt(state(A, 1), state(B, 2, **OVERDUE), state(C, 3, ending=FAILED, **DOUBT)) == ("pending", B)

@@ -10,20 +10,15 @@ import msgpack
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs.kinds import Kinds
 from coordination.leader import attempt_ends
-from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue import origins
 from coordination.reads import notifications
-from tests.support.platforms.builds import FIFTH_RELEASE, unpack
-from tests.support.repository import ROOT
-from tests.unit.coordination.drive import Queue
 from tests.unit.coordination.leader import test_following as following
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_components import started
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.queue.test_earlier_builds import APPLY, applied
+from tests.unit.coordination.queue.test_earlier_builds import APPLY
 
 CLIENTS = component("clients", count=3, needs=["server"])
 SERVER = component("server", gpus=1, ports=[9999])
@@ -201,48 +196,6 @@ async def test_copy_on_an_untrusted_node_confines_the_whole_job(cluster):
     assert await following.told(cluster, learner, "games") == [1]
     await cluster.exit(f"{job}.0", 0)
     assert origins.left_untrusted_files(cluster.reader._execute, f"{job}.0")
-
-
-async def test_submission_is_rejected_while_a_voter_is_older(cluster):
-    cluster.dispatcher.level = lambda: c.FIRST_COPIES - 1
-    cluster.dispatcher.voters_below = lambda level: ["n3"]
-    with pytest.raises(Refused, match=r"copies of the first component .* older release: n3") as refused:
-        await cluster.post(CLIENTS, SERVER)
-    assert refused.value.status == 409
-    assert await cluster.post(SERVER, CLIENTS)
-
-
-@pytest.mark.system
-async def test_release_agrees_on_its_own_jobs_and_its_queue_takes_copies_after_the_upgrade(tmp_path):
-    now = Queue().now
-    submission = Submission(Kinds({}, {}), now, batch=True)
-    submission.add_all([SERVER, CLIENTS | {"component": CLIENTS["component"] | {"of": "#0"}}])
-    jobs, _ = submission.finish()
-    server, clients = (job.id for job in jobs)
-    claim = c.Claim(now, "w1", (c.Pick(1, None), c.Pick(3, None)), origins=True)
-    failure = c.Finish(now, (c.AttemptDone(f"{clients}.0", 1, "w1", False, None, "boom", 1, False, 1, "exit"),))
-    untrusted = c.ChangeAccess(now, (c.AccessChange("untrusted_node", "w1", '{"digest":"0"}', None),))
-    retries = [c.Retry(now, id) for id in (clients, f"{clients}.0", server)]
-    commands = [untrusted, c.Submit(now, jobs, "", ""), claim, failure, *retries]
-    commands += [c.Cancel(now, (clients,), "by hand"), *retries]
-    entries = [(index, 1, c.encode(command, c.RANKING - 1)) for index, command in enumerate(commands, 1)]
-    path = str(tmp_path / "state.db")
-    results, tables = written_by_release(unpack(FIFTH_RELEASE, tmp_path / "build"), path, entries)
-    our_results, our_tables = applied(ROOT, entries, at_once=3)
-    assert results == tuple(
-        (answer.replace(", repeated_for=(), windows=None", ""), events) for answer, events in our_results
-    )
-    assert tables.items() <= our_tables.items()
-
-    async with leading(Cluster(path)) as upgraded:
-        upgraded.add_node("a", gpus=1)
-        upgraded.add_node("b", gpus=1)
-        await upgraded.run_for(8)
-        assert upgraded.states(server, clients) == ["running", "running"]
-        await upgraded.exit(server, 0)
-        ids = await upgraded.post(CLIENTS, SERVER, seconds=2)
-        await upgraded.run_for(20)
-        assert upgraded.states(server, clients, *ids) == ["completed", "cancelled"] * 2
 
 
 def written_by_release(release, path, entries):

@@ -89,19 +89,6 @@ async def test_batch_with_a_job_that_exceeds_its_quota_is_rejected(team: Team) -
     assert not team.state.unfinished_total
 
 
-async def test_lanes_name_no_user_while_a_voter_is_older(team: Team) -> None:
-    def lanes() -> list[str | None]:
-        return [json.loads(lane.requires).get("user") for lane in team.state.lanes.changed(1).lanes]
-
-    team.dispatcher.level = lambda: c.TEAMS - 1
-    await team.send("ann", {})
-    await team.send("bob", {})
-    assert lanes() == [None]
-    team.dispatcher.level = lambda: c.TEAMS
-    await team.send("bob", {})
-    assert lanes() == [None, "bob"]
-
-
 @pytest.mark.parametrize(("over_quota", "is_healthy"), [(5_000, True), (4_999, False)])
 def test_jobs_over_quota_raise_no_alert_about_a_stalled_queue(over_quota: int, is_healthy: bool) -> None:
     times: dict[str, Any] = dict.fromkeys(("since_completion", "since_pending", "depth_over_for"), 1e6)

@@ -9,7 +9,6 @@ import pytest
 from coordination.leader.components import readiness
 from coordination.leader.components.readiness import DIRECT, DOWN, FORWARD, NEARBY, SETTLE_MS, SILENT_MS, UNKNOWN
 from coordination.leader.leases import ComponentReport
-from coordination.queue import commands as c
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_new_leader import leading
 
@@ -247,14 +246,12 @@ async def test_client_restarts_once_for_each_power_cut_of_its_server(job):
     assert await replace_learner(job) == 3
 
 
-@pytest.mark.parametrize("doubt", ["was let start", "new leader", "older voter"])
+@pytest.mark.parametrize("doubt", ["was let start", "new leader"])
 async def test_claimed_client_restarts_unless_the_journal_can_say_that_it_waited(job, doubt):
     await interrupt_player(job)
     if doubt == "was let start":
         await job.listens(PORT)
         assert not (await job.asks(runs=False)).waits
-    elif doubt == "new leader":
-        await job.cluster.change_leader()
     else:
-        job.cluster.dispatcher.level = lambda: c.WAITING_COPIES - 1
+        await job.cluster.change_leader()
     assert await replace_learner(job) == 3

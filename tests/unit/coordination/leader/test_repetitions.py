@@ -124,12 +124,6 @@ async def test_repetition_keeps_the_snapshot_and_its_fallback(job):
     assert job.restores[0] == A
 
 
-def test_repetition_renews_the_attempts_while_a_voter_is_older():
-    ruling = c.Ruling("a", 1, "n1", renews=True, keeps_count=True)
-    (older,) = c.decode(c.encode(c.Finish(0, (), rulings=(ruling,)), c.KEPT_COUNTS - 1)).rulings
-    assert older == ruling._replace(keeps_count=False)
-
-
 @pytest.mark.parametrize(("attempt", "reason"), [(1, "retry: after_pause"), (0, "retry: exit")])
 async def test_gang_is_repeated_for_the_pause_of_another_rank(job, attempt, reason):
     job.add(nodes=2)

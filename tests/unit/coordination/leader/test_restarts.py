@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, StopNotice
 from coordination.leader.rounds import WorkerCapacity
@@ -23,7 +23,7 @@ from tests.unit.coordination.jobs.test_features import ROOT, Leader
 from tests.unit.coordination.leader.test_new_leader import LEASE, leading
 
 SERVICE, INTERACTIVE = {"service": True, "name": "web"}, {"interactive": True}
-ALL, DAY = frozenset(FEATURES), 86_400_000
+ALL, DAY = CURRENT, 86_400_000
 
 
 class Restarting(Leader):

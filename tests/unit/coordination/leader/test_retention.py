@@ -8,7 +8,6 @@ import pytest
 
 from config.settings import QueueSettings
 from coordination.alerts import AlertBook
-from coordination.errors import Refused
 from coordination.events import EventBus
 from coordination.leader import file_expiry, retention
 from coordination.leader.file_expiry import FileExpiry
@@ -66,7 +65,6 @@ class Leader(LocalLeader):
 async def leader(tmp_path, monkeypatch):
     monkeypatch.setattr(file_expiry, "REPORT_SECONDS", 0)
     async with leading(Leader(str(tmp_path / "queue.db"))) as leader:
-        leader.dispatcher.level = lambda: c.LEVEL
         yield leader
 
 
@@ -106,17 +104,6 @@ async def test_spared_jobs_are_not_read_in_every_pass(leader, monkeypatch):
     leader.before_reading = lambda: reads.append(1)
     await leader.prune()
     assert len(reads) == 2
-
-
-async def test_results_stay_while_a_voter_runs_an_older_release(leader):
-    leader.run("short")
-    leader.run("model", 5)
-    leader.dispatcher.level = lambda: c.FILES
-    leader.clock.advance(21 * DAY)
-    await leader.prune()
-    assert leader.known("short", "model") == ["model"]
-    with pytest.raises(Refused, match="upgrade"):
-        await leader.mark(PIN, "model")
 
 
 async def test_purge_skips_pinned_jobs(leader):

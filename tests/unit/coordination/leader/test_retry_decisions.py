@@ -214,9 +214,8 @@ async def test_gang_that_cannot_parse_uuids_is_switched_unless_its_author_has_de
 ) -> None:
     leader.submit("a", **{"requires": '{"nodes":2}', **job})
     leader.give("a", "n1", "n2")
-    done = c.AttemptDone(
-        "a", 1, "n2", False, None, f"exit code 1; {UNPARSED_UUID.prefix}it needs indexes", 1, True, 0, "exit"
-    )
+    done = c.AttemptDone("a", 1, "n2", False, None, "exit code 1", 1, True, 0, "exit")
+    done = done.with_warning(UNPARSED_UUID("it needs indexes"))
     assert await leader.dispatcher.results.finish((done,)) == [None]
     assert leader.reader.job("a")["reason"] == reason
 

@@ -35,8 +35,7 @@ def test_documented_rules_match_the_code() -> None:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("level", [c.LEVEL, c.RULINGS - 1], ids=["current voters", "voters without rulings"])
-async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: int) -> None:
+async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     decided: list[tuple[AttemptFailure, RetryDecision]] = []
 
     def recording(failure: AttemptFailure) -> RetryDecision:
@@ -50,24 +49,18 @@ async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(attempt_ends, "decide", recording)
     monkeypatch.setattr(attempt_ends, "needed_is_down", needed_is_down)
     async with leading(LeaderWithWorkers(str(tmp_path / "state.db"))) as leader:
-        monkeypatch.setattr(leader.dispatcher.results._leader, "level", lambda: level)
-        for seed in range(JOBS + COPIES * (level == c.LEVEL)):
-            async for ending, before, after in play(
-                leader, f"j{seed}", seed, as_copy=seed >= JOBS, suspects=level == c.LEVEL
-            ):
+        for seed in range(JOBS + COPIES):
+            async for ending, before, after in play(leader, f"j{seed}", seed, as_copy=seed >= JOBS):
                 failure, decision = decided[-1]
-                if decision.ruling.is_unspent and level < c.RULINGS:
-                    continue  # only a ruling can release such an attempt
                 context = f"seed {seed}: {ending}, {decision}"
                 assert (after["state"] != "failed") == decision.is_retried, context
                 if OUTCOMES[decision.rule] is RetryOutcome.REPEATS:
                     check_repetition(failure, decision, context)
                 if not failure.policy.is_service:  # its count and backoff depend on how long it ran
                     check_count(decision, before, after, context)
-                    if decision.is_retried and level >= c.RULINGS:
+                    if decision.is_retried:
                         check_next_attempt(decision, before, after, context)
-    if level >= c.RULINGS:
-        assert {decision.rule for _, decision in decided} == OUTCOMES.keys()
+    assert {decision.rule for _, decision in decided} == OUTCOMES.keys()
 
 
 def check_repetition(failure: AttemptFailure, decision: RetryDecision, context: str) -> None:

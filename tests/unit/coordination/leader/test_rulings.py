@@ -59,8 +59,9 @@ class Leader(LeaderWithWorkers):
         packed = Snapshot(Outputs(ROOT, 1, 1), resumes=True, saved_after_ms=after_ms, **more).packed()
         self.apply(c.KeepSnapshots(self.clock.now, (c.JobSnapshot("a", self.attempts["a"], 0, (packed,)),)))
 
-    async def fail(self, cause: str = "exit", code: int | None = 1, error: str = "boom") -> Any:
+    async def fail(self, cause: str = "exit", code: int | None = 1, error: str = "boom", warning: Any = None) -> Any:
         done = c.AttemptDone("a", self.attempts["a"], "n1", False, None, error, code, True, 1, cause)
+        done = done.with_warning(warning) if warning else done
         assert await self.dispatcher.results.finish((done,)) == [None]
         await asyncio.sleep(0)
         return self.reader.job("a")
@@ -259,7 +260,7 @@ async def test_gang_member_that_fails_before_the_gpu_fault_of_another_shows(
     assert (record["reason"], record["failed_attempts"]) == expected
 
 
-async def test_job_of_an_earlier_release_keeps_its_limit_and_backoff(leader: Leader) -> None:
+async def test_job_that_was_stored_without_its_choices_keeps_its_limit_and_backoff(leader: Leader) -> None:
     leader.submit("a", max_attempts=3, backoff_ms=10_000)
     await leader.start("n1")
     leader.save()
@@ -273,17 +274,13 @@ def test_rerun_keeps_what_was_given(body: dict[str, Any]) -> None:
     assert json.loads(again.spec)["given"] == json.loads(job_of(**body).spec)["given"]
 
 
-@pytest.mark.parametrize(
-    ("how", "state", "hints"),
-    [("it gets with --cuda-devices index", "pending", {}),
-     ("--cuda-devices index cannot give it here", "waiting", {"avoid": ["n1"]})],
-)  # fmt: skip
+@pytest.mark.parametrize(("lacks", "state", "hints"), [(False, "pending", {}), (True, "waiting", {"avoid": ["n1"]})])
 async def test_job_that_needs_indexes_is_retried_immediately_on_a_node_that_has_them(
-    leader: Leader, how: str, state: str, hints: dict[str, Any]
+    leader: Leader, lacks: bool, state: str, hints: dict[str, Any]
 ) -> None:
     leader.add()
     await leader.start("n1")
-    record = await leader.fail(error=f"exit code 1; {UNPARSED_UUID.prefix}it needs indexes, which {how}")
+    record = await leader.fail(warning=UNPARSED_UUID("it needs indexes", node_lacks_indexes=lacks))
     assert (record["reason"], record["state"], record["placement_hints"] or {}) == ("retry: gpu_uuids", state, hints)
 
 
@@ -328,7 +325,7 @@ async def test_warning_about_an_interrupted_save_lasts_until_the_next_attempt_sa
     leader.add()
     await leader.start("n1")
     leader.save()
-    await leader.fail(error=f"exit code 1; {SAVE_INTERRUPTED.prefix}last.pt was open")
+    await leader.fail(warning=SAVE_INTERRUPTED("last.pt was open"))
     await leader.start("n1")
     assert outcome.warnings(leader.reader.job("a")) == [f"{SAVE_INTERRUPTED.prefix}last.pt was open"]
     leader.save()

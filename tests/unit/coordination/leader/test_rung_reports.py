@@ -52,12 +52,6 @@ async def test_contradicted_default_stops_nothing_and_warns(leader, rule, curves
     assert (found, [why in warning for warning in array["warnings"]]) == (stopped, [True] if why else [])
 
 
-def test_voters_of_an_earlier_release_get_the_entry_that_they_know():
-    old = c.ReachRungs(1, (c.Rung(2, 0.5),), "a.1", 1, "val", False, 3)
-    new = c.ReachRungs(1, (c.Rung(2, 0.5),), "a.1", 1, "val", False, 3, True, 0.5)
-    assert (c.decode(c.encode(new)), c.encode(new, c.RESUMING - 1)) == (new, c.encode(old))
-
-
 async def test_invalid_trend_is_not_journaled(leader):
     with pytest.raises(Refused, match="from -1 to 1"):
         await leader.dispatcher.reports.reach_rungs("a.1", 1, [], "up")

@@ -7,22 +7,24 @@ from dataclasses import replace
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs.features import STOP_SIGNALS
+from coordination.jobs.features import CURRENT, EXTERNAL
 from coordination.leader import stop_signals
 from tests.unit.coordination.leader.components_cluster import component
 from tests.unit.coordination.leader.test_components_among_others import cluster  # noqa: F401
 
 
-async def test_signal_needs_a_new_worker_and_outlasts_the_leader(cluster):  # noqa: F811
+async def test_signal_needs_a_node_and_outlasts_the_leader(cluster):  # noqa: F811
     cluster.add_node("n")
     first, _ = await cluster.post(component("learner"), component("players", count=2))
     (other,) = await cluster.post({"command": ["run"]})
     await cluster.run_for(5)
-    with pytest.raises(Refused, match="older release"):
+    worker = cluster.workers["n"]
+    worker.total = replace(worker.total, features=frozenset({EXTERNAL}))
+    await cluster.run_for(1)
+    with pytest.raises(Refused, match="external worker"):
         await stop_signals.note(cluster.dispatcher, first, "INT")
 
-    worker = cluster.workers["n"]
-    worker.total = replace(worker.total, features=worker.total.features | {STOP_SIGNALS})
+    worker.total = replace(worker.total, features=CURRENT)
     await cluster.run_for(1)
     await stop_signals.note(cluster.dispatcher, first, "INT")
     await cluster.dispatcher.operator.cancel([first], "operator", key="")

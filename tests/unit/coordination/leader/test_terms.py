@@ -298,9 +298,7 @@ def test_reader_reopens_the_file_after_a_snapshot_replaces_it(tmp_path: Path) ->
     state.close()
 
 
-@pytest.mark.parametrize("level", [c.LEVEL, 4], ids=["now", "while a voter of an earlier build applies it"])
-async def test_release_in_progress_skips_jobs_that_are_not_in_progress(leader: LocalLeader, level: int) -> None:
+async def test_release_in_progress_skips_jobs_that_are_not_in_progress(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
-    leader.dispatcher.level = lambda: level
     assert await leader.dispatcher.release_in_progress(["a"], "stuck") == ["a"]
     assert await leader.dispatcher.release_in_progress(["a"], "stuck") == []

@@ -12,7 +12,7 @@ import apsw
 import pytest
 
 from coordination import job_warnings
-from coordination.job_warnings import CATALOGUE, JobWarning, Trait, WarningKind
+from coordination.job_warnings import CATALOGUE, JobWarning, WarningKind
 from coordination.jobs import error_text, outcome
 from coordination.leader.failure_signs import details_of
 from coordination.queue import commands as c
@@ -98,34 +98,6 @@ async def test_output_that_imitates_a_warning_is_part_of_the_failure(leader: Lea
     leader.give("a", "n1")
     record = await report(leader, result("a", "n1", failure))
     assert (record["reason"], record["warnings"], outcome.cause(record)) == ("retry: exit", [], failure)
-
-
-async def test_released_client_finds_the_same_parts_in_the_error(leader: LeaderWithWorkers) -> None:
-    warnings = [
-        DROPPED,
-        job_warnings.FILES_LEFT_OUT("without 'b'"),
-        job_warnings.BEST_REPLACED("'best.pt' was replaced"),
-    ]
-    leader.submit("a", no_retry="1")
-    leader.give("a", "n1")
-    record = await report(leader, result("a", "n1", "exit code 1: x", *warnings))
-    assert (record["warning_details"], record["failure"]) == (warnings, "exit code 1: x")
-    older: Any = {"state": "failed", "error": record["error"], "restart_crashes": False}
-    assert (outcome.cause(older), outcome.warnings(older)) == (outcome.cause(record), record["warnings"])
-    for either in (record, older):
-        assert outcome.cause(outcome.without_listed_exit_code(either)) == "exit code 1: x" != outcome.cause(either)
-
-
-async def test_older_worker_and_older_voters_get_codes_from_the_text(leader: LeaderWithWorkers) -> None:
-    leader.give("worker", "n1")
-    leader.give("voter", "n1")
-    await report(leader, result("worker", "n1", None, DROPPED)._replace(details=None))
-    entry = c.encode(c.Finish(T0, (result("voter", "n1", None, DROPPED),)), c.WARNINGS - 1)
-    assert b"some_outputs_dropped" not in entry
-    leader.apply(c.decode(entry))
-    for job in ("worker", "voter"):
-        (warning,) = leader.reader.job(job)["warning_details"]
-        assert warning == DROPPED | {"fields": {}} and job_warnings.has(warning, Trait.DROPS_RESULTS)
 
 
 async def test_codes_do_not_outlive_their_error(leader: LeaderWithWorkers) -> None:

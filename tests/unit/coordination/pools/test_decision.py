@@ -52,6 +52,26 @@ def test_a_new_leader_requests_nothing_until_it_knows_its_workers():
     assert not requested([pool()], [jobs()], knows_workers=False)
 
 
+def test_machine_of_the_previous_release_is_replaced_and_released_when_it_is_idle():
+    leader = Leader(pool(idle_seconds=60))
+    old = leader.ready_machine()
+    leader.facts.nodes[old] = NodeFacts(is_present=True, is_outdated=True)
+    assert len(leader.turn(backlog=[jobs()], rooms={}).request) == 1
+    assert not leader.turn(61).request
+    assert leader.state(old) is MachineState.LEAVING and not leader.facts.pools["a"].failures
+
+
+def test_pool_whose_machines_join_with_the_previous_release_stops_renting():
+    leader, rented = Leader(pool()), 0
+    for _ in range(200):
+        for name in leader.turn(300, backlog=[jobs()]).request:
+            rented += 1
+            leader.listed[name] = Listed()
+            leader.facts.nodes[name] = NodeFacts(is_present=True, is_outdated=True, is_safe_to_stop=True)
+    assert leader.facts.pools["a"].paused and rented < 10
+    assert "joined with release 0.6.0" in leader.facts.pools["a"].losses.reasons[0]
+
+
 def test_machines_that_are_coming_count_as_capacity():
     leader = Leader(pool())
     leader.queued_machine()

@@ -49,21 +49,6 @@ def test_checkpoint_of_a_superseded_attempt_is_ignored(queue: Queue) -> None:
     assert queue.column("a", "checkpoint") == b"1"
 
 
-async def test_nothing_is_journaled_that_a_voter_of_an_earlier_build_could_not_read(tmp_path: Path) -> None:
-    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await leader.dispatcher.begin_term()
-    leader.give("a", "w")
-    before = leader.state.applied_index
-    leader.dispatcher.level = lambda: 1
-    with pytest.raises(Refused):
-        await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, b"1"),))
-    assert leader.state.applied_index == before
-    leader.dispatcher.level = lambda: 2
-    await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, b"1"),))
-    assert leader.reader.job("a")["checkpoint"] == 1  # type: ignore[index]
-    leader.close()
-
-
 # -- gangs and abandoned attempts --------------------------------------------------------------------------------------
 
 

@@ -11,13 +11,14 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import fields
 from typing import Any, NamedTuple
 
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import BASIC, NODE, OF_MACHINE
 from coordination.jobs.lane import HINTS
 from coordination.scheduling.candidates import CandidateNode, Candidates
 from coordination.scheduling.fit import GpuOffer, Need, Offer, PlannedGpu, PlannedNode, without_hints
 from coordination.scheduling.planner import Key, Lane, LaneTurn, Planner, TurnKind, _Round
 from coordination.scheduling.running_usage import NEVER, RunningAttempt, RunningUsage
 
+FEATURES = (*BASIC, *OF_MACHINE, NODE)
 NAMES = ("n0", "n1", "n2", "n3")
 A100, A100_80, RTX, T4 = "NVIDIA A100-SXM4-40GB", "NVIDIA A100 80GB PCIe", "NVIDIA GeForce RTX 4090", "Tesla T4"
 CARDS = {A100: ("8.0", 40_000), A100_80: ("8.0", 80_000), RTX: ("8.9", 24_000), T4: ("7.5", 16_000)}
@@ -93,7 +94,7 @@ def random_requires(dice: random.Random, among: Sequence[str] = tuple(FIELDS)) -
     if requires.get("node") in requires.get("not_nodes", ()):  # rejected at submission
         del requires["not_nodes"]
     if "avoid" in requires and "features" in among and dice.random() < 0.25:
-        requires["features"] = ["services"]
+        requires["features"] = ["services", NODE]
     if "gpu_share" in requires:
         requires["gpus"] = 1
     elif any("gpu" in name or "capability" in name for name in names):
@@ -123,7 +124,7 @@ def random_offer(dice: random.Random, name: str) -> Offer:
         disk_mb=dice.choice([300, 500, 1_000]),
         gpus=gpus,
         labels={"zone": dice.choice("ab"), "spot": dice.choice(["yes", "no"]), "disk": dice.choice(["ssd", "hdd"])},
-        features=frozenset(name for name in FEATURES if dice.random() < 0.7),
+        features=frozenset(name for name in (*FEATURES, "services") if dice.random() < 0.7),
     )
 
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from coordination.jobs.features import CURRENT
 from coordination.jobs.requirements import Requires
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer, PlannedNode, take, with_defaults
@@ -35,10 +36,8 @@ class Cluster(Workers):
         self.dispatcher.placement._policy = PlanPolicy(reservations=0, preempt_gap=101)  # no capacity is held back
         self.dice = random.Random(seed)
         offers = [random_offer(self.dice, name) for name in NAMES]
-        # A submitted job needs these features if it has the fields, which the brute force does not model.
-        self.offers = {
-            offer.node: replace(offer, features=offer.features | {"not_nodes", "routes"}) for offer in offers
-        }
+        # The brute force does not model which workers are nodes, and of which release.
+        self.offers = {offer.node: replace(offer, features=offer.features | CURRENT) for offer in offers}
         self.shapes = [random_requires(self.dice, sorted(Requires.model_fields)) for _ in range(12)]
         self.pending: dict[str, dict[str, Any]] = {}
         self.running: dict[str, dict[str, dict[str, Any]]] = {name: {} for name in NAMES}

@@ -76,7 +76,7 @@ def test_gang_gets_the_best_nodes_that_all_connect(names, size, members):
     assert cluster.settle() == {gang: members}
 
 
-def test_node_of_an_older_release_is_placed_without_a_measurement():
+def test_node_that_cannot_be_measured_is_placed_without_a_measurement():
     cluster = Sites("1a", "2b", old=["2b"])
     (gang,) = cluster.jobs(PAIR)
     assert cluster.places() == {gang: "1a 2b"} and cluster.routes.addresses(["1a", "2b"]) is None

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from coordination.errors import Refused
-from coordination.queue import commands as c
 from coordination.queue.tables import access as access_table
 from p2p.access.records import AccessRecords, RecordChange
 from tests.unit.p2p.api.boxes import boxes
@@ -62,9 +61,3 @@ async def test_records_of_a_kind_are_bounded(led, monkeypatch):
     await access.change(RecordChange("user", "ann", {"role": "admin"}))
     with pytest.raises(Refused, match="limit of 1 records"):
         await access.change(RecordChange("user", "bob", ANN))
-
-
-async def test_change_waits_for_older_voters(led):
-    led.a.dispatcher.level, led.a.dispatcher.voters_below = lambda: c.KEEPING, lambda level: ["c"]
-    with pytest.raises(Refused, match="on an older release: c"):
-        await led.a.context.access.change(RecordChange("user", "ann", ANN))

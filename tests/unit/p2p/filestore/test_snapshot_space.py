@@ -97,7 +97,6 @@ def test_only_snapshots_whose_content_is_freed_are_chosen(snapshots, chosen):
 async def test_the_leader_lists_the_old_snapshots_that_a_node_still_has(tmp_path):
     leader, roots = LeaderWithWorkers(str(tmp_path / "state.db")), [letter * 64 for letter in "abc"]
     snapshots = leader.dispatcher.snapshots
-    leader.dispatcher.level = lambda: c.LEVEL
     await leader.dispatcher.begin_term()
     leader.give("j", "n1")
     leader.apply(c.Begin(leader.clock.now, "n1", (c.Began("j", 1, leader.clock.now),)))

@@ -240,12 +240,6 @@ async def test_loop_waits_for_the_report_of_new_outputs(site: Site) -> None:
     assert site.keeper.why["loops/x"].startswith("waits: no node has reported")
 
 
-async def test_loop_waits_until_every_voter_supports_files(site: Site) -> None:
-    site.dispatcher.level = lambda: c.FILES - 1
-    assert await site.keeper.turn() == 0
-    assert site.keeper.why["loops/x"].startswith("waits: a voter runs an earlier version")
-
-
 # -- failures ----------------------------------------------------------------------------------------------------------
 
 

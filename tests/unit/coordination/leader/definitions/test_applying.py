@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from coordination.errors import InvalidInput, Refused
+from coordination.errors import InvalidInput
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import Applied, changes_for
 from tests.support.seeds import seeds
@@ -156,7 +156,8 @@ async def test_removed_parts_stop_but_their_jobs_can_still_be_found(fleet):
 
 async def test_plan_warns_of_all_that_would_keep_jobs_from_running(fleet):
     await fleet.elect(enabled=False)
-    plan = await fleet.define("kinds: {play: {command: [x], inputs: model, secrets: KEY, populate: {pending: 1}}}")
+    kinds = "play: {command: [x], secrets: KEY, populate: {pending: 1}}, test: {command: [x], inputs: model}"
+    plan = await fleet.define(f"kinds: {{{kinds}}}")
     for warning, cause in zip(plan["warnings"], ("'model'", "no secret KEY", "--no-populate"), strict=True):
         assert cause in warning
 
@@ -169,17 +170,14 @@ async def test_plan_warns_of_typos_that_would_keep_the_fleet_busy_in_vain(fleet)
     assert "publishes any more" in frozen and "did you mean `iteration`" in endless
 
 
-async def test_loop_whose_jobs_do_not_fit_together_gets_a_warning(fleet):
+async def test_loop_whose_jobs_do_not_fit_together_is_rejected_but_only_a_warning_in_a_file(fleet):
     text = "kinds: {k: {command: [x], outputs: games}}\nloops: {a: {jobs: [kind: k, {command: [y], from: {%s: '#0'}}]}}"
     assert (await fleet.define(text % "played"))["warnings"] == []
-    (warning,) = (await fleet.define(text % "games"))["warnings"]
+    with pytest.raises(InvalidInput, match=r"jobs.yaml:2: loops.a.jobs\[1].from.games"):
+        await fleet.define(text % "games")
+    await fleet.elect(text % "games")
+    (warning,) = (await fleet.applier.return_to_files(dry_run=False))["warnings"]
     assert warning.startswith("loops.a cannot be submitted: jobs[1].from.games: ") and "'games/games'" in warning
-
-
-async def test_nothing_is_applied_while_a_voter_might_ignore_it(fleet):
-    fleet.dispatcher.level = lambda: c.DEFINITIONS - 1
-    with pytest.raises(Refused):
-        await fleet.define(numbered(1))
 
 
 async def test_leader_that_cannot_read_the_definition_leads_without_its_file_and_keeps_the_schedules(fleet):

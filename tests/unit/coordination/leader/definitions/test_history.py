@@ -143,18 +143,7 @@ async def test_only_jobs_that_come_from_the_definition_name_its_version(fleet):
     assert fleet.reader.array(fleet.state._db.execute("SELECT id FROM arrays").get)["definition_version"] == 1
 
 
-async def test_during_an_upgrade_versions_are_kept_but_nothing_is_replaced(fleet):
-    fleet.dispatcher.level = lambda: c.HISTORY - 1
-    fleet.dispatcher.voters_below = lambda level: ["old"]
-    for number in (1, 2):
-        await fleet.define(WITH_CODE, game=root(number))
-    with pytest.raises(Refused, match="older release: old"):
-        await fleet.revert(1)
-    assert [found["version"] for found in await listed(fleet)] == [2, 1]
-    assert "definition_version" not in await fleet.submit(kind="play")
-
-
-async def test_number_that_an_older_leader_has_used_again_means_its_definition(fleet):
+async def test_number_that_was_stored_twice_means_its_definition(fleet):
     for number in (1, 2, 3):
         await fleet.define(WITH_CODE, game=root(number))
     await fleet.applier.return_to_files(dry_run=False)

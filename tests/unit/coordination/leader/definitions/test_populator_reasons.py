@@ -61,7 +61,7 @@ async def test_kind_that_cannot_be_submitted_is_a_problem_and_the_others_continu
 
 
 async def test_kind_starts_when_its_model_is_published(fleet):
-    await fleet.define("kinds: {play: {command: [x], inputs: [model], populate: {pending: 1}}}")
+    await fleet.elect("kinds: {play: {command: [x], inputs: [model], populate: {pending: 1}}}")
     assert await fleet.turn() == 0
     fleet.publish("model", "1" * 64)
     assert await fleet.turn() == 1

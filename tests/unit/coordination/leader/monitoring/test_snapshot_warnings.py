@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from coordination.job_warnings import WORK_AT_RISK, Trait
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
 from tests.unit.coordination.jobs.test_features import Leader
 from tests.unit.coordination.leader.test_new_leader import leading
 
-ALL = frozenset(FEATURES)
+ALL = CURRENT
 WARNING = "a retry may lose recent work: the disk is full"
 
 

@@ -163,11 +163,3 @@ async def test_attempt_missing_after_a_restart_is_spent_only_if_it_had_started(
     await leader.heartbeat(beat)
     await leader.heartbeat(first=True)
     assert leader.summary == expected
-
-
-async def test_lapsed_claim_is_released_while_a_voter_runs_an_older_release(leader: Leader):
-    leader.dispatcher.level = lambda: c.FILES
-    await leader.claim()
-    await leader.lapse()
-    assert await leader.heartbeat(NOT_STARTED) != NOTHING_TO_KILL
-    assert leader.summary == ("pending", 1, 0)

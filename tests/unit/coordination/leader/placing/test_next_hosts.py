@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.leader import next_hosts
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.heartbeats import Beat
@@ -51,7 +51,7 @@ class Leader(Workers):
         await self.dispatcher.heartbeats.receive(worker, beats, first=False, whole=True)
 
     async def add(self, *offers):
-        self.offers |= {offer.node: replace(offer, features=frozenset(FEATURES)) for offer in offers}
+        self.offers |= {offer.node: replace(offer, features=CURRENT) for offer in offers}
         await self.reclaim()
 
     async def reclaim(self):

@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from coordination.jobs.features import CLOSED_HOST, OPEN_HOST
-from coordination.queue import commands as c
 from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT
 from tests.unit.coordination.leader.placing.test_trust import ABLE, UNABLE, team  # noqa: F401
 from tests.unit.coordination.leader.placing.test_untrusted_code import GANG, claim, stop
@@ -58,7 +57,7 @@ async def claim_repeatedly(team, name, features):
     assert not await team.settle() and not team.claims[name].done()
 
 
-@pytest.mark.parametrize("features", [OPEN, ABLE, UNABLE], ids=["open", "older release", "cannot confine"])
+@pytest.mark.parametrize("features", [OPEN, ABLE, UNABLE], ids=["open", "unchecked", "cannot confine"])
 @pytest.mark.parametrize(
     "submit", [members_job, rerun, rerun_with_confine, rerun_as_array, resumed_from_untrusted_node]
 )
@@ -92,13 +91,6 @@ async def test_no_rank_of_a_gang_with_an_untrusted_node_starts_if_one_host_is_op
     await strict.join("rented", CLOSED)
     await claim_repeatedly(strict, "ubuntu", OPEN)
     assert strict.reader.job(id)["state"] == "pending"
-
-
-async def test_untrusted_code_still_waits_after_an_older_voter_has_joined(strict):
-    id = await rerun(strict)
-    strict.dispatcher.level = lambda: c.OPEN_HOSTS - 1
-    await claim_repeatedly(strict, "ubuntu", OPEN)
-    assert "off open hosts" in strict.why(id)
 
 
 async def test_open_host_builds_nothing_in_advance_for_untrusted_code(strict):

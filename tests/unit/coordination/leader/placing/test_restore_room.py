@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from coordination.jobs.features import FEATURES
+from coordination.jobs.features import CURRENT
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import AWAY, LOST, Absence
 from coordination.leader.rounds import WorkerCapacity
@@ -27,7 +27,7 @@ ROOTS = ("a" * 64, "b" * 64)
 
 class Leader(test_features.Leader):
     async def ask(self, worker: str, room: int | None, *, slots: int = 8, pool: str = "", cpus: int = 8) -> list[str]:
-        offer = Offer(node=worker, cpus=cpus, features=frozenset(FEATURES))
+        offer = Offer(node=worker, cpus=cpus, features=CURRENT)
         self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, slots, pool=pool, disk_room=room))
         jobs, _ = await self.dispatcher.placement.claim(worker, wait_seconds=0)
         return [job["id"] for job in jobs]

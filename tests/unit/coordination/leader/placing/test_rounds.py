@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs import features
 from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.rounds import MOST_HEADS, WorkerCapacity, master_port
 from coordination.queue import commands as c
@@ -248,17 +247,15 @@ async def test_capacity_is_free_once_both_worker_and_leader_agree(leader: Worker
     assert await leader.given(claim) == ["b"]
 
 
-async def test_gang_gets_its_own_key_only_if_all_its_members_can_use_one(leader: Workers) -> None:
-    async def keys(job: str, *supported: frozenset[str]) -> set[str | None]:
+async def test_gang_gets_its_own_key(leader: Workers) -> None:
+    async def keys(job: str) -> set[str]:
         leader.submit(job, requires='{"nodes":2}')
-        claims = [leader.claim(replace(box(f"{job}{n}"), features=its)) for n, its in enumerate(supported)]
+        claims = [leader.claim(box(f"{job}{n}")) for n in range(2)]
         async with asyncio.timeout(HUNG):
-            return {jobs[0]["gang"].get("key") for jobs, _ in await asyncio.gather(*claims)}
+            return {jobs[0]["gang"]["key"] for jobs, _ in await asyncio.gather(*claims)}
 
-    current = features.of_node(())
-    (first,), (second,) = await keys("a", current, current), await keys("b", current, current)
+    (first,), (second,) = await keys("a"), await keys("b")
     assert first and second and first != second
-    assert await keys("mixed", current, features.SECOND_RELEASE) == {None}
 
 
 async def test_gang_is_sent_to_all_its_members_together(leader: Workers) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from coordination import job_warnings
-from coordination.jobs.features import FEATURES, ROUTE_CHECKS
+from coordination.jobs.features import CURRENT, ROUTE_CHECKS
 from coordination.leader import route_checks
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.route_checks import ProbeListener, ProbeResult
@@ -32,7 +32,7 @@ async def leader(tmp_path):
 
 def claims(leader, *workers):
     for worker in workers:
-        offer = replace(box(worker), features=frozenset({ROUTE_CHECKS}))
+        offer = replace(box(worker), features=CURRENT | {ROUTE_CHECKS})
         leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
     return [asyncio.ensure_future(leader.dispatcher.placement.claim(name, wait_seconds=3_600)) for name in workers]
 
@@ -87,7 +87,7 @@ async def test_missing_route_is_named_while_the_gang_waits_and_after_it_has_star
 async def test_gang_says_why_it_waits_for_one_architecture_and_warns_if_it_mixes_them(leader, tmp_path):
     placement = leader.dispatcher.placement
     for name, arch, free_cpus in (("a", "aarch64", 8), ("b", "x86_64", 8), ("c", "x86_64", 0)):
-        total = replace(box(name), arch=arch, features=frozenset(FEATURES))
+        total = replace(box(name), arch=arch, features=CURRENT)
         placement.update_capacity(WorkerCapacity(replace(total, cpus=free_cpus), total, 8))
     spec = b'{"command":["true"],"nodes":2}'
     leader.submit("g", requires='{"nodes":2,"routes":"ignore"}', spec=spec)

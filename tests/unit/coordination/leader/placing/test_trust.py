@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from coordination.jobs.features import CONFINE, FEATURES
+from coordination.jobs.features import CONFINE, CURRENT
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.job_secrets import NoSecrets
 from coordination.leader.rounds import WorkerCapacity
@@ -19,7 +19,7 @@ from tests.unit.coordination.leader.placing.test_next_hosts import SPEC, SUSPECT
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling.virtual_cluster import box
 
-UNABLE = frozenset({*FEATURES, *GRANTED})  # what only the leader grants must not count
+UNABLE = frozenset({*CURRENT, *GRANTED})  # what only the leader grants must not count
 ABLE = UNABLE | {CONFINE}
 
 
@@ -147,7 +147,7 @@ async def test_job_is_held_back_if_its_owner_becomes_a_member_while_the_claim_is
 
 
 @pytest.mark.parametrize("spec", [{"user": "ann"}, {"user": "ada", "secrets": {"KEY": "KEY"}}])
-async def test_job_whose_lane_is_from_an_older_release_is_kept_off_too(team, spec):
+async def test_job_whose_lane_was_stored_without_its_user_is_kept_off_too(team, spec):
     await team.put("secret", "/KEY", trusted_only=True)
     team.submit("job", spec=json.dumps({"command": ["true"], **spec}).encode())
     for _ in range(2):
@@ -175,7 +175,7 @@ async def test_trusted_only_job_or_secret_stays_off_untrusted_nodes(team, user, 
     assert await team.settle() == (set() if is_kept_off else {"rented"})
     if is_kept_off:
         assert "needs a trusted node" in team.why(id) and team.reader.job(id)["attempt"] == 0
-        await team.join("own", frozenset({"secrets", "trusted_only"}))
+        await team.join("own", CURRENT)
         assert await team.settle() == {"own"}
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import TrainingLoop
-from coordination.leader import awaited_files
+from coordination.leader import awaited_files, rounds
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
@@ -108,13 +108,14 @@ async def test_snapshot_from_before_the_untrusted_attempt_does_not_confine(on):
     assert "confined" not in await claim(on, "own")
 
 
-async def test_attempts_that_were_claimed_while_a_voter_was_older_count_too(on):
+async def test_attempts_that_were_claimed_without_origins_count_too(on, monkeypatch):
     await on.send("ada")
-    on.dispatcher.level = lambda: 22
+    command = rounds._command
+    monkeypatch.setattr(rounds, "_command", lambda *given: replace(command(*given), origins=False))
     await stop(on, await claim(on, "rented"))
     for _ in range(2):
         await stop(on, await claim(on, "own"))
-    on.dispatcher.level = lambda: c.LEVEL
+    monkeypatch.setattr(rounds, "_command", command)
     assert FROM_RENTED in (await claim(on, "own"))["confined_because"]
 
 
@@ -132,9 +133,8 @@ async def test_gang_with_one_untrusted_rank_is_confined_and_so_is_its_next_attem
         ({"enabled": True}, ABLE, "p2pctl cluster confinement on --untrusted-code"),
         ({"enabled": False, "untrusted_code": True}, ABLE, "p2pctl cluster confinement on --untrusted-code"),
         ({"enabled": True, "untrusted_code": True}, UNABLE, "where it cannot be confined"),
-        ({"enabled": True, "untrusted_code": True}, ABLE - {"confine_any"}, "where it cannot be confined"),
     ],
-    ids=["existing cluster", "confinement is off", "unable host", "older worker"],
+    ids=["existing cluster", "confinement is off", "unable host"],
 )
 async def test_job_that_is_not_confined_starts_with_a_warning(team, record, features, why_not):
     await team.put("confinement", "members", **record)

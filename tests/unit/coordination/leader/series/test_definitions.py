@@ -1,12 +1,13 @@
-"""What `apply` catches in a definition whose jobs feed each other, and how such a file meets older voters."""
+"""What `apply` catches in a definition whose jobs feed each other."""
 
 import pytest
 
-from coordination.errors import InvalidInput, Refused
-from coordination.queue import commands as c
+from coordination.errors import InvalidInput
+from coordination.jobs.kinds import Kinds
+from coordination.queue.tables.definition import Applied
 from tests.unit.coordination.leader.series.conftest import INFERENCE, LEARNING
 
-OLD = "kinds:\n  play: {command: [./play, '{seed}'], params: {seed: 1}, populate: {pending: 1, seed_param: seed}}\n"
+PLAY = "kinds:\n  play: {command: [./play, '{seed}'], params: {seed: 1}, populate: {pending: 1, seed_param: seed}}\n"
 LOOP = "loops: {main: {jobs: [{kind: play, array: 3}, {command: [./train]}]}}\n"
 
 
@@ -47,7 +48,7 @@ async def test_mistake_is_rejected_with_its_place(fleet, right, wrong, message):
 
 async def test_keep_is_rejected_if_each_job_publishes_another_name(fleet):
     with pytest.raises(InvalidInput, match=r"kinds\.play\.keep: .* deletes none of 'n-\{seed}'"):
-        await fleet.define(OLD.replace("params", "publish: 'n-{seed}', keep: 1, params"))
+        await fleet.define(PLAY.replace("params", "publish: 'n-{seed}', keep: 1, params"))
 
 
 async def test_cycle_can_start_from_an_upload_or_from_a_kind_that_users_submit(fleet):
@@ -72,20 +73,25 @@ async def test_name_that_users_may_yet_upload_is_only_a_warning(fleet):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        (OLD + LOOP, "the same seed for each iteration and array_index"),
-        (OLD.replace("params", "outputs: [g], params"), "add `keep`"),
+        (PLAY + LOOP, "the same seed for each iteration and array_index"),
+        (PLAY.replace("params", "outputs: [g], params"), "add `keep`"),
     ],
 )
-async def test_mistake_is_only_a_warning_in_a_file_that_the_last_release_accepts(fleet, text, message):
-    (warning,) = (await fleet.define(text))["warnings"]
-    assert message in warning
+async def test_mistake_is_only_a_warning_in_a_file_or_a_version_that_is_in_use(fleet, text, message):
     with pytest.raises(InvalidInput, match=message):
-        await fleet.define(text.replace("kinds:\n", "kinds:\n  other: {command: [x], keep: 1}\n"))
+        await fleet.define(text)
+    await fleet.elect(text)
+    await fleet.populate()
+    assert fleet.ids("play")
+    await fleet.dispatcher.definitions.store(Applied(1, 0, None, text, {}), Kinds.parse(text))
+    await fleet.define(PLAY)
+    assert any(message in warning for warning in (await fleet.revert(1))["warnings"])
+    assert fleet.dispatcher.definitions.applied.text == text
 
 
 async def test_loop_that_varies_its_seed_is_no_mistake(fleet):
     loop = LOOP.replace("array: 3", 'array: 3, params: {seed: "{iteration}000{array_index}"}')
-    assert (await fleet.define(OLD + loop))["warnings"] == []
+    assert (await fleet.define(PLAY + loop))["warnings"] == []
     await fleet.populate()
     assert {"10001", "10002", "10003"} <= {fleet.start(id)["command"][1] for id in fleet.ids("play")}
 
@@ -104,36 +110,3 @@ async def test_jobs_get_the_other_fields_of_their_kind_and_a_trial_stays_trusted
             "restart",
         ]
     assert (sorted(trial["metrics"]), trial["publish"], trial["publish_if"]) == (["acc", "loss"], None, None)
-
-
-def with_older_voter(fleet):
-    fleet.dispatcher.level = lambda: c.SERIES - 1
-    fleet.dispatcher.voters_below = lambda level: ["n3"]
-
-
-@pytest.mark.parametrize(
-    "newer",
-    ["keep: 1", "group: g", "inputs: [a@latest]", "publish: 'n-{seed}'", "publish: n, publish_if: has_outputs"],
-)
-async def test_newer_key_is_rejected_while_a_voter_is_older(fleet, newer):
-    with_older_voter(fleet)
-    await fleet.define(OLD)
-    with pytest.raises(Refused, match=r"no support for kinds\.play\.\w+ .* older release: n3"):
-        await fleet.define(OLD.replace("params", f"{newer}, params"))
-
-
-async def test_on_failure_of_a_loop_is_rejected_while_a_voter_is_older(fleet):
-    with_older_voter(fleet)
-    with pytest.raises(Refused, match=r"no support for loops\.main\.on_failure .* older release: n3"):
-        await fleet.define("kinds: {}\nloops: {main: {on_failure: pause, jobs: [{command: [x]}]}}")
-
-
-async def test_only_the_kinds_with_newer_keys_wait_in_the_file_of_a_node(fleet):
-    await fleet.elect(LEARNING + OLD.removeprefix("kinds:\n"))
-    with_older_voter(fleet)
-    assert "need an upgrade of n3" in await fleet.why("selfplay")
-    (id,) = fleet.ids("play")
-    assert not fleet.ids("selfplay") and b"series" not in fleet.reader.stored.find(id).job.spec
-    fleet.dispatcher.level = lambda: c.LEVEL
-    await fleet.populate()
-    assert len(fleet.ids("selfplay")) == 3

@@ -3,6 +3,7 @@
 import pytest
 
 from coordination.errors import InvalidInput
+from coordination.jobs.features import NODE
 from coordination.jobs.values import choices
 from coordination.leader import trust_rules
 from coordination.queue import commands as c
@@ -158,11 +159,11 @@ async def test_node_is_granted_the_trees_of_its_window_and_no_others(fleet):
     assert fleet.reader.granted.trees([id]) == {root_of(2), root_of(3)}
 
 
-async def test_job_needs_an_upgraded_node_and_prefers_one_with_its_window(fleet):
+async def test_job_needs_a_node_and_prefers_one_with_its_window(fleet):
     fleet.put("data", *range(1, 201))
     stored = fleet.reader.stored.find(await fleet.job(inputs={"in": "data@last100"}))
     need = need_of(stored.job.requires)
-    assert "late_inputs" in need.features
+    assert NODE in need.features
     assert 8 <= len(need.files) <= 16 and set(need.files) <= set(map(root_of, range(101, 201)))
 
 

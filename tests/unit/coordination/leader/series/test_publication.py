@@ -157,7 +157,7 @@ async def test_lineage_outlasts_the_job_and_goes_with_the_version(fleet):
     assert not fleet.reader.files.lineage_of(versions)
 
 
-async def test_number_that_is_reused_for_an_older_voter_does_not_count_as_dropped(fleet):
+async def test_number_that_an_entry_has_reused_does_not_count_as_dropped(fleet):
     fleet.put("net", "bad")
     fleet.drop("net", 1)
     fleet.apply(c.PutFiles(fleet.clock.now, "net", root_of("good"), 1, 1, "data", (), 0, 0))

@@ -239,21 +239,6 @@ async def test_populator_may_be_switched_off_unless_an_applied_definition_needs_
     assert "--no-populate" in (await alerts(fleet))["populator_stalled"]
 
 
-async def test_failing_kind_is_reported_during_an_upgrade_and_its_count_carries_over(fleet):
-    fleet.dispatcher.level = lambda: c.OPEN_HOSTS
-    await fleet.define(TRAIN)
-    for _ in range(5):
-        fail(fleet, await fleet.job(kind="train"))
-    assert not fleet.reader.streaks.digests()
-    before = await alerts(fleet)
-    assert list(before) == ["kind_failing:train"]
-    fleet.dispatcher.level = lambda: c.LEVEL
-    assert await alerts(fleet) == before
-    await fleet.turn()
-    delete_finished_jobs(fleet)
-    assert await alerts(fleet) == before
-
-
 async def test_new_leader_keeps_an_alert_until_it_can_judge_it(fleet):
     earlier, book = AlertBook(fleet.bus), AlertBook(fleet.bus)
     earlier.reconcile("work", dict.fromkeys(("populator_stalled", "fits_nowhere", "kind_failing:a"), "…"), 0)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from coordination.queue import commands as c
 from coordination.queue.retry import MAX_BACKOFF_MS
 
 PLAY = "kinds:\n  play: {command: [./play], params: {n: 0}, populate: {pending: 30, total: 50}}"
@@ -57,18 +56,6 @@ async def test_failures_under_an_earlier_definition_do_not_pause_the_fix(fleet):
     await fleet.elect()
     assert await fleet.why("play") == "0 of 30 in the queue, 30 of 50 ever"
     assert len(fleet.ids("play")) == 20
-
-
-async def test_kind_pauses_and_comes_back_while_a_voter_runs_an_older_release(fleet):
-    await fleet.define(PLAY.replace(", total: 50", ""))
-    fleet.dispatcher.level = lambda: c.SERIES - 1
-    await fleet.populate()
-    fleet.finish_all(ok=False)
-    assert await fleet.populate() == 0
-    fleet.clock.advance(70_000)
-    assert await fleet.populate() == 1
-    fleet.finish_all()
-    assert await fleet.populate() == 30
 
 
 async def test_definition_from_a_clock_that_was_ahead_does_not_end_later_delays(fleet):

@@ -189,14 +189,10 @@ async def test_repeated_request_and_another_user_retry_no_member(leader: Leader)
     assert leader.states(grid) == ["completed", "failed"]
 
 
-@pytest.mark.parametrize(("change", "level", "why"), [({"group": "g"}, c.LEVEL, "group"), ({}, 16, "earlier release")])
-async def test_grid_that_cannot_be_completed_says_why_all_of_it_runs(
-    leader: Leader, change: dict[str, Any], level: int, why: str
-) -> None:
+async def test_grid_that_cannot_be_completed_says_why_all_of_it_runs(leader: Leader) -> None:
     await leader.half_failed()
-    leader.dispatcher.level = lambda: level
-    response = await leader.send(GRID | change)
-    assert response["created"] == [True] and why in response["warnings"][0]
+    response = await leader.send(GRID | {"group": "g"})
+    assert response["created"] == [True] and "group" in response["warnings"][0]
 
 
 async def test_completed_rerun_replaces_the_result_and_later_steps_run_again(leader: Leader) -> None:

@@ -247,14 +247,10 @@ async def test_short_undisturbed_job_has_no_timeline(job: Story) -> None:
     assert job.timeline() is None
 
 
-async def test_invalid_note_is_rejected_and_none_is_journaled_for_an_older_voter(job: Story) -> None:
+async def test_invalid_note_is_rejected(job: Story) -> None:
     job.open()
     await job.start("a", 0)
     for facts in ({"started": "now"}, {"paces": {"loss": 0.0}}, {"gpu": "x" * 10_000}):
         with pytest.raises(Refused, match="a note is"):
             await job.note(**facts)
-    job.dispatcher.level = lambda: c.TIMELINES - 1
-    with pytest.raises(Refused, match="once every voter is upgraded"):
-        await job.note(started=1)
-    await job.lose(10, 70)
     assert job.reader.query("SELECT * FROM attempt_notes", ()) == []

@@ -1,6 +1,7 @@
 """The audit log, and the names in job histories."""
 
 # ruff: noqa: F811 - tests take the imported fixture as a parameter
+from coordination.errors import Refused
 from coordination.queue import commands as c
 from coordination.queue.tables import audit as audit_table
 from p2p.loops import audit_log
@@ -46,8 +47,11 @@ async def test_record_waits_for_the_next_leader(team):
     assert await audited(team) == [("ada", "POST /clean", "")]
 
 
-async def test_record_that_cannot_be_delivered_goes_to_the_nodes_log(team, caplog):
-    team.nodes.a.dispatcher.level = lambda: c.KEEPING
+async def test_record_that_cannot_be_delivered_goes_to_the_nodes_log(team, caplog, monkeypatch):
+    async def reject(*_):
+        raise Refused(503, "the journal is too slow")
+
+    monkeypatch.setattr(audit_log, "journal", reject)
     await team.do("ada", "POST", "/clean")
     team.nodes.b.context.audit.close()
     assert "'user': 'ada'" in caplog.text

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs.features import CONFINE, FEATURES
+from coordination.jobs.features import CONFINE, CURRENT
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
@@ -17,22 +17,17 @@ from tests.unit.p2p.api.team import team  # noqa: F401
 
 async def start(team, who, worker="w", **job):
     id, dispatcher = await team.submit(who, **job), team.nodes.a.dispatcher
-    offer = Offer(node=worker, cpus=8, features=frozenset({*FEATURES, CONFINE}))
+    offer = Offer(node=worker, cpus=8, features=frozenset({*CURRENT, CONFINE}))
     dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
     assert len((await dispatcher.placement.claim(worker, wait_seconds=0))[0]) == 1
     await dispatcher.propose(c.Begin(dispatcher.now_ms(), worker, (c.Began(id, 1, dispatcher.now_ms()),)))
     return id
 
 
-async def test_switch_needs_an_admin_and_upgraded_voters_and_is_audited(team):
+async def test_switch_needs_an_admin_and_is_audited(team):
     leader, on = team.nodes.a, {"enabled": True}
     assert (await team.ask("ann", "POST", "/confinement", on)).status == 403
-    leader.dispatcher.level, leader.dispatcher.voters_below = lambda: c.CONFINEMENT - 1, lambda level: ["old"]
-    for path, body in (("/confinement", on), ("/secrets/KEY", {"value": "a value", "trusted_only": True})):
-        refused = await team.ask("ada", "POST", path, body)
-        assert refused.status == 409 and "first upgrade these voters: old" in refused.detail
     assert not confinement.is_on(leader.context.access)
-    leader.dispatcher.level = lambda: c.LEVEL
     await team.do("ada", "POST", "/confinement", {"allow": "mac"})
     state = await team.do("ada", "POST", "/confinement", on)
     assert (state["enabled"], state["allowed"], state["members"]) == (True, ["mac"], 3)
@@ -86,23 +81,11 @@ async def test_trusted_only_secret_is_not_given_to_an_untrusted_node_that_has_th
     assert not (await team.do("ann", "POST", "/secrets/KEY", {"value": "v", "trusted_only": False}))["trusted_only"]
 
 
-async def test_untrusted_code_has_its_own_switch_which_needs_upgraded_voters(team):
+async def test_untrusted_code_has_its_own_switch(team):
     dispatcher = team.nodes.a.dispatcher
     assert not (await team.do("ada", "POST", "/confinement", {"enabled": True}))["untrusted_code"]
-    dispatcher.level, dispatcher.voters_below = lambda: c.ORIGINS - 1, lambda level: ["old"] * (level >= c.ORIGINS)
-    refused = await team.ask("ada", "POST", "/confinement", {"untrusted_code": True})
-    assert refused.status == 409 and "first upgrade these voters: old" in refused.detail
-    dispatcher.level = lambda: c.LEVEL
     await team.do("ada", "POST", "/confinement", {"untrusted_code": True})
     state = await team.do("ada", "POST", "/confinement", {"enabled": True})
-    assert state["untrusted_code"] and state["older_voters"] == ["old"] and dispatcher.rounds.trust.confines_code
+    assert state["untrusted_code"] and state["older_voters"] == [] and dispatcher.rounds.trust.confines_code
     state = await team.do("ada", "POST", "/confinement", {"untrusted_code": False})
     assert state["enabled"] and not dispatcher.rounds.trust.confines_code
-
-
-async def test_open_hosts_are_avoided_only_once_every_voter_would_do_so(team):
-    dispatcher = team.nodes.a.dispatcher
-    dispatcher.level = lambda: c.OPEN_HOSTS - 1
-    dispatcher.voters_below = lambda level: ["old"]
-    refused = await team.ask("ada", "POST", "/confinement", {"avoid_open_hosts": True})
-    assert refused.status == 409 and "first upgrade these voters: old" in refused.detail

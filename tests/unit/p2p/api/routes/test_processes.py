@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from aiohttp import web
 
 from coordination.queue import commands as c
 from p2p.loops.process_watch import JobView
@@ -58,15 +57,8 @@ async def test_stack_is_taken_and_saved_on_the_jobs_node(led: Boxes) -> None:
     assert (await led.a.ask("GET", f"/jobs/{job}/stack?attempt=1")).body == taken
 
 
-async def test_older_or_unreachable_node_is_named_in_the_error(led: Boxes) -> None:
+async def test_unreachable_node_is_named_in_the_error(led: Boxes) -> None:
     job = await running(led, on="b")
-
-    async def refuse(request: web.Request) -> None:
-        raise web.HTTPNotFound
-
-    led.b.before = refuse
-    told = await led.a.ask("GET", f"/jobs/{job}/processes")
-    assert (told.status, told.detail) == (404, "b runs an earlier release, which does not support this")
     await led.b.stop()
     told = await led.a.ask("GET", f"/jobs/{job}/processes")
     assert told.status == 503

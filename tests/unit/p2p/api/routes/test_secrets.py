@@ -127,7 +127,7 @@ async def test_values_go_only_to_the_worker_that_holds_the_attempt(led):
     job = (await led.a.ask("POST", "/jobs", JOB, headers=await member(led, "ann"))).body["id"]
     claim = {"worker": "external", "resources": {"cpus": 1}, "features": ["secrets"]}
     assert (await led.a.ask("POST", "/worker/claim", claim, headers=ADMIN)).body["jobs"] == []
-    offer = Offer(node="w", cpus=1, features=frozenset({"secrets"}))
+    offer = Offer(node="w", cpus=1)
     dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 1))
     claimed, _ = await dispatcher.placement.claim("w", wait_seconds=0)
     assert VALUE not in repr(claimed)

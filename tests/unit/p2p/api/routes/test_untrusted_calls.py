@@ -89,7 +89,7 @@ async def test_root_that_was_not_deposited_is_not_recorded(rented: Rented) -> No
     assert NOT_DEPOSITED in (await rented.admin("GET", f"/jobs/{own.job}"))["warning_details"]
 
     saved = json.dumps({"name": "last", **tree(theirs)._asdict()}).encode()
-    await rented.call("keep", {"worker": "rented", "saved": [[own.job, 1, 5, b"7", saved]]})
+    assert (await rented.call("keep", {"worker": "rented", "saved": [[own.job, 1, 5, b"7", saved]]})).status == 422
     await rented.finish(own, ok=False, saved=saved)
     assert (await rented.admin("GET", f"/jobs/{own.job}"))["checkpoints"] == []
 

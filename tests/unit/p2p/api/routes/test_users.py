@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
-from coordination.queue.commands import KEEPING
 from p2p.access import users
 from p2p.api.server import bad_tokens, open_reads
 from p2p.api.server.bad_tokens import BadTokens
@@ -113,13 +112,6 @@ async def test_open_stream_is_closed_with_its_token(team: Team, monkeypatch: pyt
             await asyncio.wait_for(anns.read(), HUNG)
         job = await team.submit("bob")
         await bobs.content.readuntil(job.encode())
-
-
-async def test_users_write_is_not_forwarded_to_a_leader_that_ignores_roles(team: Team) -> None:
-    team.nodes.b.cluster.gossip.member = lambda node: SimpleNamespace(meta={"entries": KEEPING})
-    job = await team.submit("cluster")
-    refused = await team.ask("ann", "POST", f"/jobs/{job}/cancel")
-    assert (refused.status, "older release" in refused.detail) == (409, True)
 
 
 async def test_given_token_counts_on_loopback(team: Team) -> None:

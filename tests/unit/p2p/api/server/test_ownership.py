@@ -206,9 +206,3 @@ async def test_schedule_above_the_quota_gets_a_warning(team: Team) -> None:
     body = NIGHTLY | {"job": TRUE | {"requires": {"gpus": 2}}}
     (warning,) = (await team.do("bob", "POST", "/schedules", body))["warnings"]
     assert "quota" in warning and "warnings" not in await team.do("bob", "POST", "/schedules", NIGHTLY)
-
-
-def test_owner_of_files_is_not_sent_to_older_voters() -> None:
-    put = c.PutFiles(1, "data", "1" * 64, 1, 1, "data", (), 0, 0)
-    assert c.decode(c.encode(c.PutFiles(1, "data", "1" * 64, 1, 1, "data", (), 0, 0, "ann"), c.KEEPING)) == put
-    assert c.encode(c.DropFiles(1, "data", 0, "ann"), c.KEEPING) == c.encode(c.DropFiles(1, "data", 0))

@@ -50,9 +50,8 @@ def test_short_names_refer_to_docker_hub() -> None:
 @pytest.mark.parametrize(
     ("has", "reason"),
     [
-        ({"images", features.ENGINE}, ""),
-        ({"images"}, "needs a container engine (Docker, Podman or Apptainer)"),
-        (set(), "needs support for container images; waits for an upgrade of n1"),
+        ({features.NODE, features.ENGINE}, ""),
+        ({features.NODE}, "needs a container engine (Docker, Podman or Apptainer)"),
     ],
 )
 def test_job_with_an_image_needs_a_node_with_an_engine(has: set[str], reason: str) -> None:

@@ -47,12 +47,11 @@ async def test_unchanged_report_is_sent_once_in_each_term(pair):
         assert (pair.call.await_count, list(await pair.leader.alerts())) == (term, ["voters_differ"])
 
 
-@pytest.mark.parametrize(("status", "requests"), [(404, 1), (503, 2)])
-async def test_rejected_report_is_sent_again_unless_the_leader_is_older(pair, status, requests):
-    pair.call.side_effect = PeerRefused(status, "")
+async def test_rejected_report_is_sent_again(pair):
+    pair.call.side_effect = PeerRefused(503, "")
     await pair.voter.report_to_leader()
     await pair.voter.report_to_leader()
-    assert pair.call.await_count == requests
+    assert pair.call.await_count == 2
 
 
 @pytest.mark.parametrize("change", [{"meta": {"code": "older"}}, {"state": State.DEAD}])

@@ -8,7 +8,6 @@ import msgpack
 import pytest
 
 from coordination import job_warnings
-from coordination.jobs import error_text
 from coordination.leader.failure_signs import FailureSigns, signs_of, with_summary, with_valid_details
 from coordination.queue.commands import AttemptDone
 from p2p.runner.client import AttemptReport
@@ -85,12 +84,6 @@ def test_found_cause_does_not_change_the_facts_for_a_retry(tmp_path: Path, hidde
 def test_gpu_memory_error_is_detected_although_another_line_is_the_cause(tmp_path: Path) -> None:
     done = failed_with(tmp_path, f"RuntimeError: CUDA out of memory\n{BATCH}\nwandb: done\n")
     assert (done.details["summary"], done.cause) == (BATCH, "cuda_oom")
-
-
-@pytest.mark.parametrize("forged", ["; its outputs were not taken: all", " (not tried again: never)"])
-def test_found_cause_cannot_forge_a_warning_for_releases_that_parse_the_error(tmp_path: Path, forged: str) -> None:
-    done = with_summary(failed_with(tmp_path, log("torchrun").replace(BATCH, BATCH + forged)))
-    assert error_text.parse(done.error) == []
 
 
 def test_password_of_a_url_is_masked_before_the_cause_is_cut(tmp_path: Path) -> None:

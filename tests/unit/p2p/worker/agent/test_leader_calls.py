@@ -171,7 +171,7 @@ CASES = [
         "snapshots",
         {"offers": [OfferedSnapshots("j", 1, 0, 1, False, (), is_copying=True)]},
         SnapshotReceipt([3], 5, [7]),
-        {"serials": [3], "clock_ms": 5, "waits_ms": [7], "ranks": False},
+        {"serials": [3], "clock_ms": 5, "waits_ms": [7], "ranks": True},
         {"offers": [("j", 1, 0, 1, False, ())], "copying": [True]},
     ),
     Case(

@@ -10,8 +10,6 @@ import pytest
 
 from coordination import job_warnings
 from coordination.jobs import error_text, outcome
-from coordination.leader.failure_signs import signs_of
-from coordination.queue.commands import AttemptDone
 from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.outputs.missing_files import MissingFileSearch
 from p2p.worker.attempt.job_spec import ClaimedSpec
@@ -157,4 +155,3 @@ def test_hint_is_separate_from_the_cause_and_does_not_affect_retries(work: Path)
     error = error_text.joined([cause, *hints])
     record = {"state": "failed", "error": f"{error}{ending}"}
     assert (outcome.cause(record), outcome.warnings(record)) == (cause + ending, hints)
-    assert signs_of(AttemptDone("id", 1, "n1", False, None, error, 1, True, 0, cause="exit")).import_error == line
