@@ -5,12 +5,12 @@ A command contains everything nondeterministic: the time (`at_ms`, unix millisec
 which worker. Applying it is then the same computation on every voter.
 
 The wire format is a msgpack array ``[version, name, field, field, …]`` in the order of the dataclass. A new field goes
-at the end and has a default, so that older entries stay readable. It is omitted when it has that default, so that
-earlier versions can read an entry that uses nothing new.
+at the end and has a default, so that stored entries stay readable. Trailing fields that have their default are omitted,
+so a default never changes.
 
-During an upgrade, voters of two versions apply the same entries, so the effect of an entry must never change. A new
-rule is added as a new field, and applies only where that field is set. `LATER` lists these fields with the *level* that
-introduced them. Every node reports its level, and the leader writes for the lowest.
+The effect of an entry never changes either, because journals are replayed, and because voters of two releases apply the
+same entries during an upgrade. A new rule is added as a new field, and applies only where that field is set. The leader
+always sets such a flag, once all voters read it (`LATER`). `coordination.migrations.journal_entries` has the old rules.
 """
 
 from __future__ import annotations
@@ -25,87 +25,12 @@ from coordination import causes
 from coordination.job_warnings import JobWarning
 from coordination.jobs import error_text
 from coordination.queue.rows import rows_as
-from coordination.releases import LEVEL as LEVEL
+from coordination.releases import LEVEL
 
 COMMANDS_VERSION = 1
-BOUNDED = 3  # the level of `Submit.bounded` and `Submit.lists`
-IN_PARTS = 4  # `Submit.at_once`
-LAID = 5  # `Lay`
-FILES = 6  # jobs with files, and named files
-UNCONFIRMED = 7  # `Lapse.may_have_started` and `Begin.claims`
-SNAPSHOTS = 8  # snapshots and declared outputs
-KEEPING = 9  # stored logs, pinned jobs and deleted outputs
-TEAMS = 10  # users, quotas, secrets and the audit log
-METRICS = 12  # `AttemptDone.metrics`
-NOTIFICATIONS = 12  # `SettleNotifications`
-POOLS = 15  # no new entry, but a leader of a lower level would not release the machines of pools
-EMPTY_LOGS = 16  # `KeepLogs` without a tree
-RESUMING = 17  # what is recorded about resumed attempts
-RULINGS = 18  # `Ruling` and `Begin.dated`
-TIMELINES = 18  # `NoteAttempts`
-HANGS = 18  # `NoteHang`
-IMAGE_PINS = 19  # `PinImage`
-UNTRUSTED = 19  # no new entry, but a node of a lower level rejects a worker's credential
-CONFINEMENT = 19  # no new entry, but a leader of a lower level would ignore `coordination.scheduling.trust`
-WARNINGS = 20  # `AttemptDone.details` and `NoteResume.details`
-PROJECTS = 21  # `Finish.projects`
-ORIGINS = 23  # `Claim.origins`
-RANKING = 25  # `KeepSnapshots.ranks` and `Ruling.switches_snapshot`
-DEFINITIONS = 26  # as leader, it uses an applied jobs.yaml (`tables.definition`)
-FIRST_COPIES = 27  # a `Submit` whose first component is an array. A voter of a lower level would never end that job
-WAITING_COPIES = 27  # `NoteWaiting`
-CONTINUED_COPIES = 28  # no new entry, but a leader of a lower level rejects `continues` in a component
-STOP_SIGNALS = 28  # no new entry, but a leader of a lower level would not pass on the signal of a cancellation
-PUSHED_TREES = 29  # no new entry, but a node of a lower level lacks ``POST /trees/bundle``
-PAUSED_FILE_REPORTS = 29  # no new entry, but a leader of a lower level takes a late report of a tree for its loss
-QUOTA_FAULTS = 29  # no new entry, but a leader of a lower level applies ``--no-retry-on`` only to plain exits
-OPEN_HOSTS = 29  # `Release.untrusted_code`; a leader of a lower level would also place members' jobs on open hosts
-KEPT_COUNTS = 30  # `Ruling.keeps_count`
-FLAWS = 30  # `KeepSnapshots.knows_flaws`
-SITE_SNAPSHOTS = 31  # `KeepSnapshots.also_keeps`
-SERIES = 32  # `coordination.queue.versions`
-FILE_TIMES = 33  # `Finish.times` and `PutFiles.times`
-STREAKS = 34  # `Watch`, `RunSchedule.corrects` and `RunSchedule.is_counted`
-HISTORY = 35  # the history of the fleet, and of its definitions
-LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
-    "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
-    "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5, "untrusted_code": OPEN_HOSTS},
-    "Cancel": {"ask": 2, "asked_ms": 3},
-    "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
-    "Prune": {"made_before_ms": 2, "only": KEEPING, "only_until_ms": KEEPING},
-    "Clear": {"only": TEAMS, "by": TEAMS},
-    "Claim": {"origins": ORIGINS},
-    "ClaimGang": {"origins": ORIGINS},
-    "Begin": {"back": 2, "claims": UNCONFIRMED, "dated": RULINGS},
-    "Expire": {"rulings": RULINGS},
-    "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
-    "Began": {"checkpoint": 2, "saved": FILES},
-    "Finish": {
-        "inherits": 2,
-        "gang_warnings": 7,
-        "late_outputs": SNAPSHOTS,
-        "rulings": RULINGS,
-        "projects": PROJECTS,
-        "lineage": SERIES,
-        "times": FILE_TIMES,
-    },
-    "PutFiles": {
-        "user": TEAMS,
-        "only_own": TEAMS,
-        "numbers_once": SERIES,
-        "job": SERIES,
-        "spares_from": SERIES,
-        "times": FILE_TIMES,
-    },
-    "DropFiles": {"user": TEAMS, "only_own": TEAMS, "by_hand": SERIES},
-    "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
-    "KeepSnapshots": {"by_attempt": RESUMING, "ranks": RANKING, "knows_flaws": FLAWS, "also_keeps": SITE_SNAPSHOTS},
-    "Ruling": {"switches_snapshot": RANKING, "keeps_count": KEPT_COUNTS},
-    "RunSchedule": {"corrects": STREAKS, "is_counted": STREAKS},
-    "NoteResume": {"details": WARNINGS},
-    "NewJob": {"files": FILES},
-    "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS, "details": WARNINGS},
-}
+# Command or item -> its last fields, which this release has added. They are not written while a voter runs the previous
+# release. A new command must not be proposed until then.
+LATER: dict[str, tuple[str, ...]] = {}
 # Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
 SETUP_FAILED = "setup_failed"  # the job's `setup` command failed, which is not the node's fault
@@ -189,7 +114,7 @@ class AttemptDone(NamedTuple):
     outputs: bytes | None = None  # JSON: the tree of its outputs; see `file_table.Outputs`
     saved: bytes | None = None  # as in `Began`
     metrics: bytes | None = None  # JSON: see `metric_summary.packed`
-    details: Details | None = None  # None without an error, and from workers of earlier releases
+    details: Details | None = None  # None without an error, and in entries that were stored without codes
     is_final: bool = False  # not even a service is restarted. Encoded in `cause`, so it stays the last field
 
     def with_warning(self, warning: JobWarning) -> AttemptDone:
@@ -199,14 +124,14 @@ class AttemptDone(NamedTuple):
 
 
 class Began(NamedTuple):
-    """The process of an attempt has started. `checkpoint` and `saved` are its latest checkpoint, which the next attempt
+    """The process of an attempt has started. `checkpoint` is its latest checkpoint, which the next attempt
     receives unless a newer one is reported."""
 
     id: str
     attempt: int
     started_ms: int
     checkpoint: bytes | None = None  # JSON
-    saved: bytes | None = None  # JSON: the tree of a checkpoint with weights, see `file_table.Saved`
+    saved: bytes | None = None  # only in stored entries; see `coordination.migrations.journal_entries.add_checkpoint`
 
 
 class JobSnapshot(NamedTuple):
@@ -432,8 +357,7 @@ class KeepSnapshots:
 
 @dataclass(frozen=True, slots=True)
 class DropSnapshots:
-    """Drops snapshots to free space, but never one that ranks first. The result is as for `KeepSnapshots`. Needs the
-    level `RESUMING`."""
+    """Drops snapshots to free space, but never one that ranks first. The result is as for `KeepSnapshots`."""
 
     at_ms: int
     items: tuple[SpareSnapshot, ...]
@@ -468,7 +392,7 @@ class NoteResume:
 @dataclass(frozen=True, slots=True)
 class KeepResumeChecks:
     """Records whether attempts resumed (`resume_check_table`), whatever the state of their jobs. The first attempt of a
-    job or array that did not resume adds a notification. Needs level `RESUMING`."""
+    job or array that did not resume adds a notification."""
 
     at_ms: int
     items: tuple[ResumeCheck, ...]
@@ -476,7 +400,7 @@ class KeepResumeChecks:
 
 @dataclass(frozen=True, slots=True)
 class NoteAttempts:
-    """Adds to the notes about attempts (`attempt_notes`), whatever the state of their jobs. Needs level `TIMELINES`."""
+    """Adds to the notes about attempts (`attempt_notes`), whatever the state of their jobs."""
 
     at_ms: int
     items: tuple[AttemptNote, ...]
@@ -484,7 +408,7 @@ class NoteAttempts:
 
 @dataclass(frozen=True, slots=True)
 class NoteHang:
-    """Adds the notification that an attempt may be hung, or is restarted for that. Needs level `HANGS`."""
+    """Adds the notification that an attempt may be hung, or is restarted for that."""
 
     at_ms: int
     id: str
@@ -497,7 +421,7 @@ class NoteHang:
 class PinImage:
     """Records the `image` of a job or an array (`image_pins`), unless it has one and `replaces` is not set. If another
     job of its `batch` has one, it gets that instead. `earlier` is the image to compare it with, or "". Both are JSON,
-    see `images.Pin`. Needs level `IMAGE_PINS`."""
+    see `images.Pin`."""
 
     at_ms: int
     id: str
@@ -673,8 +597,7 @@ class RetryArray:
     left out. `lost` is as in `Retry`. `indexes` are the array's own, with a new limit. All these members get the
     `changes` to their specs (JSON, see `specs.changed`), and the remaining fields, which are those of `NewJob`.
 
-    The result is False if the array is unknown or being cancelled, or if another one holds its unique key. This command
-    needs the level `RESUMING`."""
+    The result is False if the array is unknown or being cancelled, or if another one holds its unique key."""
 
     at_ms: int
     id: str
@@ -743,7 +666,7 @@ class Watched(NamedTuple):
 @dataclass(frozen=True, slots=True)
 class Watch:
     """Sets the kinds and loops whose failures in a row are counted (`tables.streaks`). If a digest has changed, the
-    jobs that exist are of an earlier definition. Needs the level `STREAKS`."""
+    jobs that exist are of an earlier definition."""
 
     at_ms: int
     items: tuple[Watched, ...]
@@ -794,7 +717,7 @@ class DropFiles:
 @dataclass(frozen=True, slots=True)
 class Trim:
     """Deletes some of the versions and jobs of a series that are beyond the newest `keep`, and returns `Trimmed`.
-    `used` has pairs of a name and a version (see `versions.keeping`). Needs the level `SERIES`."""
+    `used` has pairs of a name and a version (see `versions.keeping`)."""
 
     at_ms: int
     series: str
@@ -805,7 +728,7 @@ class Trim:
 @dataclass(frozen=True, slots=True)
 class Withdraw:
     """Cancels those of these jobs of the populator that it can submit again without loss (`versions.withdrawing`). The
-    result is their number, summed over all entries with this `key`. Needs the level `HISTORY`."""
+    result is their number, summed over all entries with this `key`."""
 
     at_ms: int
     ids: tuple[str, ...]
@@ -922,7 +845,7 @@ class Outage(NamedTuple):
 class Observe:
     """Adds what the leader has seen to the fleet's history (`coordination.queue.history`), which starts with the first
     such entry. `troubles` are all that are open. `usage` has pairs of a time and the counters of capacity that no
-    earlier entry had. Needs the level `HISTORY`."""
+    earlier entry had."""
 
     at_ms: int
     troubles: tuple[Trouble, ...]
@@ -967,7 +890,7 @@ _DEFAULTS["AttemptDone"].remove(("is_final", False))  # see `_with_marker`
 
 
 def encode(command: Command, level: int = LEVEL) -> bytes:
-    """Encodes a journal entry for versions of this `level`, omitting newer fields."""
+    """Encodes a journal entry for voters of this `level`."""
     name = type(command).__name__
     defaults = _DEFAULTS[name]
     values = [getattr(command, field) for field, _ in defaults]
@@ -982,7 +905,7 @@ def encode(command: Command, level: int = LEVEL) -> bytes:
 
 
 def _with_marker(item: AttemptDone) -> AttemptDone:
-    """Voters of all releases read `is_final` from a marker in the cause, so the field needs no level."""
+    """An entry has `is_final` as a marker in the cause."""
     return item._replace(cause=causes.marked_final(item.cause))
 
 
@@ -997,23 +920,19 @@ def _results(rows: Sequence[Any]) -> tuple[AttemptDone, ...]:
 
 
 def _all_shortened(items: Sequence[tuple[Any, ...]], name: str, level: int) -> Sequence[Sequence[Any]]:
-    """Applies `_shortened` to each item, with a fast path for items whose newer fields are all defaults."""
-    if name not in LATER:
+    """Applies `_shortened` to each item, with a fast path for items whose optional fields all have their defaults."""
+    usual = tuple(default for _, default in _DEFAULTS[name] if default is not MISSING)
+    if not usual:
         return items
-    first = len(_DEFAULTS[name]) - len(LATER[name])
-    usual = tuple(default for _, default in _DEFAULTS[name][first:])
+    first = len(_DEFAULTS[name]) - len(usual)
     return [item[:first] if item[first:] == usual else _shortened(item, name, level) for item in items]
 
 
 def _shortened(values: Sequence[Any], name: str, level: int) -> Sequence[Any]:
-    """Drops the trailing fields that are newer than the first release and either have their default or are beyond
-    `level`."""
-    later, defaults = LATER.get(name, {}), _DEFAULTS[name]
-    length = len(values)
-    while length:
-        field, default = defaults[length - 1]
-        if field not in later or (later[field] <= level and values[length - 1] != default):
-            break
+    """Drops the fields that voters of this level do not read, and then the trailing ones that have their default."""
+    defaults = _DEFAULTS[name]
+    length = len(values) - (len(LATER.get(name, ())) if level < LEVEL else 0)
+    while length and values[length - 1] == defaults[length - 1][1]:
         length -= 1
     return values[:length]
 

@@ -9,6 +9,7 @@ import msgpack
 import pytest
 
 from coordination.queue import commands as c
+from coordination.releases import LEVEL, PREVIOUS_LEVEL
 from tests.unit.coordination.drive import new_job
 
 EVERY_COMMAND = [
@@ -126,49 +127,29 @@ def test_entries_of_the_first_build_are_read() -> None:
     assert (finish.items[0].gpu_memory_mb, finish.items[0].checkpoint) == (0, None)
 
 
-def test_command_without_new_fields_is_encoded_as_in_the_first_build() -> None:
-    """Voters of an earlier build must be able to apply it during an upgrade."""
-    assert msgpack.unpackb(c.encode(c.Cancel(5, ("a",), "why")), use_list=False) == (1, "Cancel", 5, ("a",), "why", "")
-    assert msgpack.unpackb(c.encode(c.Expire(5, (c.Lapse("a", 1, "timeout"),))), use_list=False) == (
-        1, "Expire", 5, (("a", 1, "timeout", ""),),
+def test_trailing_defaults_are_omitted() -> None:
+    assert msgpack.unpackb(c.encode(c.Cancel(5, ("a",), "why")), use_list=False) == (1, "Cancel", 5, ("a",), "why")
+    lapses = (c.Lapse("a", 1, "timeout"), c.Lapse("b", 1, "timeout", may_return=True))
+    assert msgpack.unpackb(c.encode(c.Expire(5, lapses)), use_list=False) == (
+        1, "Expire", 5, (("a", 1, "timeout"), ("b", 1, "timeout", "", True)),
     )  # fmt: skip
 
 
-def test_a_later_field_is_written_once_every_voter_reads_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        c,
-        "LATER",
-        {
-            "AttemptDone": {"checkpoint": 2, "outputs": 2, "saved": 2, "metrics": 2, "details": 2},
-            "Cancel": {"key": 3, "ask": 3, "asked_ms": 3},
-        },
-    )
+def test_new_field_is_written_once_every_voter_reads_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(c, "LATER", {"AttemptDone": ("metrics", "details"), "Finish": ("times",)})
     done = c.AttemptDone("a", 1, "w", False, None, "boom", 1, True, 3, "cuda_oom", 8_000, b"{}")
-    entry = c.Finish(5, (done,))
-    assert c.decode(c.encode(entry, 2)) == entry
-    assert c.decode(c.encode(entry, 1)) == c.Finish(5, (done._replace(checkpoint=None),))
-    order = c.Cancel(5, ("a",), "why", "k")
-    assert [c.decode(c.encode(order, level)).key for level in (1, 2, 3)] == ["", "", "k"]
+    entry = c.Finish(5, (done._replace(metrics=b"{}"),), lineage=True, times=True)
+    assert c.decode(c.encode(entry, LEVEL)) == entry
+    assert c.decode(c.encode(entry, PREVIOUS_LEVEL)) == c.Finish(5, (done,), lineage=True)
 
 
-def test_later_fields_come_last_in_the_order_of_their_levels() -> None:
-    """Otherwise an entry for an earlier level could not omit them."""
-    kinds = {kind.__name__: kind for kind in (*c._TYPES.values(), *c._ROWS)}
-    for name, later in c.LATER.items():
-        kind = kinds[name]
-        names = list(kind._fields) if hasattr(kind, "_fields") else [field.name for field in fields(kind)]
-        levels = [later.get(field, 1) for field in names if field != "is_final"]  # it is encoded in `cause`
-        assert levels == sorted(levels)
-        assert set(later) <= set(names)
-        assert max(levels) <= c.LEVEL
+def test_new_fields_come_last() -> None:
+    """Otherwise an entry for the previous release could not omit them."""
+    last = {name: tuple(field for field, _ in c._DEFAULTS[name][-len(later) :]) for name, later in c.LATER.items()}
+    assert last == c.LATER
 
 
 def test_unknown_version_error_names_the_supported_version() -> None:
     entry: Any = msgpack.packb((7, "Wake", 5, 5))
     with pytest.raises(c.UnknownCommand, match="'Wake' of version 7: this build knows 1"):
         c.decode(entry)
-
-
-def test_correction_of_a_due_time_is_readable_by_every_earlier_level() -> None:
-    plain = c.RunSchedule(1, "nightly", 2, 3, (), "")
-    assert c.encode(c.RunSchedule(1, "nightly", 2, 3, (), "", corrects=True), c.FILE_TIMES) == c.encode(plain)
