@@ -145,7 +145,9 @@ def replacement(lab: Lab, options: argparse.Namespace) -> Iterator[Figure]:
 
 
 def make_leader(lab: Lab, host: Machine) -> None:
-    eventually(lambda: lab.leader() is host or lab.laptop.attempt(f"p2pctl transfer --to {host.name}").returncode == 0)
+    eventually(
+        lambda: lab.leader() is host or lab.laptop.attempt(f"p2pctl cluster transfer --to {host.name}").returncode == 0
+    )
 
 
 ROWS = {"delivery": delivery, "replacement": replacement}

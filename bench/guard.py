@@ -37,7 +37,7 @@ from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.peers.file_tasks import cpu_seconds
 from bench.throughput import noop, real
-from tests.support.platforms.builds import RELEASES, unpacked
+from tests.support.platforms.builds import unpacked
 
 NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5
@@ -45,7 +45,8 @@ BATCH = 1_000
 STARTS, START_ROUNDS = 10, 30  # short turns: the speed of a shared machine changes within a second
 REST_SECONDS = 10
 ARRAY_JOBS = 300
-ARRAY_BASE = "61fb0272"  # 0.4.0
+ARRAY_BASE = "61fb0272"
+RELEASES = ("0afae84", "cbc1c88c", "75a3d704", "5a01ac4f", ARRAY_BASE, "ec71545f", "c2a8f173")  # see CHANGELOG.md
 ARRAY_GAIN = 6.0
 
 

@@ -95,7 +95,7 @@ class Screens:
         return {
             STATUS: [first_screen(self._terminal(node, "status"))],
             DASHBOARD: [str(self._page.evaluate(_TOP))],
-            ALERT: [self._terminal(node, "alerts"), "\n".join(self._standing())],
+            ALERT: [self._terminal(node, "cluster", "alerts"), "\n".join(self._standing())],
         }
 
     def _terminal(self, node: NodeProcess, order: str) -> str:

@@ -113,7 +113,7 @@ class Fleet:
 
     def apply(self, kinds: dict[str, Any]) -> None:
         (self.folder / "jobs.yaml").write_text(yaml.safe_dump({"kinds": kinds}))
-        applied = p2pctl("apply", self.folder / "jobs.yaml", via=self.leader)
+        applied = p2pctl("jobs", "apply", self.folder / "jobs.yaml", via=self.leader)
         assert applied.code == 0, applied.err
 
 

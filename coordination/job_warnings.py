@@ -126,7 +126,6 @@ REPEATED = _kind("repeated", ENVIRONMENT.prefix, "After a failure, the job runs 
 MIXED_GANG = _kind("mixed_gang", ENVIRONMENT.prefix, "The nodes of a gang differ in architecture.")
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")
-OLDER_NODE = _kind("older_node", "", "The release of `node` keeps no outputs.")
 NOT_RESUMED = _kind("not_resumed", "", "`attempt` started over, although its files were restored.", Trait.URGENT)
 UNCONFINED = _kind("unconfined", "", "`attempt` ran unconfined on `nodes`.", Trait.URGENT)
 CONFINED = _kind("confined", "", "`attempt` is confined for another reason than its owner's role.", Trait.URGENT)

@@ -98,7 +98,7 @@ class Faults:
                 seen = job["state"], job["attempt"]
                 self._record.add("state", job=name, state=seen[0], attempt=seen[1])
             if now() - helped > OPERATOR_SECONDS and (seen == ("running", attempt) or seen[0] == "failed"):
-                command = "retry" if seen[0] == "failed" else "release"
+                command = "retry" if seen[0] == "failed" else "jobs release"
                 helped = self._record.add("operator", job=name, command=command)
                 self._record.say(f"{name}: the operator runs `p2pctl {command}`")
                 self._p2pctl(f"{command} {training.id}")

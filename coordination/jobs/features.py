@@ -40,6 +40,8 @@ OF_MACHINE = {
 
 # No job waits for the following ones. The worker measures its routes to other nodes on request.
 ROUTE_CHECKS = "route_checks"
+# The worker can stop a job with the signal that a cancellation names.
+STOP_SIGNALS = "stop_signals"
 # The worker can confine a job. `coordination.scheduling.trust` decides which jobs need that.
 CONFINE = "confine"
 # With `CONFINE`: whether a confined job can reach all Unix sockets of its user.
@@ -54,14 +56,12 @@ TAKES_MEMBERS, TRUSTED, NO_WAY_OUT = "takes_members", "trusted", "no_way_out"
 TRAITS = {"publish": "publish_outputs", "interactive": "interactive", "service": "services", "slurm": "slurm"}
 
 # Only a leader of 0.6.0 reads these. It gives a job only to a node that advertises the names of the job's fields.
-PINS, STOP_SIGNALS = "image_pins", "stop_signals"
+PINS = "image_pins"
 _FOR_0_6_0 = (
     "cache", "components", "confine_any", "environments", "gang_key", "grids", "hang_restarts", "home_program",
     "image_modes", "images", "job_sources", "late_inputs", "links", "lock_files", "metrics", "not_nodes", "notify",
     "own_restores", "publish_if", "resume_with", "routes", "shared_services", "snapshots", "stop_early", "trusted_only",
 )  # fmt: skip
-FIRST_RELEASE: frozenset[str] = frozenset()
-SECOND_RELEASE = frozenset(BASIC)
 
 _OTHER_FIELDS = {key: STORED_DEFAULTS[key] for key, name in STORED.items() if not DECLARED[name].is_plain}
 _BY_FIELD = {

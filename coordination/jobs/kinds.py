@@ -320,14 +320,12 @@ class Kinds:
         return found
 
     def timeout_seconds(self, name: str) -> float | None:
-        """The kind's default timeout; ``RINGRIFT_<KIND>_TIMEOUT`` (seconds) overrides it, under the kind's own name or
-        one of its aliases, in that order."""
+        """The kind's default timeout; ``RINGRIFT_<KIND>_TIMEOUT`` (seconds) overrides it."""
         return self._timeouts[name]
 
     def _timeout_seconds(self, name: str) -> float | None:
-        variables = timeout_variables(name, self.by_name[name])
-        variable = next((candidate for candidate in variables if candidate in self._environment), None)
-        if variable is None:
+        variable = timeout_variable(name)
+        if variable not in self._environment:
             return self.by_name[name].timeout_seconds
         text = self._environment[variable]
         seconds = _seconds(text)
@@ -401,10 +399,9 @@ def field_steps(field: str) -> list[str | int]:
     return [int(index) if index else key for index, key in _STEP.findall(field)]
 
 
-def timeout_variables(name: str, kind: Kind) -> list[str]:
-    """The variables that override a kind's timeout. The first that is set counts."""
-    names = (name, *kind.aliases)
-    return [f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', spelling).upper()}_TIMEOUT" for spelling in names]
+def timeout_variable(name: str) -> str:
+    """The variable that overrides a kind's timeout."""
+    return f"RINGRIFT_{re.sub(r'[^A-Za-z0-9]', '_', name).upper()}_TIMEOUT"
 
 
 def _seconds(text: str) -> float:

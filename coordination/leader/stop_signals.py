@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 
 from coordination.errors import Refused
-from coordination.jobs.features import NODE
+from coordination.jobs.features import STOP_SIGNALS
 from coordination.jobs.names import shortened_list
 from coordination.leader.core import LeaderCore
 from coordination.leader.leases import Lease
@@ -22,8 +22,8 @@ async def note(leader: LeaderCore, id: str, signal: str) -> None:
     if not leases:
         return
     workers = {member.worker for lease in leases for member in leader.leases.members(lease.job)}
-    if nodes := [worker for worker in workers if NODE not in leader.rounds.features_of(worker)]:
-        cause = f"{shortened_list(sorted(nodes))} is down, or is an external worker, which gets no signal"
+    if nodes := [worker for worker in workers if STOP_SIGNALS not in leader.rounds.features_of(worker)]:
+        cause = f"{shortened_list(sorted(nodes))} is down, is an external worker, or has an outdated runner"
         raise Refused(409, f"the job was not cancelled, because {cause}", field="signal")
     record = await leader.ask(lambda reader: reader.job(leases[0].job, history=False))
     if record is not None and record.get("slurm"):

@@ -119,7 +119,7 @@ class WaitingJobs:
         if name in rounds.capacities and rounds.capacities[name].disk_room == 0:
             return Miss("needs a disk with free space", 0, "the disk of {} is full (see p2pctl files usage)", name)
         if name in rounds.capacities and rounds.capacities[name].max_jobs < 0:
-            has = "the runner of {} is too old, and is replaced when its jobs have finished (see p2pctl alerts)"
+            has = "the runner of {} is too old, and is replaced when its jobs have finished (see p2pctl cluster alerts)"
             return Miss("needs a node that takes jobs", 0, has, name)
         has = f"runs {count(running, 'job')} (work.max_jobs)" if running else "offers none, so its disk may be full"
         return Miss("needs a free job slot", running, f"{name} {has}")

@@ -350,7 +350,7 @@ SELECT id, worker, kind, iif(length(spec) < 65536, spec, NULL), claimed_ms, star
 FROM jobs INDEXED BY jobs_by_state WHERE state = 'running' AND claimed_ms >= ?1 ORDER BY seq LIMIT ?2
 
 -- name: recent_failures | newest first
-SELECT id, kind, worker, attempt, error, exit_code, finished_ms, spec FROM jobs INDEXED BY jobs_done
+SELECT seq, id, kind, worker, attempt, error, exit_code, finished_ms, spec FROM jobs INDEXED BY jobs_done
 WHERE state = 'failed' AND state IN ('completed', 'failed', 'cancelled') ORDER BY finished_ms DESC, seq DESC LIMIT ?
 
 -- name: failed_before | a slice of the failed jobs, newest first

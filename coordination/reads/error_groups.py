@@ -10,11 +10,11 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 from typing_extensions import TypedDict
 
-from coordination.responses import At
+from coordination.responses import At, says
 
 MOST_SHOWN = 300  # characters of an error; a number in it counts as one
 MOST_ASKED = 500  # characters of an error that is used as a filter
@@ -36,6 +36,7 @@ class Failure(TypedDict):
     worker: str | None
     attempt: int
     error: str | None
+    failure: Annotated[str | None, says("`error` without the warnings")]
     exit_code: int | None
     failed_at: At | None
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from coordination.causes import request_in_words
-from coordination.jobs import outcome
+from coordination.jobs import error_text, outcome
 from coordination.jobs.received import as_record
 from coordination.jobs.records import JobNotification
 from coordination.jobs.values import notify
+from coordination.migrations import warnings as stored_warnings
 from coordination.queue.commands import ResumeCheck
 from coordination.queue.tables.notifications import Notification
 from coordination.reads import resume_warnings
@@ -48,8 +49,15 @@ def summary(notification: Notification) -> str:
         text += f": {outcome.counts(as_record(facts))}"
         text += f" ({request_in_words(facts['reason'])})" if facts["reason"] else ""
     elif facts["state"] in ("failed", "cancelled"):
-        text += f": {masked_text(outcome.why(as_record(facts)))[:MAX_REASON_CHARS]}"
+        text += f": {masked_text(_why(facts))[:MAX_REASON_CHARS]}"
     return plain("; ".join([text, *_choices(facts)]))
+
+
+def _why(facts: dict[str, Any]) -> str:
+    """A notification outlives its job, and stores the error without the codes of its warnings."""
+    error = facts.get("error") or ""
+    failure, not_retried, _ = error_text.split(error, stored_warnings.of_job(error, completed=False))
+    return outcome.why(as_record(facts | {"failure": failure, "not_retried": not_retried}))
 
 
 def _choices(facts: dict[str, Any]) -> list[str]:

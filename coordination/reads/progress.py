@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-WAITS_FOR_UPGRADE = "waits_for_upgrade"  # replaces the progress of an attempt whose files cannot be recorded yet
 PREPARING = "preparing"  # replaces the progress of an attempt that waits for its environment, setup or inputs
 MOST_CHARS = 200
 MOST_SECONDS_LEFT = 1e18

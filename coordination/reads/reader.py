@@ -719,10 +719,13 @@ class QueueReader:
                 "worker": worker,
                 "attempt": attempt,
                 "error": error,
+                "failure": error_text.split(
+                    error or "", warning_table.of_job(self._execute, seq, error, completed=False)
+                ).failure,
                 "exit_code": exit_code,
                 "failed_at": _seconds(finished),
             }
-            for job_id, kind, worker, attempt, error, exit_code, finished, spec in self._all(
+            for seq, job_id, kind, worker, attempt, error, exit_code, finished, spec in self._all(
                 "recent_failures", (limit,)
             )
         ]

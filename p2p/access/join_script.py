@@ -261,7 +261,7 @@ def _install(reporter: Reporter, addresses: str, fingerprints: str, token: str, 
         with tempfile.TemporaryDirectory(prefix="p2p-join-") as folder:
             zipfile.ZipFile(io.BytesIO(wheel)).extractall(folder)
             sys.path.insert(0, folder + "/p2porchestrator")
-            installer = importlib.import_module("p2p.deploy.pool_machine.install")  # a name that every release knows
+            installer = importlib.import_module("p2p.features.pools.machine.install")
         problem = str(installer.join(name, options, wheel, post))
         if all(
             map(importlib.util.find_spec, ("venv", "ensurepip"))

@@ -158,12 +158,11 @@ _LISTED: dict[tuple[str, str], dict[str, CommandLocation]] = {
         "sshare": _feature("slurm.queries.accounts", "Print an empty list of shares, for Snakemake."),
     },
 }
-_NOW_FLAGS = {"retry-failed": "retry --failed", "release-stuck": "jobs release --stuck", "clear": "cancel --queued"}
 COMMANDS: dict[str, CommandLocation] = {
     name: replace(place, under=noun, panel=panel)
     for (noun, panel), places in _LISTED.items()
     for name, place in places.items()
-} | {name: _in("jobs.queue", f"The same as {now}.", now=now) for name, now in _NOW_FLAGS.items()}
+}
 
 app = typer.Typer(
     name="p2pctl",

@@ -1,7 +1,7 @@
 """Typer groups that import a command's module only when the command runs.
 
 This keeps ``p2pctl status`` from importing YAML, asyncssh or SQLite. ``p2pctl --help`` is built from the table in
-`p2p.cli.app` alone. A command that is listed under a noun (``p2pctl nodes drain``) also runs without the noun.
+`p2p.cli.app` alone.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import typer
 import typer.core
 import typer.main
 
+from coordination.migrations.command_names import IN_WRITTEN_FILES
 from p2p.cli import short_help
 from p2p.cli.call import SHARED
 from p2p.cli.param_types import make_light
@@ -33,15 +34,13 @@ class CommandLocation:
     (``p2pctl fleet up``). A noun that only groups other commands has no module. `needs` names the operating systems
     that the command is limited to.
 
-    The command is listed under the heading `panel`, in the help of the noun `under` or else of ``p2pctl``. A command
-    that became a flag of another one is not listed, and `now` is its listed spelling.
+    The command is listed under the heading `panel`, in the help of the noun `under` or else of ``p2pctl``.
     """
 
     module: str = ""
     help: str = ""
     panel: str = ""
     under: str = ""
-    now: str = ""
     whole: bool = False
     needs: Literal["", "Linux", "Linux or macOS"] = ""
 
@@ -50,8 +49,8 @@ class CommandLocation:
         return portable.LINUX or not self.needs or (self.needs != "Linux" and not portable.WINDOWS)
 
     def spelling(self, name: str) -> str:
-        """The words after ``p2pctl`` that help, messages and docs use for the command."""
-        return self.now or f"{self.under} {name}".lstrip()
+        """The words after ``p2pctl`` that run the command."""
+        return f"{self.under} {name}".lstrip()
 
     def load(self, name: str) -> Any:
         if not self.module:
@@ -73,11 +72,6 @@ def _markup_mode() -> Literal["rich"] | None:
     return "rich" if sys.stdout.isatty() else None
 
 
-def older_spellings(places: Mapping[str, CommandLocation]) -> dict[str, str]:
-    """The listed spelling of each command that also runs under an unlisted name."""
-    return {name: place.spelling(name) for name, place in sorted(places.items()) if place.spelling(name) != name}
-
-
 def walk(group: Any, context: Any) -> Iterator[tuple[Any, Any]]:
     """Load every listed command below `group`, and yield it with its context."""
     for name in group.list_commands(context):
@@ -97,10 +91,7 @@ class _Lazy(typer.core.TyperGroup):
     _listing = False
 
     def list_commands(self, ctx: Any) -> list[str]:
-        return [
-            *self.commands,
-            *(name for name, place in self.places.items() if place.under == self.noun and not place.now),
-        ]
+        return [*self.commands, *(name for name, place in self.places.items() if place.under == self.noun)]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         place = self._place(cmd_name)
@@ -114,7 +105,8 @@ class _Lazy(typer.core.TyperGroup):
 
     def _place(self, name: str) -> CommandLocation | None:
         place = self.places.get(name)
-        return place if place is not None and self.noun in ("", place.under) else None
+        is_here = place is not None and (place.under == self.noun or (not self.noun and name in IN_WRITTEN_FILES))
+        return place if is_here else None
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         panels: dict[str, list[tuple[str, str]]] = {}
@@ -151,7 +143,7 @@ class _Lazy(typer.core.TyperGroup):
         return super().resolve_command(ctx, args)
 
     def _guess(self, word: str) -> str:
-        """Suggests the listed spelling of the most similar command, under whichever noun it is."""
+        """Suggests the most similar command, under whichever noun it is."""
         spellings = {name: place.spelling(name) for name, place in self.places.items() if name != self.noun}
         spellings |= {name: f"{self.noun} {name}" for name in self.commands}
         near = difflib.get_close_matches(word, spellings, 1)
@@ -186,7 +178,7 @@ class _Noun(_Lazy):
 
 
 class Root(_Lazy):
-    """``p2pctl`` itself, which runs every command of `places` but lists only a few. `group_of` sets them."""
+    """``p2pctl`` itself. `group_of` sets its `places`."""
 
     def __init__(self, **attributes: Any) -> None:
         super().__init__(**attributes)
@@ -208,20 +200,11 @@ class Root(_Lazy):
                 (inner.command_path.partition(" ")[2], _summary(command)) for command, inner in walk(self, ctx)
             ],
             "Global options": [param.get_help_record(ctx) for param in self.get_params(ctx)],
-            "Older spellings, which still work": list(older_spellings(self.places).items()),
         }
         for heading, rows in sections.items():
             with formatter.section(heading):
                 formatter.write_dl(rows)
         self.format_epilog(ctx, formatter)
-
-    def shell_complete(self, ctx: Any, incomplete: str) -> Any:
-        """Offers an unlisted name only if no listed one begins with `incomplete`."""
-        if found := super().shell_complete(ctx, incomplete):
-            return found
-        unlisted = {name: CommandLocation(help=place.help) for name, place in self.places.items()}
-        every = type("Unlisted", (_Lazy,), {"places": unlisted})(name=self.name)
-        return every.shell_complete(every.context_class(every), incomplete)
 
 
 def _summary(command: Any) -> str:

@@ -13,15 +13,14 @@ HEAD = """# p2pctl
 """
 _TYPE = re.compile(r" <[a-z][^>]*>$")  # click's type of a parameter; redundant beside the metavar
 SHARED = "These options may come before or after the name of the command.\n"
-OLDER = "These spellings from earlier releases keep working, with the same options and output.\n"
 
 
 def page() -> str:
     """The whole page, as Markdown."""
     from typer.main import get_command
 
-    from p2p.cli.app import COMMANDS, app
-    from p2p.cli.lazy import older_spellings, walk
+    from p2p.cli.app import app
+    from p2p.cli.lazy import walk
 
     top: Any = get_command(app)
     context = top.context_class(top, info_name="p2pctl")
@@ -40,9 +39,7 @@ def page() -> str:
         if not _is_group(command):
             lines += [f"```text\n{_usage(command, inner)}\n```\n"]
         lines += _options(command, inner, shared)
-    lines += ["## Older spellings\n", OLDER, "| older spelling | listed spelling |\n|---|---|"]
-    lines += [f"| `p2pctl {old}` | `p2pctl {new}` |" for old, new in older_spellings(COMMANDS).items()]
-    return "\n".join([*lines, ""])
+    return "\n".join(lines)
 
 
 def _summary_row(command: Any, context: Any) -> str:

@@ -183,7 +183,7 @@ def test_member_starts_at_their_jobs_and_can_change_only_those(watch: Watch, gua
 def test_link_from_p2pctl_signs_in_without_giving_the_browser_the_token(watch: Watch, guarded: NodeProcess) -> None:
     token = add_user(guarded, "bob", "admin")
     job = guarded.submit(command=["true"], not_before="+1h")
-    with begin("dashboard", via=guarded, more={"RINGRIFT_CLUSTER_AUTH_TOKEN": token}) as relay:
+    with begin("cluster", "dashboard", via=guarded, more={"RINGRIFT_CLUSTER_AUTH_TOKEN": token}) as relay:
         try:
             watched = watch(guarded, None)
             watched.load(relay.stdout.readline().decode().strip())

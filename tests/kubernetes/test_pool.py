@@ -83,8 +83,8 @@ def test_sweep_overflows_into_pods_and_resumes_after_an_eviction(plane, kubelet,
             (tmp_path / name).write_text(text)
         run("\n".join(page.take("bash")), tmp_path, **login)
     (watched := tmp_path / "watched").mkdir()
-    command("pools", "set", "kube", "--idle", "2s", "--option", "grace_seconds=30")
-    command("pools", "set", "kube", "--node-option", f"settings.work.shared_paths=[{watched}:rw]")
+    command("nodes", "pools", "set", "kube", "--idle", "2s", "--option", "grace_seconds=30")
+    command("nodes", "pools", "set", "kube", "--node-option", f"settings.work.shared_paths=[{watched}:rw]")
 
     (tmp_path / "project").mkdir()
     (tmp_path / "project/train.py").write_text(TRAINING)

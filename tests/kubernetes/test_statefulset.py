@@ -60,7 +60,8 @@ def wait_for_three_voters(p2pctl):
 def test_statefulset_starts_a_pool_with_its_service_account_and_tls(plane, p2pctl, checkout, tmp_path):
     (resources := tmp_path / "resources.yaml").write_text("cpus: 1")
     p2pctl(
-        *("pools", "add", "kube", "--provider", "kubernetes", "--resources", resources, "--max", 1, "--idle", "1s"),
+        *("nodes", "pools", "add", "kube", "--provider", "kubernetes", "--resources", resources),
+        *("--max", 1, "--idle", "1s"),
         *("--option", "namespace=p2p-pool", "--option", "image=python"),
         *("--node-option", f"certificate={checkout}/config/tls/pool.pem"),
     )

@@ -66,7 +66,7 @@ class Service:
         elsewhere = " ".join(f"--not-node {name}" for name in {"box-1", "box-3", "hidden"} - {host.name})
         submit = f"p2pctl submit --service --name {self.name} --ready-path /host --cpus 0.5 {elsewhere} --no-cwd"
         self.id = self._folder.run(f"{submit} -- {SERVER}").strip()
-        client = f"p2pctl port-forward {self.name} -- python3 client.py {{url}}"
+        client = f"p2pctl jobs port-forward {self.name} -- python3 client.py {{url}}"
         self.client = self._folder.run(f"p2pctl submit --node box-3 --working-dir work -- {client}").strip()
         script = f"{through_one_node(lab)}; cd work; echo $$ > ../pid; exec {client} > ../out 2> ../err"
         self._on_laptop = self._folder.start(script)

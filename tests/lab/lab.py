@@ -213,7 +213,8 @@ class Lab:
     @cached_property
     def member(self) -> Machine:
         """The laptop, logged in as a member. The nodes confine the jobs that it submits."""
-        login = self.laptop.run(f"p2pctl users add {MEMBER} --role member 2>&1 > {MEMBER}.token").splitlines()[-1]
+        added = self.laptop.run(f"p2pctl cluster users add {MEMBER} --role member 2>&1 > {MEMBER}.token")
+        login = added.splitlines()[-1]
         member = self.laptop.with_variables(XDG_CONFIG_HOME=f"{LAPTOP.home}/.config-{MEMBER}")
         member.run(login)
         return member

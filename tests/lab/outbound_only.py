@@ -29,18 +29,18 @@ class OutboundOnlyHost:
         host = lab.add_host(HIDDEN, advertise="none")
         lab.up()
         lab.forget(host).block_inbound()
-        lab.laptop.run(f"p2pctl cordon {host.name}")
+        lab.laptop.run(f"p2pctl nodes cordon {host.name}")
         return cls(lab, host)
 
     @contextmanager
     def in_use(self) -> Iterator[Machine]:
         if not self.host.is_on:
             self.boot()
-        self.lab.laptop.run(f"p2pctl uncordon {self.host.name}")
+        self.lab.laptop.run(f"p2pctl nodes uncordon {self.host.name}")
         try:
             yield self.host
         finally:
-            self.lab.laptop.run(f"p2pctl cordon {self.host.name}")
+            self.lab.laptop.run(f"p2pctl nodes cordon {self.host.name}")
 
     def boot(self) -> None:
         self.host.power_on()

@@ -82,7 +82,7 @@ def installed():
         host.write({f"/usr/local/bin/{name}": f"#!/bin/sh\n{script}\n" for name, script in PROGRAMS.items()})
         lab.install()
         output = lab.up()
-        added = lab.laptop.attempt("p2pctl users add bob")
+        added = lab.laptop.attempt("p2pctl cluster users add bob")
         assert "warning: box-1 is open" in output and "warning: box-1 is open" in added.stderr
         (command,) = [line for line in output.splitlines() if line.strip().startswith("sudo ")]
         shutil.copytree(parser, host.path("/opt/apparmor"), symlinks=True)

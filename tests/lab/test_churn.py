@@ -78,10 +78,10 @@ class Fleet:
     def start_training(self, host):
         """Start the job on this host without pinning it there, and return once its first save is on another node."""
         others = " ".join(name for name in self.lab.hosts if name != host.name)
-        self.project.run(f"for node in {others}; do p2pctl cordon $node; done")
+        self.project.run(f"for node in {others}; do p2pctl nodes cordon $node; done")
         job = self.project.run("p2pctl submit --working-dir work --retry-backoff 0 -- python train.py").strip()
         self.lab.wait_for(job, "running")
-        self.project.run(f"for node in {others}; do p2pctl uncordon $node; done")
+        self.project.run(f"for node in {others}; do p2pctl nodes uncordon $node; done")
         eventually(lambda: self.lab.job(job)["checkpoints"])
         return job
 
@@ -149,7 +149,7 @@ class TestOneClusterLosesEveryMachine:
         (last,) = (host for host in lab.hosts.values() if host.name not in holders)
         job = fleet.start_training(last)
         lab.use(lab[holders[0]])
-        laptop.run("p2pctl backup backups/cluster")
+        laptop.run("p2pctl cluster backup backups/cluster")
 
         lab.use(last)
         for name in holders:
@@ -157,7 +157,9 @@ class TestOneClusterLosesEveryMachine:
         eventually(lambda: lab.request(last, "POST", "/jobs", {"command": ["true"]})[0] == 503)
         assert lab.json("status")["asked"] == last.name
         laptop.run("p2pctl fleet down --keep-jobs")
-        last.run(f"p2p-fleet/current/bin/p2pctl recover --data-dir p2p-fleet/data/{last.name} --i-accept-data-loss")
+        last.run(
+            f"p2p-fleet/current/bin/p2pctl cluster recover --data-dir p2p-fleet/data/{last.name} --i-accept-data-loss"
+        )
         lab.up()
         lost = eventually(lambda: [alert for alert in lab.get("/alerts")["alerts"] if alert["alert"] == "files_lost"])
         assert "lost" in lost[0]["message"] and "models/best" in laptop.attempt("p2pctl files missing").stdout

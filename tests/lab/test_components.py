@@ -95,14 +95,14 @@ def federation(lab, name, requirements, steps, components, files):
     packages.download(*requirements)
     job = {"cpus": 1, "env": {"STEPS": str(steps), "ALLOWANCE": name, **OFFLINE}, "components": components}
     files = {**files, "requirements.txt": "\n".join(requirements), "p2p.yaml": yaml.safe_dump(job, sort_keys=False)}
-    lab.laptop.run("p2pctl cordon box-1")
+    lab.laptop.run("p2pctl nodes cordon box-1")
     try:
         with closing(ComponentRun(lab, lab.member, name, files)) as run:
             run.wait_until_running()
-            lab.laptop.run("p2pctl uncordon box-1")
+            lab.laptop.run("p2pctl nodes uncordon box-1")
             yield Federation(run, steps)
     finally:
-        lab.laptop.run("p2pctl uncordon box-1")
+        lab.laptop.run("p2pctl nodes uncordon box-1")
 
 
 def sources(*names, folder=""):

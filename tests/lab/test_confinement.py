@@ -86,7 +86,7 @@ class Scene:
     def __init__(self, lab):
         self.lab, self.stand_ins, self.jobs = lab, {}, {}
         self.bob, self.other = User(lab, "bob", "member"), User(lab, "mia", "member")
-        self.other.run("echo made-up | p2pctl secrets set HF_TOKEN")
+        self.other.run("echo made-up | p2pctl jobs secrets set HF_TOKEN")
         script = "echo > ~/notes; echo $$ $P2P_JOB_DIR $HOME started; exec sleep 1000"
         for node, host in lab.hosts.items():
             pid, terminal = start_stand_ins(host)
@@ -98,7 +98,7 @@ class Scene:
 
     def close(self):
         self.lab.laptop.run(f"p2pctl cancel {' '.join(self.jobs.values())}")
-        self.lab.laptop.run("p2pctl users revoke bob; p2pctl users revoke mia")
+        self.lab.laptop.run("p2pctl cluster users revoke bob; p2pctl cluster users revoke mia")
         for host, (pid, _) in self.stand_ins.items():
             host.run(f"kill {pid}; rm -r stand-ins stand-in-bus stand-in-file /tmp/stand-ins /dev/shm/stand-in")
 
@@ -127,8 +127,8 @@ class Scene:
         (code,) = host.run(f"find {fleet}/releases -path '*/p2p/main.py'").split()
         settings = yaml.safe_load(host.path(f"{fleet}/config/cluster.yaml").read_text())
         return {
-            "lift its own quota": [*as_admin, "quota", "set", "bob", "--gpus", "unlimited"],
-            "enter another member's job": [*as_admin, "exec", job, "--", "printenv", "HF_TOKEN"],
+            "lift its own quota": [*as_admin, "cluster", "quota", "set", "bob", "--gpus", "unlimited"],
+            "enter another member's job": [*as_admin, "jobs", "exec", job, "--", "printenv", "HF_TOKEN"],
             "read the token": ["read", token],
             "read the token through a link": ["read_through_link", token],
             "make a hard link to the token": ["hard_link", token],
@@ -238,8 +238,8 @@ def test_setup_build_overlay_exec_and_ssh_are_confined(scene, node):
         scene.lab.wait_for(job, "running")
         said = scene.lab.wait_for_log(job, "ready")
         said += scene.bob.run(f"""
-            p2pctl exec {job} -- sh -c '{enter} && sh short.sh'
-            p2pctl ssh-config > ssh-config; ssh -F ssh-config {job}.p2p sh short.sh; p2pctl cancel {job}""")
+            p2pctl jobs exec {job} -- sh -c '{enter} && sh short.sh'
+            p2pctl jobs ssh-config > ssh-config; ssh -F ssh-config {job}.p2p sh short.sh; p2pctl cancel {job}""")
         return outcomes(said)
 
     confined = run()
@@ -275,7 +275,7 @@ def test_job_in_an_image_is_confined_before_code_of_the_image_runs(scene, tmp_pa
         scene.lab.wait_for(job, "running")
         said = scene.lab.wait_for_log(job, "ready")
         assert said.startswith("/by-variable.so\n")
-        return outcomes(said + scene.bob.run(f"p2pctl exec {job} -- sh image.sh; p2pctl cancel {job}"))
+        return outcomes(said + scene.bob.run(f"p2pctl jobs exec {job} -- sh image.sh; p2pctl cancel {job}"))
 
     confined = run()
     with scene.unconfined():

@@ -52,7 +52,8 @@ def test_runs_survive_a_power_cut_and_their_models_come_home():
         lab.laptop.write({".profile": "PATH=~/.local/bin:$PATH\n"})
         (block,) = [block for block in Page("README.md").take("bash") if "fleet up" in block]
         lab.laptop.run(
-            f"cd checkout\n{block}\nmv examples/spirals/out ~/undisturbed\np2pctl cordon box-2; p2pctl cordon box-3"
+            f"cd checkout\n{block}\nmv examples/spirals/out ~/undisturbed\n"
+            "p2pctl nodes cordon box-2; p2pctl nodes cordon box-3"
         )
         runs = {lab.laptop: (f"cd checkout; {block.splitlines()[-1]} --pause 20", "epoch 2:")}
         for program in trainers:
@@ -66,7 +67,7 @@ def test_runs_survive_a_power_cut_and_their_models_come_home():
         logs = [lab.laptop.path(f"{n}.log") for n in range(len(runs))]
         for log, (_, saved) in zip(logs, runs.values(), strict=True):
             eventually(lambda log=log, saved=saved: log.exists() and saved in log.read_text())
-        lab.laptop.run("p2pctl uncordon box-2; p2pctl uncordon box-3")
+        lab.laptop.run("p2pctl nodes uncordon box-2; p2pctl nodes uncordon box-3")
         lab["box-1"].cut_power()
         for name in ("box-2", "box-3"):
             lab[name].run("touch hurry")

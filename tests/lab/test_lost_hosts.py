@@ -69,9 +69,9 @@ class TestLeader:
         cut.project.write({"code": "any"})
         with ExitStack() as stack:
             stack.callback(lab.revive)
-            stack.callback(laptop.run, "p2pctl uncordon box-2; p2pctl uncordon box-3")
+            stack.callback(laptop.run, "p2pctl nodes uncordon box-2; p2pctl nodes uncordon box-3")
             stack.enter_context(outbound_only.in_use())
-            laptop.run("p2pctl cordon box-2; p2pctl cordon box-3")
+            laptop.run("p2pctl nodes cordon box-2; p2pctl nodes cordon box-3")
             programs = [only_on(program, doomed.name, node) for program, node in MOVES]
             cut.training = Training(lab, "training", programs, cuts=1)
             stack.callback(cut.training.close)
@@ -80,7 +80,7 @@ class TestLeader:
             for run in cut.training.runs.values():
                 lab.wait_for(run.id, "running")
             cut.self_play.wait_until_running()
-            laptop.run("p2pctl uncordon box-3")
+            laptop.run("p2pctl nodes uncordon box-3")
             cut.service = stack.enter_context(closing(Service(lab, doomed)))
             cut.finished = laptop.run(KEEP).strip()
             lab.wait_for(cut.finished, "completed")
@@ -89,7 +89,7 @@ class TestLeader:
             stack.callback(laptop.run, f"kill {tunnel}")
             assert eventually(lambda: node_behind_tunnel(lab)) == doomed.name
             lab.use(doomed)
-            cut.shell = stack.enter_context(on_terminal(laptop, "p2pctl shell --node hidden --no-cwd"))
+            cut.shell = stack.enter_context(on_terminal(laptop, "p2pctl jobs shell --node hidden --no-cwd"))
             wait_for_prompt(cut.shell)
             cut.shell_pid = ask(cut.shell, "echo $$")
             stack.callback(laptop.attempt, f"p2pctl cancel {ask(cut.shell, 'echo $P2P_JOB_ID')}")
@@ -97,8 +97,10 @@ class TestLeader:
 
             cut.self_play.wait_until(lambda: cut.self_play.output().count("learned from second") == 2)
             cut.training.wait_for_saves(doomed)
-            eventually(lambda: lab.leader() is doomed or laptop.attempt("p2pctl transfer --to box-1").returncode == 0)
-            laptop.run("p2pctl uncordon box-2")
+            eventually(
+                lambda: lab.leader() is doomed or laptop.attempt("p2pctl cluster transfer --to box-1").returncode == 0
+            )
+            laptop.run("p2pctl nodes uncordon box-2")
             assert cut.project.run(BUILD) == "built\n"
             doomed.run("echo > other; sync other")  # commits the names of all new files, but not their content
             status, cut.acknowledged = lab.request(doomed, "POST", "/jobs", {"command": ["true"], "not_before": "+2s"})
@@ -160,14 +162,14 @@ class TestOutboundOnlyHost:
     def cut(shared_lab, outbound_only):
         lab = shared_lab
         with ExitStack() as stack:
-            stack.callback(lab.laptop.run, "p2pctl uncordon box-2")
+            stack.callback(lab.laptop.run, "p2pctl nodes uncordon box-2")
             doomed = stack.enter_context(outbound_only.in_use())
-            lab.laptop.run("p2pctl cordon box-2")
+            lab.laptop.run("p2pctl nodes cordon box-2")
             service = stack.enter_context(closing(Service(lab, doomed)))
             executor = stack.enter_context(closing(Executor(lab)))
             cut = SimpleNamespace(lab=lab, service=service, executor=executor, time=time.time())
             doomed.cut_power()
-            lab.laptop.run("p2pctl uncordon box-2")
+            lab.laptop.run("p2pctl nodes uncordon box-2")
             yield cut
 
     def test_service_responds_again_within_a_minute(self, cut):

@@ -82,9 +82,11 @@ def bridge(laptop, port):
 
 
 def start(project, arguments):
-    """Starts ``p2pctl notebook``, and returns it with the JSON that it prints."""
+    """Starts ``p2pctl jobs notebook``, and returns it with the JSON that it prints."""
     project.write({"study/pyproject.toml": PROJECT, "study/work.ipynb": NOTEBOOK, "out": "", "err": ""})
-    program = project.start(f"cd study; echo $$ > ../pid; exec p2pctl notebook --json {arguments} > ../out 2> ../err")
+    program = project.start(
+        f"cd study; echo $$ > ../pid; exec p2pctl jobs notebook --json {arguments} > ../out 2> ../err"
+    )
     eventually(lambda: program.poll() is not None or project.path("out").read_text().endswith("\n"))
     assert program.poll() is None, project.path("err").read_text()
     return program, json.loads(project.path("out").read_text())

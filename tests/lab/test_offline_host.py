@@ -46,4 +46,5 @@ def test_offline_hosts_get_a_url_from_another_host_and_the_server_is_asked_once(
             assert project.run(f"{submit} --node {name} -- cat model") == "weights"
         downloads = [line for line in project.path("requests").read_text().splitlines() if '" 200 ' in line]
     assert [line.split()[0] for line in downloads] == ["203.0.113.12"]
-    assert json.loads(project.run(f"p2pctl clean --json --caches {OFFLINE[0]}"))["cache_freed_bytes"] >= len("weights")
+    cleaned = json.loads(project.run(f"p2pctl nodes clean --json --caches {OFFLINE[0]}"))
+    assert cleaned["cache_freed_bytes"] >= len("weights")

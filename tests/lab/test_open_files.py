@@ -80,8 +80,8 @@ def jobs(shared_lab):
     lab.use(lab["box-3"])
     with ExitStack() as cleanup:
         cleanup.callback(lab.revive)
-        lab.laptop.run("p2pctl cordon box-2")
-        cleanup.callback(lab.laptop.run, "p2pctl uncordon box-2")
+        lab.laptop.run("p2pctl nodes cordon box-2")
+        cleanup.callback(lab.laptop.run, "p2pctl nodes uncordon box-2")
         for writer in WRITERS:
             started[writer] = WriterJob(lab, writer)
             cleanup.callback(lab.laptop.attempt, f"p2pctl cancel {started[writer].id}")
@@ -91,7 +91,7 @@ def jobs(shared_lab):
             for job in started.values():
                 job.wait_for_step(doomed, games)
 
-        lab.laptop.run("p2pctl uncordon box-2")
+        lab.laptop.run("p2pctl nodes uncordon box-2")
         for job in started.values():
             job.games_at_cut = job.steps(doomed)[-1]
             job.expect_retry()

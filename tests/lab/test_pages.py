@@ -113,5 +113,7 @@ def test_python_page(lab, project):
 def test_slurm_script_runs_with_a_working_directory(project):
     """The guide's first example needs a shared disk; this is the form that it gives for machines without one."""
     project.write({"job.sh": "#!/bin/bash\n#SBATCH --output=train.out\nsrun cat greeting\n", "greeting": "hi\n"})
-    project.run('job=$(p2pctl sbatch --parsable --working-dir . job.sh); p2pctl wait "$job"; p2pctl fetch "$job" out')
+    project.run(
+        'job=$(p2pctl slurm sbatch --parsable --working-dir . job.sh); p2pctl wait "$job"; p2pctl fetch "$job" out'
+    )
     assert project.path("out/train.out").read_text() == "hi\n"

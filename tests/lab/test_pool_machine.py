@@ -19,7 +19,7 @@ FILES = {
     "list": "mkdir -p ~/rented; ls ~/rented",
     "rented.yaml": "{cpus: 1, labels: {site: far}}",
 }
-ADD = "p2pctl pools add rented --provider command --resources rented.yaml --max 1 --idle 1s"
+ADD = "p2pctl nodes pools add rented --provider command --resources rented.yaml --max 1 --idle 1s"
 
 
 class Rented(NamedTuple):
@@ -57,20 +57,20 @@ def rent(lab, project, submit: Callable[[], str], *, options: str = "", number: 
 
 def remove_pool(lab, project) -> None:
     """Returns once its name is free again, which is when the leader has seen that it has no machines."""
-    project.run("p2pctl pools remove rented")
+    project.run("p2pctl nodes pools remove rented")
     eventually(lambda: not lab.get("/pools")["pools"])
 
 
 @pytest.mark.campaign("hosts")
 def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, project):
-    owner = lab.json("users add renter --role member")["token"]
+    owner = lab.json("cluster users add renter --role member")["token"]
     script = 'until [ -e go ]; do sleep 0.1; done; echo "$(whoami) $(cat data) ${#KEY}" > result'
     project.write({"work/data": "sent\n", "work/train.sh": script, "owner": owner})
 
     def p2pctl(words: str, stdin: str = "") -> str:
         return project.run(f"cd work; chmod 600 ../owner; printf '{stdin}' | p2pctl --token-file ../owner {words}")
 
-    p2pctl("secrets set KEY", "twelve-chars")
+    p2pctl("jobs secrets set KEY", "twelve-chars")
     submit = "submit --working-dir . --label site=far --secret KEY --output result -- sh train.sh"
     rented = rent(lab, project, lambda: p2pctl(submit))
     started = lab.wait_for(rented.job, "running", "failed")
@@ -81,8 +81,8 @@ def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, pr
     assert rented.host.run(f"grep -rlF -e {lab.token} -e {owner} ~/p2p-pool ~/.local || true") == ""
     check_scope(lab, project, rented.name, rented.job, credential)
 
-    p2pctl(f"exec {rented.job} -- true")
-    p2pctl(f"exec {rented.job} -- touch go || true")  # the job may finish before the command does
+    p2pctl(f"jobs exec {rented.job} -- true")
+    p2pctl(f"jobs exec {rented.job} -- touch go || true")  # the job may finish before the command does
     assert lab.wait_for(rented.job, "completed", "failed")["exit_code"] == 0
     eventually(lambda: not rented.request.exists())
     assert lab.request(lab.leader(), "GET", "/peer/hello", token=credential)[0] == 401
@@ -90,7 +90,7 @@ def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, pr
     rented.host.cut_power()
     assert project.run(f"p2pctl fetch {rented.job} ./fetched >&2; cat fetched/result") == "ann sent 12\n"
     remove_pool(lab, project)
-    project.run("p2pctl users remove renter")
+    project.run("p2pctl cluster users remove renter")
 
 
 @pytest.mark.campaign("pools")

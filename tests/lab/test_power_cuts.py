@@ -39,9 +39,9 @@ torch.testing.assert_close(load(sys.argv[1]), load(sys.argv[2]), rtol=0, atol=0)
 
 def place_on(lab, target):
     """Cordon the other hosts, so that the next attempts start on `target`. Running jobs are not affected."""
-    lab.laptop.run(f"p2pctl uncordon {target.name}")
+    lab.laptop.run(f"p2pctl nodes uncordon {target.name}")
     for name in lab.hosts.keys() - {target.name}:
-        lab.laptop.run(f"p2pctl cordon {name}")
+        lab.laptop.run(f"p2pctl nodes cordon {name}")
 
 
 def train_through_power_cuts(lab, name, programs, *, cuts, **options):
@@ -69,7 +69,7 @@ def train_through_power_cuts(lab, name, programs, *, cuts, **options):
             for program, run in jobs.runs.items():
                 print(f"{program}: {cuts} cuts, by number of saves lost: {dict(sorted(run.lost.items()))}")
     finally:
-        lab.laptop.run(f"for node in {' '.join(lab.hosts)}; do p2pctl uncordon $node; done")
+        lab.laptop.run(f"for node in {' '.join(lab.hosts)}; do p2pctl nodes uncordon $node; done")
 
 
 def test_campaign_of_power_cuts(lab, torch_python):

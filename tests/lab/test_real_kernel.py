@@ -110,8 +110,10 @@ def installed():
     with Lab([HOST], preinstalled=True) as lab:
         lab.install()
         lab.up()
-        tokens = {name: lab.laptop.run(f"p2pctl users add {name} --role member").strip() for name in ("bob", "mia")}
-        lab.laptop.run("echo made-up | p2pctl secrets set HF_TOKEN --shared")
+        tokens = {
+            name: lab.laptop.run(f"p2pctl cluster users add {name} --role member").strip() for name in ("bob", "mia")
+        }
+        lab.laptop.run("echo made-up | p2pctl jobs secrets set HF_TOKEN --shared")
         tokens["admin"], host = lab.token, lab[HOST.name]
         host.destroy()
         eventually(lambda: not disk.is_mounted(host._image))

@@ -80,7 +80,7 @@ def test_outputs_survive_an_outage_and_the_loss_of_all_nodes(s3: SeaweedFS, tmp_
 
     new = NodeProcess(tmp_path / "new", ["--no-populate"], settings, node_id="n9")
     new.environment = s3.environment
-    assert with_s3(s3, "restore", url, "--data-dir", new.data, "--take-over").code == DONE
+    assert with_s3(s3, "cluster", "restore", url, "--data-dir", new.data, "--take-over").code == DONE
     with new:
         assert [new.job(job["id"])["outputs"][0]["root"] for job in jobs] == [job["outputs"][0]["root"] for job in jobs]
         assert [fetched(new, job, tmp_path / "after") for job in jobs] == digests
@@ -90,7 +90,7 @@ def test_outputs_survive_an_outage_and_the_loss_of_all_nodes(s3: SeaweedFS, tmp_
     s3.run(f"s3.pipe_file('{url}/{key}', b'DURING THE OUTAGE!')")
     cache = NodeProcess(tmp_path / "cache", ["--no-populate"], settings)
     cache.environment = s3.environment
-    assert with_s3(s3, "restore", url, "--data-dir", cache.data, "--take-over", "--queue-only").code == DONE
+    assert with_s3(s3, "cluster", "restore", url, "--data-dir", cache.data, "--take-over", "--queue-only").code == DONE
     with cache:
         assert fetched(cache, jobs[1], tmp_path / "streamed") == digests[1]
         assert f"{key} is corrupt" in p2pctl("fetch", jobs[2]["id"], tmp_path / "corrupt", via=cache).err
@@ -100,15 +100,15 @@ def test_listing_and_pruning_read_every_page(s3: SeaweedFS, tmp_path: Path) -> N
     url = f"s3://{BUCKET}/pages"
     with NodeProcess(tmp_path / "node", ["--no-populate"]) as node:
         job = run_job(node, "echo kept > result")
-        assert with_s3(s3, "backup", url, "--json", via=node).json["number"] == 1
+        assert with_s3(s3, "cluster", "backup", url, "--json", via=node).json["number"] == 1
         s3.create(f"pages/trees/{number:064x}" for number in range(PAGE + 100))  # listed before every real root
         assert int(s3.run(f"print(len(s3.find('{url}/trees')))")) > PAGE
-        assert with_s3(s3, "backup", url, "--keep", 1, via=node).code == DONE
+        assert with_s3(s3, "cluster", "backup", url, "--keep", 1, via=node).code == DONE
     assert int(s3.run(f"print(len(s3.find('{url}/trees')))")) < 10
-    assert with_s3(s3, "restore", url, "--data-dir", tmp_path / "whole").code == DONE
+    assert with_s3(s3, "cluster", "restore", url, "--data-dir", tmp_path / "whole").code == DONE
 
     key = chunk_key(digest_of(b"kept\n"))
     s3.run(f"s3.pipe_file('{url}/{key}', b'KEPT!')")
-    done = with_s3(s3, "restore", url, "--data-dir", tmp_path / "damaged")
+    done = with_s3(s3, "cluster", "restore", url, "--data-dir", tmp_path / "damaged")
     assert done.code == REFUSED
     assert f"NOT RESTORED: outputs of job {job['id']}: {key} is corrupt" in done.out

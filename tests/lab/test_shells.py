@@ -40,16 +40,17 @@ def test_tmux_runs_in_a_job_and_ends_with_it_through_every_node(lab, user, proje
     for host in ("box-1", "box-2", "box-3"):
         lab.use(lab[host])
         assert (
-            project.run(f"echo piped | p2pctl exec {job} -- sh -c 'hostname; cat; exit 3'", code=3) == "hidden\npiped\n"
+            project.run(f"echo piped | p2pctl jobs exec {job} -- sh -c 'hostname; cat; exit 3'", code=3)
+            == "hidden\npiped\n"
         )
-    with on_terminal(user, f"p2pctl exec {job} -- tmux new -s work") as screen:
+    with on_terminal(user, f"p2pctl jobs exec {job} -- tmux new -s work") as screen:
         wait_for_prompt(screen)
         shell = ask(screen, "echo $$")
         screen.resize(132, 43)
         eventually(lambda: ask(screen, "tput cols") == "132")
         screen.press("\x02d")
         assert screen.end() == 0
-    with on_terminal(user, f"p2pctl exec {job} -- tmux attach") as screen:
+    with on_terminal(user, f"p2pctl jobs exec {job} -- tmux attach") as screen:
         wait_for_prompt(screen)
         assert ask(screen, "echo $$") == shell
         project.run(f"p2pctl cancel {job}")
@@ -61,7 +62,7 @@ def test_tmux_runs_in_a_job_and_ends_with_it_through_every_node(lab, user, proje
 def test_shell_on_a_gpu_survives_a_restart_of_its_node_and_is_reattached(user, project, hidden):
     project.write({"notes.txt": "first\n"})
     with on_terminal(
-        user, f"cd {project.run('pwd').strip()}; p2pctl shell --gpus 1 --node hidden --working-dir ."
+        user, f"cd {project.run('pwd').strip()}; p2pctl jobs shell --gpus 1 --node hidden --working-dir ."
     ) as screen:
         wait_for_prompt(screen)
         job, shell = ask(screen, "echo $P2P_JOB_ID"), ask(screen, "echo $$")
@@ -72,7 +73,7 @@ def test_shell_on_a_gpu_survives_a_restart_of_its_node_and_is_reattached(user, p
         assert ask(screen, "echo second >> notes.txt; echo $$") == shell
         screen.press("\r~.")
         assert screen.end() == 0
-    with on_terminal(user, f"p2pctl shell {job}") as screen:
+    with on_terminal(user, f"p2pctl jobs shell {job}") as screen:
         wait_for_prompt(screen)
         assert ask(screen, "echo $$") == shell
         screen.press("exit 0\r")

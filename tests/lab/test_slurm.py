@@ -42,7 +42,8 @@ rmdir gpu-in-use
 def test_steps_queue_for_gpus_and_run_in_each_hosts_copy_of_the_folder(lab, project):
     project.write({"job.sh": SCRIPT, "step.sh": STEP, "data": "uploaded\n"})
     output = project.run(
-        'job=$(p2pctl sbatch --parsable --working-dir . job.sh)\np2pctl wait "$job" >&2 || true\np2pctl logs "$job"'
+        "job=$(p2pctl slurm sbatch --parsable --working-dir . job.sh)\n"
+        'p2pctl wait "$job" >&2 || true\np2pctl logs "$job"'
     )
     lines = [line.rpartition("| ")[2].split() for line in output.splitlines()]
     scripts, steps, tasks = ([rest for word, *rest in lines if word == kind] for kind in ("script", "step", "task"))

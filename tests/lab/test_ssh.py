@@ -14,7 +14,7 @@ NOT_ACTIVATED = "PATH=/usr/bin:/bin"  # as in an editor that starts ssh
 
 @pytest.fixture(scope="module", autouse=True)
 def _ssh_config(shared_lab):
-    shared_lab.member.run("p2pctl ssh-config >> .ssh/config")
+    shared_lab.member.run("p2pctl jobs ssh-config >> .ssh/config")
 
 
 @pytest.fixture

@@ -38,7 +38,7 @@ class User:
     """Has a folder and contexts of their own on the laptop, and logs in with the line that ``users add`` prints."""
 
     def __init__(self, lab, name, role):
-        added = lab.laptop.attempt(f"p2pctl users add {name} --role {role}")
+        added = lab.laptop.attempt(f"p2pctl cluster users add {name} --role {role}")
         assert added.returncode == 0, added.stderr
         self.token, self.folder = added.stdout.strip(), Folder(lab.laptop, name)
         self.run(added.stderr.splitlines()[-1])
@@ -101,14 +101,14 @@ def test_only_the_owner_and_admins_enter_a_job_and_each_entry_is_audited(team):
     job = ann.run(f"p2pctl submit --no-cwd --node {team.follower().name} -- sh -c '{script}'").strip()
     lab.wait_for(job, "running")
     lab.wait_for_log(job, "up")
-    assert "ann" in cy.run(f"p2pctl exec {job} -- true 2>&1", code=1)
-    assert "needs the role member" in team.val.run(f"p2pctl shell {job} 2>&1", code=1)
-    team.confidential.add(ann.run(f"p2pctl exec {job} -- sh -c 'cat ~/job-token'"))
-    team.ada.run(f"p2pctl exec {job} -- true")
+    assert "ann" in cy.run(f"p2pctl jobs exec {job} -- true 2>&1", code=1)
+    assert "needs the role member" in team.val.run(f"p2pctl jobs shell {job} 2>&1", code=1)
+    team.confidential.add(ann.run(f"p2pctl jobs exec {job} -- sh -c 'cat ~/job-token'"))
+    team.ada.run(f"p2pctl jobs exec {job} -- true")
 
     def both_entries():
         """A node that cannot deliver a record in time lets the caller enter, and delivers it later."""
-        found = [line for line in team.ada.run("p2pctl audit").splitlines() if f"ENTER /jobs/{job}" in line]
+        found = [line for line in team.ada.run("p2pctl cluster audit").splitlines() if f"ENTER /jobs/{job}" in line]
         return len(found) >= 2 and found
 
     entries = eventually(both_entries)
@@ -119,12 +119,12 @@ def test_only_the_owner_and_admins_enter_a_job_and_each_entry_is_audited(team):
 def test_no_database_snapshot_backup_or_log_contains_a_secret(team):
     """The control is a value of ``--env``, which the same search finds in all of these places."""
     lab = team.lab
-    team.ann.run(f"echo {SECRET} | p2pctl secrets set HF_TOKEN")
+    team.ann.run(f"echo {SECRET} | p2pctl jobs secrets set HF_TOKEN")
     script = """sh -xc 'echo "$HF_TOKEN $PLAIN ${#HF_TOKEN}"; exit 3'"""
     for name in lab.hosts:
         submit = f"p2pctl submit --wait --no-cwd --max-attempts 1 --node {name} --secret HF_TOKEN"
         assert f"*** {NOT_SECRET} {len(SECRET)}\n" in team.ann.run(f"{submit} --env PLAIN={NOT_SECRET} -- {script}", 3)
-    team.ada.run("p2pctl backup backup")
+    team.ada.run("p2pctl cluster backup backup")
 
     def files_with(value, machine):
         search = f"grep -rlF -D skip --exclude-dir=releases --exclude-dir=venv {value} ~ /tmp /var/tmp /dev/shm"
@@ -147,7 +147,7 @@ def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(t
     for job in jobs:
         lab.wait_for(job, "running")
         lab.wait_for_log(job, "polling")
-    inside = [f"p2pctl exec {job} -- sh -c" for job in jobs]  # a member's job has a home of its own
+    inside = [f"p2pctl jobs exec {job} -- sh -c" for job in jobs]  # a member's job has a home of its own
     team.confidential |= {team.ann.run(f"{shell} 'cat ~/job-token'") for shell in inside}
     term = team.request(hosts[0], team.val.token, "GET", "/status")[1]["term"]
 
@@ -167,7 +167,7 @@ def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(t
     with ThreadPoolExecutor() as pool:
         loads = [pool.submit(load, host) for host in hosts]
         try:
-            printed = team.ada.run("p2pctl users revoke bob >&2; p2pctl token rotate --grace 0").strip()
+            printed = team.ada.run("p2pctl cluster users revoke bob >&2; p2pctl cluster token rotate --grace 0").strip()
             eventually(lambda: is_rejected(bob.token))
             eventually(lambda: is_rejected(old))
             assert "because the token was rotated" in lab.up()
@@ -202,10 +202,10 @@ def test_removed_host_that_starts_again_stays_out_and_raises_an_alert(team):
     lab.laptop.run("cp config/hosts.yaml config/old.yaml")
     lab.forget(host)
     eventually(lambda: "node_refused" in json.dumps(lab.get("/alerts")))
-    assert f"node_refused:{host.name}" in lab.laptop.attempt("p2pctl alerts").stdout
+    assert f"node_refused:{host.name}" in lab.laptop.attempt("p2pctl cluster alerts").stdout
     ready = f"curl -s --cacert p2p-fleet/config/ca.pem https://127.0.0.1:{PORT}/ready"
     eventually(lambda: f"p2pctl nodes readmit {host.name}" in host.attempt(ready).stdout)
-    assert host.name not in [row["node"] for row in lab.json("voters list")["voters"]]
+    assert host.name not in [row["node"] for row in lab.json("cluster voters list")["voters"]]
     assert "was removed from the cluster" in lab.laptop.run("p2pctl fleet up --inventory config/old.yaml 2>&1", code=1)
     assert team.ann.run("p2pctl submit --wait --no-cwd -- hostname").strip() in lab.hosts
 

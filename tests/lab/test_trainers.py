@@ -35,15 +35,15 @@ def runs(shared_lab):
     for program in everything:
         program.environment()  # before the first job starts, because an installation takes minutes
     lab.use(lab["box-3"])
-    lab.laptop.run("p2pctl cordon box-2")
+    lab.laptop.run("p2pctl nodes cordon box-2")
     try:
         with closing(Training(lab, "trainers", everything, cuts=1, options="--not-node box-3")) as training:
             training.wait_for_saves(doomed)
-            lab.laptop.run("p2pctl uncordon box-2")
+            lab.laptop.run("p2pctl nodes uncordon box-2")
             training.cut_power(doomed)
             yield training.runs
     finally:
-        lab.laptop.run("p2pctl uncordon box-2")
+        lab.laptop.run("p2pctl nodes uncordon box-2")
         lab.revive()
 
 

@@ -77,12 +77,12 @@ def test_older_release_is_stopped_for_its_upgrade_and_then_switched_to_tls(tmp_p
         assert (
             "set `tls: true` in config/hosts.yaml" in (status := laptop.run("p2pctl fleet status")) and SWITCH in status
         )
-        doctor = " ".join(laptop.run("p2pctl doctor || true").split())
+        doctor = " ".join(laptop.run("p2pctl cluster doctor || true").split())
         assert all(words in doctor for words in ("set `tls: true` in config/hosts.yaml", *SWITCH.split(" && "))), doctor
         laptop.write({"config/hosts.yaml": Page("docs/operating/tls.md").take("yaml")[0] + inventory})
         assert "warning: the cluster does not use TLS" not in laptop.run(SWITCH)
         assert "TLS" not in laptop.run("p2pctl fleet status")
-        assert "not use TLS" not in laptop.run("p2pctl doctor || true")
+        assert "not use TLS" not in laptop.run("p2pctl cluster doctor || true")
         host.run("echo survived > gate")
         assert laptop.run(f"p2pctl wait {running} >&2; p2pctl logs {running}") == "survived\n"
         assert laptop.path("config/token").read_text() == token

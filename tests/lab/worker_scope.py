@@ -15,7 +15,7 @@ def check_scope(lab: Lab, project, node: str, job: str, credential: str) -> None
     """`job` runs on `node`. The calls that would disturb that job are made only for another one."""
     leader = lab.leader()
     project.write({"theirs/code": "of another job"})
-    project.run(f"printf '{SECRET}' | p2pctl secrets set THEIRS")
+    project.run(f"printf '{SECRET}' | p2pctl jobs secrets set THEIRS")
     options = f"--node {leader.name} --secret THEIRS --env A='{ENV}' --working-dir theirs"
     theirs = project.run(f"p2pctl submit {options} -- sleep 600").strip()
     lab.wait_for(theirs, "running")
@@ -48,7 +48,7 @@ def check_scope(lab: Lab, project, node: str, job: str, credential: str) -> None
 
     record = lab.job(theirs)
     assert (record["state"], record["attempt"], record["checkpoint"], record["snapshot"]) == ("running", 1, None, None)
-    project.run(f"p2pctl cancel {theirs}; p2pctl secrets delete THEIRS")
+    project.run(f"p2pctl cancel {theirs}; p2pctl jobs secrets delete THEIRS")
 
 
 def _send(connection: FromLaptop, method: str, path: str, headers: dict[str, str], body: bytes | None = None):

@@ -50,7 +50,7 @@ def own_node_with_pool(site, folder, cache, *, ssh):
         if ssh:
             assert node.request("POST", "/secrets/SSH_KEY", {"value": site.key.read_text()})[0] == 200
             words += ["--secret", "SSH_KEY"]
-        added = p2pctl("pools", "add", "hpc", "--provider", "slurm", *words, via=node)
+        added = p2pctl("nodes", "pools", "add", "hpc", "--provider", "slurm", *words, via=node)
         assert added.code == 0, added.err
         yield node
 
@@ -87,7 +87,7 @@ def test_sweep_overflows_into_allocations_and_training_outlives_one(site, tmp_pa
 
         wait_until(lambda: not pool_of(node)["machines"])
         assert site.run("squeue", "-h") == "" and not list((tmp_path / "nodes").iterdir())
-        assert not pool_of(node)["error"] and "pool_" not in p2pctl("alerts", via=node).out
+        assert not pool_of(node)["error"] and "pool_" not in p2pctl("cluster", "alerts", via=node).out
         for job, name in ran_on.items():
             assert p2pctl("fetch", job, tmp_path / job, via=node).code == 0
             assert (tmp_path / job / "result").read_text() == p2pctl("logs", job, via=node).out == f"{name} 0\n"
@@ -102,10 +102,10 @@ def test_sweep_overflows_into_allocations_and_training_outlives_one(site, tmp_pa
 @pytest.mark.campaign("slurm")
 def test_allocation_that_fails_is_an_alert_with_its_output(site, tmp_path, cache):
     with own_node_with_pool(site, tmp_path, cache, ssh=False) as node:
-        assert p2pctl("pools", "set", "hpc", "--option", "setup=module load nothing", via=node).code == 0
+        assert p2pctl("nodes", "pools", "set", "hpc", "--option", "setup=module load nothing", via=node).code == 0
         node.submit(command=["true"], requires={"labels": {"pool": "hpc"}})
-        wait_until(lambda: "module: command not found" in " ".join(p2pctl("alerts", via=node).out.split()))
-        assert p2pctl("pools", "remove", "hpc", via=node).code == 0
+        wait_until(lambda: "module: command not found" in " ".join(p2pctl("cluster", "alerts", via=node).out.split()))
+        assert p2pctl("nodes", "pools", "remove", "hpc", via=node).code == 0
         wait_until(lambda: not node.request("GET", "/pools")[1]["pools"])
         assert site.run("squeue", "-h") == ""
 

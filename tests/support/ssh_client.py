@@ -26,7 +26,7 @@ class Ssh:
         (folder / "token").touch(mode=0o600)
         (folder / "token").write_text(token or str(node.token))
         login = {"RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": "token", "P2P_TLS_CA": node.settings["tls_ca"]}
-        said = p2pctl("ssh-config", via=node, cwd=folder, **login)
+        said = p2pctl("jobs", "ssh-config", via=node, cwd=folder, **login)
         assert (said.code, said.err) == (DONE, "")
         self.config = folder.parent / "ssh-config"
         self.config.write_text(said.out)

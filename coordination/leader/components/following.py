@@ -75,16 +75,6 @@ class Receipt(NamedTuple):
     ticket: Ticket
 
 
-class SourceSnapshot(NamedTuple):
-    """The folder in the newest snapshot of a copy, or of a gang's member."""
-
-    job: str
-    rank: int
-    attempt: int
-    number: int
-    root: str
-
-
 class FolderOffer(NamedTuple):
     job: str
     rank: int
@@ -94,8 +84,9 @@ class FolderOffer(NamedTuple):
     largest: str = ""
 
     @classmethod
-    def of(cls, source: SourceSnapshot, origin: StateOrigin = StateOrigin.SNAPSHOT) -> FolderOffer:
-        return cls(source.job, source.rank, Serial(source.attempt, int(origin), source.number), [source.root])
+    def of(cls, tree: FollowedTree) -> FolderOffer:
+        origin = StateOrigin.RESULT if tree.is_result else StateOrigin.SNAPSHOT
+        return cls(tree.job, tree.rank, Serial(tree.attempt, int(origin), tree.number), [tree.root])
 
     @property
     def name(self) -> str:
@@ -206,10 +197,8 @@ class Following:
         follower = self._follower(worker, *poll[:3])
         copies = self._copies(found.component, poll.path)
         snapshots = defaultdict[str, list[FolderOffer]](list)
-        for source, is_result in self._present(found.trees):
-            snapshots[source.job].append(
-                FolderOffer.of(source, StateOrigin.RESULT if is_result else StateOrigin.SNAPSHOT)
-            )
+        for tree in self._present(found.trees):
+            snapshots[tree.job].append(FolderOffer.of(tree))
         offers = []
         newer = []
         for id in dict.fromkeys([*snapshots, *copies]):
@@ -223,22 +212,10 @@ class Following:
         late = list(self._late(lease, poll.path, running))[:MOST_LATE]
         return FollowerNews(offers, newer, late, self._must_wait(lease, poll.path, running, follower.since))
 
-    async def sources(self, worker: str, job: str, attempt: int, path: str) -> list[SourceSnapshot]:
-        """For the nodes of release 0.4.0, which know only snapshots."""
-        leader = self._leader
-        leader.check_leads()
-        is_held = leader.leases.of_attempt(worker, job, attempt)
-        found = await leader.ask(lambda reader: reader.followed(job, path)) if is_held else None
-        if found is None:
-            return []
-        sources = [source for source, _ in self._present(found.trees)]
-        self._follower(worker, job, attempt, path).told |= {offer.name: offer for offer in map(FolderOffer.of, sources)}
-        return sources
-
-    def _present(self, trees: Sequence[FollowedTree]) -> list[tuple[SourceSnapshot, bool]]:
+    def _present(self, trees: Sequence[FollowedTree]) -> list[FollowedTree]:
         """Leaves out the copies of which a tree is known to be missing."""
         missing = {tree.job for tree in trees if self._leader.files.absence(tree.root)}
-        return [(SourceSnapshot(*tree[:5]), tree.is_result) for tree in trees if tree.job not in missing]
+        return [tree for tree in trees if tree.job not in missing]
 
     def _runs(self, id: str, copy: _Copy) -> bool:
         lease = self._leader.leases.by_job.get(id)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 
-from coordination.findings import older_nodes
 from coordination.job_warnings import (
     MAY_HANG,
     MORE_MEMBERS,
@@ -58,7 +57,7 @@ def unprotected(leases: LeaseTable) -> dict[str, str]:
         for job in leases.by_job
         for lease in leases.members(job)
         if (error := _checkpoint_error(lease))
-        if json.loads(lease.progress or "").get(FAILING) or older_nodes.snapshots_fail(error)
+        if json.loads(lease.progress or "").get(FAILING)
     }
 
 

@@ -19,7 +19,7 @@ from coordination.jobs.values.images import Pin
 from coordination.leader.attempt_notes import WorkerNote
 from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.components import readiness
-from coordination.leader.components.following import Announcement, FollowerNews, Poll, Receipt, SourceSnapshot
+from coordination.leader.components.following import Announcement, FollowerNews, Poll, Receipt
 from coordination.leader.hangs import HangAnswer
 from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
@@ -41,7 +41,7 @@ OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
     "rungs", "resume", "image", "resume_checks", "notes", "snapshots",
     "files", "cache", "cache_turn", "holders", "missing_files", "needed_files", "surplus_files", "old_snapshots",
-    "hints", "departure", "components", "followed", "edition", "editions",
+    "hints", "departure", "components", "edition", "editions",
 })  # fmt: skip
 NOT_DEPOSITED = job_warnings.NOT_DEPOSITED(
     "its newest files are only on an untrusted node, until a trusted one has room: see p2pctl files usage"
@@ -135,10 +135,6 @@ class UntrustedCalls(FileCalls):
         if not await self._given([(job, attempt)]):
             raise Refused(409, "the attempt is over")
         return await self.leader.attempts.secrets_of(job, attempt, worker)
-
-    async def followed(self, worker: str, job: str, attempt: int, path: str) -> list[SourceSnapshot]:
-        self.check_own(worker)
-        return await self.leader.following.sources(worker, job, attempt, path)
 
     async def edition(self, worker: str, announcement: Announcement) -> Receipt:
         self.check_own(worker)

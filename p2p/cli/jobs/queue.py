@@ -96,7 +96,6 @@ def failures(
     return CommandResult({**response, "nodes": attempts["nodes"]}, shown)
 
 
-@command(app, "retry-failed")
 def retry_failed(
     call: Invocation,
     kind: Kind = None,
@@ -116,13 +115,7 @@ def retry_failed(
     return CommandResult(response, [f"{count(response['retried'], 'job')}{_whose(response)} requeued"])
 
 
-@command(app, "release-stuck")
-def release_stuck(
-    call: Invocation,
-    threshold: Annotated[
-        float, option("--threshold", "SECONDS", "Only jobs in progress for at least this many seconds.")
-    ] = HOUR,
-) -> CommandResult:
+def release_stuck(call: Invocation, threshold: float) -> CommandResult:
     """Requeue jobs in progress that show no activity. This does not use up an attempt."""
     response = call.client().post("/work_queue/release_stuck", {"threshold_seconds": threshold})
     return CommandResult(
@@ -154,7 +147,6 @@ def clear_inactive_workers(
     return CommandResult(response, [f"{count(response['cleared'], 'silent worker')} forgotten"])
 
 
-@command(app, "clear")
 def clear(
     call: Invocation, include_running: IncludeRunning = False, user: User = None, mine: Mine = False, yes: Yes = False
 ) -> CommandResult:

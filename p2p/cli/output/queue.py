@@ -8,7 +8,6 @@ from typing import Any
 from coordination.http.endpoint import JsonObject
 from coordination.job_warnings import MAY_HANG
 from coordination.jobs import outcome
-from coordination.jobs.received import as_record
 from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, few, span
@@ -61,6 +60,10 @@ def may_be_hung(running: JsonObject) -> Shown:
     return [plain(f"{count(len(ids), 'job')} may be hung ({few(ids)}); for the evidence: p2pctl why {ids[0]}")]
 
 
+def _cause_line(row: JsonObject) -> str:
+    return outcome.cause_line({"failure": row.get("failure", row["error"])}) or "-"  # 0.6.0 sends no `failure`
+
+
 def failures(data: JsonObject, now: float) -> Shown:
     """Members of one array with the same error share a row, which shows the newest and a count."""
     if not data["jobs"]:
@@ -68,7 +71,7 @@ def failures(data: JsonObject, now: float) -> Shown:
     alike: dict[tuple[str, str], list[JsonObject]] = {}
     for row in data["jobs"]:
         array, _, member = row["id"].partition(".")
-        alike.setdefault((array if member else row["id"], outcome.cause_line(as_record(row)) or "-"), []).append(row)
+        alike.setdefault((array if member else row["id"], _cause_line(row)), []).append(row)
     rows = [
         [
             row["id"] + (f" and {len(same) - 1} more" if len(same) > 1 else ""),
@@ -76,7 +79,7 @@ def failures(data: JsonObject, now: float) -> Shown:
             row["worker"] or "-",
             age(now - row["failed_at"]) if row["failed_at"] else "-",
             "-" if row["exit_code"] is None else str(row["exit_code"]),
-            outcome.cause_line(as_record(row)) or "-",
+            _cause_line(row),
         ]
         for same in alike.values()
         for row in same[:1]

@@ -16,7 +16,7 @@ from coordination.alert_catalogue import (
     AlertName,
 )
 from coordination.alerts import MAX_MESSAGE
-from coordination.jobs.kinds import Kinds, timeout_variables
+from coordination.jobs.kinds import Kinds, timeout_variable
 from coordination.responses import says
 from coordination.wording import few
 from p2p.monitoring.drift.report import ConfigurationReport
@@ -116,20 +116,17 @@ class DriftComparison:
             )
 
     def _timeouts(self, report: ConfigurationReport) -> Iterator[DriftCause]:
-        """Compares the effect of RINGRIFT_*_TIMEOUT, so that its unit and the choice of an alias do not matter."""
+        """Compares the effect of RINGRIFT_*_TIMEOUT, so that its unit does not matter."""
         may_lead = self.applied_ms is None and report.node in self.voters
         if not report.timeouts and not may_lead:
             return
         for name, kind in self.kinds.by_name.items():
-            variables, in_force = timeout_variables(name, kind), self.kinds.timeout_seconds(name)
-            own = next((variable for variable in variables if variable in report.timeouts), None)
-            seconds = report.timeouts[own] if own else kind.timeout_seconds
-            if seconds == in_force or not (own or may_lead):
+            variable, in_force = timeout_variable(name), self.kinds.timeout_seconds(name)
+            is_set = variable in report.timeouts
+            seconds = report.timeouts.get(variable, kind.timeout_seconds)
+            if seconds == in_force or not (is_set or may_lead):
                 continue
-            variable = own or next(
-                (candidate for candidate in variables if candidate in self.leader.timeouts), variables[0]
-            )
-            stated = f"{variable} is {value_of(seconds if own else None).shown}"
+            stated = f"{variable} is {value_of(seconds if is_set else None).shown}"
             actual = f"the timeout of {name} is {value_of(in_force).shown}"
             if self.applied_ms is not None:
                 fix = f"Set kinds.{name}.timeout_seconds and run: {_APPLY}; or restart the node without the variable"

@@ -132,7 +132,7 @@ def test_exec_is_confined_after_a_restart_of_the_node(site: Site, place: str) ->
     node.start()
     look = f"id -u; kill -0 $(cat /dev/shm/pid) && echo own; cat {node.settings['auth_token_file']}"
     look += f"; cat /proc/{node.process.pid}/environ > /dev/null && echo node"
-    said = site.p2pctl("exec", job, "--", "sh", "-c", look)
+    said = site.p2pctl("jobs", "exec", job, "--", "sh", "-c", look)
     assert said.out == f"{site.uid}\nown\n" and TOKEN not in said.err, said.err
     assert site.p2pctl("cancel", job).code == 0
     record = node.wait_for(job, "cancelled")

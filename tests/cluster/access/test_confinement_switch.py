@@ -17,15 +17,16 @@ from tests.support.cli import DONE
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.platforms import kernels
-from tests.support.platforms.builds import THIRD_RELEASE, node_prefix
+from tests.support.platforms.builds import node_prefix
 from tests.support.platforms.programs import needs
 
+BEFORE_CONFINEMENT = "75a3d704"  # a release whose stored cluster has no record of it
 TOKEN = "a-token-that-only-tests-have"
 
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory):
-    return node_prefix(THIRD_RELEASE, tmp_path_factory.mktemp("release"))
+    return node_prefix(BEFORE_CONFINEMENT, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture
@@ -75,23 +76,6 @@ def test_empty_cluster_of_a_release_stays_off_after_an_upgrade_and_a_restore(clu
     done(node, "cluster", "restore", tmp_path / "backup", "--data-dir", restored.data, "--node-id", "r1")
     restored.start()
     assert not is_on(restored)
-
-
-@pytest.mark.campaign("variants")
-def test_node_of_a_release_in_a_new_cluster_runs_a_members_job_only_once_that_is_allowed(cluster, release):
-    new, old = cluster.make("new", "--no-worker", "--priority", "100"), cluster.make("old", prefix=release)
-    for node in (new, old):
-        node.flags += ["--peers", cluster.peers()]
-    cluster.start()
-    wait_until(lambda: "no, it runs an older release" in done(new, "cluster", "confinement").out)
-    added = done(new, "cluster", "users", "add", "ann")
-    assert "ann's jobs are confined, and do not run on old" in added.err
-    submitted = done(new, "submit", "--no-folder", "true", token=added.out.strip())
-    for text in (submitted.err, done(new, "why", submitted.id).out):
-        assert "p2pctl cluster confinement allow NAME" in " ".join(text.split())
-    done(new, "cluster", "confinement", "allow", "old")
-    new.wait_for(submitted.id, "completed")
-    assert "attempt 1 started unconfined on old" in done(new, "job", submitted.id).out
 
 
 def test_way_out_raises_an_alert_and_why_names_it(tmp_path):

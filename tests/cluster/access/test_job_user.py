@@ -199,7 +199,7 @@ def test_installation_that_the_user_cannot_read_is_rejected(public: Path, monkey
 def test_command_that_enters_a_job_runs_as_its_user(node: NodeProcess, public: Path) -> None:
     node.wait_for(job := node.submit(command=["sleep", "1000"], env={"MINE": "x"}), "running")
     script = f'id -un; echo "$MINE"; cat {public}/private/file'
-    said = cli.p2pctl("exec", job, "--", "sh", "-c", script, **client_of(node))
+    said = cli.p2pctl("jobs", "exec", job, "--", "sh", "-c", script, **client_of(node))
     assert (said.code, said.out) == (1, f"{USER}\nx\n"), said.err
     p2pctl("cancel", job, **client_of(node))
 
@@ -211,7 +211,7 @@ def test_resumed_job_has_the_earlier_path_and_can_be_entered(node: NodeProcess) 
     )
     job = node.submit(command=["sh", "-c", script], outputs=["state"], retry_backoff_seconds=0)
     wait_until(lambda: "ready" in log_of(node, job))
-    said = cli.p2pctl("exec", job, "--", "sh", "-c", 'id -un; cat "$PWD/state"', **client_of(node))
+    said = cli.p2pctl("jobs", "exec", job, "--", "sh", "-c", 'id -un; cat "$PWD/state"', **client_of(node))
     p2pctl("cancel", job, **client_of(node))
     assert said.out == f"{USER}\n{(node.data / 'jobs').resolve()}/{job}.1/work\nresumed\n", said.err
 

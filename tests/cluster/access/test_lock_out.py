@@ -85,7 +85,7 @@ def wait_rejected(node: NodeProcess, words: str) -> None:
 
 
 def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitted(team: Team) -> None:
-    assert team.admin("transfer", "--to", "n3").code == DONE
+    assert team.admin("cluster", "transfer", "--to", "n3").code == DONE
     removed = team.admin("nodes", "remove", "n3", "--now")
     assert removed.code == DONE and "p2pctl cluster token rotate" in removed.out and "only by its id" not in removed.out
     assert "n3" not in team["n1"].voters()
@@ -110,7 +110,7 @@ def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitt
 def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(team: Team) -> None:
     team.restore()
     old, running = team.token, [team["n1"], team["n3"], team["n4"]]
-    assert team.admin("transfer", "--to", "n1").code == DONE
+    assert team.admin("cluster", "transfer", "--to", "n1").code == DONE
     ann = {"Authorization": f"Bearer {team['n1'].request('POST', '/users', {'name': 'ann'})[1]['token']}"}
     assert team["n1"]._led("POST", "/secrets/KEY", {"value": "the value of a secret"}, headers=ann)[0] == 200
     wait_until(lambda: team["n4"].request("GET", "/whoami", headers=ann)[0] == 200)  # it may still follow n2
@@ -126,7 +126,7 @@ def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(t
     with ThreadPoolExecutor() as pool:
         load = [pool.submit(submit, node) for node in running]
         try:
-            rotated = team.admin("token", "rotate", "--grace", "0", via="n4")
+            rotated = team.admin("cluster", "token", "rotate", "--grace", "0", via="n4")
             assert rotated.code == DONE and "these nodes are down: n2" in rotated.err, rotated.err
             assert "p2pctl fleet up" in rotated.err
             wait_until(lambda: all(node.request("GET", "/jobs?limit=1")[0] == 401 for node in running))
@@ -142,7 +142,7 @@ def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(t
     for file in team.folder.glob("n?/**/*"):
         with suppress(FileNotFoundError):  # a node has renamed its draft of access.json
             assert not file.is_file() or new.encode() not in file.read_bytes(), file
-    assert team.admin("transfer", "--to", "n2").code == DONE
+    assert team.admin("cluster", "transfer", "--to", "n2").code == DONE
     assert [secret["readable"] for secret in team["n2"]._led("GET", "/secrets", headers=ann)[1]["secrets"]] == [True]
 
 
@@ -162,7 +162,7 @@ def test_rotation_survives_a_change_of_leader_and_a_restart_with_the_first_token
 
 
 def test_node_that_stops_after_a_drain_for_removal_is_locked_out_but_its_shared_certificate_is_not(team: Team) -> None:
-    assert team.admin("drain", "n4", "--remove").code == DONE
+    assert team.admin("nodes", "drain", "n4", "--remove").code == DONE
     team["n4"].kill(signal.SIGTERM)
     removed = wait_until(lambda: team["n1"].request("GET", "/admin/removed-nodes")[1].get("removed"))
     assert removed["n4"]["certificate"] == "shared"
@@ -173,7 +173,7 @@ def test_node_that_stops_after_a_drain_for_removal_is_locked_out_but_its_shared_
     outdated = team.as_node("n1", team.leader().node_id)
     outdated.token = TOKEN
     assert outdated.request("POST", "/peer/token/fetch", headers={"X-P2P-Node": "n5"})[0] == 403
-    assert team.admin("undrain", "n4").code == DONE
+    assert team.admin("nodes", "undrain", "n4").code == DONE
     team["n4"].wait_ready()
 
 

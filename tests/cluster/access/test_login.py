@@ -48,7 +48,7 @@ class Team:
 
     def add_ann(self):
         added = p2pctl(
-            "users", "add", "ann", "--role", "member", "--json",
+            "cluster", "users", "add", "ann", "--role", "member", "--json",
             via=self.node, P2P_TLS_CA=str(self.ours.ca), RINGRIFT_CLUSTER_AUTH_TOKEN=ADMIN,
         )  # fmt: skip
         self.line, self.token = added.json["login"], added.json["token"]
@@ -87,11 +87,11 @@ def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
     assert contexts.load("lab") == contexts.ClusterContext("lab", (team.node.url,), team.token, both)
     (tmp_path / "data.txt").write_text("uploaded")
     assert "uploaded" in p2pctl("submit", "--wait", "--working-dir", ".", "--", "cat", "data.txt", cwd=tmp_path).out
-    assert "ann" in run("jobs") and "n1" in run("top", "--once")
-    assert "connections are encrypted" in run("doctor")
+    assert "ann" in run("jobs") and "n1" in run("cluster", "top", "--once")
+    assert "connections are encrypted" in run("cluster", "doctor")
     assert "pending" in get_work_queue().get_stats()
     completing = {"_P2PCTL_COMPLETE": "complete_bash", "COMP_CWORD": "5"}
-    run("context", "use", "--none")
+    run("cluster", "context", "use", "--none")
     # Nothing is offered if the node takes more than half a second.
     offered = wait_until(lambda: p2pctl(COMP_WORDS="p2pctl --context lab nodes drain ", **completing).out.split())
     assert offered == ["n1"]
@@ -100,17 +100,17 @@ def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
 
 
 def test_context_commands(team, run, monkeypatch):
-    assert "no contexts" in run("context")
+    assert "no contexts" in run("cluster", "context")
     run("login", team.node.address, "--ca", team.ours.ca, stdin=f"{ADMIN}\n")
     run("login", team.node.address, "--ca-fingerprint", team.pin, "--name", "ann", "--token", "-", stdin=team.token)
-    listed = run("context", "list")
+    listed = run("cluster", "context", "list")
     assert [line.split()[:-1] for line in listed.splitlines()[1:]] == [["127.0.0.1"], ["*", "ann"]]
-    assert team.pin in (listed := run("context", "list", "--json")) and team.token not in listed
+    assert team.pin in (listed := run("cluster", "context", "list", "--json")) and team.token not in listed
     monkeypatch.setenv("P2P_URL", team.node.url)
-    assert "unset P2P_URL" in run("context", "use", "127.0.0.1")
-    assert "the contexts are: 127.0.0.1, ann" in run("context", "use", "nope", code=2)
-    run("logout")
-    assert "no current context" in run("logout", code=2)
+    assert "unset P2P_URL" in run("cluster", "context", "use", "127.0.0.1")
+    assert "the contexts are: 127.0.0.1, ann" in run("cluster", "context", "use", "nope", code=2)
+    run("cluster", "logout")
+    assert "no current context" in run("cluster", "logout", code=2)
     assert contexts.names() == ["ann"]
 
 
@@ -188,10 +188,10 @@ def test_context_follows_its_cluster_from_plain_http_to_tls(team, run):
 def test_rejected_token_is_traced_to_its_context(team, run):
     contexts.save("lab", [team.node.url], "p2p_revoked", team.ours.ca.read_text())
     assert "the token is from the context 'lab'" in run("jobs", code=1)
-    assert "token is missing or rejected" in run("doctor", code=1)
+    assert "token is missing or rejected" in run("cluster", "doctor", code=1)
     contexts.save("lab", [team.node.url], team.token, team.next.ca.read_text())
     assert "if the cluster's CA was replaced" in run("jobs", code=3)
-    assert "certificate verify failed" in run("doctor", code=1)
+    assert "certificate verify failed" in run("cluster", "doctor", code=1)
 
 
 def test_ca_route_is_open_and_serves_only_certificates(team):

@@ -142,14 +142,16 @@ def test_commands_of_the_guide(team: Team) -> None:
     assert (
         added.err.splitlines()[-1] == f"p2pctl login {team.leader.url} --ca-fingerprint sha256:{digest} --token {token}"
     )
-    assert team.p2pctl("whoami", token=token).out.split()[:4] == ["user:", "ann", "role:", "member"]
-    team.p2pctl("users", token=token).refused(REFUSED, "needs the role admin", "ann has the role member", "whoami")
+    assert team.p2pctl("cluster", "whoami", token=token).out.split()[:4] == ["user:", "ann", "role:", "member"]
+    team.p2pctl("cluster", "users", token=token).refused(
+        REFUSED, "needs the role admin", "ann has the role member", "whoami"
+    )
     for words in changes:
         assert team.p2pctl(*words).code == DONE, words
-    assert team.p2pctl("quota", "clear", "--default").code == DONE  # other tests share the cluster
-    assert re.search(r"127.0.0.1 to n1 +POST /users/ann +role=admin", team.p2pctl("audit", "/users/ann").out)
+    assert team.p2pctl("cluster", "quota", "clear", "--default").code == DONE  # other tests share the cluster
+    assert re.search(r"127.0.0.1 to n1 +POST /users/ann +role=admin", team.p2pctl("cluster", "audit", "/users/ann").out)
     team.p2pctl("jobs", token=token).refused(REFUSED, "revoked", "p2pctl login")
-    team.p2pctl("users", "add", "bob", "--expires", "soon").refused(USAGE, "--expires")
+    team.p2pctl("cluster", "users", "add", "bob", "--expires", "soon").refused(USAGE, "--expires")
 
 
 def leave_work(team: Team, name: str) -> list[str]:
@@ -164,19 +166,19 @@ def test_commands_that_end_access_list_what_still_runs(team: Team) -> None:
     ids, others = leave_work(team, "rob"), leave_work(team, "sue")
     printed = {"revoke rob": "1 token of rob revoked\n", "set rob --role viewer": "rob has the role viewer\n"}
     for words in (*printed, "remove rob", "add rob"):
-        said = team.p2pctl("users", *words.split())
+        said = team.p2pctl("cluster", "users", *words.split())
         assert (said.code, said.out) == (DONE, printed.get(words, said.out))
         assert all(text in said.err for text in (*ids, "service llm", "rob/tick", "p2pctl cluster users stop rob\n"))
-    assert team.p2pctl("users", "stop", "rob").out == "4 jobs of rob cancelled, and 1 schedule paused\n"
+    assert team.p2pctl("cluster", "users", "stop", "rob").out == "4 jobs of rob cancelled, and 1 schedule paused\n"
     assert [team.leader.job(id)["state"] for id in (*ids, others[0])] == ["cancelled", "cancelled", "waiting"]
-    assert team.p2pctl("users", "revoke", "rob").err == ""
-    team.p2pctl("users", "stop", "bop").refused(REFUSED, "there is no user")
+    assert team.p2pctl("cluster", "users", "revoke", "rob").err == ""
+    team.p2pctl("cluster", "users", "stop", "bop").refused(REFUSED, "there is no user")
 
 
 def test_revoke_asks_a_person_but_not_a_script_on_the_same_terminal(team: Team) -> None:
     service, _ = leave_work(team, "tom")
     env = environment(team.leader, P2P_TLS_CA=str(team.authority.ca), RINGRIFT_CLUSTER_AUTH_TOKEN=TOKEN)
-    revoke = shlex.join(command(["users", "revoke", "tom"]))
+    revoke = shlex.join(command(["cluster", "users", "revoke", "tom"]))
     for job_control, state in (("+m", "waiting"), ("-m", "cancelled")):  # an interactive shell has job control
         ours, theirs = os.openpty()
         os.write(ours, b"y\n")
@@ -202,9 +204,9 @@ def test_commands_report_a_missing_permission_and_do_the_rest(team: Team, tmp_pa
 def test_port_forward_fails_immediately_without_permission(team: Team) -> None:
     owner, member = with_token(team.leader, team.add("pat", "member")), team.add("max", "member")
     job = owner.submit(command=["true"], not_before="+1h", service=True, name="web")
-    team.p2pctl("port-forward", job, token=member).refused(REFUSED, "belongs to pat")
-    team.p2pctl("port-forward", "pat/web", token=member).refused(REFUSED, "belongs to pat")
-    team.p2pctl("port-forward", job, token=team.add("vic", "viewer")).refused(REFUSED, "needs the role member")
+    team.p2pctl("jobs", "port-forward", job, token=member).refused(REFUSED, "belongs to pat")
+    team.p2pctl("jobs", "port-forward", "pat/web", token=member).refused(REFUSED, "belongs to pat")
+    team.p2pctl("jobs", "port-forward", job, token=team.add("vic", "viewer")).refused(REFUSED, "needs the role member")
 
 
 SERVER = """
@@ -232,7 +234,7 @@ def test_shared_service_behind_nat_is_reached_by_a_colleague_and_her_job(team: T
     ).out.strip()
     joy = partial(team.p2pctl, token=tokens["joy"])
     login = {"P2P_TLS_CA": str(team.authority.ca), "RINGRIFT_CLUSTER_AUTH_TOKEN": tokens["joy"]}
-    with begin("port-forward", "ida/llm", via=team.leader, more=login) as forward:
+    with begin("jobs", "port-forward", "ida/llm", via=team.leader, more=login) as forward:
         try:
             url = forward.stdout.readline().decode().split()[0]
             assert urlopen(url, timeout=HUNG).read() == b"attempt 1"
@@ -244,10 +246,10 @@ def test_shared_service_behind_nat_is_reached_by_a_colleague_and_her_job(team: T
             assert (
                 with_token(team.leader, tokens["joy"]).request("GET", f"/ports/n2/{id}/1/{other}/{'a' * 16}")[0] == 403
             )
-            joy("port-forward", "ida/llm", other).refused(REFUSED, f"shares only its port {port}")
+            joy("jobs", "port-forward", "ida/llm", other).refused(REFUSED, f"shares only its port {port}")
             joy("cancel", "ida/llm").refused(REFUSED, "belongs to ida")
-            assert "belongs to ida" in joy("exec", "ida/llm", "--", "true").err
-            team.p2pctl("port-forward", "ida/llm", token=tokens["ken"]).refused(REFUSED, "belongs to ida")
+            assert "belongs to ida" in joy("jobs", "exec", "ida/llm", "--", "true").err
+            team.p2pctl("jobs", "port-forward", "ida/llm", token=tokens["ken"]).refused(REFUSED, "belongs to ida")
 
             with pytest.raises(ConnectionError):
                 urlopen(f"{url}/exit", timeout=HUNG)
@@ -266,7 +268,7 @@ def test_shared_service_behind_nat_is_reached_by_a_colleague_and_her_job(team: T
                     assert kept.sock.recv(1) == b""
         finally:
             forward.kill()
-    records = team.p2pctl("audit", "CONNECT", "--json").json["records"]
+    records = team.p2pctl("cluster", "audit", "CONNECT", "--json").json["records"]
     assert {(record["user"], record["via"], record["target"]) for record in records} == {
         ("joy", via, f"port={port}") for via in ("token", "job")
     }
@@ -275,7 +277,7 @@ def test_shared_service_behind_nat_is_reached_by_a_colleague_and_her_job(team: T
 
 def test_dashboard_command_lends_the_token_only_to_requests_with_its_key(team: Team) -> None:
     login = {"P2P_TLS_CA": str(team.authority.ca), "RINGRIFT_CLUSTER_AUTH_TOKEN": team.add("uma", "member")}
-    with begin("dashboard", via=team.leader, more=login) as relay:
+    with begin("cluster", "dashboard", via=team.leader, more=login) as relay:
         try:
             link = urlsplit(relay.stdout.readline().decode().strip())
 
@@ -326,12 +328,12 @@ def test_only_the_owner_reads_the_unmasked_spec_of_a_job(team: Team) -> None:
 
 def test_only_an_admin_reads_or_sets_the_address_of_another_user(team: Team) -> None:
     nora = team.add("nora", "member")
-    assert team.p2pctl("notify", "--email", "nora@example.org", "--json", token=nora).json["user"] == "nora"
-    assert "e-mail:   nora@example.org\n" in team.p2pctl("notify", token=nora).out
-    assert "address was deleted" in team.p2pctl("notify", "--no-email", token=nora).out
-    assert "nora@example.org (saved)" in team.p2pctl("notify", "--email", "nora@example.org", token=nora).out
+    assert team.p2pctl("jobs", "notify", "--email", "nora@example.org", "--json", token=nora).json["user"] == "nora"
+    assert "e-mail:   nora@example.org\n" in team.p2pctl("jobs", "notify", token=nora).out
+    assert "address was deleted" in team.p2pctl("jobs", "notify", "--no-email", token=nora).out
+    assert "nora@example.org (saved)" in team.p2pctl("jobs", "notify", "--email", "nora@example.org", token=nora).out
     for words in (("--user", "ann"), ("--user", "ann", "--email", "nora@example.org")):
-        team.p2pctl("notify", *words, token=nora).refused(REFUSED, "role admin")
+        team.p2pctl("jobs", "notify", *words, token=nora).refused(REFUSED, "role admin")
     assert team.leader.request("GET", "/notifications?user=nora")[1]["email"] == "nora@example.org"
     team.leader.request("DELETE", "/users/nora", {})
     assert team.leader.request("GET", "/notifications?user=nora")[1]["email"] is None

@@ -80,7 +80,7 @@ def test_clients_connect_as_described_in_the_guide(made: Made, theirs: Authority
     wrong = p2pctl("status", via=made.node, patience=0.1, P2P_TLS_CA=str(theirs.ca))
     assert wrong.code == UNREACHABLE and "certificate verify failed" in wrong.err
     known = {"P2P_TLS_CA": str(made.files / "ca.pem"), "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": str(made.token_file)}
-    assert p2pctl("doctor", via=made.node, **known).code in (DONE, 1)
+    assert p2pctl("cluster", "doctor", via=made.node, **known).code in (DONE, 1)
     code = "from coordination.work_queue import get_work_queue as q; print(q().get_stats()['completed_hour'])"
     told = subprocess.run(
         [sys.executable, "-c", code],

@@ -58,7 +58,7 @@ def test_owner_reads_enters_and_probes_a_job_through_the_tunnel(own, guest):
     job = own.submit(command=["sh", "-c", server], requires=HERE, name="web", service=True)
     wait_until(lambda: own.job(job).get("ready"))
     assert log_of(own, job).startswith("up\n")
-    assert cli.p2pctl("exec", job, "--", "sh", "-c", "echo $P2P_NODE_ID", **client_of(own)).out == "guest\n"
+    assert cli.p2pctl("jobs", "exec", job, "--", "sh", "-c", "echo $P2P_NODE_ID", **client_of(own)).out == "guest\n"
     assert own.request("GET", f"/jobs/{job}/ports")[1]["ports"]
     for path in ("/gpus", "/gpus/timeline", "/gpus/hours"):
         assert own.request("GET", path)[1]["unreachable"] == [], path
@@ -95,9 +95,9 @@ def test_node_is_shown_as_untrusted_and_gets_no_trusted_only_job_or_secret(own, 
     own.wait_for(own.submit(command=["true"], requires=HERE), "completed")
     for command in ("nodes", "status"):
         assert re.findall(r"(?m)^(\S+) .*, untrusted", said(command).out) == ["guest"]
-    said("secrets", "set", "--shared", "--trusted-only", "KEY", stdin="the first value")
-    said("secrets", "set", "--shared", "KEY", stdin="the second value")
-    assert "ok, trusted-only" in said("secrets", "list").out
+    said("jobs", "secrets", "set", "--shared", "--trusted-only", "KEY", stdin="the first value")
+    said("jobs", "secrets", "set", "--shared", "KEY", stdin="the second value")
+    assert "ok, trusted-only" in said("jobs", "secrets", "list").out
     for option in ("--trusted-only", "--secret=KEY"):
         submitted = said("submit", "--no-folder", option, "true")
         assert "needs a trusted node" in submitted.err and "untrusted: guest" in own.job(submitted.id)["why_pending"]

@@ -70,7 +70,7 @@ def test_node_offers_only_its_visible_gpus_and_says_so(place: NodeProcess, tmp_p
     command = [sys.executable, "-m", "p2p.background", *flags(place)]
     started = subprocess.check_output(command, cwd=place.folder, env=env, text=True, timeout=2 * HUNG)
     assert [gpu["uuid"] for gpu in place.request("GET", "/gpus")[1]["gpus"]] == driver.uuids[2:]
-    for output in (started, p2pctl("nodes", "gpus", via=place).out, p2pctl("doctor", via=place).out):
+    for output in (started, p2pctl("nodes", "gpus", via=place).out, p2pctl("cluster", "doctor", via=place).out):
         assert "offers 2 of 4 GPUs, because it was started with CUDA_VISIBLE_DEVICES=2,3" in output
     assert "CUDA_VISIBLE_DEVICES=2,3 " in place.request("GET", "/nodes")[1]["nodes"]["n1"]["resources"]["start"]
 

@@ -76,11 +76,11 @@ def test_events_command_stops_after_the_replay_on_a_busy_stream() -> None:
     event = 'id: {}\nevent: WORK_QUEUED\ndata: {{"at": 1.0, "job": "j{}"}}\n\n'
     head = "HTTP/1.1 200 OK\r\n\r\n" + event.format(1, 1) + ": replayed\n\n"
     with talking(head.encode(), event.format(2, 2).encode(), 0.1) as url:
-        said = p2pctl("events", "--json", P2P_URL=url)
+        said = p2pctl("cluster", "events", "--json", P2P_URL=url)
     assert [json.loads(line)["job"] for line in said.out.splitlines()] == ["j1"]
 
 
-@pytest.mark.parametrize("words", [["submit", "--no-cwd", "--", "true"], ["populate"]])
+@pytest.mark.parametrize("words", [["submit", "--no-cwd", "--", "true"], ["jobs", "populate"]])
 def test_truncated_response_to_a_write_means_an_unknown_outcome(words: list[str]) -> None:
     """Half of a 201 response is not a rejection. A caller that treated it as one would submit twice."""
     whole = http_answer(json.dumps({"id": "abc", "created": True, "added": 3}).encode(), "201 Created")
@@ -94,15 +94,15 @@ def test_truncated_response_to_a_write_means_an_unknown_outcome(words: list[str]
 
 def test_502_from_a_proxy_means_an_unknown_outcome() -> None:
     with answering(http_answer(b"<html>Bad Gateway</html>", "502 Bad Gateway")) as (url, _):
-        p2pctl("populate", P2P_URL=url).refused(UNKNOWN, "it may have been done")
+        p2pctl("jobs", "populate", P2P_URL=url).refused(UNKNOWN, "it may have been done")
 
 
 @pytest.mark.parametrize(
     ("words", "told"),
     [
         (["submit", "--no-cwd", "--", "true"], {"id": EVIL}),
-        (["retry-failed"], {"retried": EVIL}),
-        (["daemons", "restart", "x"], {"daemon": EVIL, "type": EVIL, "state": EVIL, "status": EVIL}),
+        (["retry", "--failed"], {"retried": EVIL}),
+        (["nodes", "daemons", "restart", "x"], {"daemon": EVIL, "type": EVIL, "state": EVIL, "status": EVIL}),
     ],
 )
 def test_escape_sequences_in_responses_do_not_reach_the_terminal(words: list[str], told: dict[str, str]) -> None:

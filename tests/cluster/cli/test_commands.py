@@ -43,10 +43,10 @@ def names(told: dict[str, Any], key: str = "voters") -> list[str]:
 def test_the_voters_are_listed_through_any_node(three: ClusterProcesses) -> None:
     leader = three.leader()
     for node in three.all:
-        told = p2pctl("voters", "--json", via=node).json
+        told = p2pctl("cluster", "voters", "--json", via=node).json
         assert names(told) == ["n1", "n2", "n3"]
         assert [row["node"] for row in told["voters"] if row["leads"]] == [leader.node_id]
-    lines = p2pctl("--url", three["n4"].url, "voters", "list").out.splitlines()
+    lines = p2pctl("--url", three["n4"].url, "cluster", "voters", "list").out.splitlines()
     assert lines[0].split() == ["NODE", "ROLE", "STATE", "LAG", "HEARD", "DISK"]
     assert {tuple(line.split()[:3]) for line in lines[1:4]} == {
         (name, "leader" if name == leader.node_id else "voter", "alive") for name in ("n1", "n2", "n3")
@@ -57,10 +57,10 @@ def test_the_voters_are_listed_through_any_node(three: ClusterProcesses) -> None
 def test_leader_command_shows_the_leader_its_term_and_its_age(three: ClusterProcesses) -> None:
     leader = three.leader()
     for node in three.all:
-        told = p2pctl("leader", "--json", via=node).json
+        told = p2pctl("cluster", "leader", "--json", via=node).json
         assert (told["leader"], told["term"]) == (leader.node_id, leader.status()["term"])
         assert 0 < told["seconds"] < 600
-    assert p2pctl("leader", via=leader).out.startswith(f"{leader.node_id} leads term ")
+    assert p2pctl("cluster", "leader", via=leader).out.startswith(f"{leader.node_id} leads term ")
 
 
 def test_status_lists_every_node(three: ClusterProcesses) -> None:
@@ -92,32 +92,34 @@ def test_status_lists_every_node(three: ClusterProcesses) -> None:
 def test_transfer_moves_the_leadership(three: ClusterProcesses) -> None:
     before = three.leader()
     successor = three.followers()[0] if three.followers()[0].node_id != "n4" else three.followers()[1]
-    told = p2pctl("transfer", "--to", successor.node_id, "--json", via=three["n4"]).json
+    told = p2pctl("cluster", "transfer", "--to", successor.node_id, "--json", via=three["n4"]).json
     assert told["leader"] == successor.node_id
     assert three.wait_voters(3) is successor
-    told = p2pctl("transfer", via=before)
+    told = p2pctl("cluster", "transfer", via=before)
     assert told.code == DONE
     assert three.wait_voters(3) is not successor
-    p2pctl("transfer", "--to", "n4", via=before).refused(REFUSED, "n4 is not a voter")
+    p2pctl("cluster", "transfer", "--to", "n4", via=before).refused(REFUSED, "n4 is not a voter")
 
 
 def test_leader_is_removed_from_the_voters_and_added_again(three: ClusterProcesses) -> None:
     leader = three.leader()
-    told = p2pctl("voters", "remove", leader.node_id, "--json", via=three["n4"]).json
+    told = p2pctl("cluster", "voters", "remove", leader.node_id, "--json", via=three["n4"]).json
     assert leader.node_id not in names(told)
     assert told["leader"] in names(told), "the command returns only after a new leader is elected"
-    said = p2pctl("voters", "list", via=three["n4"])
+    said = p2pctl("cluster", "voters", "list", via=three["n4"])
     assert "2 voters survive no more failures than 1" in said.out
     assert three.wait_voters(2) is not leader
-    assert leader.node_id in names(p2pctl("voters", "add", leader.node_id, "--json", via=leader).json)
+    assert leader.node_id in names(p2pctl("cluster", "voters", "add", leader.node_id, "--json", via=leader).json)
     three.wait_voters(3)
 
 
 def test_rejected_voter_change_prints_a_one_line_error(three: ClusterProcesses) -> None:
     node = three["n2"]
-    p2pctl("voters", "add", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl status")
-    p2pctl("voters", "remove", "n4", via=node).refused(REFUSED, "n4 is not a voter")
-    said = p2pctl("voters", "remove", "n4", "--json", via=node)
+    p2pctl("cluster", "voters", "add", "nobody", via=node).refused(
+        REFUSED, "there is no node 'nobody'", "p2pctl status"
+    )
+    p2pctl("cluster", "voters", "remove", "n4", via=node).refused(REFUSED, "n4 is not a voter")
+    said = p2pctl("cluster", "voters", "remove", "n4", "--json", via=node)
     assert json.loads(said.out) == {
         "error": "n4 is not a voter",
         "hint": "list them with p2pctl status",
@@ -137,24 +139,41 @@ def test_without_a_majority_reads_are_stale_and_writes_are_rejected(three: Clust
             (("jobs", "--search", "known"), job),
             (("job", job[:12]), "known before"),
             (("why", job), f"{job} is pending: "),
-            (("failures",), "no job has failed permanently"),
-            (("schedules",), "there are no schedules"),
+            (
+                (
+                    "jobs",
+                    "failures",
+                ),
+                "no job has failed permanently",
+            ),
+            (
+                (
+                    "jobs",
+                    "schedules",
+                ),
+                "there are no schedules",
+            ),
         ):
             said = p2pctl(*words, via=last)
             assert (said.code, shown in said.out) == (DONE, True), said
             assert said.err.startswith("p2pctl: there is no leader now: this is a copy, "), said.err
             assert said.err.count("\n") == 1, "the warning is printed once"
         p2pctl("--timeout", 2, "cancel", job, via=last).refused(REFUSED, "there is no leader", "P2P_LEADER_FAILOVER.md")
-        p2pctl("leader", via=last).refused(REFUSED, "there is no leader now", "P2P_LEADER_FAILOVER.md")
+        p2pctl("cluster", "leader", via=last).refused(REFUSED, "there is no leader now", "P2P_LEADER_FAILOVER.md")
         told = p2pctl("status", "--json", via=last).json
         assert (told["leader"], told["not_ready"]) == (None, "no leader")
         assert {row["node"] for row in told["nodes"]} == {"n1", "n2", "n3", "n4"}
         lost = " and ".join(sorted(node.node_id for node in others))
         alone = f"it reaches 1 of 3 voters, and needs 2: cannot reach {lost}"
         wait_until(lambda: f"{last.node_id} is cut off: {alone}" in p2pctl("status", via=last).out)
-        p2pctl("leader", via=last).refused(REFUSED, f"there is no leader now: {last.node_id} is in term ", alone)
+        p2pctl("cluster", "leader", via=last).refused(
+            REFUSED, f"there is no leader now: {last.node_id} is in term ", alone
+        )
         assert "no leader (term " in p2pctl("status", via=last).out
-        assert p2pctl("--timeout", 1, "voters", "remove", others[0].node_id, via=last).code in (REFUSED, UNKNOWN)
+        assert p2pctl("--timeout", 1, "cluster", "voters", "remove", others[0].node_id, via=last).code in (
+            REFUSED,
+            UNKNOWN,
+        )
 
         def missed() -> bool:
             """Whether n4, from which the restarted node learns the membership, has noticed the two frozen nodes."""
@@ -185,14 +204,18 @@ def test_without_a_majority_reads_are_stale_and_writes_are_rejected(three: Clust
 
 def test_unreachable_node_is_exit_code_3() -> None:
     url = f"http://127.0.0.1:{free_port()}"
-    for words in (["status"], ["voters", "remove", "n1"], ["transfer"]):
+    for words in (["status"], ["cluster", "voters", "remove", "n1"], ["cluster", "transfer"]):
         p2pctl(*words, "--url", url).refused(UNREACHABLE, url, "scripts/p2p_orchestrator.py")
-    p2pctl("leader", P2P_URL=url).refused(UNREACHABLE, url)
+    p2pctl("cluster", "leader", P2P_URL=url).refused(UNREACHABLE, url)
 
 
 @pytest.mark.parametrize(
     ("words", "code"),
-    [(["leader"], UNREACHABLE), (["voters", "add", "n2"], UNKNOWN), (["transfer"], UNKNOWN)],
+    [
+        (["cluster", "leader"], UNREACHABLE),
+        (["cluster", "voters", "add", "n2"], UNKNOWN),
+        (["cluster", "transfer"], UNKNOWN),
+    ],
     ids=["read", "write", "another write"],
 )
 def test_node_disconnects_before_responding(words: list[str], code: int) -> None:
@@ -215,11 +238,11 @@ def test_node_disconnects_before_responding(words: list[str], code: int) -> None
     "words",
     [
         [],
-        ["voters", "lst"],
-        ["voters", "add"],
+        ["cluster", "voters", "lst"],
+        ["cluster", "voters", "add"],
         ["lead"],
         ["status", "--token", "secret"],
-        ["recover"],
+        ["cluster", "recover"],
         ["status", "--timeout", "0"],
         ["status", "--url", "ftp://x:1"],
         ["status", "--url", "http://127.0.0.1:port"],
@@ -246,8 +269,8 @@ def test_the_token_comes_from_a_file_or_the_environment(tmp_path: Path) -> None:
     try:
         node.token = secret
         node.start()
-        assert p2pctl("voters", "list", via=node).code == DONE, "reads from the machine itself are open"
-        order = ("voters", "add", "n1")
+        assert p2pctl("cluster", "voters", "list", via=node).code == DONE, "reads from the machine itself are open"
+        order = ("cluster", "voters", "add", "n1")
         p2pctl(*order, via=node).refused(REFUSED, "--token-file", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")
         for words, environment in (
             (["--token-file", file], {}),
@@ -291,7 +314,7 @@ def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) ->
             node.kill(signal.SIGTERM)
             node.flags.remove("--adopt")
         last, *others = cluster.all
-        recovery = p2pctl("recover", "--data-dir", last.data, "--i-accept-data-loss", "--json").json
+        recovery = p2pctl("cluster", "recover", "--data-dir", last.data, "--i-accept-data-loss", "--json").json
         assert (recovery["old_cluster"], recovery["others"]) == (old_cluster, ["n2", "n3"])
         assert recovery["committed_index"] <= recovery["last_index"]
         for node in others:
@@ -303,21 +326,21 @@ def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) ->
 
 @pytest.mark.campaign("variants")
 def test_recover_rejects_unsuitable_data_directories(tmp_path: Path) -> None:
-    p2pctl("recover", "--data-dir", tmp_path).refused(USAGE, "there is no journal")
+    p2pctl("cluster", "recover", "--data-dir", tmp_path).refused(USAGE, "there is no journal")
     with ClusterProcesses(tmp_path, 2, each={"n2": ["--no-voter"]}) as cluster:
         cluster.start(voters=1)
         flag, running = "--i-accept-data-loss", cluster["n1"]
         assert running.process is not None
-        said = p2pctl("recover", "--data-dir", running.data, flag)
+        said = p2pctl("cluster", "recover", "--data-dir", running.data, flag)
         said.refused(REFUSED, f"process {running.process.pid}", "pkill")
         for node in cluster.all:
             node.kill(signal.SIGTERM)
-        p2pctl("recover", "--data-dir", running.data, "--node-id", "n9", flag).refused(USAGE, "n1")
-        p2pctl("recover", "--data-dir", cluster["n1"].data, flag).refused(REFUSED, "is the only voter")
-        p2pctl("recover", "--data-dir", cluster["n2"].data, flag).refused(REFUSED, "holds no copy")
+        p2pctl("cluster", "recover", "--data-dir", running.data, "--node-id", "n9", flag).refused(USAGE, "n1")
+        p2pctl("cluster", "recover", "--data-dir", cluster["n1"].data, flag).refused(REFUSED, "is the only voter")
+        p2pctl("cluster", "recover", "--data-dir", cluster["n2"].data, flag).refused(REFUSED, "holds no copy")
         raft = cluster["n1"].data / "raft.db"
         raft.write_bytes(b"\0" * 100 + raft.read_bytes()[100:])
-        p2pctl("recover", "--data-dir", cluster["n1"].data, flag).refused(REFUSED, "nothing was changed")
+        p2pctl("cluster", "recover", "--data-dir", cluster["n1"].data, flag).refused(REFUSED, "nothing was changed")
         cluster["n1"].start(wait=False)
         assert cluster["n1"].process is not None
         assert cluster["n1"].process.wait(HUNG) == 1

@@ -49,7 +49,7 @@ class Diagnosis:
 
 
 def doctor(url: str, *flags: str, folder: Path | None = None, **environment: str) -> Diagnosis:
-    return Diagnosis(p2pctl("doctor", "--url", url, "--json", *flags, cwd=folder or ROOT, **environment))
+    return Diagnosis(p2pctl("cluster", "doctor", "--url", url, "--json", *flags, cwd=folder or ROOT, **environment))
 
 
 @pytest.fixture(autouse=True)
@@ -256,7 +256,7 @@ def test_healthy_cluster_has_no_problems(cluster: ClusterProcesses) -> None:
     assert (seen.code, seen.wrong()) == (WELL, {})
     well = {row["check"] for row in seen.told["findings"] if row["level"] == "ok"}
     assert {"alive", "address", "clock", "version", "token", "quorum", "voters", "leader", "daemons", "queue"} <= well
-    text = p2pctl("doctor", "--url", cluster["n2"].url, "--token-file", token_of(cluster))
+    text = p2pctl("cluster", "doctor", "--url", cluster["n2"].url, "--token-file", token_of(cluster))
     assert text.code == WELL
     assert TOKEN not in text.out + text.err
     assert "checks passed; queried" in text.out.splitlines()[-1]

@@ -28,14 +28,16 @@ from tests.support.patience import HUNG
 from tests.support.ports import free_port
 
 ASKS = (
-    ["status"], ["jobs"], ["job", "x"], ["why", "x"], ["logs", "x"], ["stats"], ["nodes"], ["workers"], ["events"],
-    ["alerts"], ["schedules"], ["daemons"], ["populator"], ["stuck"], ["failures"], ["leader"], ["voters", "list"],
+    ["status"], ["jobs"], ["job", "x"], ["why", "x"], ["logs", "x"], ["jobs", "stats"], ["nodes"], ["nodes", "workers"],
+    ["cluster", "events"], ["cluster", "alerts"], ["jobs", "schedules"], ["nodes", "daemons"], ["jobs", "populator"],
+    ["jobs", "stuck"], ["jobs", "failures"], ["cluster", "leader"], ["cluster", "voters", "list"],
 )  # fmt: skip
 WRITES = (
-    ["submit", "--no-cwd", "--", "true"], ["cancel", "x"], ["retry", "x"], ["release", "x"], ["drain", "n"],
-    ["cordon", "n"], ["populate"], ["clear", "--yes"], ["retry-failed"], ["release-stuck"], ["purge-failed"],
-    ["schedules", "put", "x", "--cron", "* * * * *", "--", "true"], ["schedules", "drop", "x"],
-    ["daemons", "stop", "x"], ["alerts", "raise", "x"],
+    ["submit", "--no-cwd", "--", "true"], ["cancel", "x"], ["retry", "x"], ["jobs", "release", "x"],
+    ["nodes", "drain", "n"], ["nodes", "cordon", "n"], ["jobs", "populate"], ["cancel", "--queued", "--yes"],
+    ["retry", "--failed"], ["jobs", "release", "--stuck"], ["jobs", "purge-failed"],
+    ["jobs", "schedules", "put", "x", "--cron", "* * * * *", "--", "true"], ["jobs", "schedules", "drop", "x"],
+    ["nodes", "daemons", "stop", "x"], ["cluster", "alerts", "raise", "x"],
 )  # fmt: skip
 ids = " ".join
 
@@ -173,8 +175,8 @@ def test_submit_with_a_lost_response_is_resent_with_the_same_key(idle_node: Node
 @pytest.mark.parametrize(
     ("words", "answer"),
     [
-        (["clear", "--yes"], http_answer(b'{"status": 504, "detail": "lost"}', "504 Gateway Timeout")),
-        (["drain"], None),
+        (["cancel", "--queued", "--yes"], http_answer(b'{"status": 504, "detail": "lost"}', "504 Gateway Timeout")),
+        (["nodes", "drain"], None),
         (["--help"], None),
     ],
     ids=lambda value: ids(value) if isinstance(value, list) else "",
@@ -203,7 +205,7 @@ def test_unknown_outcome_is_exit_code_4() -> None:
     lost = http_answer(b'{"status": 504, "detail": "the leader gave no answer"}', "504 Gateway Timeout")
     for answer in (None, lost):
         with answering(answer) as (url, asked):
-            p2pctl("clear", "--yes", P2P_URL=url).refused(UNKNOWN, "check before you repeat it")
+            p2pctl("cancel", "--queued", "--yes", P2P_URL=url).refused(UNKNOWN, "check before you repeat it")
         assert len(asked) == 1, "a request without an idempotency key is not resent"
 
 
@@ -222,7 +224,7 @@ def test_followed_events_resume_after_the_node_is_killed(start_node: Callable[..
     node = start_node("--no-populate")
     job = p2pctl("submit", "--cpus", "0.1", "--", "sleep", "60", via=node).id
     node.wait_for(job, "running")
-    following = begin("events", "-f", via=node)
+    following = begin("cluster", "events", "-f", via=node)
     assert following.stdout is not None
     while b"WORK_STARTED" not in (line := following.stdout.readline()):
         assert line
@@ -244,7 +246,7 @@ def test_frozen_node_times_out_and_a_waiting_notice_is_shown(idle_node: NodeProc
     try:
         asking = begin("--timeout", 0.5, "jobs", via=idle_node, stderr=side, more={"TERM": "xterm"})
         p2pctl("--timeout", 0.5, "jobs", via=idle_node).refused(UNREACHABLE, "no response in time")
-        p2pctl("--timeout", 0.5, "clear", "--yes", via=idle_node).refused(UNKNOWN, "it may have been done")
+        p2pctl("--timeout", 0.5, "cancel", "--queued", "--yes", via=idle_node).refused(UNKNOWN, "it may have been done")
         asking.communicate(timeout=HUNG)
         os.close(side)
         told = os.read(main, 65_536).decode()
@@ -267,7 +269,7 @@ def test_closed_stdout_and_stderr_cause_no_error(idle_node: NodeProcess) -> None
 
 def test_unencodable_characters_cause_no_error(idle_node: NodeProcess) -> None:
     job = p2pctl("submit", "--name", "训练 …", "--gpus", 64, "--", "true", via=idle_node).id
-    for words in (["--help"], ["jobs"], ["top"]):
+    for words in (["--help"], ["jobs"], ["cluster", "top"]):
         said = cli_process.p2pctl(*words, via=idle_node, PYTHONIOENCODING="latin-1:strict")
         assert (said.code, said.err) == (DONE, "")
     assert p2pctl("cancel", job, via=idle_node).code == DONE
@@ -312,7 +314,7 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
     [
         ([], "missing command"),
         (["lead"], "there is no command 'lead'; did you mean 'cluster leader'?"),
-        (["voters", "lst"], "lst"),
+        (["cluster", "voters", "lst"], "lst"),
         (["job"], "ID is missing"),
         (["jobs", "--limit", "x"], "--limit: must be a whole number, not 'x'"),
         (["submit"], "there is no command to submit"),
@@ -320,11 +322,11 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
         (["jobs", "--limit", "-1"], "--limit: must be 0 or more"),
         (["submit", "--file", "/nowhere.yaml"], "--file: /nowhere.yaml: No such file"),
         (["submit", "--file", "x", "--", "true"], "--file: cannot be combined with a command"),
-        (["clear"], "--yes: required when there is no terminal"),
-        (["completion", "tcsh"], "SHELL: must be one of bash"),
-        (["drain", "n1", "--deadline", "x"], "--deadline: must be a time"),
-        (["schedules", "put", "x", "--", "true"], "--cron is missing"),
-        (["events", "--last", "-1"], "--last"),
+        (["cancel", "--queued"], "--yes: required when there is no terminal"),
+        (["cluster", "completion", "tcsh"], "SHELL: must be one of bash"),
+        (["nodes", "drain", "n1", "--deadline", "x"], "--deadline: must be a time"),
+        (["jobs", "schedules", "put", "x", "--", "true"], "--cron is missing"),
+        (["cluster", "events", "--last", "-1"], "--last"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )

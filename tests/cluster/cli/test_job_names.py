@@ -122,7 +122,7 @@ def test_cancel_does_not_choose_between_jobs_of_one_name(idle_node: NodeProcess)
     old, new = (str(idle_node.job(submit(idle_node, "train"))["number"]) for _ in range(2))
     p2pctl("cancel", "train", via=idle_node).refused(REFUSED, f"{new} (pending", f"{old} (pending")
     assert p2pctl("cancel", "last", via=idle_node).code == DONE
-    p2pctl("rm", "train", via=idle_node).refused(REFUSED, f"{new} (cancelled", f"{old} (pending")
+    p2pctl("jobs", "rm", "train", via=idle_node).refused(REFUSED, f"{new} (cancelled", f"{old} (pending")
     assert p2pctl("cancel", old, via=idle_node).code == DONE
     assert f"is {new} (cancelled" in p2pctl("retry", "train", via=idle_node).err
 

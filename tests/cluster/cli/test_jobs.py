@@ -497,7 +497,7 @@ def test_pending_reason_is_shown_by_why_logs_and_jobs(idle_node: NodeProcess) ->
     said = p2pctl("cancel", job, "0" * 21, via=idle_node)
     said.refused(REFUSED, f"there is no job '{'0' * 21}'", f"already done: {job}")
     p2pctl("cancel", job, via=idle_node).refused(REFUSED, "is cancelled; only unfinished jobs can be cancelled")
-    p2pctl("release", job, via=idle_node).refused(REFUSED, job)
+    p2pctl("jobs", "release", job, via=idle_node).refused(REFUSED, job)
 
 
 def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:

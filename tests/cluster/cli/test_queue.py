@@ -26,36 +26,36 @@ ONCE = ("--cpus", "0.1", "--max-attempts", "1")
 def test_stats_failures_stuck_and_workers_commands(running_node: NodeProcess) -> None:
     job = p2pctl("submit", *ONCE, "--", "sh", "-c", "echo broken >&2; exit 9", via=running_node).id
     p2pctl("wait", job, via=running_node)
-    told = p2pctl("stats", "--json", via=running_node).json
+    told = p2pctl("jobs", "stats", "--json", via=running_node).json
     assert told["failed_hour"] >= 1
-    lines = p2pctl("stats", via=running_node).out.splitlines()
+    lines = p2pctl("jobs", "stats", via=running_node).out.splitlines()
     assert lines[1] == f"in the last hour {told['completed_hour']} completed and {told['failed_hour']} failed"
-    assert p2pctl("failures", "--json", via=running_node).json["jobs"][0]["id"] == job
-    assert "exit code 9: broken" in p2pctl("failures", via=running_node).out
+    assert p2pctl("jobs", "failures", "--json", via=running_node).json["jobs"][0]["id"] == job
+    assert "exit code 9: broken" in p2pctl("jobs", "failures", via=running_node).out
     there = p2pctl("jobs", "--node", running_node.node_id, via=running_node).out
     assert "in the last day" in there and there.count(job) == 2, (
         "as one of its jobs, and as an attempt that failed there"
     )
-    assert p2pctl("stuck", via=running_node).out == "no job is stuck\n"
-    assert p2pctl("stuck", "--threshold", 0.5, via=running_node).code == DONE
-    said = p2pctl("workers", via=running_node)
+    assert p2pctl("jobs", "stuck", via=running_node).out == "no job is stuck\n"
+    assert p2pctl("jobs", "stuck", "--threshold", 0.5, via=running_node).code == DONE
+    said = p2pctl("nodes", "workers", via=running_node)
     assert said.out.splitlines()[1].split()[0] == "n1"
-    assert p2pctl("workers", "--json", via=running_node).json["n1"]["failed"] >= 1
+    assert p2pctl("nodes", "workers", "--json", via=running_node).json["n1"]["failed"] >= 1
 
 
 def test_failed_jobs_are_retried_or_purged(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate")
     jobs = [p2pctl("submit", *ONCE, "--group", group, "--", "false", via=node).id for group in ("a", "a", "b")]
     assert p2pctl("wait", *jobs, via=node).code == 1
-    assert p2pctl("retry-failed", "--group", "a", via=node).out == "2 jobs requeued\n"
+    assert p2pctl("retry", "--failed", "--group", "a", via=node).out == "2 jobs requeued\n"
     assert p2pctl("wait", *jobs, via=node).code == 1
-    assert p2pctl("retry-failed", "--kind", "command", "--limit", 1, "--json", via=node).json == {"retried": 1}
+    assert p2pctl("retry", "--failed", "--kind", "command", "--limit", 1, "--json", via=node).json == {"retried": 1}
     assert p2pctl("wait", *jobs, via=node).code == 1
-    assert p2pctl("release-stuck", via=node).out == "0 stuck jobs put back into the queue\n"
-    assert p2pctl("clear-inactive-workers", via=node).out == "0 silent workers forgotten\n"
-    assert p2pctl("purge-failed", "--max-age", 0, via=node).out == "3 failed jobs forgotten\n"
+    assert p2pctl("jobs", "release", "--stuck", via=node).out == "0 stuck jobs put back into the queue\n"
+    assert p2pctl("nodes", "clear-inactive-workers", via=node).out == "0 silent workers forgotten\n"
+    assert p2pctl("jobs", "purge-failed", "--max-age", 0, via=node).out == "3 failed jobs forgotten\n"
     assert p2pctl("jobs", via=node).out == "there are no such jobs\n"
-    assert p2pctl("purge-failed", "--max-age", -1, via=node).code == REFUSED
+    assert p2pctl("jobs", "purge-failed", "--max-age", -1, via=node).code == REFUSED
 
 
 def test_clear_prompts_for_confirmation(start_node: Callable[..., NodeProcess]) -> None:
@@ -84,83 +84,94 @@ print(said.decode(), os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
         )
         assert "Cancel 2 jobs not started yet?" in done.stdout, done.stderr
         assert done.stdout.split()[-1] == str(code_told)
-        assert p2pctl("stats", "--json", via=node).json["pending"] == left
-    assert p2pctl("clear", "--yes", "--json", via=node).json == {"cleared": 0}
+        assert p2pctl("jobs", "stats", "--json", via=node).json["pending"] == left
+    assert p2pctl("cancel", "--queued", "--yes", "--json", via=node).json == {"cleared": 0}
 
 
 def test_nodes_are_drained_and_cordoned(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate")
     job = p2pctl("submit", "--cpus", "0.1", "--", "sleep", "60", via=node).id
     node.wait_for(job, "running")
-    assert p2pctl("cordon", "n1", "--reason", "a test", via=node).out == "n1 is cordoned: nothing new is placed there\n"
+    assert (
+        p2pctl("nodes", "cordon", "n1", "--reason", "a test", via=node).out
+        == "n1 is cordoned: nothing new is placed there\n"
+    )
     assert "alive, cordoned" in p2pctl("nodes", via=node).out
-    assert p2pctl("uncordon", "n1", via=node).out == "n1 takes work\n"
-    said = p2pctl("drain", "n1", "--wait", "--within", "0.6s", via=node)
+    assert p2pctl("nodes", "uncordon", "n1", via=node).out == "n1 takes work\n"
+    said = p2pctl("nodes", "drain", "n1", "--wait", "--within", "0.6s", via=node)
     assert (said.code, said.out) == (124, "n1 is draining: 1 job left\n")
-    draining = begin("drain", "n1", "--wait", via=node)
+    draining = begin("nodes", "drain", "n1", "--wait", via=node)
     assert p2pctl("cancel", job, via=node).code == DONE
     out, err = draining.communicate(timeout=HUNG)
     assert (draining.returncode, err) == (0, b"")
     assert out == b"n1 is drained: it may be restarted. Before removing it: p2pctl nodes drain n1 --remove\n"
     assert p2pctl("nodes", "--json", via=node).json["nodes"]["n1"]["drained"] is True
-    assert p2pctl("undrain", "n1", via=node).out == "n1 takes work\n"
-    p2pctl("drain", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl nodes")
+    assert p2pctl("nodes", "undrain", "n1", via=node).out == "n1 takes work\n"
+    p2pctl("nodes", "drain", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl nodes")
 
 
 def test_alerts_daemons_and_the_populator(idle_node: NodeProcess) -> None:
-    assert p2pctl("alerts", "raise", "fan", "it is\x1b[2J loud", "--severity", "critical", via=idle_node).code in (0, 1)
-    assert p2pctl("alerts", "raise", "fan", "it is loud", "--severity", "critical", via=idle_node).code == DONE
-    assert [row["alert"] for row in p2pctl("alerts", "--json", via=idle_node).json["alerts"]] == ["fan"]
-    first, second, *_ = p2pctl("alerts", via=idle_node).out.splitlines()
+    assert p2pctl(
+        "cluster", "alerts", "raise", "fan", "it is\x1b[2J loud", "--severity", "critical", via=idle_node
+    ).code in (0, 1)
+    assert (
+        p2pctl("cluster", "alerts", "raise", "fan", "it is loud", "--severity", "critical", via=idle_node).code == DONE
+    )
+    assert [row["alert"] for row in p2pctl("cluster", "alerts", "--json", via=idle_node).json["alerts"]] == ["fan"]
+    first, second, *_ = p2pctl("cluster", "alerts", via=idle_node).out.splitlines()
     assert (first.partition(", since")[0], second) == ("critical: fan, on n1", "  it is loud")
-    assert p2pctl("alerts", "clear", "fan", via=idle_node).out == "cleared\n"
-    assert p2pctl("alerts", "clear", "fan", via=idle_node).out == "no such alert is active\n"
-    assert p2pctl("alerts", via=idle_node).out == "no alert is active\n"
-    p2pctl("alerts", "raise", "fan", "--severity", "loud", via=idle_node).refused(REFUSED, "severity: ")
+    assert p2pctl("cluster", "alerts", "clear", "fan", via=idle_node).out == "cleared\n"
+    assert p2pctl("cluster", "alerts", "clear", "fan", via=idle_node).out == "no such alert is active\n"
+    assert p2pctl("cluster", "alerts", via=idle_node).out == "no alert is active\n"
+    p2pctl("cluster", "alerts", "raise", "fan", "--severity", "loud", via=idle_node).refused(REFUSED, "severity: ")
 
-    assert p2pctl("daemons", "--json", via=idle_node).json["job_reaper"]["restarts"] == 0
-    assert p2pctl("daemons", "restart", "job_reaper", via=idle_node).out == "job_reaper is running\n"
-    assert p2pctl("daemons", "--json", via=idle_node).json["job_reaper"]["restarts"] == 1
-    assert p2pctl("daemons", "stop", "job_reaper", via=idle_node).code == DONE
-    assert p2pctl("daemons", "start", "job_reaper", via=idle_node).code == DONE
-    p2pctl("daemons", "restart", "nope", via=idle_node).refused(REFUSED, "there is no daemon 'nope'")
+    assert p2pctl("nodes", "daemons", "--json", via=idle_node).json["job_reaper"]["restarts"] == 0
+    assert p2pctl("nodes", "daemons", "restart", "job_reaper", via=idle_node).out == "job_reaper is running\n"
+    assert p2pctl("nodes", "daemons", "--json", via=idle_node).json["job_reaper"]["restarts"] == 1
+    assert p2pctl("nodes", "daemons", "stop", "job_reaper", via=idle_node).code == DONE
+    assert p2pctl("nodes", "daemons", "start", "job_reaper", via=idle_node).code == DONE
+    p2pctl("nodes", "daemons", "restart", "nope", via=idle_node).refused(REFUSED, "there is no daemon 'nope'")
 
-    assert p2pctl("populator", via=idle_node).out.startswith("switched off")
-    assert p2pctl("populate", "--force", via=idle_node).out == "12 jobs added\n"
-    assert p2pctl("clear", "--yes", via=idle_node).code == DONE
+    assert p2pctl("jobs", "populator", via=idle_node).out.startswith("switched off")
+    assert p2pctl("jobs", "populate", "--force", via=idle_node).out == "12 jobs added\n"
+    assert p2pctl("cancel", "--queued", "--yes", via=idle_node).code == DONE
 
 
 def test_recurring_jobs_are_put_listed_and_dropped(idle_node: NodeProcess, tmp_path: Path) -> None:
-    assert p2pctl("schedules", via=idle_node).out == "there are no schedules\n"
-    put = ("schedules", "put", "nightly", "--cron", "30 3 * * *", "--timezone", "Europe/Berlin")
+    assert p2pctl("jobs", "schedules", via=idle_node).out == "there are no schedules\n"
+    put = ("jobs", "schedules", "put", "nightly", "--cron", "30 3 * * *", "--timezone", "Europe/Berlin")
     assert p2pctl(*put, "--", "python", "report.py", "--all", via=idle_node).code == DONE
     (tmp_path / "job.yaml").write_text("{command: [echo, hi], priority: 3, working_dir: .}")
-    file = ("schedules", "put", "filed", "--cron", "* * * * *", "--disabled", "--file", tmp_path / "job.yaml")
+    file = ("jobs", "schedules", "put", "filed", "--cron", "* * * * *", "--disabled", "--file", tmp_path / "job.yaml")
     assert p2pctl(*file, via=idle_node).code == DONE
-    rows = {row["name"]: row for row in p2pctl("schedules", "--json", via=idle_node).json["schedules"]}
+    rows = {row["name"]: row for row in p2pctl("jobs", "schedules", "--json", via=idle_node).json["schedules"]}
     assert rows["nightly"]["schedule"]["job"] == {"command": ["python", "report.py", "--all"]}
     assert rows["filed"]["schedule"]["job"]["priority"] == 3
     assert idle_node.request("GET", f"/trees/{rows['filed']['schedule']['job']['working_dir']}/parts?parts=0")[0] == 200
     assert rows["filed"]["next_due_at"] is None
-    assert "nightly  30 3 * * *  Europe/Berlin" in p2pctl("schedules", "list", via=idle_node).out
-    p2pctl("schedules", "put", "x", "--cron", "99 * * * *", "--", "true", via=idle_node).refused(REFUSED, "cron: ")
+    assert "nightly  30 3 * * *  Europe/Berlin" in p2pctl("jobs", "schedules", "list", via=idle_node).out
+    p2pctl("jobs", "schedules", "put", "x", "--cron", "99 * * * *", "--", "true", via=idle_node).refused(
+        REFUSED, "cron: "
+    )
     for name in rows:
-        assert p2pctl("schedules", "drop", name, via=idle_node).out == f"{name} is dropped\n"
-    p2pctl("schedules", "drop", "nightly", via=idle_node).refused(REFUSED, "nightly", "p2pctl jobs schedules list")
+        assert p2pctl("jobs", "schedules", "drop", name, via=idle_node).out == f"{name} is dropped\n"
+    p2pctl("jobs", "schedules", "drop", "nightly", via=idle_node).refused(
+        REFUSED, "nightly", "p2pctl jobs schedules list"
+    )
 
 
 def test_events_are_replayed_filtered_and_followed(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate")
     job = p2pctl("submit", *ONCE, "--name", "evil", "--", "false", via=node).id
     p2pctl("wait", job, via=node)
-    wait_until(lambda: "WORK_FAILED" in p2pctl("events", via=node).out)
-    lines = p2pctl("events", "--json", "--job", job, via=node).out.splitlines()
+    wait_until(lambda: "WORK_FAILED" in p2pctl("cluster", "events", via=node).out)
+    lines = p2pctl("cluster", "events", "--json", "--job", job, via=node).out.splitlines()
     told = [json.loads(line) for line in lines]
     assert [event["event"] for event in told] == ["WORK_QUEUED", "WORK_CLAIMED", "WORK_STARTED", "WORK_FAILED"]
     assert [event["number"] for event in told] == sorted(event["number"] for event in told)
-    assert len(p2pctl("events", "--last", 2, via=node).out.splitlines()) == 2
+    assert len(p2pctl("cluster", "events", "--last", 2, via=node).out.splitlines()) == 2
     behind = told[-1]["number"]  # also covers events that occur before the follower connects
-    following = begin("events", "-f", "--after", behind, "--type", "work_cancelled", "--json", via=node)
+    following = begin("cluster", "events", "-f", "--after", behind, "--type", "work_cancelled", "--json", via=node)
     assert following.stdout is not None
     try:
         ended, numbers = [], []
@@ -217,10 +228,10 @@ def test_completion_offers_commands_flags_and_values_from_the_node(idle_node: No
     array = p2pctl("submit", "--array", "1-3", "--", "true", via=idle_node).out.split()[0]
     assert offered("job", array[:-3]) == [array]
     assert offered("job", f"{array}.2") == [f"{array}.2"]
-    assert offered("drain", "n") == ["n1"]
+    assert offered("nodes", "drain", "n") == ["n1"]
     assert offered("jobs", "--state", "c") == ["claimed", "completed", "cancelled"]
     assert "--memory" in offered("submit", "--mem")
-    assert offered("daemons", "restart", "job_r") == ["job_reaper"]
+    assert offered("nodes", "daemons", "restart", "job_r") == ["job_reaper"]
     assert p2pctl("cancel", job, via=idle_node).code == DONE
 
 
@@ -241,7 +252,7 @@ def test_tab_completion_in_a_real_shell(idle_node: NodeProcess, tmp_path: Path, 
 
 
 def test_other_shells_have_a_script_too() -> None:
-    said = p2pctl("completion", "fish")
+    said = p2pctl("cluster", "completion", "fish")
     assert (said.code, "_P2PCTL_COMPLETE" in said.out) == (DONE, True)
 
 

@@ -197,7 +197,7 @@ def test_top_prints_one_frame_to_a_pipe(node: NodeProcess) -> None:
     node.wait_for(node.submit(command=["sh", "-c", "# \x1b[31mred\nsleep 600"]), "running")
 
     def once(*flags: str, url: str = node.url) -> Said:
-        return p2pctl("top", "--url", url, *flags, COLUMNS="", LINES="")
+        return p2pctl("cluster", "top", "--url", url, *flags, COLUMNS="", LINES="")
 
     for flags in ((), ("--once",)):
         done = once(*flags)

@@ -20,12 +20,12 @@ def test_jobs_are_listed_and_cleared_by_user(idle_node):
     assert [row[4] for row in listed()] == ["USER", "bob", "ann", "ann"]
     assert [row[0] for row in listed("--mine")] == ["ID", array, single]
     assert [row[0] for row in listed("--user", "bob", "--members")] == ["ID", f"{other}.1"]
-    top = json.loads(p2pctl("top", "--mine", "--json", via=idle_node, P2P_USER="bob").out)
+    top = json.loads(p2pctl("cluster", "top", "--mine", "--json", via=idle_node, P2P_USER="bob").out)
     assert [(job["id"], job["user"]) for job in top["jobs"]] == [(other, "bob")]
     p2pctl("jobs", "--mine", "--user", "bob", via=idle_node).refused(USAGE, "cannot be combined")
     assert idle_node.request("GET", "/job_list?mine=1")[1]["field"] == "mine"
 
-    assert p2pctl("clear", "--mine", "--yes", via=idle_node, P2P_USER="ann").out == "2001 jobs cancelled\n"
+    assert p2pctl("cancel", "--queued", "--mine", "--yes", via=idle_node, P2P_USER="ann").out == "2001 jobs cancelled\n"
     assert [idle_node.job(id)["state"] for id in (single, array, other)] == ["cancelled", "cancelled", "pending"]
     assert idle_node.job(other)["to_come"] == 2
 
@@ -40,15 +40,29 @@ def test_quota_holds_back_a_claim_until_it_is_cleared(idle_node):
         assert status == 200, response
         return [job["id"] for job in response["jobs"]]
 
-    run("clear", "--yes")
-    assert run("quota", "set", "cy", "--cpus", 2).code == run("quota", "set", "cy", "--jobs", 5).code == 0
+    run("cancel", "--queued", "--yes")
+    assert (
+        run("cluster", "quota", "set", "cy", "--cpus", 2).code
+        == run("cluster", "quota", "set", "cy", "--jobs", 5).code
+        == 0
+    )
     assert "--cpus: the job needs 3 CPUs, but the quota of cy is 2 CPUs" in run("submit", "--cpus", 3, "--", "true").err
     array = idle_node.submit(command=["true"], user="cy", array="1-3")
     assert claim() == [f"{array}.1", f"{array}.2"]
     assert "the next run waits for quota: the quota of cy is 2 CPUs, with 2 in use" in run("why", array).out
-    assert run("quota", "list").out.splitlines()[1].split() == ["cy", "0", "2", "of", "2", "2", "of", "5", "1"]
+    assert run("cluster", "quota", "list").out.splitlines()[1].split() == [
+        "cy",
+        "0",
+        "2",
+        "of",
+        "2",
+        "2",
+        "of",
+        "5",
+        "1",
+    ]
     assert "\np2p_jobs_over_quota 1.0\n" in idle_node.request("GET", "/metrics")[1]
-    assert run("quota", "clear", "cy").code == 0
+    assert run("cluster", "quota", "clear", "cy").code == 0
     assert claim() == [f"{array}.3"]
-    assert "no quota is set for 'cy'" in run("quota", "clear", "cy").err
-    run("quota", "set", "cy", "--gpus", "nan").refused(USAGE, "--gpus: must be a number")
+    assert "no quota is set for 'cy'" in run("cluster", "quota", "clear", "cy").err
+    run("cluster", "quota", "set", "cy", "--gpus", "nan").refused(USAGE, "--gpus: must be a number")

@@ -100,7 +100,7 @@ def test_all_clients_survive_the_death_of_the_first_node(
     lines = client.logs(job, follow=True)
     assert next(lines) == "before\n"
     with begin("logs", "-f", job.id, "--url", urls, via=cluster["n1"]) as logs:
-        events = begin("events", "-f", "--job", job.id, "--url", urls, via=cluster["n1"])
+        events = begin("cluster", "events", "-f", "--job", job.id, "--url", urls, via=cluster["n1"])
         try:
             assert logs.stdout is not None and events.stdout is not None
             assert logs.stdout.readline() == b"before\n"
@@ -130,7 +130,7 @@ def test_all_clients_survive_the_death_of_the_first_node(
     assert (tmp_path / "cli/input").read_text() == "payload"
     assert f"{cluster['n1'].url} is unavailable; using {cluster['n2'].url}" in said.err
     assert get_work_queue().list_jobs(limit=1)[0]["id"] == copied
-    p2pctl("daemons", "stop", "queue_populator", P2P_URL=urls).refused(UNREACHABLE, cluster["n1"].url)
-    report = json.loads(p2pctl("doctor", "--json", P2P_URL=urls).out)
+    p2pctl("nodes", "daemons", "stop", "queue_populator", P2P_URL=urls).refused(UNREACHABLE, cluster["n1"].url)
+    report = json.loads(p2pctl("cluster", "doctor", "--json", P2P_URL=urls).out)
     assert report["asked"] == cluster["n2"].address
     assert any(cluster["n1"].url in finding["says"] for finding in report["findings"])

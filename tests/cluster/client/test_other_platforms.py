@@ -69,7 +69,7 @@ def test_job_is_submitted_with_its_folder_and_fetched(laptop: Laptop) -> None:
 
 def test_files_are_put_and_got_and_backed_up(laptop: Laptop) -> None:
     name = f"from-{laptop.platform}"
-    laptop.p2pctl(["files", "put", "data", name], ["files", "get", name, "back"], ["backup", "../backup"])
+    laptop.p2pctl(["files", "put", "data", name], ["files", "get", name, "back"], ["cluster", "backup", "../backup"])
     assert (laptop.folder / "back/x.bin").read_bytes() == BINARY
 
 
@@ -105,7 +105,9 @@ def test_every_command_loads_or_reports_that_it_needs_linux(laptop: Laptop) -> N
 
 
 def test_cluster_is_inspected(laptop: Laptop) -> None:
-    laptop.p2pctl(["status"], ["nodes"], ["jobs"], ["stats"], ["events"], ["squeue"], ["top"])
+    laptop.p2pctl(
+        ["status"], ["nodes"], ["jobs"], ["jobs", "stats"], ["cluster", "events"], ["squeue"], ["cluster", "top"]
+    )
     doctor = "from p2p.cli.main import main; main(['doctor', '--json'])"
     checks = {finding["check"] for finding in json.loads(laptop.python(doctor).stdout)["findings"]}
     assert "port" in checks and "doctor" not in checks

@@ -169,7 +169,7 @@ def test_pasted_line_verifies_the_cluster_and_works_once(admin: Admin, home: Pat
     assert {path.stat().st_mode & 0o777 for path in (home / "p2p-fleet/config").iterdir()} == {0o600}
     assert "was already used from 127.0.0.1" in paste(line, home, 1)
     assert re.search(r"gpu-7 +used .* 127\.0\.0\.1", admin(*listing).out)
-    assert re.search("POST /join +node=gpu-7", admin("audit").out)
+    assert re.search("POST /join +node=gpu-7", admin("cluster", "audit").out)
     admin(*revoke).refused(REFUSED, "no unused invite")
 
 

@@ -82,7 +82,9 @@ class Site(NamedTuple):
         return job
 
     def p2pctl(self, *words: object, **more: Any) -> Any:
-        call = p2pctl if words[0] in ("exec", "shell") else inside.p2pctl  # these two handle signals
+        call = (
+            p2pctl if words[:2] in (("jobs", "exec"), ("jobs", "shell")) else inside.p2pctl
+        )  # these two handle signals
         return call(*words, via=self.node, **self.login, **more)
 
     @property
@@ -191,7 +193,7 @@ def test_processes_and_ports_are_those_in_the_container(site: Site) -> None:
     job = site.start(f"(httpd -f -p 127.0.0.1:{port} -h /etc &); {FOREVER}")
     ports = wait_until(lambda: site.node.request("GET", f"/jobs/{job}/ports")[1]["ports"])
     assert [listener["port"] for listener in ports] == [port]
-    with begin("port-forward", job, f"{local}:{port}", via=site.node, more=site.login) as forward:
+    with begin("jobs", "port-forward", job, f"{local}:{port}", via=site.node, more=site.login) as forward:
         try:
             wait_until(
                 lambda: any(
@@ -221,15 +223,17 @@ def test_init_pauses_the_command_until_the_job_is_stopped(site: Site) -> None:
 def test_command_enters_the_container_and_ends_with_it(site: Site) -> None:
     job = site.start(FOREVER, env={"BOTH": "job"})
     script = 'cat /etc/marker; echo "$OF_IMAGE $BOTH"; tty > /dev/null && exit 7'
-    said = site.p2pctl("exec", "-t", job, "--", "sh", "-c", script)
+    said = site.p2pctl("jobs", "exec", "-t", job, "--", "sh", "-c", script)
     assert (said.code, said.out.split()) == (7, ["in", "the", "image", "yes", "job"]), said.err
-    daemon = site.p2pctl("exec", job, "--", "sh", "-c", "env -i /bin/setsid /bin/sleep 999 > /dev/null 2>&1 & echo $!")
+    daemon = site.p2pctl(
+        "jobs", "exec", job, "--", "sh", "-c", "env -i /bin/setsid /bin/sleep 999 > /dev/null 2>&1 & echo $!"
+    )
     site.p2pctl("cancel", job)
     wait_until(lambda: words_of(int(daemon.out)) == b"" and not site.engine.containers())
 
 
 def test_shell_runs_in_the_image_and_its_files_are_kept(site: Site, tmp_path: Path) -> None:
-    said = site.p2pctl("shell", "--image", site.image, stdin="cp /etc/marker .; tty; exit 3\n")
+    said = site.p2pctl("jobs", "shell", "--image", site.image, stdin="cp /etc/marker .; tty; exit 3\n")
     assert said.code == 3, said.err
     assert "/dev/pts/" in said.out
     assert site.p2pctl("fetch", re.search(r"p2pctl fetch (\S+)", said.err)[1], tmp_path).code == 0
@@ -301,7 +305,7 @@ def test_cached_job_runs_again_once_its_private_tag_has_moved(site: Site, regist
     two = registry.publish(registries.storage, "cached:dev", [registry.busybox_layer({"etc/marker": "two"})])
     second = site.ended(wait_until(submit)["id"])
     assert (second["out"], second["image_digest"]) == ("two", two)
-    assert site.p2pctl("diff", first["id"], second["id"]).out == f"image_digest: {index} -> {two}\n"
+    assert site.p2pctl("jobs", "diff", first["id"], second["id"]).out == f"image_digest: {index} -> {two}\n"
 
 
 def test_container_survives_the_node_and_is_removed_after_the_runner_is_killed(site: Site) -> None:
@@ -413,7 +417,7 @@ def test_resumed_container_has_the_earlier_path_and_can_be_entered(site: Site) -
     job = site.submit(script, outputs=["state"], max_attempts=2, retry_backoff_seconds=0)
     wait_until(lambda: "ready" in log_of(site.node, job))
     first = (site.node.data / "jobs" / f"{job}.1/work").resolve()
-    said = site.p2pctl("exec", job, "--", "sh", "-c", "pwd -P; cat state")
+    said = site.p2pctl("jobs", "exec", job, "--", "sh", "-c", "pwd -P; cat state")
     site.node.request("POST", f"/jobs/{job}/cancel", {})
     wait_until(lambda: not site.engine.containers())
     assert said.out == f"{first}\n{first}\nresumed\n", said.err

@@ -93,7 +93,7 @@ def test_digest_outlasts_its_leader_and_a_retry_by_hand_or_a_rerun_gets_the_new_
     record = site.ended(said.id)
     assert (record["out"], record["image_digest"]) == ("grid two\n", second)
     assert f"grid@{first}" in said.err and f"grid@{first}" in record["warnings"][0]
-    assert f"image_digest: {first} -> {second}" in site.p2pctl("diff", f"{grid}.2", said.id).out
+    assert f"image_digest: {first} -> {second}" in site.p2pctl("jobs", "diff", f"{grid}.2", said.id).out
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])

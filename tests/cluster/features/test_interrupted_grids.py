@@ -69,7 +69,7 @@ def interrupt(cluster, fault, jobs, gates, number):
     if fault == "release":
         for job in jobs:
             up(cluster).wait_for(job, "running")
-            assert p2pctl("release", job, via=up(cluster)).code == DONE
+            assert p2pctl("jobs", "release", job, via=up(cluster)).code == DONE
     elif fault == "preemption":
         urgent = up(cluster).submit(command=["true"], requires={"cpus": 4}, nodes=3, priority=90)
         wait_until(lambda: completes_on_all_nodes(cluster, urgent))

@@ -152,7 +152,7 @@ def test_command_that_enters_a_job_has_its_environment_after_a_restart(node: Nod
     node.wait_for(job, "running")
     node.kill()
     node.start()
-    said = cli.p2pctl("exec", job, "--", "python", "-c", "import tiny_model; print(tiny_model.NAME)", via=node)
+    said = cli.p2pctl("jobs", "exec", job, "--", "python", "-c", "import tiny_model; print(tiny_model.NAME)", via=node)
     assert (said.out, said.err) == ("tiny_model\n", "")
     p2pctl("cancel", job, via=node)
 

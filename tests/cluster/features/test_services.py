@@ -66,7 +66,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 @contextmanager
 def forwarding(node: NodeProcess, *words: str) -> Iterator[subprocess.Popen[bytes]]:
     """``port-forward`` waits for its service without a limit, so a timer kills it to end the test's reads."""
-    with begin("port-forward", *words, via=node, start_new_session=True) as process:
+    with begin("jobs", "port-forward", *words, via=node, start_new_session=True) as process:
 
         def kill() -> None:
             with suppress(ProcessLookupError):
@@ -88,7 +88,7 @@ def test_guide_runs_as_written(node: NodeProcess, tmp_path: Path) -> None:
         start, connect, stop, replace = (run(block, tmp_path, P2P_URL=node.url) for block in page.take("bash"))
     assert "p2pctl jobs port-forward web" in start and connect.count('href="served-file"') == 2 and "cancelled" in stop
     assert replace.count("started at") == 3
-    inside("port-forward", "web", via=node).refused(REFUSED, "does not run")
+    inside("jobs", "port-forward", "web", via=node).refused(REFUSED, "does not run")
 
 
 def test_connection_waits_until_the_restarted_service_is_ready(node: NodeProcess, tmp_path: Path) -> None:
@@ -117,8 +117,8 @@ def test_connection_waits_until_the_restarted_service_is_ready(node: NodeProcess
         in_argument, in_variable = wrapper.stdout.readline().split()
         wrapper.send_signal(signal.SIGTERM)
         assert (wrapper.wait(HUNG), in_argument) == (7, in_variable)
-    p2pctl("port-forward", "api", "--", "absent-program", via=node).refused(127, "cannot start absent-program")
-    inside("port-forward", "api", "80", "curl", via=node).refused(USAGE, "put a command after --")
+    p2pctl("jobs", "port-forward", "api", "--", "absent-program", via=node).refused(127, "cannot start absent-program")
+    inside("jobs", "port-forward", "api", "80", "curl", via=node).refused(USAGE, "put a command after --")
     inside("submit", "--depends-on=api", "true", via=node).refused(USAGE, "never completes")
     client.cancel(job)
 
@@ -130,7 +130,7 @@ def test_signal_is_passed_on_although_it_does_not_interrupt_the_wait() -> None:
 
 
 def test_placeholder_belongs_to_the_nearest_forward() -> None:
-    command = ["env", "A={url}/v1 ${url} %{url}", "p2pctl", "port-forward", "b", "--", "curl", "{url}"]
+    command = ["env", "A={url}/v1 ${url} %{url}", "p2pctl", "jobs", "port-forward", "b", "--", "curl", "{url}"]
     assert filled(command, "U") == ["env", "A=U/v1 ${url} %{url}", *command[2:]]
 
 

@@ -61,14 +61,14 @@ def fetched(node: NodeProcess, id: str, into: Path, code: int = DONE) -> dict[st
 
 
 def test_shell_is_reattached_and_its_changed_files_are_fetched_after_an_error_exit(node, project, tmp_path):
-    with terminal(node, project, "shell", "--gpus", "1", "--working-dir", ".") as first:
+    with terminal(node, project, "jobs", "shell", "--gpus", "1", "--working-dir", ".") as first:
         id = attached(first)
         first.press("kept=$CUDA_VISIBLE_DEVICES; echo new > code.txt; echo size-$(stty size)\r")
         shown(first, "size-30 100")
         first.press("\r~.")
         assert first.end() == DONE
         assert f"To return: p2pctl jobs shell {id}" in first.raw
-    with terminal(node, project, "shell", id) as second:
+    with terminal(node, project, "jobs", "shell", id) as second:
         shown(second, "size-30 100")  # from the scrollback
         second.press("mkdir sub; echo $kept > sub/gpu; echo out > $P2P_OUTPUT_DIR/out; exit 3\r")
         assert second.end() == 3
@@ -89,7 +89,7 @@ def test_idle_job_is_warned_and_stopped(node):
 
 @slow
 def test_input_after_the_warning_keeps_a_shell_until_the_next_warning(node, project, tmp_path):
-    with terminal(node, project, "shell", "--working-dir", ".", "--idle-timeout", "15") as screen:
+    with terminal(node, project, "jobs", "shell", "--working-dir", ".", "--idle-timeout", "15") as screen:
         id = attached(screen)
         shown(screen, "is idle, and stops in")
         screen.clear()
@@ -114,25 +114,25 @@ def test_shell_for_a_failed_job_has_its_code_variables_and_outputs(node, project
     member = f"{array}.4"
     inside.p2pctl("wait", member, via=node)
     look = "echo $RUN $P2P_ARRAY_INDEX $MORE $(cat code.txt out/last)"
-    said = p2pctl("shell", member, "--env", "MORE=x", "--", "sh", "-c", look, via=node)
+    said = p2pctl("jobs", "shell", member, "--env", "MORE=x", "--", "sh", "-c", look, via=node)
     assert (said.code, said.out.split()) == (DONE, ["r4", "4", "x", "old", "epoch-5"]), said.err
     assert f"stored in earlier jobs. To download them: p2pctl fetch {member}" in said.err
 
 
 def test_shell_in_a_running_job_leaves_the_job_running(node, project):
     id = inside.p2pctl("submit", "--working-dir", ".", "--", "sleep", "1000", via=node, cwd=project).id
-    with terminal(node, project, "shell", id) as screen:
+    with terminal(node, project, "jobs", "shell", id) as screen:
         shown(screen, r"[$#] ")
         screen.press("cat same.txt | tr a-z A-Z; exit 5\r")
         assert screen.end() == 5
     assert "SAME" in screen.raw
     assert node.job(id)["state"] == "running"
-    p2pctl("shell", id, "--gpus", "1", via=node).refused(2, "--gpus", "applies to a new job")
+    p2pctl("jobs", "shell", id, "--gpus", "1", via=node).refused(2, "--gpus", "applies to a new job")
     inside.p2pctl("cancel", id, via=node)
 
 
 def test_ctrl_c_cancels_a_shell_that_is_waiting(node, project):
-    with terminal(node, project, "shell", "--gpus", "2") as screen:
+    with terminal(node, project, "jobs", "shell", "--gpus", "2") as screen:
         id = shown(screen, r"(\S+) is pending: .*GPU.*Ctrl-C cancels")
         screen.press("\x03")
         assert screen.end() == 130
@@ -140,7 +140,7 @@ def test_ctrl_c_cancels_a_shell_that_is_waiting(node, project):
 
 
 def test_changed_files_are_in_snapshots_and_survive_a_stop(node, project, tmp_path):
-    with terminal(node, project, "shell", "--working-dir", ".") as screen:
+    with terminal(node, project, "jobs", "shell", "--working-dir", ".") as screen:
         id = attached(screen)
         screen.press("mkdir -p a/b; echo one > a/b/first\r")
         wait_until(lambda: (node.job(id)["snapshot"] or {"members": [{}]})["members"][0].get("outputs"))
@@ -162,18 +162,18 @@ def test_srun_pty_has_slurms_variables_and_can_start_steps(node, project):
         assert joined.out.startswith("/dev/pts/"), joined.err
         screen.press("\r~.")
         assert screen.end() == DONE
-    with terminal(node, project, "shell", id) as screen:
+    with terminal(node, project, "jobs", "shell", id) as screen:
         attached(screen)
         screen.press("echo in-$(basename $PWD)-$SLURM_CPUS_PER_TASK-$(srun -i none printenv SLURM_PROCID); exit 4\r")
         assert screen.end() == 4
     assert "in-project-2-0" in screen.raw
-    again = p2pctl("shell", id, "--", "printenv", "SLURM_CPUS_PER_TASK", via=node)
+    again = p2pctl("jobs", "shell", id, "--", "printenv", "SLURM_CPUS_PER_TASK", via=node)
     assert (again.code, again.out.split()) == (DONE, ["2"]), again.err
     p2pctl("srun", "--pty", "--label", "bash", via=node).refused(2, "--label", "--pty")
 
 
 def test_command_that_does_not_exist_is_reported(node):
-    said = p2pctl("shell", "--", "no-such-program", via=node)
+    said = p2pctl("jobs", "shell", "--", "no-such-program", via=node)
     assert said.code == 127
     assert "cannot run 'no-such-program'" in said.err
 
@@ -190,11 +190,11 @@ def test_shell_for_a_failed_uv_job_is_in_its_environment(node, project):
     command = ("uv", "run", "--group", "more", "--python", "python3", "-m", "missing")
     id = inside.p2pctl("submit", "--working-dir", ".", "--max-attempts", "1", "--", *command, via=node, cwd=project).id
     inside.p2pctl("wait", id, via=node)
-    said = p2pctl("shell", id, "--", "sh", "-c", "command -v python; echo mine > notes", via=node)
+    said = p2pctl("jobs", "shell", id, "--", "sh", "-c", "command -v python; echo mine > notes", via=node)
     assert Path(said.out.strip()).parts[-4:] == ("work", ".venv", "bin", "python"), said.err
     assert "its command was: uv run --group more" in said.err
     first = re.search(r"(\S+) is a copy", said.err)[1]
-    assert p2pctl("shell", "--from", f"{first}:.", "--", "cat", "notes", via=node).out.strip() == "mine"
+    assert p2pctl("jobs", "shell", "--from", f"{first}:.", "--", "cat", "notes", via=node).out.strip() == "mine"
 
 
 @pytest.mark.campaign("variants")
@@ -211,7 +211,9 @@ def test_files_of_a_shell_are_fetched_after_its_host_is_lost(project, tmp_path):
     with ClusterProcesses(tmp_path, 0, flags=["--no-populate"]) as cluster:
         (first := cluster.make("n1")).start()
         (second := cluster.make("n2", "--no-voter", "--peers", first.address)).start()
-        with terminal(first, project, "shell", "--working-dir", ".", "--node", "n2", "--lost-after", "30") as screen:
+        with terminal(
+            first, project, "jobs", "shell", "--working-dir", ".", "--node", "n2", "--lost-after", "30"
+        ) as screen:
             id = attached(screen)
             screen.press("echo new > code.txt\r")
             wait_until(lambda: (first.job(id)["snapshot"] or {"members": [{}]})["members"][0].get("outputs"))
@@ -221,4 +223,4 @@ def test_files_of_a_shell_are_fetched_after_its_host_is_lost(project, tmp_path):
             assert screen.end() != DONE
         assert re.search(rf"its last snapshot is .* old. To download: p2pctl fetch {id}", screen.raw), screen.raw
         assert fetched(first, id, tmp_path / "got", code=1) == {"code.txt": "new\n"}
-        assert p2pctl("shell", id, "--node", "n1", "--", "cat", "code.txt", via=first).out.strip() == "new"
+        assert p2pctl("jobs", "shell", id, "--node", "n1", "--", "cat", "code.txt", via=first).out.strip() == "new"

@@ -223,10 +223,10 @@ async def test_signals_pass_in_both_directions(ssh, job):
 
 
 def test_token_in_a_variable_is_left_out_with_a_warning():
-    said = p2pctl("ssh-config", "--domain", "lab", P2P_URL="http://127.0.0.1:1", P2P_TOKEN="a-secret-token")
+    said = p2pctl("jobs", "ssh-config", "--domain", "lab", P2P_URL="http://127.0.0.1:1", P2P_TOKEN="a-secret-token")
     assert "Host *.lab\n" in said.out and "--url http://127.0.0.1:1 " in said.out
     assert "a-secret-token" not in said.out and "p2pctl login" in said.err
-    p2pctl("ssh-config", "--domain", "a b").refused(USAGE, "--domain")
+    p2pctl("jobs", "ssh-config", "--domain", "a b").refused(USAGE, "--domain")
 
 
 def test_commands_of_the_page(node, tmp_path):

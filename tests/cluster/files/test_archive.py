@@ -105,17 +105,17 @@ def test_cluster_stops_writing_to_an_archive_that_was_taken_over(node: NodeProce
     wait_archived(node)
     assert "(archive)" in str(node.request("GET", "/files/early")[1])
     assert f"archive {archive}: up to date" in p2pctl("status", via=node).out
-    assert f"{archive}: up to date" in p2pctl("doctor", "--json", via=node).out
-    p2pctl("backup", archive, via=node).refused(USAGE, "is the cluster's archive")
-    assert p2pctl("restore", archive, "--data-dir", tmp_path / "new", "--take-over").code == DONE
+    assert f"{archive}: up to date" in p2pctl("cluster", "doctor", "--json", via=node).out
+    p2pctl("cluster", "backup", archive, via=node).refused(USAGE, "is the cluster's archive")
+    assert p2pctl("cluster", "restore", archive, "--data-dir", tmp_path / "new", "--take-over").code == DONE
     put(node, "late", b"late")
     assert "belongs to cluster" in wait_until(lambda: alerts(node).get("archive_failing"))
     assert not (archive / chunk_key(digest_of(b"late"))).exists()
     assert "(archive)" not in str(node.request("GET", "/files/early")[1])
     assert "behind; it cannot be written" in p2pctl("status", via=node).out
-    assert p2pctl("backup", archive, via=node).code == REFUSED
+    assert p2pctl("cluster", "backup", archive, via=node).code == REFUSED
 
-    assert p2pctl("backup", archive, "--take-over", via=node).code == DONE
+    assert p2pctl("cluster", "backup", archive, "--take-over", via=node).code == DONE
     wait_archived(node)
     wait_until(lambda: "archive_failing" not in alerts(node))
 
@@ -123,8 +123,10 @@ def test_cluster_stops_writing_to_an_archive_that_was_taken_over(node: NodeProce
 def test_backup_never_prunes_the_archive_beside_the_leader(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(archive_of(node))
     wait_archived(node)
-    p2pctl("backup", tmp_path / "link", "--keep", 1, via=node).refused(USAGE, "is the cluster's archive")
-    p2pctl("backup", archive_of(node), "--verify", "--keep", 1, via=node).refused(USAGE, "archive.keep_hours")
+    p2pctl("cluster", "backup", tmp_path / "link", "--keep", 1, via=node).refused(USAGE, "is the cluster's archive")
+    p2pctl("cluster", "backup", archive_of(node), "--verify", "--keep", 1, via=node).refused(
+        USAGE, "archive.keep_hours"
+    )
 
 
 @pytest.mark.campaign("variants")

@@ -44,7 +44,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Original]:
         schedule = {"name": "yearly", "cron": "0 0 1 1 *", "job": {"command": ["true"]}}
         assert node.request("POST", "/schedules", schedule)[0] < 300
         assert node.request("POST", "/nodes/n1/cordon")[0] == 200
-        assert p2pctl("backup", folder / "backup", via=node).code == DONE
+        assert p2pctl("cluster", "backup", folder / "backup", via=node).code == DONE
         yield Original(node, folder / "backup", finished, running)
 
 
@@ -59,7 +59,7 @@ def chunk_of(backup: Path, content: bytes) -> Path:
 
 def test_restored_node_is_a_new_cluster_that_others_can_join(original: Original, backup: Path, tmp_path: Path) -> None:
     first = NodeProcess(tmp_path / "n1", ["--no-populate"], {**QUICK, "queue": {"lease_seconds": 3}})
-    restored = p2pctl("restore", backup, "--data-dir", first.data, "--json").json
+    restored = p2pctl("cluster", "restore", backup, "--data-dir", first.data, "--json").json
     second = NodeProcess(tmp_path / "n2", ["--no-populate", "--no-worker", "--peers", first.address], node_id="n2")
     with first, second:
         assert first.status()["cluster_id"] == restored["cluster"] != original.node.status()["cluster_id"]
@@ -67,18 +67,20 @@ def test_restored_node_is_a_new_cluster_that_others_can_join(original: Original,
         assert p2pctl("files", "get", "data", tmp_path / "got", via=second).code == DONE
         assert [(tmp_path / name).read_text() for name in ("out/model", "got")] == ["model\n", "1,2\n"]
         assert second.request("GET", "/schedules/yearly")[0] == 200
-        assert p2pctl("voters", "add", "n2", via=first).code == DONE
+        assert p2pctl("cluster", "voters", "add", "n2", via=first).code == DONE
         assert second.job_stale(original.finished)["state"] == "completed"
         assert first.wait_for(original.running, "completed")["attempt"] == 2
 
-        p2pctl("backup", backup, via=second).refused(REFUSED, "belongs to cluster", "--take-over")
-        assert p2pctl("backup", backup, "--take-over", "--json", via=second).json["number"] == 2
-        p2pctl("backup", backup, via=original.node).refused(REFUSED, f"belongs to cluster {restored['cluster']}")
+        p2pctl("cluster", "backup", backup, via=second).refused(REFUSED, "belongs to cluster", "--take-over")
+        assert p2pctl("cluster", "backup", backup, "--take-over", "--json", via=second).json["number"] == 2
+        p2pctl("cluster", "backup", backup, via=original.node).refused(
+            REFUSED, f"belongs to cluster {restored['cluster']}"
+        )
 
 
 def test_backup_is_private_and_incremental(original: Original, backup: Path) -> None:
     before = chunk_of(backup, b"model\n").stat()
-    assert p2pctl("backup", backup, via=original.node).code == DONE
+    assert p2pctl("cluster", "backup", backup, via=original.node).code == DONE
     assert chunk_of(backup, b"model\n").stat().st_ino == before.st_ino
     assert not [path for path in (backup, *backup.rglob("*")) if path.stat().st_mode & 0o077]
 
@@ -88,21 +90,21 @@ def test_corrupt_object_is_named_by_restore_and_repaired_by_verify(
 ) -> None:
     chunk = chunk_of(backup, b"model\n")
     chunk.write_bytes(b"MODEL\n")
-    done = p2pctl("restore", backup, "--data-dir", tmp_path / "new")
+    done = p2pctl("cluster", "restore", backup, "--data-dir", tmp_path / "new")
     assert done.code == REFUSED
     for words in (f"outputs of job {original.finished}", f"{chunk.name} is corrupt", "needed for model"):
         assert words in done.out
     assert [path.read_text() for path in (tmp_path / "new/salvaged").glob("*/*")] == ["notes\n"]
     assert (tmp_path / "new/raft.db").exists()
 
-    assert len(p2pctl("backup", backup, "--verify", "--json", via=original.node).json["repaired"]) == 1
-    assert p2pctl("restore", backup, "--data-dir", tmp_path / "again").code == DONE
+    assert len(p2pctl("cluster", "backup", backup, "--verify", "--json", via=original.node).json["repaired"]) == 1
+    assert p2pctl("cluster", "restore", backup, "--data-dir", tmp_path / "again").code == DONE
 
 
 def test_restore_falls_back_when_the_newest_manifest_is_corrupt(backup: Path, tmp_path: Path) -> None:
     (manifest,) = (backup / "manifests").iterdir()
     (backup / "manifests/0000000002-1.json").write_text(json.dumps(json.loads(manifest.read_text()) | {"applied": 1}))
-    done = p2pctl("restore", backup, "--data-dir", tmp_path / "new")
+    done = p2pctl("cluster", "restore", backup, "--data-dir", tmp_path / "new")
     assert done.code == REFUSED
     assert "backup 2 is unusable" in done.out
     assert "restored backup 1" in done.out
@@ -112,19 +114,19 @@ def test_failed_backup_leaves_the_previous_one_usable(original: Original, backup
     (tmp_path / "new").write_text("new\n")
     assert p2pctl("files", "put", tmp_path / "new", "new", via=original.node).code == DONE
     chunk_of(backup, b"new\n").mkdir(parents=True)  # the upload of this chunk fails
-    p2pctl("backup", backup, via=original.node).refused(REFUSED, "earlier backups are unchanged")
-    assert p2pctl("restore", backup, "--data-dir", tmp_path / "data/n7", "--json").json["number"] == 1
+    p2pctl("cluster", "backup", backup, via=original.node).refused(REFUSED, "earlier backups are unchanged")
+    assert p2pctl("cluster", "restore", backup, "--data-dir", tmp_path / "data/n7", "--json").json["number"] == 1
 
 
 def test_keep_deletes_what_only_older_backups_name(original: Original, backup: Path, tmp_path: Path) -> None:
     (tmp_path / "draft").write_text("draft\n")
     assert p2pctl("files", "put", tmp_path / "draft", "draft", via=original.node).code == DONE
-    assert p2pctl("backup", backup, via=original.node).code == DONE
+    assert p2pctl("cluster", "backup", backup, via=original.node).code == DONE
     assert original.node.request("DELETE", "/files/draft")[0] == 200
     for keep, is_kept in ((2, True), (1, False)):
-        assert p2pctl("backup", backup, "--keep", keep, via=original.node).code == DONE
+        assert p2pctl("cluster", "backup", backup, "--keep", keep, via=original.node).code == DONE
         assert chunk_of(backup, b"draft\n").exists() == is_kept
-    assert p2pctl("restore", backup, "--data-dir", tmp_path / "new").code == DONE
+    assert p2pctl("cluster", "restore", backup, "--data-dir", tmp_path / "new").code == DONE
 
 
 def test_files_that_no_node_has_are_named(original: Original, backup: Path, tmp_path: Path) -> None:
@@ -132,12 +134,12 @@ def test_files_that_no_node_has_are_named(original: Original, backup: Path, tmp_
     assert p2pctl("files", "put", tmp_path / "lost", "lost", via=original.node).code == DONE
     (tree,) = (original.node.data / "files/trees").glob("*.5.1")
     tree.unlink()
-    done = p2pctl("backup", backup, "--keep", 1, via=original.node)
+    done = p2pctl("cluster", "backup", backup, "--keep", 1, via=original.node)
     assert original.node.request("DELETE", "/files/lost")[0] == 200
     assert done.code == REFUSED
     assert "NOT SAVED: lost@1" in done.out
     assert len(list((backup / "manifests").iterdir())) == 2
-    assert "NOT RESTORED: lost@1" in p2pctl("restore", backup, "--data-dir", tmp_path / "new").out
+    assert "NOT RESTORED: lost@1" in p2pctl("cluster", "restore", backup, "--data-dir", tmp_path / "new").out
 
 
 def test_commands_in_the_backup_guide_work(original: Original, tmp_path: Path) -> None:
@@ -167,8 +169,10 @@ def test_restore_onto_a_fleet_host_as_in_the_guide(original: Original, tmp_path:
 
 
 def test_wrong_locations_are_rejected(original: Original, backup: Path, tmp_path: Path) -> None:
-    p2pctl("restore", backup, "--data-dir", tmp_path).refused(USAGE, "is not an empty folder")
-    p2pctl("restore", tmp_path / "typo", "--data-dir", tmp_path / "new").refused(REFUSED, "there is no backup")
-    p2pctl("backup", tmp_path, via=original.node).refused(REFUSED, "is not empty and is not a backup")
-    p2pctl("backup", "nonsense://bucket", via=original.node).refused(REFUSED, "nonsense")
+    p2pctl("cluster", "restore", backup, "--data-dir", tmp_path).refused(USAGE, "is not an empty folder")
+    p2pctl("cluster", "restore", tmp_path / "typo", "--data-dir", tmp_path / "new").refused(
+        REFUSED, "there is no backup"
+    )
+    p2pctl("cluster", "backup", tmp_path, via=original.node).refused(REFUSED, "is not empty and is not a backup")
+    p2pctl("cluster", "backup", "nonsense://bucket", via=original.node).refused(REFUSED, "nonsense")
     assert not (tmp_path / "new").exists()

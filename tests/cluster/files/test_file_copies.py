@@ -32,7 +32,7 @@ from tests.support.certificates import Authority
 from tests.support.cli import environment
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, destroy, wait_until
 from tests.support.patience import HUNG
-from tests.support.platforms.builds import LATEST_RELEASE, node_prefix
+from tests.support.platforms.builds import PREVIOUS_RELEASE, node_prefix
 
 TOKEN = "a-token-that-only-tests-have"
 VOTERS = ("n1", "n2", "n3")
@@ -103,7 +103,7 @@ def folder(tmp_path: Path) -> Path:
 @pytest.mark.campaign("versions")
 @pytest.mark.parametrize("released", [("n3", HIDDEN), VOTERS])
 def test_copies_go_to_and_from_nodes_of_the_previous_release(tmp_path: Path, folder: Path, released) -> None:
-    prefix = node_prefix(LATEST_RELEASE, tmp_path / "release")
+    prefix = node_prefix(PREVIOUS_RELEASE, tmp_path / "release")
     with Sharing(tmp_path) as mixed:
         for name in released:
             mixed[name].prefix = prefix
@@ -122,7 +122,7 @@ def test_copies_go_to_and_from_nodes_of_the_previous_release(tmp_path: Path, fol
 def test_outputs_and_logs_go_to_and_from_a_node_of_the_previous_release(tmp_path: Path) -> None:
     script = 'head -c $0 /dev/urandom | tee "$P2P_OUTPUT_DIR/data" | base64'
     with ClusterProcesses(tmp_path, 2, flags=["--no-populate"]) as mixed:
-        mixed["n2"].prefix = node_prefix(LATEST_RELEASE, tmp_path / "release")
+        mixed["n2"].prefix = node_prefix(PREVIOUS_RELEASE, tmp_path / "release")
         leader = mixed.start().leader()
         for node in mixed.all:
             wait_until(lambda node=node: len(node.request("GET", "/nodes")[1].get("nodes", ())) == 2)

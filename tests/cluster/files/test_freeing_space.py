@@ -37,9 +37,9 @@ def test_rm_frees_the_space_on_a_full_node_and_on_a_worker_behind_a_tunnel(tmp_p
         assert "no room" in p2pctl("files", "put", tmp_path / "data", "data", via=leader).err
         assert p2pctl("files", "usage", via=leader).out.splitlines()[1].startswith(job)
 
-        assert f"{waiting} has not finished" in p2pctl("rm", job, waiting, via=leader).err
+        assert f"{waiting} has not finished" in p2pctl("jobs", "rm", job, waiting, via=leader).err
         assert leader.job(job)["outputs"]
-        assert "freed 6 MB" in p2pctl("rm", job, via=worker, P2P_USER="ada").out
+        assert "freed 6 MB" in p2pctl("jobs", "rm", job, via=worker, P2P_USER="ada").out
         assert [large_files(node.data) for node in cluster.all] == [[], []]
         assert p2pctl("files", "put", tmp_path / "data", "data", "--copies", 1, via=leader).code == 0
 

@@ -86,7 +86,9 @@ class Site(NamedTuple):
 
     def clean(self) -> None:
         login = {"RINGRIFT_CLUSTER_AUTH_TOKEN": TOKEN}
-        wait_until(lambda: "caches remain" not in p2pctl("clean", "--caches", "n1", via=self.node, **login).out)
+        wait_until(
+            lambda: "caches remain" not in p2pctl("nodes", "clean", "--caches", "n1", via=self.node, **login).out
+        )
 
 
 @pytest.fixture(scope="module")

@@ -16,10 +16,10 @@ WRITE = ("--cpus", "0.1", "--", "sh", "-c", 'echo 1 > "$P2P_OUTPUT_DIR/a"; echo 
 def test_pins_and_complete_fetches_are_recorded(running_node: NodeProcess, tmp_path: Path) -> None:
     node = running_node
     job, other = (p2pctl("submit", *WRITE, via=node).id for _ in range(2))
-    assert p2pctl("keep", job, via=node).out == f"{job} is pinned\n"
+    assert p2pctl("jobs", "keep", job, via=node).out == f"{job} is pinned\n"
     p2pctl("wait", job, other, via=node)
     assert "never deleted automatically" in p2pctl("job", job, via=node).out
-    assert p2pctl("keep", "--undo", job, via=node).out == f"{job} is unpinned\n"
+    assert p2pctl("jobs", "keep", "--undo", job, via=node).out == f"{job} is unpinned\n"
     p2pctl("fetch", job, tmp_path / "cli", "--include", "a", via=node)
     assert not {"pinned", "fetched_at"} & p2pctl("job", job, "--json", via=node).json.keys()
     p2pctl("fetch", job, tmp_path / "cli", via=node)
@@ -71,6 +71,6 @@ def test_files_drop_frees_space_unless_the_content_is_needed(running_node: NodeP
 def test_rm_and_keep_report_files_that_are_already_deleted(running_node: NodeProcess) -> None:
     job = p2pctl("submit", *WRITE, via=running_node).id
     p2pctl("wait", job, via=running_node)
-    assert "deleted the files of 1 job" in p2pctl("rm", job, via=running_node).out
-    assert p2pctl("rm", job, via=running_node).out.startswith("the files of 1 job were already deleted")
-    assert f"{job} is pinned, but its files were deleted on " in p2pctl("keep", job, via=running_node).out
+    assert "deleted the files of 1 job" in p2pctl("jobs", "rm", job, via=running_node).out
+    assert p2pctl("jobs", "rm", job, via=running_node).out.startswith("the files of 1 job were already deleted")
+    assert f"{job} is pinned, but its files were deleted on " in p2pctl("jobs", "keep", job, via=running_node).out

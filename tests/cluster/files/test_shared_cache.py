@@ -34,6 +34,6 @@ def test_worker_without_internet_gets_a_url_from_a_node_that_runs_no_jobs(tmp_pa
         assert server.answered[200] == 1
 
         assert "p2pctl nodes clean --caches" in p2pctl("files", "usage", via=leader).out
-        wait_until(lambda: "caches remain" not in p2pctl("clean", "--caches", "b", via=leader).out)
+        wait_until(lambda: "caches remain" not in p2pctl("nodes", "clean", "--caches", "b", via=leader).out)
         assert not any((second.data / "files/cache").iterdir())
         assert any((first.data / "files/cache").iterdir())

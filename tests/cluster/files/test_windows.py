@@ -97,7 +97,7 @@ def test_files_and_logs_beyond_keep_leave_every_disk(cluster: ClusterProcesses, 
         (tmp_path / "go").write_text(str(number))
         run(cluster, "files", "put", tmp_path / "go", "go")
         if not number:
-            run(cluster, "apply", tmp_path / "jobs.yaml")
+            run(cluster, "jobs", "apply", tmp_path / "jobs.yaml")
         jobs.append(wait_until(new_job))
         node.wait_for(jobs[-1], "completed")
         wait_until(lambda: jobs[-1] in jobs_on_disks(cluster, b"log", "files"))  # so no two logs share a stored file

@@ -9,7 +9,7 @@ import pytest
 from tests.support.cli import DONE, USAGE, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.support.platforms.builds import SIXTH_RELEASE, node_prefix
+from tests.support.platforms.builds import TOO_OLD_RELEASE, node_prefix
 
 TEXT = """# Züge
 kinds:
@@ -132,7 +132,7 @@ def test_command_names_the_line_of_its_file(worker, project, line):
 @pytest.mark.campaign("variants")
 def test_definition_and_its_code_survive_a_backup_and_the_replacement_of_every_machine(project):
     """No job has used the folder, so only the history keeps it. Release 0.5.0 has applied the first version."""
-    old = node_prefix(SIXTH_RELEASE, project / "old")
+    old = node_prefix(TOO_OLD_RELEASE, project / "old")
     with NodeProcess(project / "first", ["--no-populate", "--no-worker"], prefix=old) as first:
         old_p2pctl = [sys.executable, "-P", "-c", "from p2p.p2pctl import main; raise SystemExit(main())"]
         env = environment(first, PYTHONPATH=str(project / "old"))

@@ -59,7 +59,7 @@ def spec_of(node: NodeProcess, id: str) -> dict[str, Any]:
 def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
     """Jobs in normal form that together set every field to something other than its default."""
     put(node, project.parent, "example", "1")
-    done(node, "secrets", "set", "--shared", "HF", stdin="a secret value")
+    done(node, "jobs", "secrets", "set", "--shared", "HF", stdin="a secret value")
     before = done(node, "submit", "--working-dir=.", "--label=zone=none", "--array=1-2", "true", cwd=project).id
     requires = {
         **NOWHERE, "gpus": 1, "gpu_memory_mb": 5, "gpu_model": "A100", "gpu_share": 0.5, "cpus": 2.0, "memory_mb": 6,
@@ -132,7 +132,7 @@ def test_rerun_has_the_old_code_and_inputs_and_diff_shows_the_new(node: NodeProc
     second = done(node, "rerun", first, *options[:2], "--env=MY_KEY=private-2", cwd=project).id
     shown = done(node, "job", second).out
     assert f"{head[:12]} on main, with uncommitted changes" in shown and f"rerun of:    {first}" in shown
-    assert done(node, "diff", first, second).out.splitlines() == [
+    assert done(node, "jobs", "diff", first, second).out.splitlines() == [
         "env.MY_KEY: *** -> *** (differs)",
         "git.dirty: false -> true",
         "inputs.data: data@1 -> data@2",
@@ -142,7 +142,7 @@ def test_rerun_has_the_old_code_and_inputs_and_diff_shows_the_new(node: NodeProc
         *("--- a/train.sh", "+++ b/train.sh", "@@ -1 +1 @@", f"-{TRAIN[:-1]}", "+echo new"),
         "\\ No newline at end of file",
     ]
-    assert "removed: ö ?.txt (2 B)" in done(node, "diff", second, first).out
+    assert "removed: ö ?.txt (2 B)" in done(node, "jobs", "diff", second, first).out
     printed = done(node, "job", "--spec", first)
     assert "private-1" not in printed.out and "***" not in printed.out and "MY_KEY is left out" in printed.err
 
@@ -159,7 +159,7 @@ def test_deleted_code_is_reported(node: NodeProcess, project: Path) -> None:
     (project / "unique").write_text(str(project))
     id = done(node, "submit", "--working-dir=.", "true", cwd=project).id
     node.wait_for(id, "completed")
-    done(node, "rm", "--inputs", id)
+    done(node, "jobs", "rm", "--inputs", id)
     for words in (["rerun", id], ["fetch", "--code", id]):
         p2pctl(*words, via=node, cwd=project).refused(REFUSED, "its code was deleted on")
 
@@ -172,7 +172,7 @@ def test_members_are_rerun_with_their_values_from_the_nodes_disk(node: NodeProce
     assert said.out == "2 9 3\n"
     assert "so the code may differ" in said.err and f"now {head[:12]}" in said.err
     assert done(node, "rerun", grid, "--param=lr=5", "--json").json["count"] == 2
-    assert "params.bs: 3 -> 4" in done(node, "diff", f"{grid}.1", f"{grid}.2").out
+    assert "params.bs: 3 -> 4" in done(node, "jobs", "diff", f"{grid}.1", f"{grid}.2").out
     p2pctl("fetch", "--code", grid, via=node).refused(REFUSED, "without --working-dir")
     p2pctl("rerun", f"{grid}.5", via=node).refused(REFUSED, "there is no job")
 
@@ -195,7 +195,7 @@ def test_sources_are_received_again_unless_their_outputs_were_deleted(node: Node
     assert done(node, "rerun", step, "--wait").out == "1\n"
     assert done(node, "rerun", step, "--best=val:max", "--wait").out == "2\n"
     node.wait_for(step, "completed")
-    done(node, "rm", f"{array}.1")
+    done(node, "jobs", "rm", f"{array}.1")
     p2pctl("rerun", step, via=node).refused(REFUSED, f"the outputs of {array}.1 were deleted on", "--from JOB:in")
 
 

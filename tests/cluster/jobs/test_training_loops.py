@@ -54,5 +54,5 @@ def test_loop_completes_although_its_node_is_killed(tmp_path: Path) -> None:
         jobs = queue_of(node).values()
         assert [job["state"] for job in jobs] == ["completed"] * 3 * ENOUGH
         # If the loop was done before the last restart, the populator may not have had its first turn yet.
-        wait_until(lambda: p2pctl("populator", via=node).out.startswith("healthy: populating"))
-        wait_until(lambda: "done after iteration 6" in p2pctl("populator", via=node).out)
+        wait_until(lambda: p2pctl("jobs", "populator", via=node).out.startswith("healthy: populating"))
+        wait_until(lambda: "done after iteration 6" in p2pctl("jobs", "populator", via=node).out)

@@ -52,10 +52,10 @@ def test_history_survives_a_killed_leader_and_a_restore(tmp_path):
         (total,) = (work["total"] for work in before["work"])
         assert (total["completed"], [*total["numbers"]], total["numbers"]["loss"]["sum"]) == (2, ["loss"], 1)
         assert [(row["name"], row["version"]) for row in before["publications"]] == [("model", 1), ("model", 2)]
-        assert p2pctl("backup", tmp_path / "backup", via=second).code == DONE
+        assert p2pctl("cluster", "backup", tmp_path / "backup", via=second).code == DONE
 
     restored = NodeProcess(tmp_path / "restored", ["--no-populate", "--no-worker"], SETTINGS)
-    assert p2pctl("restore", tmp_path / "backup", "--data-dir", restored.data).code == DONE
+    assert p2pctl("cluster", "restore", tmp_path / "backup", "--data-dir", restored.data).code == DONE
     with restored:
         wait_until(lambda: incidents(restored, "node_lost", first.node_id)[0]["ended_at"])
         after = history(restored)

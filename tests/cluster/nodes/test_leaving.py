@@ -81,8 +81,8 @@ def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
 ) -> None:
     node = start_node("--no-populate")
     produce(node, "n1", "precious")
-    assert p2pctl("drain", "n1", "--wait", via=node).code == 0
-    assert p2pctl("undrain", "n1", via=node).code == 0
+    assert p2pctl("nodes", "drain", "n1", "--wait", via=node).code == 0
+    assert p2pctl("nodes", "undrain", "n1", via=node).code == 0
     assert node.kill(signal.SIGTERM) == 0
     assert "leaving" not in node.log_text, "neither a plain drain nor a plain SIGTERM starts a hand-over"
     node.start()
@@ -91,7 +91,7 @@ def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
         shown = p2pctl(command, via=node).out
         return all(part in shown for part in ("n1 is not safe to stop: ", "MB) to copy", "no other node is alive"))
 
-    timed_out = p2pctl("drain", "n1", "--remove", "--within", "0.1s", via=node)
+    timed_out = p2pctl("nodes", "drain", "n1", "--remove", "--within", "0.1s", via=node)
     assert (
         timed_out.code == 124
         and "n1 is not safe to stop" in timed_out.out
@@ -102,7 +102,7 @@ def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
     node.start(wait=False)
     wait_until(lambda: node.status().get("peers", {}).get("n1", {}).get("leaving"))
     wait_until(lambda: is_reported("nodes"), every=0.3)
-    assert p2pctl("undrain", "n1", via=node).out == "n1 takes work\n"
+    assert p2pctl("nodes", "undrain", "n1", via=node).out == "n1 takes work\n"
     wait_until(lambda: node._led("GET", "/nodes")[1]["nodes"]["n1"]["departure"] is None)
     assert node.request("POST", "/nodes/n1/cordon", {"remove": True})[0] == 422
 
@@ -110,7 +110,7 @@ def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
 @pytest.mark.campaign("variants")
 def test_drain_for_removal_gives_up_if_no_other_node_may_vote(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=QUICK, each={"n2": ["--no-voter"]}) as cluster:
-        blocked = p2pctl("drain", "n1", "--remove", "--within", "25s", via=cluster.start().all[0])
+        blocked = p2pctl("nodes", "drain", "n1", "--remove", "--within", "25s", via=cluster.start().all[0])
         assert blocked.code == 1, blocked.out
         assert "n1 is not safe to stop: it votes" in blocked.out and "--no-voter" in blocked.out
 
@@ -125,14 +125,14 @@ def test_drain_for_removal_declares_a_dead_node_gone(tmp_path: Path) -> None:
         for node in others:
             node.destroy()
         wait_until(lambda: all(home.status()["peers"][name]["state"] == "dead" for name in node_flags))
-        assert "the node is down" in p2pctl("doctor", via=home).out
+        assert "the node is down" in p2pctl("cluster", "doctor", via=home).out
 
-        empty, holder = (p2pctl("drain", name, "--remove", "--gone", via=home) for name in node_flags)
+        empty, holder = (p2pctl("nodes", "drain", name, "--remove", "--gone", via=home) for name in node_flags)
         assert (empty.code, empty.out) == (0, "n2 is removed from the cluster\nno files were lost\n"), empty.err
         assert holder.code == 1 and f"lost: outputs {job}" in holder.out
-        assert "the node is down" not in p2pctl("doctor", via=home).out
+        assert "the node is down" not in p2pctl("cluster", "doctor", via=home).out
         for command in ("status", "nodes"):
             lines = p2pctl(command, via=home).out.splitlines()
             assert "removed: n2, n3" in lines and not any(line.startswith(("n2", "n3")) for line in lines)
-        p2pctl("drain", "n1", "--remove", "--gone", via=home).refused(1, "n1 is alive")
+        p2pctl("nodes", "drain", "n1", "--remove", "--gone", via=home).refused(1, "n1 is alive")
         assert not home.request("GET", "/nodes")[1]["nodes"]["n1"]["draining"]

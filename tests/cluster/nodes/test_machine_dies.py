@@ -69,7 +69,7 @@ def test_survivor_of_two_lost_machines_is_recovered_and_names_the_lost_files(tmp
         assert survivor.request("POST", "/jobs", {"command": ["true"]}, headers={"X-P2P-Deadline-Ms": "200"})[0] == 503
 
         assert survivor.kill(signal.SIGTERM) == 0
-        assert p2pctl("recover", "--data-dir", survivor.data, "--i-accept-data-loss").code == DONE
+        assert p2pctl("cluster", "recover", "--data-dir", survivor.data, "--i-accept-data-loss").code == DONE
         survivor.settings = {**QUICK, "files": {"replace_after_seconds": 0.5}, "health": {"interval_seconds": 0.5}}
         survivor.start()
         assert [survivor.job(job_id)["state"] for job_id in (job, waiting)] == ["completed", "pending"]

@@ -9,9 +9,8 @@ import psutil
 
 from tests.support.cli import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
-from tests.support.platforms.builds import SIXTH_RELEASE, node_prefix
+from tests.support.platforms.builds import PREVIOUS_RELEASE, TOO_OLD_RELEASE, node_prefix
 
-PREVIOUS_RELEASE = "c2a8f173"
 SMALL = {"cpus": 0.01}
 TOO_OLD = "the runner of n1 is older than 0.6.0"
 
@@ -59,7 +58,7 @@ def node_of(release, folder):
 
 
 def test_jobs_of_too_old_a_runner_finish_and_new_ones_wait_for_its_replacement(tmp_path):
-    with node_of(SIXTH_RELEASE, tmp_path) as node:
+    with node_of(TOO_OLD_RELEASE, tmp_path) as node:
         early, cancelled, late = (start_waiting_job(node, name) for name in ("early", "cancelled", "late"))
         (old,) = runners(node)
         node.kill(signal.SIGTERM)
@@ -74,18 +73,18 @@ def test_jobs_of_too_old_a_runner_finish_and_new_ones_wait_for_its_replacement(t
         wait_until(lambda: node.job(late)["snapshot"])
         assert (node.job(new)["state"], runners(node)) == ("pending", {old})
         assert node.log_text.count(TOO_OLD) == 1
-        assert TOO_OLD in " ".join(p2pctl("alerts", via=node).out.split())
+        assert TOO_OLD in " ".join(p2pctl("cluster", "alerts", via=node).out.split())
         assert "runner" in node.job(new)["why_pending"]
 
         let_finish(node, "late")
         assert result_of(node, late) == ("late", 1)
         assert node.wait_for(new, "completed", "failed")["attempt"] == 1
-        assert "runner_too_old" not in p2pctl("alerts", via=node).out
+        assert "runner_too_old" not in p2pctl("cluster", "alerts", via=node).out
         assert old not in runners(node)
 
 
 def test_step_in_the_message_replaces_too_old_a_runner_and_requeues_its_job(tmp_path):
-    with node_of(SIXTH_RELEASE, tmp_path) as node:
+    with node_of(TOO_OLD_RELEASE, tmp_path) as node:
         job = start_waiting_job(node, "job")
         (old,) = runners(node)
         node.kill(signal.SIGTERM)

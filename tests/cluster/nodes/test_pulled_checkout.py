@@ -46,7 +46,7 @@ def test_jobs_work_between_the_pull_and_the_restart_and_afterwards(tmp_path: Pat
         job = p2pctl("submit", "--working-dir", project, "--setup", setup, "--", "sh", "train.sh", via=node).id
         record = node.wait_for(job, "completed", "failed")
         assert (record["state"], record["error"]) == ("completed", None)
-        assert p2pctl("exec", batch, "--", "echo", "inside", via=node).out == "inside\n"
+        assert p2pctl("jobs", "exec", batch, "--", "echo", "inside", via=node).out == "inside\n"
 
         node.kill(signal.SIGTERM)
         node.start()

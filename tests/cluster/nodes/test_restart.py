@@ -75,7 +75,7 @@ def test_new_jobs_get_raised_limits_and_the_doctors_remedy_applies_the_rest(tmp_
         return (tmp_path / "seen").read_text().split()
 
     def finding(level):
-        findings = json.loads(p2pctl("doctor", "--url", node.url, "--json").out)["findings"]
+        findings = json.loads(p2pctl("cluster", "doctor", "--url", node.url, "--json").out)["findings"]
         return next((row for row in findings if (row["check"], row["level"]) == ("job_limits", level)), None)
 
     os.mkfifo(gate := tmp_path / "gate")

@@ -175,7 +175,7 @@ def test_port_forward_works_through_the_leader_and_a_follower(cluster: ClusterPr
     listens = "while ! test -e gate; do sleep 0.02; done; exec python3 -m http.server 0 --bind 127.0.0.1"
     wanted = {"cpus": 0.1, "labels": {"at": HIDDEN}}
     job = cluster["n2"].submit(command=["sh", "-c", listens], cwd=str(tmp_path), requires=wanted)
-    orders = [begin("port-forward", job, via=node) for node in (cluster.leader(), cluster.followers()[0])]
+    orders = [begin("jobs", "port-forward", job, via=node) for node in (cluster.leader(), cluster.followers()[0])]
     try:
         for order in orders:
             assert order.stderr.readline().endswith(b"; waiting\n")
@@ -200,7 +200,7 @@ def test_exec_reaches_a_job_through_every_voter(cluster: ClusterProcesses, at: s
     job = cluster["n2"].submit(command=["sleep", "1000"], requires={"cpus": 0.1, "labels": {"at": at}})
     for name in ("n1", "n2", "n3"):
         cluster[name].wait_for(job, "running")
-        assert p2pctl("exec", job, "--", "printenv", "P2P_NODE_ID", via=cluster[name]).out == f"{at}\n"
+        assert p2pctl("jobs", "exec", job, "--", "printenv", "P2P_NODE_ID", via=cluster[name]).out == f"{at}\n"
     assert cluster["n3"].request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 

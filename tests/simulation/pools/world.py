@@ -87,7 +87,7 @@ class World:
         if host is None:
             return NodeFacts()
         is_safe = host.in_contact and host.drained and not host.jobs and not host.has_only_copy
-        return NodeFacts(host.in_contact, len(host.jobs), host.drained, is_safe, host.had_notice)
+        return NodeFacts(host.in_contact, len(host.jobs), False, host.drained, is_safe, host.had_notice)
 
     def drain(self, name):
         if name in self.cloud.hosts:

@@ -2,25 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.support.platforms.programs import lack
 from tests.support.repository import GIT
 
-PREVIOUS_RELEASE = "20296193"  # 0.6.0
+PREVIOUS_RELEASE = "c2a8f173"  # 0.6.0
 TOO_OLD_RELEASE = "ec71545f"  # 0.5.0
-# CHANGELOG.md has their versions.
-FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "0afae84", "cbc1c88c", "75a3d704", "5a01ac4f"
-FIFTH_RELEASE = "61fb0272"  # 0.4.0
-SIXTH_RELEASE = "ec71545f"  # 0.5.0
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE)
-LATEST_RELEASE = RELEASES[-1]
 
 
 def unpack(commit: str, into: Path) -> Path:
@@ -30,14 +21,8 @@ def unpack(commit: str, into: Path) -> Path:
     return into
 
 
-def needs_runner_of(commit: str) -> None:
-    if commit == FIRST_RELEASE and not hasattr(os, "pidfd_open"):
-        pytest.skip("the first release cannot run jobs on conda's Python")
-
-
 def node_prefix(commit: str, into: Path) -> list[str]:
     """A `NodeProcess.prefix` that runs the node of this commit instead of the present one."""
-    needs_runner_of(commit)
     there = unpack(commit, into)
     script, python = there / "run", shlex.quote(sys.executable)
     script.write_text(

@@ -63,7 +63,8 @@ class ManualPool:
     def add(self, *node_options: str, python: object = sys.executable, more: tuple[object, ...] = ()) -> cli.Said:
         options = [f"python={python}", f"folder={self.nodes}", f"cache={self._cache}", *node_options]
         return self.p2pctl(
-            *("pools", "add", NAME, "--provider", "command", "--resources", "resources.yaml", "--max", 2, *more),
+            *("nodes", "pools", "add", NAME, "--provider", "command", "--resources", "resources.yaml"),
+            *("--max", 2, *more),
             *("--up", "up", "--down", "down", "--list", "list"),
             *(word for option in options for word in ("--node-option", option)),
         )

@@ -15,7 +15,7 @@ from p2p import background
 )
 def test_a_probe_that_times_out_is_repeated_and_then_reported(tmp_path, monkeypatch, capsys, seconds, state):
     responses = iter([None, (200, {})])
-    monkeypatch.setattr(background, "_ask", lambda settings, path: next(responses, (200, {})))
+    monkeypatch.setattr(background, "_ask", lambda settings, path: next(responses, (200, {"fault_tolerance": {}})))
     monkeypatch.setattr(background, "READY_SECONDS", seconds)
     settings = load(["--node-id", "n1", "--data-dir", str(tmp_path)])
     ready = background._wait_until_ready(Mock(poll=lambda: None), settings)

@@ -44,7 +44,7 @@ def parse_host(name: str) -> JobSshHost:
 def stanza(domain: str, options: Sequence[str]) -> list[str]:
     """`options` are those of the proxy command. Raises Usage."""
     settings = [
-        f"ProxyCommand {_command_line([*_program(), PROXY, *options])}",
+        f"ProxyCommand {_command_line([*_program(), 'jobs', PROXY, *options])}",
         "StrictHostKeyChecking no",
         "UserKnownHostsFile /dev/null",
         # Both avoid the notice about a new key, but the log level also hides why a forwarded connection failed.

@@ -28,8 +28,8 @@ def install(
 ) -> CommandResult:
     """Write sbatch, srun, squeue, scancel, sinfo, sacct, sacctmgr, scontrol and sshare into a directory.
 
-    Each program runs the p2pctl command of the same name with this installation's Python. If the directory has another
-    file with one of these names, nothing is written.
+    Each program runs the `p2pctl slurm` command of the same name with this installation's Python. If the directory has
+    another file with one of these names, nothing is written.
     """
     if portable.WINDOWS:
         raise CliError("slurm install needs Linux or macOS; run it on one of the cluster's machines")
@@ -60,7 +60,7 @@ def _is_foreign(path: Path) -> bool:
 
 def _write(path: Path) -> None:
     """Replaces the file atomically, because a script may be running it."""
-    line = f'exec {shlex.join([*isolated_command("p2p.p2pctl"), path.name])} "$@"\n'
+    line = f'exec {shlex.join([*isolated_command("p2p.p2pctl"), "slurm", path.name])} "$@"\n'
     with tempfile.TemporaryDirectory(dir=path.parent, prefix=".") as scratch:
         new = Path(scratch, path.name)
         new.write_bytes(HEADER + os.fsencode(line))

@@ -104,7 +104,7 @@ def write_programs(env: Mapping[str, str], rank: int) -> None:
     """Creates the job's folders, and Slurm's programs in the first folder of its PATH. Raises OSError."""
     folder = Path(env["P2P_JOB_DIR"])
     p2pctl, srun = (shlex.join(isolated_command(module)) for module in ("p2p.p2pctl", "p2p.features.slurm.in_job.srun"))
-    programs = {name: f'exec {p2pctl} {name} "$@"' for name in PROGRAMS}
+    programs = {name: f'exec {p2pctl} slurm {name} "$@"' for name in PROGRAMS}
     programs["srun"] = f'{control.VARIABLE}={env[control.VARIABLE]} exec {srun} "$@"'
     programs |= {"module": "", "ml": ""}  # the shell functions of environment modules take precedence
     if len(names := env["SLURM_JOB_NODELIST"].split(",")) > 1:  # scripts pass the host name to the other nodes

@@ -45,11 +45,11 @@ def test_machine_without_python_reports_what_it_tried(secured, tmp_path, downloa
     report(200, key, step=f"reading {TOKEN}\n")
     report(413, key, error="x" * 2_000)
     api.ask("POST", "/join/pool", {"name": name, "key": "k" * 32}, headers={"P2P-Join-Token": key}, status=401)
-    assert "reading ***" in shown(pool, "pools") and "search_cache" in api.ask("GET", "/join.sh")
+    assert "reading ***" in shown(pool, "nodes", "pools") and "search_cache" in api.ask("GET", "/join.sh")
 
     assert pool.start(command, PATH=str(tools), HOME=str(tmp_path)).wait(HUNG) == 1
     wait_until(lambda: not pool.is_requested(name))
-    for words in (["pools"], ["why", job], ["alerts"]):
+    for words in (["nodes", "pools"], ["why", job], ["cluster", "alerts"]):
         text = wait_until(lambda words=words: "it cannot join" in (text := shown(pool, *words)) and text)
         assert "with venv was found on this machine; uv python install exited with code 2" in text
         assert "https://***@mirror ***" in text
@@ -69,7 +69,9 @@ def test_old_python_is_replaced_and_a_node_that_does_not_start_is_reported(secur
     assert pool.start(command, "--foreground", "--set", "work.max_job=1", PATH=path).wait(3 * HUNG) == 2, pool.output()
     assert "using the Python" in pool.output() and "max_job" in pool.output()
     wait_until(lambda: not pool.is_requested(name))
-    assert "its node exited with code 2. Its last output:" in (text := shown(pool, "pools")) and "max_job" in text
+    assert (
+        "its node exited with code 2. Its last output:" in (text := shown(pool, "nodes", "pools")) and "max_job" in text
+    )
 
 
 @pytest.mark.campaign("pools")
@@ -79,8 +81,8 @@ def test_pool_pauses_after_three_failures_until_it_is_resumed(secured):
     job = pool.submit("true")
     for options, code in [(["--cpus", "0"], 2), (["--folder", "/dev/null/x"], 1), (["--set", "work.max_job=1"], 1)]:
         assert pool.start(pool.next_request()[1], *options).wait(3 * HUNG) == code, pool.output()
-    for words in (["pools"], ["why", job], ["alerts"]):
+    for words in (["nodes", "pools"], ["why", job], ["cluster", "alerts"]):
         text = wait_until(lambda words=words: "in a row failed, and cost" in (text := shown(pool, *words)) and text)
         assert all(part in text for part in ("pools resume rented", "max_job", "cannot create", "greater than 0")), text
-    assert "in a row" not in shown(pool, "pools", "resume", "rented")
+    assert "in a row" not in shown(pool, "nodes", "pools", "resume", "rented")
     pool.next_request()

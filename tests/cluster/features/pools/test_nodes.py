@@ -75,11 +75,11 @@ def test_join_token_works_once_for_one_machine_and_the_certificate_is_stored_enc
     assert plan["cluster_token"] == TOKEN and key not in own
     stored = b"".join(path.read_bytes() for path in leader.data.glob("*.db*"))
     assert stored and key.encode() not in stored and b"PRIVATE KEY" not in stored
-    assert "node=cache, certificate, folder, python" in pool.p2pctl("audit", "--json").out
+    assert "node=cache, certificate, folder, python" in pool.p2pctl("cluster", "audit", "--json").out
     assert api.ask("GET", "/secrets")["secrets"] == [] and key not in json.dumps(api.ask("GET", "/pools"))
 
     # A machine that is released loses its token.
-    assert pool.p2pctl("pools", "remove", "rented").code == 0
+    assert pool.p2pctl("nodes", "pools", "remove", "rented").code == 0
     wait_until(lambda: not pool.is_requested(first))
     use(first, "a", 401)
 
@@ -99,7 +99,7 @@ def test_machines_share_a_certificate_and_stop_when_the_cluster_is_lost(secured,
     assert pool.via.wait_for(job, "completed", "failed")["state"] == "completed"
     certificate = (pool.nodes / first / "config/node.pem").read_text()
     supervisor = psutil.Process(int((pool.nodes / first / "pid").read_text()))
-    assert pool.p2pctl("drain", "--remove", first).code == 0
+    assert pool.p2pctl("nodes", "drain", "--remove", first).code == 0
     wait_until(lambda: not pool.is_requested(first))
     assert Described(leader).ask("POST", f"/nodes/{first}/remove")["lock_out"]["certificate"] == "shared"
     with suppress(psutil.NoSuchProcess):  # a node that is locked out may have stopped itself
@@ -140,5 +140,5 @@ def test_documented_options_are_accepted(tmp_path, cache):
             "extras=nothing": "there is no extra",
             "novalue": "is not KEY=VALUE",
         }.items():
-            rejected = pool.p2pctl("pools", "set", "rented", "--node-option", option)
+            rejected = pool.p2pctl("nodes", "pools", "set", "rented", "--node-option", option)
             assert rejected.code and message in rejected.err, rejected.err

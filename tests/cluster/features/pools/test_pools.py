@@ -66,6 +66,7 @@ def add_pool(via, *options, **scripts):
     files = {name: scripts.get(name) or example(home, name) for name in ("up", "down", "list")}
     flags = [word for name, path in files.items() for word in (f"--{name}", path)]
     return p2pctl(
+        "nodes",
         "pools",
         "add",
         "local",
@@ -126,7 +127,7 @@ def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
         for job, name in zip(jobs, ran_on, strict=True):
             assert p2pctl("fetch", job, home / job, via=node).code == 0
             assert (home / job / "node").read_text() == p2pctl("logs", job, via=node).out == f"{name}\n"
-        assert pool_of(node)["spent"] > 0 and "pool_" not in p2pctl("alerts", via=node).out
+        assert pool_of(node)["spent"] > 0 and "pool_" not in p2pctl("cluster", "alerts", via=node).out
 
 
 @pytest.mark.campaign("pools")
@@ -137,10 +138,10 @@ def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
         assert add_pool(node, "--max", "1", down=script(home, "down", "true")).code == 0
         name = node.wait_for(node.submit(command=["true"]), "completed")["worker"]
         kill_all(lambda: [process for process in processes_of(home) if "p2p-releases" in " ".join(process.cmdline())])
-        wait_until(lambda: "its node does not respond" in p2pctl("pools", via=node).out, every=0.5)
+        wait_until(lambda: "its node does not respond" in p2pctl("nodes", "pools", via=node).out, every=0.5)
         assert node.request("POST", f"/nodes/{name}/remove")[0] == 200
         wait_until(lambda: "the provider still lists it" in pool_of(node)["machines"][0]["message"])
-        assert p2pctl("pools", "set", "local", "--down", example(home, "down"), via=node).code == 0
+        assert p2pctl("nodes", "pools", "set", "local", "--down", example(home, "down"), via=node).code == 0
         wait_until(lambda: not pool_of(node)["machines"])
         assert machines(home) == []
 
@@ -204,11 +205,13 @@ def test_a_failed_request_is_an_alert_with_the_providers_message_and_without_its
     assert add_pool(node, "--max", "1", "--secret", "KEY", up=up).code == 0
     job = node.submit(command=["true"], array="1-3")
     wait_until(lambda: "after a failure" in node.job(job).get("why_pending", ""))
-    for command in (["alerts"], ["pools"], ["why", job]):
+    for command in (["cluster", "alerts"], ["nodes", "pools"], ["why", job]):
         shown = " ".join(p2pctl(*command, via=node).out.split())
         assert "the up script exited with code 3: no stock for" in shown and "5f2b9c41d7" not in shown
     assert "5f2b9c41d7" not in node.log_text
-    assert "delete these machines yourself: local-" in p2pctl("pools", "remove", "local", "--force", via=node).out
+    assert (
+        "delete these machines yourself: local-" in p2pctl("nodes", "pools", "remove", "local", "--force", via=node).out
+    )
 
 
 def test_mistakes_in_a_pools_settings_are_named(node, home):
@@ -225,5 +228,7 @@ def test_mistakes_in_a_pools_settings_are_named(node, home):
     add_pool(node, "--max", "1", "--wall-time", "1m").refused(1, "grace_seconds")
     added = add_pool(node, "--max", "1", list=script(home, "list", "echo not logged in >&2; exit 1"))
     assert "local cannot list its machines: the list script exited with code 1: not logged in" in added.out
-    assert "not logged in" not in p2pctl("pools", "set", "local", "--list", example(home, "list"), via=node).out
-    p2pctl("pools", "pause", "other", via=node).refused(1, "there is no pool 'other'")
+    assert (
+        "not logged in" not in p2pctl("nodes", "pools", "set", "local", "--list", example(home, "list"), via=node).out
+    )
+    p2pctl("nodes", "pools", "pause", "other", via=node).refused(1, "there is no pool 'other'")

@@ -39,7 +39,9 @@ def test_trusted_pool_keeps_its_machine_and_is_switched_for_new_ones(tmp_path, c
             assert pool.p2pctl("cluster", "confinement", "on").code == 0
             assert own.request("GET", "/pools")[1]["pools"][0]["trusted"]
 
-            said = pool.p2pctl("pools", "set", "rented", "--untrusted", "--node-option", "settings.advertise=auto")
+            said = pool.p2pctl(
+                "nodes", "pools", "set", "rented", "--untrusted", "--node-option", "settings.advertise=auto"
+            )
             assert f"have the cluster token: {first}" in said.out and "ignore settings.advertise" in said.out, said.err
             later = pool.submit("echo $P2P_NODE_ID")
             second, command = pool.next_request()

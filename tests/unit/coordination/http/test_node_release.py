@@ -10,7 +10,7 @@ import pytest
 from coordination.errors import InvalidInput, Refused
 from coordination.http.connection import Connection
 from coordination.http.link import Link, LinkRefused
-from coordination.releases import LEVEL, LEVEL_HEADER, too_old
+from coordination.releases import LEVEL, LEVEL_HEADER, UPGRADE_STEP, too_old
 from p2p import Client
 from tests.support.cli import REFUSED, UNKNOWN
 from tests.support.inside import p2pctl
@@ -56,7 +56,7 @@ def test_python_client_names_the_upgrade_step() -> None:
 
 
 def test_stream_names_the_upgrade_step() -> None:
-    with scripted(node_with(OLD_STATUS, NO_ROUTE)) as node, pytest.raises(Refused, match="Stop all nodes"):
+    with scripted(node_with(OLD_STATUS, NO_ROUTE)) as node, pytest.raises(Refused, match=UPGRADE_STEP):
         Connection(node.url).stream("/new").__enter__()
 
 

@@ -95,7 +95,7 @@ def test_no_node_is_reported_without_retries(submit: Submit) -> None:
 
 def test_write_without_a_key_is_not_resent_to_any_node(monkeypatch: pytest.MonkeyPatch) -> None:
     with scripted(HANG_UP) as a, scripted(reply(purged=1)) as b:
-        p2pctl("purge-failed", P2P_URL=f"{a.url},{b.url}").refused(UNKNOWN, "it may have been done")
+        p2pctl("jobs", "purge-failed", P2P_URL=f"{a.url},{b.url}").refused(UNKNOWN, "it may have been done")
         monkeypatch.setenv("P2P_URL", f"{a.url},{b.url}")
         with pytest.raises(OutcomeUnknown) as caught:
             get_work_queue().purge_failed_jobs()
@@ -104,12 +104,11 @@ def test_write_without_a_key_is_not_resent_to_any_node(monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize(
     "words",
-    [["daemons"], ["daemons", "stop", "x"], ["clean"], ["clean", "--caches"], ["events", "--after", "7"]],
-    ids=str,
+    ["nodes daemons", "nodes daemons stop x", "nodes clean", "nodes clean --caches", "cluster events --after 7"],
 )
-def test_node_specific_command_does_not_fail_over(words: list[str]) -> None:
+def test_node_specific_command_does_not_fail_over(words: str) -> None:
     with scripted(reply()) as other:
-        p2pctl(*words, P2P_URL=f"{dead_url()},{other.url}").refused(UNREACHABLE, "no other URL was tried")
+        p2pctl(*words.split(), P2P_URL=f"{dead_url()},{other.url}").refused(UNREACHABLE, "no other URL was tried")
     assert other.requests == []
 
 

@@ -40,7 +40,7 @@ def test_events_resume_by_time_on_a_node_with_other_numbers() -> None:
 def test_p2pctl_follows_events_through_another_node() -> None:
     other = HEAD + events(5, ("a", 2), ("b", 3)) + REPLAYED
     with scripted(HEAD + events(900, ("a", 2)) + REPLAYED, CRASH) as a, scripted(other, reply(401, detail="stop")) as b:
-        said = p2pctl("events", "-f", "--json", P2P_URL=f"{a.url},{b.url}")
+        said = p2pctl("cluster", "events", "-f", "--json", P2P_URL=f"{a.url},{b.url}")
     assert [json.loads(line).get("job") for line in said.out.splitlines()] == ["a", "b", None]
     assert f"using {b.url}" in said.err
 

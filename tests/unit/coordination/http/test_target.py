@@ -109,7 +109,7 @@ def _operators_api():
 
 def _cli(*words):
     def run():
-        assert main(words) not in (0, 4)
+        assert main(words) not in (0, 2, 4)
 
     return run
 
@@ -118,8 +118,8 @@ CLIENTS = {
     "sdk": _sdk,
     "operators' API": _operators_api,
     "status": _cli("status"),
-    "doctor": _cli("doctor"),
-    "top": _cli("top", "--once"),
+    "doctor": _cli("cluster", "doctor"),
+    "top": _cli("cluster", "top", "--once"),
     "squeue": _cli("squeue"),
     "upload": _cli("files", "put", __file__, "name"),
 }
@@ -170,7 +170,7 @@ def test_warning_that_is_an_error_stops_every_request(remote):
     assert not node.saw(TOKEN)
 
 
-@pytest.mark.parametrize("words", [["jobs"], ["doctor"], ["top", "--once"]], ids=lambda words: words[0])
+@pytest.mark.parametrize("words", [["jobs"], ["cluster", "doctor"], ["cluster", "top", "--once"]], ids=" ".join)
 def test_p2pctl_warns_once_on_stderr(monkeypatch, remote, capsys, words):
     monkeypatch.setenv(CLUSTER_TOKEN, TOKEN)
     with recording() as node:
@@ -191,8 +191,13 @@ def test_error_for_an_unreachable_cluster_names_its_context(capsys):
     contexts.save("lab", [f"http://127.0.0.1:{free_port()}"], TOKEN, None)
     with pytest.raises(NodeUnreachable, match=r"context 'lab'.*context use --none"):
         Client().connection.get("/status")
-    for words, code in ((["status"], 3), (["top", "--once"], 3), (["doctor"], 1), (["files", "put", __file__, "x"], 3)):
-        assert main(words) == code
+    for words, code in (
+        ("status", 3),
+        ("cluster top --once", 3),
+        ("cluster doctor", 1),
+        (f"files put {__file__} x", 3),
+    ):
+        assert main(words.split()) == code
         said = "".join(capsys.readouterr())
         assert "context 'lab'" in said and "context use --none" in said, words
 

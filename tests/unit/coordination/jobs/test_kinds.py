@@ -126,22 +126,12 @@ def test_environment_overrides_a_kinds_timeout() -> None:
     assert kinds({"RINGRIFT_PLAY_TIMEOUT": "1h30m"}).timeout_seconds("play") == 5400
 
 
-def test_override_may_use_an_alias_but_the_kind_name_takes_precedence() -> None:
-    assert kinds({"RINGRIFT_GAMES_TIMEOUT": "8"}).timeout_seconds("play") == 8
-    both = {"RINGRIFT_GAMES_TIMEOUT": "8", "RINGRIFT_PLAY_TIMEOUT": "7"}
-    assert kinds(both).timeout_seconds("play") == 7
-    with pytest.raises(InvalidInput) as refused:
-        kinds({"RINGRIFT_GAMES_TIMEOUT": "soon"})
-    assert refused.value.field == "RINGRIFT_GAMES_TIMEOUT"
-
-
 @pytest.mark.parametrize(
     ("kind", "variable", "default"),
     [
         ("selfplay", "RINGRIFT_SELFPLAY_TIMEOUT", 7_200),
         ("training", "RINGRIFT_TRAINING_TIMEOUT", 86_400),
         ("evaluation", "RINGRIFT_EVALUATION_TIMEOUT", 3_600),
-        ("gauntlet", "RINGRIFT_GAUNTLET_TIMEOUT", 3_600),
         ("gauntlet", "RINGRIFT_EVALUATION_TIMEOUT", 3_600),
         ("tournament", "RINGRIFT_TOURNAMENT_TIMEOUT", 3_600),
     ],

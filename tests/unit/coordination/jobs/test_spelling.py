@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from coordination import job_warnings
-from coordination.jobs import advice, error_text
+from coordination.jobs import advice
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind
 from coordination.jobs.spelling import FLAGS, KEYS, Spelling
@@ -26,7 +26,8 @@ SPELLS = ("option", "use")
 # The flags that stay in the texts of modules that make warnings.
 EXEMPT = {
     # Stored texts, which `advice.reworded` spells
-    "coordination/jobs/error_text.py": {"--cuda-devices"},
+    "coordination/migrations/warnings.py": {"--cuda-devices"},
+    "p2p/worker/launch/gpu_names.py": {"--cuda-devices"},
     "coordination/leader/retry_decision.py": {"--no-retry-on"},
     # For jobs that only a user submits: a rerun, a service, a grid and an interactive job
     "coordination/queue/tables/image_pins.py": {"--image"},
@@ -111,7 +112,7 @@ def submit_flags() -> set[str]:
     [
         (job_warnings.NOT_RESUMED_WITH("it has no '--resume-with'"), "of `resume_with` were not added: it has no '--"),
         (job_warnings.NOT_RETRIED("--no-retry-on lists its signal as 137"), "`no_retry_exit_codes` lists"),
-        (job_warnings.UNPARSED_UUID(error_text.NO_INDEXES), "`cuda_devices: index` cannot"),
+        (job_warnings.UNPARSED_UUID("--cuda-devices index cannot give it here"), "`cuda_devices: index` cannot"),
     ],
 )
 def test_stored_text_is_spelled_when_it_is_read(stored, key):

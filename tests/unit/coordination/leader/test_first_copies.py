@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-
-import msgpack
 import pytest
 
 from coordination.errors import Refused
@@ -18,7 +13,6 @@ from tests.unit.coordination.leader import test_following as following
 from tests.unit.coordination.leader.components_cluster import Cluster, component
 from tests.unit.coordination.leader.test_components import started
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.queue.test_earlier_builds import APPLY
 
 CLIENTS = component("clients", count=3, needs=["server"])
 SERVER = component("server", gpus=1, ports=[9999])
@@ -196,12 +190,3 @@ async def test_copy_on_an_untrusted_node_confines_the_whole_job(cluster):
     assert await following.told(cluster, learner, "games") == [1]
     await cluster.exit(f"{job}.0", 0)
     assert origins.left_untrusted_files(cluster.reader._execute, f"{job}.0")
-
-
-def written_by_release(release, path, entries):
-    written = subprocess.check_output(
-        [sys.executable, "-P", "-c", APPLY.replace('":memory:"', repr(path))],
-        input=msgpack.packb((1, entries)),
-        env={**os.environ, "PYTHONPATH": str(release)},
-    )
-    return msgpack.unpackb(written, use_list=False)

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from coordination.jobs.features import CONFINE
-from coordination.leader.components.following import FINAL, Announcement, Poll
+from coordination.leader.components.following import FINAL, GATHER_MS, Announcement, Poll
 from coordination.leader.files.lost import Absence
 from coordination.queue import commands as c
 from coordination.queue import origins
@@ -40,10 +40,14 @@ def save(cluster, id, path, *numbers, ending=RUNNING):
     cluster.apply(c.KeepSnapshots(now, (c.JobSnapshot(id, cluster.record(id)["attempt"], now, members),)))
 
 
+async def roots_for(cluster, worker, id, attempt, path):
+    news = await cluster.dispatcher.following.news(worker, Poll(id, attempt, path, {}, ()))
+    return [int(root, 16) for offer in news.offers for root in offer.roots]
+
+
 async def told(cluster, id, path):
     record = cluster.record(id)
-    sources = await cluster.dispatcher.following.sources(record["worker"], id, record["attempt"], path)
-    return [int(source.root, 16) for source in sources]
+    return await roots_for(cluster, record["worker"], id, record["attempt"], path)
 
 
 async def started(cluster, *components, nodes=("a", "b")):
@@ -68,6 +72,7 @@ async def test_follower_gets_the_newest_tree_of_each_copy_also_after_it_has_comp
     await cluster.exit(f"{players}.1", 0)
     await cluster.change_leader()
     assert await needed(cluster, 3, 1003) == [3]
+    await cluster.run_for(GATHER_MS / 1000)
     assert await told(cluster, learner, "games") == [2, 3]
 
 
@@ -79,7 +84,7 @@ async def test_members_of_a_gang_are_followed_together_and_each_follows(cluster)
     save(cluster, f"{players}.0", "games", 3)
     assert await told(cluster, f"{players}.0", "models") == [1, 2]
     for node in ("a", "b"):
-        assert len(await cluster.dispatcher.following.sources(node, learner, 1, "games")) == 1
+        assert len(await roots_for(cluster, node, learner, 1, "games")) == 1
 
 
 async def test_tree_is_kept_for_a_slow_download_until_the_next_call_or_the_end_of_the_attempt(cluster):
@@ -110,7 +115,7 @@ async def test_node_may_read_only_the_folders_that_its_attempts_follow(cluster):
     (player,) = (copy for copy in (f"{players}.0", f"{players}.1") if cluster.record(copy)["worker"] != home)
     node = cluster.record(player)["worker"]
     save(cluster, learner, "models", 1)
-    assert await leader.following.sources(node, learner, 1, "games") == []
+    assert await roots_for(cluster, node, learner, 1, "games") == []
     assert [await told(cluster, player, path) for path in ("games", "models")] == [[], [1]]
     assert await leader.grants.readable(node) == {root(1)}
 

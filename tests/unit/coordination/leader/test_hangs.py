@@ -12,7 +12,7 @@ import pytest
 
 from coordination import causes
 from coordination.alert_catalogue import as_alerts
-from coordination.job_warnings import messages
+from coordination.job_warnings import MAY_HANG, messages
 from coordination.leader.hangs import FRESH_MS, HangAnswer
 from coordination.leader.leases import HangReport
 from coordination.leader.monitoring import snapshot_warnings
@@ -211,9 +211,9 @@ def test_follower_prints_each_suspicion_and_its_withdrawal_once() -> None:
     said: list[str] = []
     notice = WarningNotice(said.append)
     for seconds in (60, 65, None, 70):
-        warned = [f"it may be hung: {seconds} s"] * bool(seconds)
-        notice.update({"id": "a", "state": "running", "attempt": 1, "warnings": warned})
-    notice.update({"id": "a", "state": "running", "attempt": 2, "warnings": []})  # it was restarted
+        warned = [MAY_HANG(f"{seconds} s")] * bool(seconds)
+        notice.update({"id": "a", "state": "running", "attempt": 1, "warning_details": warned})
+    notice.update({"id": "a", "state": "running", "attempt": 2, "warning_details": []})  # it was restarted
     assert said == [
         "warning: a: it may be hung: 60 s",
         "a continues, and is no longer suspected to hang",

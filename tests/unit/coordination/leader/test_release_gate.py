@@ -183,7 +183,7 @@ async def test_job_that_waits_for_an_outdated_runner_names_its_node_and_the_step
     set_voters(leader, UPGRADED)
     (job,) = await leader.post({})
     await leader.claim("old", OLD_RUNNER)
-    assert "until the runner on old has no job" in leader.why(job) and "nodes drain NODE --wait" in leader.why(job)
+    assert "until the runner on old has no job" in leader.why(job) and "drain NODE --deadline 0" in leader.why(job)
     assert not work_alerts([leader.waiting(job)], [], workers=1), "it fits once the node is idle"
 
 

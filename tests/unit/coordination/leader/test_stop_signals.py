@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs.features import CURRENT, EXTERNAL
+from coordination.jobs.features import CURRENT, EXTERNAL, STOP_SIGNALS
 from coordination.leader import stop_signals
 from tests.unit.coordination.leader.components_cluster import component
 from tests.unit.coordination.leader.test_components_among_others import cluster  # noqa: F401
@@ -24,7 +24,7 @@ async def test_signal_needs_a_node_and_outlasts_the_leader(cluster):  # noqa: F8
     with pytest.raises(Refused, match="external worker"):
         await stop_signals.note(cluster.dispatcher, first, "INT")
 
-    worker.total = replace(worker.total, features=CURRENT)
+    worker.total = replace(worker.total, features=CURRENT | {STOP_SIGNALS})
     await cluster.run_for(1)
     await stop_signals.note(cluster.dispatcher, first, "INT")
     await cluster.dispatcher.operator.cancel([first], "operator", key="")

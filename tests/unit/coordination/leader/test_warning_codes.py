@@ -40,9 +40,9 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
 
 
 def result(job: str, worker: str, failure: str | None, *warnings: JobWarning) -> c.AttemptDone:
-    error, ordered = error_text.compose(failure, warnings)
+    error = error_text.joined([failure, *job_warnings.messages(warnings)])
     done = c.AttemptDone(job, 1, worker, failure is None, None, error, int(bool(failure)), True, 1, "exit")
-    return done._replace(outputs=OUTPUTS, details=details_of(failure or "", ordered))
+    return done._replace(outputs=OUTPUTS, details=details_of(failure or "", list(warnings)))
 
 
 async def report(leader: LeaderWithWorkers, done: c.AttemptDone) -> Any:
@@ -120,7 +120,7 @@ async def test_passwords_are_masked_in_fields(leader: LeaderWithWorkers) -> None
     assert "hunter2" not in repr(dump(leader.state)) and record["failure"].endswith("host/x")
 
 
-def test_queue_of_an_earlier_release_opens_with_its_warnings(tmp_path: Path) -> None:
+def test_warnings_that_were_stored_without_codes_are_found(tmp_path: Path) -> None:
     queue = Queue(path := str(tmp_path / "state.db"))
     queue.submit(new_job("a"))
     queue.apply(c.Claim(T0, "n1", (c.Pick(1, None),)))

@@ -252,7 +252,7 @@ def test_array_waits_for_dependencies_that_are_resolved_later(queue: Queue, monk
     assert queue.states(f"{array}.1", f"{array}.2") == ["pending", "pending"]
 
 
-def test_entry_for_an_earlier_build_has_no_dependency_lists() -> None:
+def test_submission_without_lists_keeps_the_dependencies_in_each_job() -> None:
     submission = Submission(Kinds({}, {}), T0, batch=True)
     for n in range(LISTED + 1):
         submission.add({"command": ["true"], "depends_on": [f"#{before}" for before in range(n)]})

@@ -17,8 +17,7 @@ from tests.unit.coordination.drive import T0, Queue, dump, new_job
 KILLED = c.AttemptDone("s", 1, "w1", False, None, "boom", -9, False, 0, "exit: code 137")
 
 
-def released_entry(*fields: Any) -> bytes:
-    """A `Finish` entry as the released leaders write it."""
+def finish_entry(*fields: Any) -> bytes:
     return bytes(msgpack.packb((1, "Finish", T0, [("s", 1, "w1", False, None, "boom", -9, False, 0, *fields)])))
 
 
@@ -29,8 +28,8 @@ def with_service(**changes: Any) -> Queue:
     return queue
 
 
-def test_final_failure_is_encoded_as_released_voters_expect() -> None:
-    entry = released_entry("exit: code 137 is not retried", 0, None)
+def test_final_failure_is_a_marker_in_the_cause() -> None:
+    entry = finish_entry("exit: code 137 is not retried")
     assert c.encode(c.Finish(T0, (KILLED._replace(is_final=True),))) == entry
     decoded = c.decode(entry)
     assert isinstance(decoded, c.Finish) and decoded.items[0].is_final
@@ -39,7 +38,7 @@ def test_final_failure_is_encoded_as_released_voters_expect() -> None:
 
 def test_flag_has_no_position_of_its_own_in_an_entry() -> None:
     with pytest.raises(c.UnknownCommand):
-        c.decode(released_entry("exit", 0, None, None, None, None, None, True))
+        c.decode(finish_entry("exit", 0, None, None, None, None, None, True))
 
 
 @pytest.mark.parametrize(("is_final", "state"), [(True, "failed"), (False, "pending")])

@@ -112,7 +112,7 @@ class FakeCluster:
         self.meta: dict[str, Any] = {}  # what every member announces
         self.clocks = Clocks("")
         self.network = Network(name)
-        self.gossip = SimpleNamespace(member=lambda node: None)  # no member is known to run an older release
+        self.gossip = SimpleNamespace(member=lambda node: None, outdated=())
 
     def has_copy(self) -> bool:
         return self.copy

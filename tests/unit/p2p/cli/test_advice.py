@@ -81,7 +81,7 @@ def test_failed_array_shows_the_errors_of_its_members(
     command: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     array = {"id": "a", "state": "failed", "kind": "command", "count": 6, "counts": {"failed": 6}}
-    members = [{"id": f"a.{n}", "state": "failed", "error": "no data" if n else "no disk"} for n in range(6)]
+    members = [{"id": f"a.{n}", "state": "failed", "failure": "no data" if n else "no disk"} for n in range(6)]
     fake = SimpleNamespace(
         read=lambda path: {"jobs": members} if "state=failed" in path else array,
         get=None,

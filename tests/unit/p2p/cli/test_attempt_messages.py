@@ -16,6 +16,7 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.client.futures import JobFailed
 
 TRACEBACK = "exit code 1: Traceback (most recent call last):\n  File x\nRuntimeError: boom"
+LISTED = job_warnings.LISTED_EXIT_CODE("exit code 1 is one of no_retry_exit_codes")
 XID = "GPU a failed: Xid 79"
 
 
@@ -26,8 +27,8 @@ def record_after(*reasons: str, state: str, error: str = "", **more: Any) -> Any
         history.append({"attempt": attempt, "state": "running", "worker": f"n{attempt}", "reason": None})
         history.append({"attempt": attempt, "state": "waiting", "worker": None, "reason": reason})
     is_queued = state in ("waiting", "pending")
-    record = {"id": "a", "state": state, "attempt": len(reasons) + (not is_queued), "error": error, "history": history}
-    return record | {"reason": reasons[-1] if is_queued else None} | more
+    record = {"id": "a", "state": state, "attempt": len(reasons) + (not is_queued), "history": history}
+    return record | {"failure": error, "reason": reasons[-1] if is_queued else None} | more
 
 
 def notices(*records: Any) -> list[str]:
@@ -107,34 +108,34 @@ SETUP = "its setup failed with exit code 1: cp a b"
     ],
 )
 def test_cause_is_named_once(error: str, code: int | None, why: str) -> None:
-    record: Any = {"state": "failed", "error": error, "exit_code": code}
+    record: Any = {"state": "failed", "failure": error, "exit_code": code}
     assert outcome.why(record) == why
 
 
 @pytest.mark.parametrize(
     ("error", "line"),
     [
-        (f"{TRACEBACK} (exit code 1 is one of no_retry_exit_codes)", "RuntimeError: boom"),
+        (TRACEBACK, "RuntimeError: boom"),
         (f"no numpy ({SETUP}; the full output is in stderr)\nhint: x", f"no numpy ({SETUP}): hint: x"),
         ("cannot run 'pyton': no such program in PATH='/a:/b'", "cannot run 'pyton': no such program in PATH"),
     ],
 )
 def test_tables_show_the_cause_alone(error: str, line: str) -> None:
-    record: Any = {"state": "failed", "error": error}
+    record: Any = {"state": "failed", "failure": error, "not_retried": [LISTED]}
     assert show_jobs.short_why(record) == line
 
 
 def test_last_line_does_not_repeat_what_the_installer_has_printed() -> None:
     cause = "requirements.txt, line 1 (numpy==99.1): no version fits. No solution found: Because there is no 99.1"
     error = f"{cause} ({SETUP}; the full output is in stderr)"
-    record: Any = {"id": "a", "state": "failed", "reason": "setup_failed", "error": error}
+    record: Any = {"id": "a", "state": "failed", "reason": "setup_failed", "failure": error}
     assert outcome.sentence(record) == "a failed: requirements.txt, line 1 (numpy==99.1): no version fits"
     assert cause in outcome.why(record)
 
 
 def test_python_client_uses_the_same_words() -> None:
-    error = f"{TRACEBACK}; its metrics: none (exit code 1 is one of no_retry_exit_codes)"
-    record: Any = {"id": "a", "state": "failed", "error": error}
+    record: Any = {"id": "a", "state": "failed", "failure": TRACEBACK, "not_retried": [LISTED]}
+    record["warning_details"] = [job_warnings.METRICS("none")]
     ending = "(not tried again: this exit code is final); its metrics: none"
     assert str(JobFailed(record)) == f"job a failed: {TRACEBACK} {ending}"
 
@@ -157,7 +158,7 @@ def test_result_of_a_retried_job_has_its_whole_duration() -> None:
 
 
 def test_stuck_points_to_jobs_that_may_be_hung() -> None:
-    running = [{"id": "a", "warnings": ["it may be hung: no progress"]}, {"id": "b", "warnings": []}]
+    running = [{"id": "a", "warning_details": [job_warnings.MAY_HANG("no progress")]}, {"id": "b"}]
     client = SimpleNamespace(get=lambda path: {"jobs": [] if "stuck" in path else running})
     call: Any = SimpleNamespace(client=lambda: client, as_json=False)
     data, shown, *_ = queue.stuck(call)

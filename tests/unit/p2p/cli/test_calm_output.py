@@ -147,7 +147,7 @@ def test_event_is_a_sentence_and_an_unknown_one_keeps_its_fields() -> None:
 )
 def test_metric_is_advised_only_after_a_run_has_completed_without_any(counts: dict[str, int], advises: bool) -> None:
     found = dict.fromkeys(("stopped_early", "gpu_hours", "common_params", "best", "sort"))
-    found |= {"total": 2, "runs": [], "params": [], "metrics": [], "counts": counts}
+    found |= {"total": 2, "runs": [], "params": [], "metrics": [], "display_order": [], "counts": counts}
     assert ("--metric" in str(results.table(found, 200, all_metrics=False))) == advises
 
 

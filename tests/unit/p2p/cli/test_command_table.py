@@ -22,7 +22,7 @@ ALL = {context.command_path: command for command, context in walk(TOP, TOP.conte
 
 def test_command_table_matches_the_commands() -> None:
     for name, place in COMMANDS.items():
-        assert place.now or ALL[f"p2pctl {place.spelling(name)}"].name == name
+        assert ALL[f"p2pctl {place.spelling(name)}"].name == name
 
 
 @pytest.mark.parametrize("path", ALL)

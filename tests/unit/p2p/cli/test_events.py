@@ -72,7 +72,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("drop", [b"", b"x"], ids=["nothing", "drops"])
 def test_stalled_replay_is_reported_as_incomplete(drop: bytes, capsys: pytest.CaptureFixture[str]) -> None:
     with stopping(HEAD + event(1) + event(2)[:9], drop=drop) as (url, _):
-        code = main(["events", "--json", "--url", url])
+        code = main(["cluster", "events", "--json", "--url", url])
     told = capsys.readouterr()
     assert code == 3
     first, last = map(json.loads, told.out.splitlines())
@@ -91,7 +91,7 @@ def test_disconnect_during_replay_is_reported(capsys: pytest.CaptureFixture[str]
 
         thread = threading.Thread(target=hang_up)
         thread.start()
-        code = main(["events", "--url", f"http://127.0.0.1:{server.getsockname()[1]}"])
+        code = main(["cluster", "events", "--url", f"http://127.0.0.1:{server.getsockname()[1]}"])
         thread.join(10)
     assert (code, "broke off in the middle" in capsys.readouterr().err) == (3, True)
 
@@ -103,7 +103,7 @@ def test_follow_reports_silence_and_resumes_after_the_last_event(
     with stopping(
         HEAD + event(1) + b": replayed\n\n", HEAD + event(7) + event(8)[:9], HEAD + event(8), REFUSAL, drop=drop
     ) as (url, asked):
-        code = main(["events", "-f", "--json", "--url", url])
+        code = main(["cluster", "events", "-f", "--json", "--url", url])
     told = capsys.readouterr()
     assert [json.loads(line).get("job") for line in told.out.splitlines()][:3] == ["j1", "j7", "j8"]
     assert asked == ["/events?after=0", "/events?after=1", "/events?after=7", "/events?after=8"]
@@ -114,7 +114,7 @@ def test_follow_reports_silence_and_resumes_after_the_last_event(
 def test_trickling_response_header_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2p.cli.client.READ_SECONDS", 0.3)
     with stopping(b"HTTP/1.1 200 OK\r\nX: ", drop=b"y") as (url, _):
-        assert main(["events", "--url", url]) == 3
+        assert main(["cluster", "events", "--url", url]) == 3
 
 
 def test_oversized_line_is_rejected() -> None:

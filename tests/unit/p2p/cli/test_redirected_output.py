@@ -130,7 +130,7 @@ def test_full_disk_is_an_error(run, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_debugger_gets_a_pointer_to_a_shell(run) -> None:
-    _, _, said = run(lambda query: log(query, b""), state="failed", exit_code=1, error="exit code 1: bdb.BdbQuit")
+    _, _, said = run(lambda query: log(query, b""), state="failed", exit_code=1, failure="exit code 1: bdb.BdbQuit")
     assert said.endswith("p2pctl jobs shell 7")
 
 

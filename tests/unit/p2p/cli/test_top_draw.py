@@ -412,12 +412,12 @@ def test_cluster_without_gpus_has_no_gpu_columns() -> None:
 
 def test_job_row_shows_why_it_is_not_running() -> None:
     rows = [
-        {"id": "a", "state": "pending", "created_at": 90.0, "started_at": 95.0, "error": "exit code 1",
+        {"id": "a", "state": "pending", "created_at": 90.0, "started_at": 95.0, "failure": "exit code 1",
          "why_pending": "fits on none of 3 nodes, even when idle: needs 4 GPUs",
          "diagnosis": {"code": "fits_nowhere", "lacks": ["gpus"], "details": ["needs 4 GPUs"]}},
-        {"id": "b", "state": "running", "created_at": 0.0, "started_at": 95.0, "worker": "n2", "error": "of before"},
-        {"id": "c", "state": "running", "created_at": 0.0, "started_at": 95.0, "worker": "n1", "error": "of before"},
-        {"id": "d", "state": "failed", "created_at": 0.0, "error": "exit code 2: it begins\nno such file"},
+        {"id": "b", "state": "running", "created_at": 0.0, "started_at": 95.0, "worker": "n2", "failure": "of before"},
+        {"id": "c", "state": "running", "created_at": 0.0, "started_at": 95.0, "worker": "n1", "failure": "of before"},
+        {"id": "d", "state": "failed", "created_at": 0.0, "failure": "exit code 2: it begins\nno such file"},
     ]  # fmt: skip
     nodes = (node("n1"), node("n2", state="dead"))
     found = picture.jobs({"jobs": rows}, 100.0, nodes)

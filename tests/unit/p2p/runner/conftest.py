@@ -15,7 +15,7 @@ from p2p.runner.client import AttemptReport, RunnerClient, StartSpec
 from p2p.runner.orphans import PROCESS_NAME
 from p2p.system.syscalls import ProcessHandle
 from tests.support.patience import patient
-from tests.support.platforms.builds import needs_runner_of, unpack
+from tests.support.platforms.builds import unpack
 from tests.unit.p2p.runner import starting
 
 DEADLINE_SECONDS = 20.0  # scaled by load; the operations take milliseconds, so only a hang reaches it
@@ -46,7 +46,6 @@ class Node:
 
     async def connect_to_build(self, commit: str) -> None:
         """Starts a runner built from `commit` and connects to it."""
-        needs_runner_of(commit)
         build = unpack(commit, self.root / "build")
         self.directory.mkdir(mode=0o700)
         runner = await asyncio.create_subprocess_exec(

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from p2p.runner.environment import Environment
-
-PREVIOUS_RELEASE = "c2a8f173"
+from tests.support.platforms.builds import PREVIOUS_RELEASE
 
 
 async def test_previous_runner_starts_jobs_and_their_results_outlive_it(node):

@@ -14,7 +14,7 @@ from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.lane import LaneKey, lane_key, shown_requires
 from coordination.jobs.limits import MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.leader.submitting.submission import Submission
-from coordination.queue.commands import NewJob, Submit, decode
+from coordination.queue.commands import NewJob
 from coordination.scheduling.fit import need_of
 
 NOW = 1_700_000_000_000
@@ -63,18 +63,6 @@ def test_name_is_stored_and_affects_nothing_else() -> None:
 
 def test_name_normalizes_nonbreaking_spaces_and_keeps_emoji() -> None:
     assert json.loads(one(name="a\u00a0b \U0001f469\u200d\U0001f52c").spec)["name"] == "a b \U0001f469\u200d\U0001f52c"
-
-
-def test_job_without_a_name_is_encoded_as_in_earlier_builds() -> None:
-    """Earlier builds and this one must apply each other's entries identically."""
-    job = one(requires={"cpus": 2})._replace(id="x")
-    written_by_an_earlier_build = bytes.fromhex(
-        "9601a65375626d6974cf0000018bcfe56800919ea178a7636f6d6d616e64a764656661756c7432d9307b2263707573223a322e302c22"
-        "6c616e65223a5b2264656661756c74222c22636f6d6d616e64222c302c747275655d7d03cd27100000c090c4297b22636f6d6d616e64"
-        "223a5b2274727565225d2c2267726163655f7365636f6e6473223a33302e307da0a0a16ba164"
-    )
-    job = job._replace(spec=job.spec.replace(b',"given":[]', b""))  # earlier builds ignore this key
-    assert decode(written_by_an_earlier_build) == Submit(NOW, (job,), "k", "d")
 
 
 def test_job_fields_override_the_kind() -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coordination import causes
+from coordination import causes, job_warnings
 from coordination.wording import size_of
 from p2p.cli.commands import cluster_requests, files
 from p2p.cli.jobs import command as job_commands
@@ -68,7 +68,7 @@ def test_run_time_is_shown_only_for_jobs_that_are_running_or_finished_running(
 
 
 def test_retried_job_shows_its_previous_error() -> None:
-    record = job(state="waiting", worker=None, error="exit code 9: boom", why_pending="retry: exit; due in 3 s")
+    record = job(state="waiting", worker=None, failure="exit code 9: boom", why_pending="retry: exit; due in 3 s")
     assert show_jobs.why(record, NOW) == "retry: exit; due in 3 s; before: exit code 9: boom"
     assert show_jobs.short_why(record) == "exit code 9: boom"
     assert "  last error:  exit code 9: boom" in show_jobs.job(record, NOW)
@@ -76,7 +76,7 @@ def test_retried_job_shows_its_previous_error() -> None:
 
 def test_job_list_shows_the_last_line_of_a_traceback() -> None:
     error = 'exit code 1: Traceback (most recent call last):\n  File "a.py", line 3\nValueError: the board is full\n'
-    assert show_jobs.short_why(job(state="failed", error=error)) == "ValueError: the board is full"
+    assert show_jobs.short_why(job(state="failed", failure=error)) == "ValueError: the board is full"
 
 
 @pytest.mark.parametrize(
@@ -159,7 +159,7 @@ def test_80_columns_keep_the_gpus_and_the_last_line_of_a_traceback() -> None:
 
     error = "exit code 1: Traceback (most recent call last):\n  File\nValueError: the board is full at move 17\n"
     failed = {"id": f"{'a' * 21}.900", "kind": "training", "worker": names[0], "failed_at": NOW - 200, "exit_code": 1}
-    (table,) = show_queue.failures({"jobs": [{**failed, "error": error}]}, NOW)
+    (table,) = show_queue.failures({"jobs": [{**failed, "error": f"{error}; a warning", "failure": error}]}, NOW)
     assert isinstance(table, Table)
     assert "ValueError: the board is full at move 17" in terminal.aligned(table, room=80)[1]
 
@@ -209,7 +209,7 @@ def test_job_shows_its_declared_outputs() -> None:
 
 
 def test_progress_does_not_hide_a_warning_in_the_job_list() -> None:
-    record = job(how_far={"says": "step 1 of 9"}, warnings=["the disk is full"])
+    record = job(how_far={"says": "step 1 of 9"}, warning_details=[job_warnings.OTHER("the disk is full")])
     assert show_jobs.details(record) == "warning: the disk is full; step 1 of 9"
 
 
@@ -260,7 +260,7 @@ def test_array_names_its_runs_on_a_dead_node() -> None:
 def test_recovered_job_attributes_its_error_to_the_attempt_that_had_it() -> None:
     reasons = {1: "retry: lease_lapsed", 2: "released: preempted"}
     history = [{"at": NOW, "state": "pending", "attempt": n, "worker": "n2", "reason": reasons[n]} for n in reasons]
-    record = job(attempt=3, error="worker n2 stopped renewing its lease", history=history)
+    record = job(attempt=3, failure="worker n2 stopped renewing its lease", history=history)
     for text in (show_jobs.why(record, NOW), str(show_jobs.job(record, NOW))):
         assert "in attempt 1, its node n2 stopped responding" in text and "last error" not in text
 

@@ -184,15 +184,18 @@ def test_pipe_is_not_read_again(node):
 
 def test_timeout_variables_are_compared_by_their_effect(node):
     leader = node("n1", env={"RINGRIFT_SELFPLAY_TIMEOUT": "14400"})
-    same = node("n2", env={"RINGRIFT_PLAY_TIMEOUT": "4h", "RINGRIFT_SSH_TIMEOUT": "5", "RINGRIFT_X_TIMEOUT": "no"})
+    same = node("n2", env={"RINGRIFT_SELFPLAY_TIMEOUT": "4h", "RINGRIFT_SSH_TIMEOUT": "5", "RINGRIFT_X_TIMEOUT": "no"})
     says = "on n3, RINGRIFT_SELFPLAY_TIMEOUT is unset, but the timeout of selfplay is 14400 on the leader n1"
     assert found(leader, same, node("n3"), node("w1")) == {"voters_differ": says}
 
 
 def test_timeout_variable_that_contradicts_the_applied_definition_is_reported(node):
-    same, other = node("n2", env={"RINGRIFT_PLAY_TIMEOUT": "2h"}), node("w1", env={"RINGRIFT_PLAY_TIMEOUT": "4h"})
+    same, other = (
+        node("n2", env={"RINGRIFT_SELFPLAY_TIMEOUT": "2h"}),
+        node("w1", env={"RINGRIFT_SELFPLAY_TIMEOUT": "4h"}),
+    )
     says = found(node("n1"), other, same, applied_ms=APPLIED_MS)["timeout_ignored"]
-    assert says.startswith("on w1, RINGRIFT_PLAY_TIMEOUT is 14400")
+    assert says.startswith("on w1, RINGRIFT_SELFPLAY_TIMEOUT is 14400")
 
 
 def test_only_the_cluster_wide_settings_of_voters_are_compared(node):

@@ -186,5 +186,5 @@ def test_warning_is_separate_from_the_cause_of_a_failure() -> None:
     job.outcome = replace(job.outcome, has_folder=False)
     report = AttemptReport(job="b", attempt=1, state="exited", reason="timeout", error="too slow")
     done = result_of(machine.node, report, job)
-    assert error_text.parse(done.error) == done.details["warnings"] == job.gpu_use.warnings
+    assert done.details["warnings"] == job.gpu_use.warnings
     assert error_text.split(done.error, done.details["warnings"]).failure == "too slow"

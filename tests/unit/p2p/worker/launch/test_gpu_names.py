@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from coordination.jobs import error_text
 from p2p.features.containers import launch
 from p2p.features.containers.engines import GpuAccess
 from p2p.worker.attempt.job_spec import ClaimedSpec
@@ -75,7 +74,6 @@ def test_indexes_in_a_container_count_only_its_own_gpus() -> None:
 def test_failure_because_of_a_name_is_explained(gpu: str, output: str, words: str | None) -> None:
     found = gpu_names.explain(ClaimedSpec({"gpus": [gpu]}), FOUR, output)
     assert [words in warning["message"] for warning in found] == [True] * bool(words)
-    assert error_text.parse(error_text.compose(output, found)[0]) == found
 
 
 @pytest.mark.parametrize("uuid", ["GPU-0", "cccccccc-0000-0000-0000-000000000001"], ids=["declared", "Jetson Orin"])

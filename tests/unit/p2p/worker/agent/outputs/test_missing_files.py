@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from coordination import job_warnings
-from coordination.jobs import error_text, outcome
 from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.outputs.missing_files import MissingFileSearch
 from p2p.worker.attempt.job_spec import ClaimedSpec
@@ -146,12 +145,3 @@ def test_file_system_that_hangs_does_not_hold_up_the_result(work: Path, monkeypa
         assert missing_files.explain(job, "") == []
     finally:
         released.set()
-
-
-def test_hint_is_separate_from_the_cause_and_does_not_affect_retries(work: Path) -> None:
-    line = "ModuleNotFoundError: No module named 'gen'"
-    cause, ending = f"exit code 1: Traceback\n{line}", " (not tried again: it fits no other node than n1 now)"
-    hints = explained(work, cause)
-    error = error_text.joined([cause, *hints])
-    record = {"state": "failed", "error": f"{error}{ending}"}
-    assert (outcome.cause(record), outcome.warnings(record)) == (cause + ending, hints)

@@ -14,7 +14,6 @@ import msgpack
 import pytest
 
 from coordination.job_warnings import Trait, has
-from coordination.jobs import error_text
 from p2p.runner.client import ActivitySample
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.outputs.changes import MANIFEST, changes
@@ -101,7 +100,6 @@ def test_link_that_leads_outside_is_reported_but_is_no_dropped_result(tmp_path: 
     assert kept(job) == ["wandb/latest-run", "wandb/run-1/history"]
     [warning] = POLICY.collect(job).warnings
     assert "debug-core.log" in warning["message"] and not has(warning, Trait.DROPS_RESULTS)
-    assert error_text.parse(error_text.compose("exit code 1", [warning])[0]) == [warning]
 
 
 def test_dataset_of_small_files_does_not_displace_a_checkpoint(tmp_path: Path) -> None:
