@@ -1,1 +1,4 @@
-"""Node settings, and parsers for hand-written YAML and JSON. Job kinds are loaded by `coordination.jobs.kinds`."""
+"""Node settings, parsers for hand-written YAML and JSON, and atomic writes of small files.
+
+Job kinds are loaded by `coordination.jobs.kinds`.
+"""

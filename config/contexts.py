@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from config.access import SettingsError
+from config.atomic_files import write_private
 
 VARIABLE = "P2P_CONTEXT"
 MAX_NAME_CHARS = 64
@@ -147,19 +148,11 @@ def _read(path: Path, *, private: bool = False) -> str | None:
 
 
 def _write(path: Path, text: str) -> None:
-    temporary = path.with_name(f".{os.urandom(8).hex()}.tmp")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with open(temporary, "x", encoding="utf-8", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-            file.write(text + "\n")
-            file.flush()
-            os.fsync(file.fileno())
-        _retrying(lambda: temporary.replace(path))
+        _retrying(lambda: write_private(path, f"{text}\n".encode()))
     except OSError as error:
         raise SettingsError(f"cannot write {path}: {error.strerror}") from None
-    finally:
-        with suppress(OSError):
-            temporary.unlink()
 
 
 def _delete(path: Path) -> bool:

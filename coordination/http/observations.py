@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from config.atomic_files import write_atomically
 from coordination.http.endpoint import Endpoint
 
 FORGET_SECONDS = 7 * 86_400.0
@@ -123,14 +124,9 @@ class Observations:
     def _save(self) -> None:
         uploads = [[node.address, *seen] for node, seen in self._uploads.items() if node in self._nodes]
         text = json.dumps({"entry": self.entry.address, "chosen_at": self._chosen_at, "uploads": uploads})
-        temporary = self._file.with_suffix(f".{os.urandom(8).hex()}.tmp")
         with suppress(OSError):
             self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            try:
-                temporary.write_text(text, "utf-8")
-                temporary.replace(self._file)
-            finally:
-                temporary.unlink(missing_ok=True)
+            write_atomically(self._file, text.encode())
 
 
 def stored_for(nodes: Sequence[Endpoint]) -> Observations | None:

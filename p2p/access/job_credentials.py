@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from config.access import JOB_TOKEN_PREFIX
+from config.atomic_files import write_private
 from coordination.errors import Refused
-from p2p.system.disk import write_private
 
 log = logging.getLogger(__name__)
 

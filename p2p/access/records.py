@@ -16,13 +16,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from config.atomic_files import write_private
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.queue.tables.definition import DEFINITION
 from coordination.reads.reader import QueueReader
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.system.disk import write_private
 from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)

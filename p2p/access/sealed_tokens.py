@@ -12,9 +12,9 @@ import logging
 from collections.abc import Sequence
 from pathlib import Path
 
+from config.atomic_files import write_private
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.secret_keys import decrypt, encrypt, key_from
-from p2p.system.disk import write_private
 
 log = logging.getLogger(__name__)
 

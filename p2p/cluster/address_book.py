@@ -7,8 +7,8 @@ import socket
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from config.atomic_files import write_atomically
 from config.settings import Settings, is_address, is_loopback
-from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
 
 LOOPBACK = "127.0.0.1"

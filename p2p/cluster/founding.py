@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from p2p.system.disk import write_private
+from config.atomic_files import write_private
 from p2p.system.ids import ClusterId
 
 

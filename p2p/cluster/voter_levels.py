@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from config.atomic_files import write_atomically
 from coordination.releases import PREVIOUS_LEVEL
-from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
 
 

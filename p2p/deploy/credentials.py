@@ -14,6 +14,7 @@ import asyncio
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from config.atomic_files import write_private
 from p2p.deploy.certificates import authority_of
 from p2p.deploy.host import FleetHost
 from p2p.deploy.host_pool import HostPool
@@ -22,7 +23,6 @@ from p2p.deploy.layout import FleetSecrets
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.onhost.token import digest
-from p2p.system.disk import write_private
 from p2p.system.errors import CommandFailed, Usage
 
 Reports = dict[str, JsonObject]  # the results of `p2p.deploy.onhost.inspection.credentials`, by host

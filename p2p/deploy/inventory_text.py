@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 
 from config import documents
-from p2p.system.disk import write_private
+from config.atomic_files import write_private
 from p2p.system.errors import Usage
 
 Entries = dict[str, dict[str, Any]]  # the keys of each host, by name

@@ -20,13 +20,13 @@ from pathlib import Path
 from typing import Any
 
 from config.access import WORKER_PREFIX
+from config.atomic_files import write_private
 from p2p.deploy import service
 from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, processes, service_managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
 from p2p.deploy.onhost.token import in_file
 from p2p.startup.start_line import GPU_VARIABLES
-from p2p.system.disk import write_private
 
 HOME = "/@home@"  # stands for the home directory in an invite
 READY_SECONDS = 120.0

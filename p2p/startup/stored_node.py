@@ -13,10 +13,10 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from config.atomic_files import write_private
 from config.settings import Settings, is_address
 from p2p.startup.start_line import GPU_VARIABLES, TOKEN_FILE
 from p2p.system import locks
-from p2p.system.disk import write_private
 
 RECORD = "last_start.json"
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from p2p.system.disk import write_atomically
+from config.atomic_files import write_atomically
 from tests.support.platforms.mounts import mounted
 from tests.support.platforms.programs import lack, needs
 

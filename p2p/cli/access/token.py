@@ -15,13 +15,13 @@ import typer
 
 from config import contexts
 from config.access import SettingsError, read_token, with_home
+from config.atomic_files import write_private
 from coordination.wording import clock
 from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
 from p2p.cli.client import CliClient, ask_until
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
 from p2p.cli.units import time_of
-from p2p.system.disk import write_private
 from p2p.system.errors import CliError, CommandFailed, Usage
 
 app = typer.Typer(help="Rotate the cluster token.", no_args_is_help=True)

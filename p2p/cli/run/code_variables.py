@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgpack
 
-from p2p.system.disk import write_atomically
+from config.atomic_files import write_atomically
 from p2p.transfer.content import read_start
 from p2p.transfer.sending.choose import Chosen
 

@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from config.atomic_files import write_atomically
 from p2p.cli.ledger import memory_of
-from p2p.system.disk import write_atomically
 from p2p.transfer.fetching.local_names import Names, as_bytes, as_text
 
 

@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from config.atomic_files import write_atomically
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.start_paths import START
 from p2p.cli import job_specs, state_folder, transfers
@@ -24,7 +25,6 @@ from p2p.cli.client import CliClient
 from p2p.cli.ledger import memory_of
 from p2p.cli.run.earlier_runs import is_same_program
 from p2p.cli.run.job_changes import ProjectChanges, start_of
-from p2p.system.disk import write_atomically
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.results import AttemptChoice, left_by
 from p2p.transfer.fetching.staging import Staging

@@ -15,11 +15,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from config.atomic_files import write_atomically
 from p2p.features.containers.engines import APPTAINER, ContainerMount, Engine
 from p2p.features.containers.node_python import HOST, NodePython
 from p2p.runner.confinement import landlock
 from p2p.runner.confinement.policy import ConfinementPolicy
-from p2p.system.disk import write_atomically
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement.site import SERVICES, TMP
 

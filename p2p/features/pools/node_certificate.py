@@ -11,11 +11,11 @@ import tempfile
 from pathlib import Path
 from typing import Any, Protocol
 
+from config.atomic_files import write_private
 from coordination.errors import InvalidInput
 from coordination.pools.records import MachinePool
 from p2p.access.secrets import UNREADABLE, Secrets
 from p2p.cluster.cluster import Cluster
-from p2p.system.disk import write_private
 from p2p.system.tls import POOL_SUBJECT, Tls, TlsError
 
 # In `MachinePool.node`: the PEM text of a key and its certificate in a request, and sealed in a record.

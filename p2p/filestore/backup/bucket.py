@@ -12,11 +12,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Protocol
 
+from config.atomic_files import write_private
 from config.urls import without_passwords
 from p2p.filestore.drivers import missing_driver_message
 from p2p.filestore.remote_fetch import shown
 from p2p.system import portable
-from p2p.system.disk import write_private
 from p2p.transfer.holes import LEAST_BYTES, write_end
 
 

@@ -20,8 +20,9 @@ from pathlib import Path
 
 import msgpack
 
+from config.atomic_files import write_private
 from p2p.system import disk_space, syscalls
-from p2p.system.disk import open_unnoticed, write_private
+from p2p.system.disk import open_unnoticed
 from p2p.system.file_systems import LOCAL_DISKS, TMPFS
 from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, count_chunks, digest_of, read_sparse
 from p2p.transfer.tree import Entry

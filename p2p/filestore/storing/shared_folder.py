@@ -25,9 +25,9 @@ from pathlib import Path
 
 import msgpack
 
+from config.atomic_files import write_atomically
 from p2p.filestore.storing.flush import sync_file_system
 from p2p.filestore.storing.folder_entries import EntryStat, FolderObjects, create, create_all, set_times, stamp
-from p2p.system.disk import write_atomically
 from p2p.transfer.durable import delete, open_up
 from p2p.transfer.incoming import Missing
 from p2p.transfer.times import NO_TIMES, Times

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from config.atomic_files import write_atomically
 from config.settings import Settings
 from coordination.alert_catalogue import NO_LEADER, STOOD_STILL
 from coordination.alerts import AlertBook
@@ -25,7 +26,6 @@ from p2p.cluster.leader_tracker import Deposed, KnownLeader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors.no_leader import LOOK
-from p2p.system.disk import write_atomically
 
 INTERVAL_SECONDS = 2.0
 ASK_SECONDS = 3.0  # the leader holds the request for 2 s if there is nothing new

@@ -14,13 +14,13 @@ import stat
 from pathlib import Path
 
 from config import documents
+from config.atomic_files import write_atomically
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
 from coordination.leader.definitions import checks
 from p2p.monitoring.drift.report import FileState
 from p2p.monitoring.drift.values import outline
-from p2p.system.disk import write_atomically
 
 log = logging.getLogger(__name__)
 

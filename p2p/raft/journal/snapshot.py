@@ -22,8 +22,8 @@ from typing import NamedTuple, cast
 
 import apsw
 
+from config.atomic_files import sync
 from p2p.raft.effects import Config, SnapshotMeta
-from p2p.system.disk import sync
 from p2p.system.ids import Index, Term
 
 KEEP = 2

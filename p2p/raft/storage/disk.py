@@ -19,6 +19,7 @@ from typing import Any, cast
 
 import apsw
 
+from config.atomic_files import sync
 from coordination.migrations import journal_store
 from coordination.queue.database import found_no_room
 from p2p.raft.effects import CONFIG, Config, Entry, HardState
@@ -43,7 +44,6 @@ from p2p.raft.storage import (
 )
 from p2p.raft.storage.identity import place_of
 from p2p.raft.storage.verify import verify
-from p2p.system.disk import sync
 from p2p.system.histograms import WRITE_BOUNDS, Histogram
 from p2p.system.ids import ClusterId, Index, NodeId, Term
 

@@ -22,6 +22,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from config.atomic_files import write_atomically
 from p2p.transfer.content import digest_of
 from p2p.transfer.fetching.layout import without_rank
 from p2p.transfer.sending.remembered import usual_place
@@ -84,9 +85,7 @@ class FetchLog:
                 self._file.unlink(missing_ok=True)
                 return
             self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            draft = self._file.with_suffix(f".{os.getpid()}")
-            draft.write_bytes(msgpack.packb([VERSION, list(self.written.values())]))
-            draft.replace(self._file)
+            write_atomically(self._file, msgpack.packb([VERSION, list(self.written.values())]))
             _delete_old_lists(self._file.parent)
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgpack
 
+from config.atomic_files import write_atomically
 from p2p.transfer.content import digest_of
 from p2p.transfer.sending import mapped_files
 
@@ -68,11 +69,9 @@ class RememberedFolder:
         """Errors are ignored."""
         if self._seen == self._known:
             return
-        draft = self._file.with_suffix(f".{os.getpid()}")
         with suppress(OSError):
             self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            draft.write_bytes(msgpack.packb([VERSION, list(self._seen.items())]))
-            draft.replace(self._file)
+            write_atomically(self._file, msgpack.packb([VERSION, list(self._seen.items())]))
             for old in sorted(self._file.parent.iterdir(), key=lambda path: path.stat().st_mtime)[:-KEPT]:
                 old.unlink(missing_ok=True)
 

@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from config.atomic_files import write_atomically
 from p2p.system.tasks import in_thread
 from p2p.worker.reports.small_files import read_end
 
@@ -156,13 +157,8 @@ def may_not_look() -> str:
 def keep(folder: Path, why: str, text: str) -> str:
     """Saves the stacks with a header, replacing earlier ones, and returns that text. Ignores disk errors. Blocks."""
     whole = f"{time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime())}, {why}\n\n{text.strip()}\n"
-    draft = folder / f"{FILE}.new"
     with suppress(OSError):
-        draft.unlink(missing_ok=True)  # a job may have put anything there
-        handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-        with open(handle, "w", encoding="utf-8", errors="replace") as file:  # noqa: PTH123 - a handle
-            file.write(whole)
-        draft.replace(folder / FILE)
+        write_atomically(folder / FILE, whole.encode(errors="replace"), mode=0o600)
     return whole
 
 

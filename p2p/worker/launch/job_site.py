@@ -7,9 +7,9 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from config.atomic_files import write_atomically
 from config.settings import Settings
 from p2p.filestore.storing import job_storage
-from p2p.system.disk import write_atomically
 from p2p.system.job_user import JobUser, UnusableJobUser
 from p2p.worker.confinement.site import ConfinementSite
 from p2p.worker.launch import user_processes

@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from config.atomic_files import write_atomically
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.reads.experiments.curves import ReportedSample, has_too_many, numbers_of
 from p2p.worker.reports.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, SampleWindow, gaps_in
@@ -58,12 +59,8 @@ def _thin_out(file: Path) -> None:
     for sample in samples[1:]:
         if sample.at - kept[-1].at >= least:
             kept.append(sample)
-    draft = file.with_suffix(".new")
     lines = (json.dumps([round(sample.at * 1000), sample.numbers], separators=(",", ":")) for sample in kept)
-    draft.unlink(missing_ok=True)  # the job may have put a link there
-    with draft.open("x", encoding="utf-8") as written:
-        written.writelines(f"{line}\n" for line in lines)
-    draft.replace(file)
+    write_atomically(file, "".join(f"{line}\n" for line in lines).encode())
 
 
 def read(folder: Path, files: ReportFiles | None = None, wanted: SampleWindow | None = None) -> Reported | None:

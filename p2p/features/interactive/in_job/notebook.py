@@ -22,6 +22,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from config.atomic_files import write_atomically
 from p2p.features.interactive.in_job import entry, terminals
 from p2p.runner.linux.processes import initial_environment
 from p2p.system.exit_codes import as_shell
@@ -127,9 +128,7 @@ def _announce(token: str) -> int | None:
         with suppress(OSError, ValueError, http.client.HTTPException):
             port = int(json.loads(file.read_bytes())["port"])
             _kernels(port, token)
-            draft = _folder() / f"{ADDRESS}.new"
-            draft.write_text(json.dumps({"port": port, "token": token}))
-            draft.rename(_folder() / ADDRESS)
+            write_atomically(_folder() / ADDRESS, json.dumps({"port": port, "token": token}).encode())
             return port
     return None
 

@@ -14,10 +14,10 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from config.atomic_files import write_private
 from p2p.deploy.join import ProgressPrinter
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
 from p2p.features.pools.machine import release_cache
-from p2p.system.disk import write_private
 
 DEFAULT_FOLDER = "~/p2p-pool"
 PLAN = "config/plan.json"

@@ -10,10 +10,10 @@ from typing import Any
 import yaml
 
 from config.access import WORKER_PREFIX
+from config.atomic_files import write_private
 from config.fleet_host import LOOPBACK
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
-from p2p.system.disk import write_private
 
 
 def write(folder: Path, plan: JsonObject) -> tuple[LocalHost, socket.socket]:

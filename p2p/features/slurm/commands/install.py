@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import tempfile
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from config.atomic_files import write_atomically
 from coordination.jobs.values.slurm import PROGRAMS
 from p2p.cli.call import CommandResult, Invocation, argument, command
 from p2p.startup.import_path import isolated_command
@@ -61,8 +61,4 @@ def _is_foreign(path: Path) -> bool:
 def _write(path: Path) -> None:
     """Replaces the file atomically, because a script may be running it."""
     line = f'exec {shlex.join([*isolated_command("p2p.p2pctl"), "slurm", path.name])} "$@"\n'
-    with tempfile.TemporaryDirectory(dir=path.parent, prefix=".") as scratch:
-        new = Path(scratch, path.name)
-        new.write_bytes(HEADER + os.fsencode(line))
-        new.chmod(0o755)
-        new.replace(path)
+    write_atomically(path, HEADER + os.fsencode(line), mode=0o755)

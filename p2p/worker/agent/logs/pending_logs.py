@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.system.disk import write_atomically
+from config.atomic_files import write_atomically
 from p2p.worker.attempt.local_job import Key
 
 log = logging.getLogger(__name__)

@@ -89,8 +89,7 @@ async def test_endless_output_is_truncated_without_hanging(tmp_path: Path, monke
 def test_symlink_in_place_of_the_stack_file_is_not_followed(tmp_path: Path) -> None:
     precious = tmp_path / "precious"
     precious.write_text("weights")
-    for name in (python_stack.FILE, f"{python_stack.FILE}.new"):
-        (tmp_path / name).symlink_to(precious)
+    (tmp_path / python_stack.FILE).symlink_to(precious)
     assert python_stack.kept(tmp_path) == ""
     whole = python_stack.keep(tmp_path, "a test", "train (train.py:7)")
     assert python_stack.kept(tmp_path) == whole
