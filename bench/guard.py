@@ -7,8 +7,8 @@ release and this build then take turns at the same work, so that other load on t
 The ratio of the medians must be at least `NOISE_MARGIN`, less the measure's allowance. A measure that fails is
 repeated, up to `TRIES` times in all, because noise passes and a slow build stays slow.
 
-The array with files (`bench.file_jobs`) is compared by CPU time. Releases up to 0.4.0 were far slower at it, so this
-build must also keep its gain over that release.
+The array with files (`bench.file_jobs`) is compared by CPU time. This build must also keep its gain over
+`ARRAY_BASE`, the last release that was far slower at it.
 
 The cost of authentication is measured the same way: this build with tokens against itself without. It leaves
 confinement off, which `bench.confinement` measures.
@@ -96,7 +96,7 @@ class Measure(NamedTuple):
         return NOISE_MARGIN * (1 - self.allowed_fraction)
 
 
-# The allowances are what 0.3.0 lost (docs/internals/benchmarks.md). Do not raise them for a later release's losses.
+# docs/internals/benchmarks.md gives the reasons for the allowances. Do not raise them for new losses.
 # Starts come first: ext4 creates files slowly for a while after thousands were deleted.
 MEASURES = {
     "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_fraction=0.27),

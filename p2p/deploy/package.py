@@ -1,6 +1,6 @@
 """The package to install on hosts: the one named by ``--package``, or else the running ``p2pctl``.
 
-A release is named by version and content hash, such as ``0.1.0-1f2e3d4c5b``, so a host that has it is skipped. An exact
+A release is named by version and content hash, such as ``1.2.3-1f2e3d4c5b``, so a host that has it is skipped. An exact
 requirement is named by its version alone, and each host fetches it. That needs a private index, so no message suggests
 it.
 

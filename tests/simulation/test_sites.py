@@ -112,7 +112,7 @@ def test_far_leader_stays(obstacle: str) -> None:
         sites.nodes["n3"].priority = 1
     if obstacle == "spot":
         sites.spot = frozenset(sites.nodes[name].voter for name in ("n1", "n2"))
-    if obstacle == "unknown":  # older releases report nothing
+    if obstacle == "unknown":  # the other nodes have reported nothing
         sites.belief = lambda observer, a, b: 0.2 if "n3" in (a, b) else None
     sites.start(Timers(preempt_steady=math.inf) if obstacle == "preempt" else None)
     round_trips = {"small ratio": (0.13, 0.25, 0.25), "small gain": (0.001, 0.04, 0.04)}

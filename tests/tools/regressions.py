@@ -1,7 +1,7 @@
 """Fixed bugs that can be injected again, to check that the test suite still detects them.
 
 The list has only faults that break a promise: no work is lost or duplicated, results are right, stored data is durable,
-consensus is safe, access is controlled, earlier releases keep working, and a fleet continues without an operator. Every
+consensus is safe, access is controlled, stored data opens, and a fleet continues without an operator. Every
 entry must be repaired when its source text changes, so a fault of wording, display, convenience or speed gets a test
 but no entry.
 
@@ -511,7 +511,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/origins.py",
         ".fetchall() if attempt else ():",
         ".fetchall() if False else ():",
-        "tests/unit/coordination/leader/placing/test_untrusted_code.py::test_attempts_that_were_claimed_while_a_voter_was_older_count_too",
+        "tests/unit/coordination/leader/placing/test_untrusted_code.py::test_attempts_that_were_claimed_without_origins_count_too",
     ),
     "the rerun of a rerun of a member's job is unconfined": Fault(
         "48073c29",
@@ -584,13 +584,6 @@ FAULTS: dict[str, Fault] = {
         "holds = has_released and min(left) < -ROUNDING",
         "holds = False",
         "tests/unit/p2p/worker/agent/test_exits.py::test_attempts_beyond_one_full_node_keep_their_resources_until_an_earlier_one_is_safe",
-    ),
-    "no copy reaches an older node": Fault(
-        "fd741f98",
-        "p2p/filestore/node_files.py",
-        "error.status == 422 and",
-        "error.status == 400 and",
-        "tests/unit/p2p/filestore/test_priorities.py::test_older_release_is_asked_without_a_priority",
     ),
     "a download takes over a job's file": Fault(
         "f19e9349",
@@ -947,8 +940,8 @@ FAULTS: dict[str, Fault] = {
     "invalid warnings of an untrusted node reach the journal": Fault(
         "ce4bc883",
         "coordination/leader/failure_signs.py",
-        "_checked(done.details) or _parsed(done)",
-        "done.details or _parsed(done)",
+        "_checked(done.details) or _plain_details(done)",
+        "done.details or _plain_details(done)",
         "tests/unit/p2p/api/routes/test_untrusted_calls.py::test_result_with_invalid_details_is_recorded_from_its_text",
     ),
     # Confinement
@@ -1191,12 +1184,12 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/filestore/test_packs.py::test_copies_that_a_power_cut_has_damaged_reach_no_job",
     ),
-    "a partial file of an older release gets the name of an object": Fault(
+    "a stored partial file gets the name of an object": Fault(
         "0915311a",
         "p2p/transfer/incoming.py",
         "[id for id in gone if id not in begun], begun)",
         "gone, begun)",
-        "tests/unit/p2p/filestore/test_packs.py::test_arrival_that_an_older_release_began_is_resumed",
+        "tests/unit/p2p/filestore/test_packs.py::test_arrival_with_a_file_for_each_object_is_resumed",
     ),
     "two jobs that save the same weights at the same time lose them": Fault(
         "65570d3",
@@ -1499,8 +1492,8 @@ FAULTS: dict[str, Fault] = {
     "a healthy job is killed because its node was briefly unreachable": Fault(
         "0efac96",
         "coordination/leader/attempts.py",
-        "if not attempts or (level := leader.level()) < 2:",
-        "if True:",
+        "if not attempts:\n            return set()",
+        "if True:\n            return set()",
         "tests/unit/coordination/leader/placing/test_absent_nodes.py::test_job_resumes_if_its_node_returns_in_time",
     ),
     "a day of training restarts after half a minute of silence": Fault(
@@ -1744,7 +1737,7 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/config/test_settings.py::test_heartbeat_interval_longer_than_the_lease_is_rejected",
     ),
-    # Programs of earlier releases
+    # Programs that follow the manual
     "a generated client cannot submit jobs": Fault(
         "2745e39c",
         "coordination/jobs/compound_fields.py",

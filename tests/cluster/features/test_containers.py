@@ -82,9 +82,8 @@ class Site(NamedTuple):
         return job
 
     def p2pctl(self, *words: object, **more: Any) -> Any:
-        call = (
-            p2pctl if words[:2] in (("jobs", "exec"), ("jobs", "shell")) else inside.p2pctl
-        )  # these two handle signals
+        handles_signals = words[:2] in (("jobs", "exec"), ("jobs", "shell"))
+        call = p2pctl if handles_signals else inside.p2pctl
         return call(*words, via=self.node, **self.login, **more)
 
     @property

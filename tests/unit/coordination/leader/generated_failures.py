@@ -54,10 +54,10 @@ CACHE_MISS = Ending("n1", "exit", 1, "a miss", False, True, "nothing", False, 0,
 
 
 def job_fields(rng: random.Random) -> dict[str, Any]:
-    kind = rng.choice(["run", "run", "run", "submit", "submit", "service", "interactive", "sbatch", "earlier release"])
+    kind = rng.choice(["run", "run", "run", "submit", "submit", "service", "interactive", "sbatch", "stored"])
     given = [name for name in ("max_attempts", "retry_backoff_seconds") if rng.random() < 0.2]
     spec: dict[str, Any] = {"command": [rng.choice(["train", "train", "p2p-call"])], "restart_crashes": kind == "run"}
-    if kind != "earlier release":
+    if kind != "stored":
         spec["given"] = ["max_attempts"] if kind == "interactive" else given
     if rng.random() < 0.2:
         spec["cuda_devices"] = rng.choice(["index", "uuid"])

@@ -75,7 +75,7 @@ def test_rejected_submit_creates_no_job_later(queue: Queue) -> None:
 
 
 def test_rejection_of_an_entry_without_a_request_id_is_not_recorded(queue: Queue) -> None:
-    """Voters of an earlier build must hold the same rows."""
+    """A stored entry must give the rows that it has always given."""
     assert isinstance(queue.retry("a", key="k"), Refused)
     assert keys(queue) == set()
     queue.cancel("a")

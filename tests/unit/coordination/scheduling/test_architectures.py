@@ -49,7 +49,7 @@ def test_unknown_architecture_is_answered_with_the_known_ones():
     [
         pytest.param("1a4 2a6 3a6", "require", "2a6 3a6", id="the best node has no partner"),
         pytest.param("1a4 2a6 3a6", "ignore", "2a6 3a6", id="without routes"),
-        pytest.param("1a4 2a6 3a0", "require", "1a4 3a0", id="an earlier release"),
+        pytest.param("1a4 2a6 3a0", "require", "1a4 3a0", id="unknown architecture"),
         pytest.param("1a4 2a6", "require", "1a4 2a6", id="no architecture has enough"),
         pytest.param("1a4 2a6 3b6", "require", "1a4 2a6", id="equal nodes are apart"),
         pytest.param("1a4 2b4 3a6 4a6", "require", "3a6 4a6", id="only one architecture connects"),

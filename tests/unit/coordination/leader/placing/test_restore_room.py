@@ -119,7 +119,7 @@ async def test_a_cancelled_job_leaves_no_lane(leader: Leader) -> None:
     assert leader.dispatcher.rounds.planner.lanes == {}
 
 
-@pytest.mark.parametrize(("room", "held"), [(None, ()), (0, ROOTS[:1])], ids=["older worker", "holder"])
+@pytest.mark.parametrize(("room", "held"), [(None, ()), (0, ROOTS[:1])], ids=["unknown room", "holder"])
 async def test_a_node_needs_no_room_for_what_it_holds(leader: Leader, room: int | None, held: tuple[str, ...]) -> None:
     job = await leader.interrupted()
     leader.holds("n1", *held)

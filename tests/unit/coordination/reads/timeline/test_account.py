@@ -38,7 +38,7 @@ class Story(LeaderWithWorkers):
         return self.zero + round(seconds * 1000) + AHEAD_MS[node]
 
     async def start(self, node: str, claimed: float, working: float | None = None, **facts: Any) -> None:
-        """The process starts a second after the claim. Without `working`, the worker is of an older release."""
+        """The process starts a second after the claim. Without `working`, the worker sends no note."""
         await self.at(claimed)
         self.node = node
         self.give("j", node)
