@@ -1771,7 +1771,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/client/warm/backlog.py",
         "call.assign(job)",
         "call.job = job",
-        "tests/cluster/client/test_released_programs.py::test_job_of_an_executors_future_has_the_calls_result",
+        "tests/cluster/client/test_documented_programs.py::test_job_of_an_executors_future_has_the_calls_result",
     ),
     # Resuming, and p2pctl run
     "a job that started over has no warning": Fault(
