@@ -47,7 +47,7 @@ def _replacement(path: Path, mode: int | None) -> Iterator[BinaryIO]:
     draft = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
     with open(draft, "xb", opener=lambda name, flags: os.open(name, flags, mode or 0o666)) as file:
         try:
-            if mode is not None and sys.platform != "win32":
+            if mode is not None and hasattr(os, "fchmod"):  # Windows lacks it
                 os.fchmod(file.fileno(), mode)  # whatever the umask
             yield file
             file.close()

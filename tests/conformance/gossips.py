@@ -13,6 +13,7 @@ from typing import Any
 import msgpack
 from aiohttp import web
 
+from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.member import MalformedMessage, State
 from p2p.cluster.transport.gossip import Gossip, GossipBusy, GossipStopped
@@ -21,6 +22,7 @@ from tests.support.patience import HUNG
 from tests.support.ports import free_port
 from tests.support.servers.serving import Served
 
+CURRENT = {"entries": LEVEL}  # peers reject a member that announces no recent release
 # The default timings, five times as fast. A dead node is detected in about a second.
 FAST = MembershipConfig(
     probe_interval_seconds=0.2,
@@ -111,6 +113,7 @@ class Cluster:
     ) -> Peer:
         port = port or free_port()
         options.setdefault("figures", FAST)
+        options.setdefault("meta", CURRENT)
         options.setdefault("disk", DiskId(f"disk-{name}"))
         gossip = Gossip(
             NodeId(name),

@@ -18,7 +18,7 @@ from p2p.cluster.transport.gossip import Gossip, GossipStopped
 from p2p.cluster.transport.gossip_http import ExchangeFailed
 from p2p.cluster.transport.gossip_join import JoinRefused, NotJoined
 from p2p.system.ids import ClusterId, DiskId, NodeId
-from tests.conformance.gossips import FAST, Cluster, Peer
+from tests.conformance.gossips import CURRENT, FAST, Cluster, Peer
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
 from tests.support.servers.serving import Served
@@ -109,8 +109,8 @@ async def test_a_new_leader_is_known_everywhere(cluster: Cluster) -> None:
 async def test_meta_and_capabilities_reach_all_nodes(cluster: Cluster) -> None:
     peers = await five(cluster)
     cluster.peers["n2"].description = {"cpus": 64}
-    cluster.peers["n2"].gossip.set_meta({"role": "worker", "caps": 1})
-    cluster.peers["n5"].gossip.set_meta({"caps": "a"})
+    cluster.peers["n2"].gossip.set_meta(CURRENT | {"role": "worker", "caps": 1})
+    cluster.peers["n5"].gossip.set_meta(CURRENT | {"caps": "a"})
     reader = cluster.peers["n3"]
     await cluster.until(lambda: len(reader.gossip._capabilities.known) == 2)
     assert reader.gossip.capabilities_of(NodeId("n2")) == {"cpus": 64}
@@ -364,7 +364,7 @@ async def test_core_assertion_failure_stops_gossip_and_calls_on_broken(cluster: 
     assert first.gossip._core is not None
     first.gossip._core._now = float("inf")
     with pytest.raises(AssertionError):
-        first.gossip.set_meta({"a": 1})
+        first.gossip.set_meta(CURRENT | {"a": 1})
     assert len(told) == 1
     with pytest.raises(GossipStopped):
         await first.gossip.handle(b"")

@@ -342,7 +342,7 @@ def back_up(f: Fleet) -> Steps:
     backup = f.here.home / "p2p-backup"
     f.wipe(*VOTERS)
     box = f["box-3"]
-    box.shell(f"python -m p2p restore {backup} --data-dir data/box-3")
+    box.shell(f"python -m p2p cluster restore {backup} --data-dir data/box-3")
     box.launch()
     wait_until(box.ready)
     assert {j["id"] for j in box.ask("/jobs?state=pending")["jobs"]} >= jobs

@@ -53,8 +53,8 @@ def test_help_is_printed_to_a_pipe() -> None:
 @pytest.mark.system
 def test_help_is_rendered_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    for name in COMMANDS:
-        code = main([name, "--help-all" if name in ("run", "submit") else "--help"])
+    for name, place in COMMANDS.items():
+        code = main([*place.spelling(name).split(), "--help-all" if name in ("run", "submit") else "--help"])
         told = capsys.readouterr()
         assert (code, told.err) == (0, ""), name
         assert "╭" in told.out, (name, "rich draws it")

@@ -117,7 +117,7 @@ def healthy_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProce
 def test_terminal_output_fits_ends_with_problems_and_restores_the_cursor(healthy_node: NodeProcess) -> None:
     job = healthy_node.submit(command=["true"], requires={"gpus": 64})
     wait_until(lambda: "even when idle" in healthy_node.job(job).get("why_pending", ""))
-    command = [sys.executable, "-m", "p2p", "doctor", "--url", healthy_node.url]
+    command = [sys.executable, "-m", "p2p", "cluster", "doctor", "--url", healthy_node.url]
     with OnTerminal(command, width=80, height=24, cwd=ROOT, env=dict(os.environ)) as seen:
         assert seen.end() == WRONG
         assert re.search("checking|querying", seen.raw), "a short step may not be shown"

@@ -29,9 +29,9 @@ def test_admin_sees_a_fault_that_only_confined_jobs_have(tmp_path: Path, monkeyp
         return json.loads(p2pctl("--json", "cluster", *words, via=node, P2P_TOKEN=TOKEN).out)
 
     with node:
-        if obstacle := wait_until(lambda: run("cluster", "confinement")["nodes"])[0]["cannot_confine"]:
+        if obstacle := wait_until(lambda: run("confinement")["nodes"])[0]["cannot_confine"]:
             lack(obstacle)
-        (finding,) = run("cluster", "doctor", "--gpus")["findings"]
+        (finding,) = run("doctor", "--gpus")["findings"]
         assert "members' jobs are affected, because in a confined job cuInit failed" in finding["says"]
         assert len(device.read_text().split()) == 3  # the node's own call, and those of two unconfined jobs
-        assert "FAKE_CUDA_DEVICE" in run("cluster", "confinement")["withheld_variables"]["nodes"]["n1"]
+        assert "FAKE_CUDA_DEVICE" in run("confinement")["withheld_variables"]["nodes"]["n1"]

@@ -516,12 +516,14 @@ def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
     then = p2pctl("submit", "--gpus", 64, "--depends-on", prefix, "--", "true", via=idle_node).id
     assert idle_node.job(then)["depends_on"] == [ids[0]]
 
-    for order in ("job", "why", "logs", "cancel", "retry", "release", "wait"):
-        p2pctl(order, same, via=idle_node).refused(
+    for order in ("job", "why", "logs", "cancel", "retry", "jobs release", "wait"):
+        p2pctl(*order.split(), same, via=idle_node).refused(
             REFUSED, f"'{same}' is a prefix of", f"{ids[1]} (pending 'one')", "give a longer prefix"
         )
-        p2pctl(order, f"{same}zzz", via=idle_node).refused(REFUSED, f"there is no job '{same}zzz'", "p2pctl jobs")
-        p2pctl(order, "", via=idle_node).refused(USAGE, "ID: '' is not a job id")
+        p2pctl(*order.split(), f"{same}zzz", via=idle_node).refused(
+            REFUSED, f"there is no job '{same}zzz'", "p2pctl jobs"
+        )
+        p2pctl(*order.split(), "", via=idle_node).refused(USAGE, "ID: '' is not a job id")
     p2pctl("cancel", ids[0], same, via=idle_node).refused(REFUSED, "is a prefix of")
     p2pctl("cancel", ids[0], "", via=idle_node).refused(USAGE)
     p2pctl("submit", "--depends-on", same, "--", "true", via=idle_node).refused(REFUSED, "--depends-on: ", ids[0])

@@ -58,7 +58,7 @@ def test_failed_jobs_are_retried_or_purged(start_node: Callable[..., NodeProcess
     assert p2pctl("jobs", "purge-failed", "--max-age", -1, via=node).code == REFUSED
 
 
-def test_clear_prompts_for_confirmation(start_node: Callable[..., NodeProcess]) -> None:
+def test_cancelling_the_queue_prompts_for_confirmation(start_node: Callable[..., NodeProcess]) -> None:
     node = start_node("--no-populate", "--no-worker")
     for _ in range(2):
         p2pctl("submit", "--", "true", via=node)
@@ -66,7 +66,7 @@ def test_clear_prompts_for_confirmation(start_node: Callable[..., NodeProcess]) 
 import os, pty, sys
 pid, terminal = pty.fork()
 if not pid:
-    os.execv(sys.executable, [sys.executable, "-m", "p2p", "clear"])
+    os.execv(sys.executable, [sys.executable, "-m", "p2p", "cancel", "--queued"])
 said = b""
 while b"[y/N]" not in said:
     said += os.read(terminal, 1000)
@@ -243,7 +243,7 @@ def test_tab_completion_in_a_real_shell(idle_node: NodeProcess, tmp_path: Path, 
     with OnTerminal(shell.split(), cwd=tmp_path, env=env) as seen:
         seen.press(f'eval "$(p2pctl cluster completion {shell.split()[0]})"; echo "lo""aded"\r')
         wait_until(lambda: "loaded" in seen.raw)
-        seen.press("p2pctl uncor\t")
+        seen.press("p2pctl nodes uncor\t")
         wait_until(lambda: "don" in seen.raw.rpartition("uncor")[2])
         seen.press("n\t")
         wait_until(lambda: "1" in seen.raw.rpartition("n")[2])

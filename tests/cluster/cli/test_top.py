@@ -38,7 +38,7 @@ def top() -> Iterator[Top]:
     started: list[OnTerminal] = []
 
     def start(url: str, *flags: str, width: int = 120, height: int = 30) -> OnTerminal:
-        command = [sys.executable, "-m", "p2p", "top", "--url", url, "--interval", "0.3", *flags]
+        command = [sys.executable, "-m", "p2p", "cluster", "top", "--url", url, "--interval", "0.3", *flags]
         started.append(OnTerminal(command, width=width, height=height, cwd=ROOT, env=environment()))
         return started[-1]
 

@@ -99,8 +99,8 @@ def test_every_command_loads_or_reports_that_it_needs_linux(laptop: Laptop) -> N
     from p2p.cli.app import COMMANDS
 
     unavailable = ["node", *(["fleet"] if laptop.platform == "win32" else []), "restore", "recover"]
-    done = laptop.p2pctl(*([name, "--help"] for name in COMMANDS), exit_code=1)
-    assert [line.split()[1] for line in done.stderr.splitlines()] == unavailable
+    done = laptop.p2pctl(*([*place.spelling(name).split(), "--help"] for name, place in COMMANDS.items()), exit_code=1)
+    assert [line.partition(" needs ")[0].split()[-1] for line in done.stderr.splitlines()] == unavailable
     assert done.stderr.splitlines()[0].startswith("p2pctl: node needs Linux; ")
 
 
@@ -108,7 +108,7 @@ def test_cluster_is_inspected(laptop: Laptop) -> None:
     laptop.p2pctl(
         ["status"], ["nodes"], ["jobs"], ["jobs", "stats"], ["cluster", "events"], ["squeue"], ["cluster", "top"]
     )
-    doctor = "from p2p.cli.main import main; main(['doctor', '--json'])"
+    doctor = "from p2p.cli.main import main; main(['cluster', 'doctor', '--json'])"
     checks = {finding["check"] for finding in json.loads(laptop.python(doctor).stdout)["findings"]}
     assert "port" in checks and "doctor" not in checks
 

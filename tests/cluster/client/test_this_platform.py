@@ -33,7 +33,7 @@ def p2pctl(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_every_command_loads_or_names_the_system_that_it_needs(capsys: pytest.CaptureFixture[str]) -> None:
-    unavailable = [name for name in COMMANDS if main([name, "--help"])]
+    unavailable = [name for name, place in COMMANDS.items() if main([*place.spelling(name).split(), "--help"])]
     needs_linux = [] if portable.LINUX else ["node", "restore", "recover"]
     assert sorted(unavailable) == sorted(needs_linux + ["fleet"] * portable.WINDOWS)
     assert capsys.readouterr().err.count(" needs Linux") == len(unavailable)

@@ -187,7 +187,7 @@ def test_exec_gets_the_activation_and_a_stop_sends_the_signal_of_the_image(site:
         image_mode="docker",
         grace_seconds=2,
     )
-    assert site.p2pctl("exec", job, "--", "sh", "-c", 'echo "$ACTIVE $(pwd -P)"').out == "cuda /workspace\n"
+    assert site.p2pctl("jobs", "exec", job, "--", "sh", "-c", 'echo "$ACTIVE $(pwd -P)"').out == "cuda /workspace\n"
     site.p2pctl("cancel", job)
     wait_until(lambda: not site.engine.containers())
     assert log_of(site.node, job).split()[-2:] == ["ready", "INT"]
@@ -196,7 +196,7 @@ def test_exec_gets_the_activation_and_a_stop_sends_the_signal_of_the_image(site:
 @campaign
 def test_commands_of_the_node_work_with_an_entry_point(site: Site, publish: Publish, tmp_path: Path) -> None:
     """The entry point activates an environment, and then starts a program. torchrun is a stand-in."""
-    said = site.p2pctl("shell", "--image", publish("gosu"), "--image-mode", "docker", stdin="ls; exit 3\n")
+    said = site.p2pctl("jobs", "shell", "--image", publish("gosu"), "--image-mode", "docker", stdin="ls; exit 3\n")
     assert (said.code, "train.sh" in said.out) == (3, True), said.err
     with pytest.MonkeyPatch.context() as patch:
         for name, value in site.login.items():

@@ -104,6 +104,7 @@ def _learning_fleet(revision: int) -> dict[str, Any]:
 
 
 def _plain_fleet(revision: int) -> dict[str, Any]:
-    """Its outputs have no name and no `keep`, and nobody fetches them."""
+    """Its outputs have no name and no `keep`, and nobody fetches them. `apply` accepts that only with a `total`."""
     players = GUIDE.kinds["selfplay"].as_yaml(revision) | {"requires": {"gpus": 1}}
+    players["populate"] |= {"total": 1_000_000_000}
     return {"kinds": {"selfplay": {key: players[key] for key in players if key not in ("inputs", "publish", "keep")}}}

@@ -155,7 +155,7 @@ def test_every_mentioned_command_exists() -> None:
     from p2p.cli.app import app
 
     top: Any = get_command(app)
-    for name in PAGES:
+    for name in MANUAL:
         for said in re.findall(r"`(?:scripts/)?p2pctl ([^`]+)`", Page(name).text):
             assert not (wrong := _wrong(top, shlex.split(said))), f"{name}: p2pctl {said}: there is no {wrong}"
 

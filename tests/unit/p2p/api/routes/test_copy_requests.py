@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-from types import SimpleNamespace
 
 import pytest
 
 from coordination.errors import Refused
-from coordination.queue.commands import LEVEL, PUSHED_TREES
-from p2p.api.routes.files import trees
 from p2p.filestore import node_files
 from p2p.filestore.copying import bundles, pushes
 from p2p.transfer import listing, stripes
@@ -35,7 +32,6 @@ class Pair:
         self._folder = folder
         for box, other in ((nodes.a, nodes.b), (nodes.b, nodes.a)):
             box.cluster.ways[other.name] = (other.address, ())
-            box.cluster.meta["entries"] = LEVEL
             box.cluster.network.observe_round_trip(other.name, 0.2)
             box.cluster.ways[box.name] = (box.address, ())
             box.files.leader.holders = self._holders
@@ -70,15 +66,10 @@ async def pair(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("level", "size_bytes", "requests", "connections"),
-    [
-        (LEVEL, 1_000, ["bundle"], 1),
-        (PUSHED_TREES - 1, 1_000, ["hold", "tree"], 2),
-        (LEVEL, bundles.SMALL_BYTES, ["holders", "hold", "tree", "parts"], 2),
-    ],
+    ("size_bytes", "requests", "connections"),
+    [(1_000, ["bundle"], 1), (bundles.SMALL_BYTES, ["holders", "hold", "tree", "parts"], 2)],
 )
-async def test_copies_share_one_connection_in_each_direction(pair, level, size_bytes, requests, connections):
-    pair.nodes.a.cluster.gossip.member = lambda node: SimpleNamespace(meta={"entries": level})
+async def test_copies_share_one_connection_in_each_direction(pair, size_bytes, requests, connections):
     pair.target.network.rate_from = lambda source: 1e8
     for _ in range(3):
         assert (await pair.source.replicate(pair.new_tree(size_bytes), of=[("job", 1)])).nodes == ["a", "b"]
@@ -134,14 +125,6 @@ async def test_far_source_sends_in_stripes_unless_it_is_known_to_be_fast(pair, t
     await pair.target.ensure(folder.tree.root)
     assert pair.requests.count("parts") == requests
     assert pair.target.store.verify(folder.tree.root)
-
-
-async def test_source_of_an_older_release_sends_without_stripes(pair, monkeypatch):
-    check_query = trees.check_query
-    monkeypatch.setattr(trees, "check_query", lambda request, *names: check_query(request, *set(names) - {"offset"}))
-    root = pair.new_tree(5_000_000)
-    await pair.target.ensure(root)
-    assert pair.target.store.verify(root)
 
 
 async def test_corrupt_content_of_a_small_tree_is_requested_again(pair, monkeypatch):
