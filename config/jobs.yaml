@@ -27,7 +27,7 @@ kinds:
     timeout_seconds: 7200
     requires: {cpus: 1, memory_mb: 256}
     prefer: gpus                  # GPU nodes first, if there are any
-    populate: {pending: 12, seed_param: seed}    # raise `pending` if the cluster has more cores
+    populate: {pending: 12, seed_param: seed, vary: {game: [hex5]}}    # raise `pending` if the cluster has more cores
 
   training:
     description: train the network on the newest games, preferably on a high-memory node
@@ -43,7 +43,7 @@ kinds:
     prefer: memory                # the nodes with the most memory first
     grace_seconds: 120            # time to write a checkpoint after SIGTERM
     preemptible: false            # preemption would lose hours of work
-    populate: {after: {"{game}-games": 2}, seed_param: seed}
+    populate: {after: {"{game}-games": 2}, seed_param: seed, vary: {game: [hex5]}}
 
   evaluation:
     description: a gauntlet that promotes the newest network if it beats the best
@@ -59,7 +59,7 @@ kinds:
     priority: 85
     timeout_seconds: 3600
     requires: {cpus: 1, memory_mb: 256}
-    populate: {after: {"{game}-network": 1}, seed_param: seed}
+    populate: {after: {"{game}-network": 1}, seed_param: seed, vary: {game: [hex5]}}
 
   tournament:
     description: rate the best network against earlier ones; the untrained network has 0 Elo
@@ -73,7 +73,7 @@ kinds:
     priority: 80
     timeout_seconds: 3600
     requires: {cpus: 1, memory_mb: 256}
-    populate: {after: {"{game}-best": 1}, seed_param: seed}
+    populate: {after: {"{game}-best": 1}, seed_param: seed, vary: {game: [hex5]}}
 
   command:
     description: any command line

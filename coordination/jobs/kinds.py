@@ -121,6 +121,11 @@ class Kind(_JobDefaults):  # type: ignore[misc]  # the base class is created at 
     def runs_example(self) -> bool:
         return self.working_dir is None and (self.command or [])[: len(EXAMPLE)] == EXAMPLE
 
+    @property
+    def has_varied_example(self) -> bool:
+        """Whether all of the example's series have params in their keys."""
+        return self.runs_example and self.populate is not None and bool(self.populate.vary)
+
     def lends_only_defaults(self, job: Mapping[str, Any]) -> bool:
         """Whether this kind runs the example, and the job, which may be unvalidated, has its own command or that of an
         image. Such a job has nothing to do with the example's loop."""

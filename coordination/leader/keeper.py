@@ -103,6 +103,8 @@ def _plan(kinds: Kinds, now_ms: int, reader: QueueReader) -> _Plan:
     keeps = {name: kind.keep for name, kind in kinds.by_name.items() if kind.keep is not None}
     for name, keep in keeps.items():
         for key in reader.series.keys(name):
+            if key == name and kinds.by_name[name].has_varied_example:
+                continue  # users' own recurring jobs, from when the kind was only a template
             surplus = reader.series.surplus(key, keep, used)
             if surplus.versions or surplus.jobs:
                 of_series = tuple((files, used[files]) for files in surplus.names if files in used)

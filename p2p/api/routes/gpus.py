@@ -86,7 +86,7 @@ def _left_out(node_context: Context, *, here: bool) -> dict[str, str]:
 
 
 def _rows(_: str, body: dict[str, Any]) -> list[LocalGpu]:
-    return [cast(LocalGpu, {"occupants": [], **row, "state": str(row["state"])}) for row in body["gpus"]]
+    return [cast(LocalGpu, {**row, "state": str(row["state"])}) for row in body["gpus"]]
 
 
 def nodes_with_gpus(node_context: Context) -> tuple[dict[str, list[GpuRecord]], list[str]]:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from config import secret_names, submitter
+from config.atomic_files import write_atomically
 from config.settings import WorkerSettings
 from coordination.jobs import provenance
 from coordination.jobs.values import resume_arguments, start_paths
@@ -234,7 +235,7 @@ def _gang_environment(gang: Gang | None) -> dict[str, str]:
         "WORLD_SIZE": str(len(gang["members"])),
         "P2P_GANG_NODES": ",".join(gang["members"]),
         "P2P_GANG_ADDRESSES": ",".join(map(str, gang["addresses"])),
-        "P2P_GANG_KEY": gang.get("key", ""),  # for `p2p.features.engines.credentials`
+        "P2P_GANG_KEY": gang["key"],  # for `p2p.features.engines.credentials`
     }
 
 
@@ -256,16 +257,14 @@ def write_input_files(jobs: list[LocalJob]) -> None:
             _write_input(job, CHECKPOINT_FILE, json.dumps(spec.checkpoint))
 
 
-def _write_input(job: LocalJob, name: str, text: str, mode: int = 0o666) -> None:
+def _write_input(job: LocalJob, name: str, text: str, mode: int | None = None) -> None:
     try:
         job.make_folder()
-        path, draft = job.folder / name, job.folder / f"{name}.new"
+        path = job.folder / name
         with acting(job.user):
             if path.exists():
                 return  # this attempt was started before, and may have written its own file since
-            draft.touch(mode)
-            draft.write_text(text, encoding="utf-8", newline="")
-            draft.rename(path)
+            write_atomically(path, text.encode(), mode=mode)
     except OSError as error:
         log.warning("cannot write the %s of %s to its folder: %s", name, job.id, error)
 

@@ -256,6 +256,12 @@ def test_log_is_followed_from_before_the_job_starts_until_it_exits(capped: NodeP
     stream.close()
 
 
+def test_run_of_an_array_that_is_still_to_come_has_an_empty_log(capped: NodeProcess) -> None:
+    array = capped.submit(command=["true"], array="0-2%1", requires={"gpus": 64})
+    assert capped.request("GET", f"/jobs/{array}.2/logs") == (200, "")
+    capped.request("POST", f"/jobs/{array}/cancel")
+
+
 def test_follower_disconnects_are_harmless_and_cancel_closes_the_stream(capped: NodeProcess, gate: Path) -> None:
     job = shell(capped, f"echo one; {until(gate)}", grace_seconds=0)
     capped.wait_for(job, "running")

@@ -73,8 +73,7 @@ def _roots_of(request: web.Request) -> list[str]:
 async def begin(request: web.Request) -> web.Response:
     """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks. With
     ``"copying": true``, the node is still taking parts from its other files, and the client may repeat the request.
-    ``"keeps": true`` means that the request with the parts accepts ?copies=. ?data_bytes= is the size of the tree
-    without its holes, and ``"sparse": true`` then means that it accepts ?sparse=."""
+    ?data_bytes= is the size of the tree without its holes."""
     check_query(request, "data_bytes")
     files, data_bytes = context(request).files, data_bytes_of(request)
     root, tree = await read_new_tree(request)
@@ -86,7 +85,7 @@ async def begin(request: web.Request) -> web.Response:
         arrival.data_bytes = arrival.data_bytes if data_bytes is None else data_bytes
         is_ready = await files.run(files.expect, arrival)
     progress = await _progress(request, arrival)
-    if progress["missing"]:
+    if progress["missing"]:  # clients of 0.6.0 send ?copies= and ?sparse= only after these two flags
         progress["keeps"] = True
     if data_bytes is not None:
         progress["sparse"] = True

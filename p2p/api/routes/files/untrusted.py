@@ -61,7 +61,7 @@ async def begin(request: web.Request) -> web.Response:
         is_ready = deposit.arrival is None or await files.run(files.expect, deposit.arrival, proofs)
     files.deposits.open(node, tree.root, deposit)
     progress = {"missing": await files.run(lambda: ranges(deposit.missing())), "copying": not is_ready}
-    return answer(request, progress if data_bytes is None else {**progress, "sparse": True})
+    return answer(request, progress if data_bytes is None else {**progress, "sparse": True})  # 0.6.0 reads that flag
 
 
 def _deposit_of(request: web.Request) -> Deposit:

@@ -184,7 +184,7 @@ async def logs(request: web.Request) -> web.StreamResponse:
         job = await find_job(node_context, job_id)
         if "counts" in job:
             raise Refused(409, f"{job_id} is an array; request a run's log: /jobs/{job_id}.INDEX/logs", field="id")
-        if not job["folder"]:
+        if not job.get("folder", True):  # a run that is still to come lacks the field
             raise Refused(404, f"job {job['id']} has no logs: it was submitted without a folder", field="id")
         if job.get("files_deleted", {}).get("logs"):
             why = deleted_files.describe(job["files_deleted"])

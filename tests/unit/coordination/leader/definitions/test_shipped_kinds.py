@@ -8,6 +8,7 @@ from config.settings import ROOT
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.leader.definitions.flows import flow_of_job
+from coordination.leader.keeper import SeriesKeeper
 from coordination.leader.monitoring import recurring_facts, recurring_work
 from coordination.leader.submitting.submission import Submission
 
@@ -65,7 +66,7 @@ async def test_renamed_kinds_continue_from_the_published_versions(fleet):
     await fleet.elect(SHIPPED, totals={"selfplay": 0})
     assert await fleet.turn() == 1
     queued, renamed = fleet.finish_all()
-    assert (queued["series"]["key"], renamed["series"]["key"]) == ("hex5-training", "training")
+    assert (queued["series"]["key"], renamed["series"]["key"]) == ("hex5-training game=hex5", "training game=hex5")
     assert (queued["inputs"], queued["publish"]) == (renamed["inputs"], renamed["publish"])
 
 
@@ -82,6 +83,18 @@ async def test_scheduled_job_with_its_own_command_is_in_no_series_so_that_keep_s
     await fleet.turn()
     (spec,) = (spec for spec in fleet.finish_all() if spec["command"] == ["mine"])
     assert spec["recurring"] and "series" not in spec
+
+
+async def test_keep_of_the_example_spares_what_users_scheduled_while_its_kinds_were_templates(fleet):
+    await fleet.elect(TEMPLATES + "schedules: {mine: {cron: '* * * * *', job: {kind: training, command: [mine]}}}")
+    await fleet.turn()
+    for _ in range(12):
+        fleet.clock.now += 60_000
+        await fleet.turn()
+        assert [spec["series"]["key"] for spec in fleet.finish_all()] == ["training"]
+    await fleet.elect(SHIPPED, enabled=False)
+    await SeriesKeeper(fleet.dispatcher).run()
+    assert fleet.state._db.execute("SELECT count(*) FROM jobs").fetchall() == [(12,)]
 
 
 def test_flow_of_a_job_with_its_own_command_reads_nothing():
