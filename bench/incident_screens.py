@@ -98,8 +98,8 @@ class Screens:
             ALERT: [self._terminal(node, "cluster", "alerts"), "\n".join(self._standing())],
         }
 
-    def _terminal(self, node: NodeProcess, order: str) -> str:
-        command = [*P2PCTL, order, "--timeout", "5"]
+    def _terminal(self, node: NodeProcess, *words: str) -> str:
+        command = [*P2PCTL, *words, "--timeout", "5"]
         env = environment(node, PYTHONPATH=str(ROOT))
         with OnTerminal(command, width=COLUMNS, height=ROWS, cwd=self._folder, env=env) as terminal:
             terminal.end()

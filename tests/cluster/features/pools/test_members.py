@@ -76,8 +76,8 @@ def test_reclaimed_pool_node_uses_no_attempt_and_leaves_its_files_on_an_own_node
     assert (record["state"], record["attempt"], record["failed_attempts"]) == ("completed", 2, 0)
     assert output_of(home, produced, tmp_path) == "precious"
     wait_until(lambda: all(row["state"] == "left" for row in home.status()["peers"].values() if row["pool"]))
-    for command in ("status", "nodes", "alerts", "doctor"):
-        shown = p2pctl(command, via=home).out
+    for command in ("status", "nodes", "cluster alerts", "cluster doctor"):
+        shown = p2pctl(*command.split(), via=home).out
         assert not re.search(r"\ba[12]\b", shown), shown
     assert list(home.voters()) == ["n1"]
 
