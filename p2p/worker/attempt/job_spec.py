@@ -33,7 +33,7 @@ class Gang(TypedDict):
     addresses: list[str]  # likewise
     master_addr: str
     master_port: int
-    key: NotRequired[str]
+    key: str
     missing_route: NotRequired[str]  # the gang was started in spite of it
     architectures: NotRequired[list[str]]  # those of its nodes, if they differ
 

@@ -291,7 +291,7 @@ async def test_gang_port_is_reserved_until_the_first_member_starts(worker: Worke
     port = worker.dispatcher.room.ports[0]
     with socket.socket() as somebody, pytest.raises(OSError, match="in use"):
         somebody.bind(("127.0.0.1", port))
-    gang = {"rank": 0, "members": ["n1", "n2"], "master_addr": "127.0.0.1", "master_port": port}
+    gang = {"rank": 0, "members": ["n1", "n2"], "master_addr": "127.0.0.1", "master_port": port, "key": "k"}
     gang["addresses"] = ["127.0.0.1"] * 2
     told = {"id": "g", "attempt": 1, "command": ["true"], "requires": {}, "gang": gang}
     worker.dispatcher.claims.put_nowait(([told], []))

@@ -214,7 +214,14 @@ def test_job_gets_numbers_addresses_and_a_local_rank(tmp_path: Path) -> None:
         return list(map(StartSpecs(place, WorkerHooks(), "http://x").of(job, WorkerSettings()).env.get, names))
 
     numbers, local = ("P2P_JOB_NUMBER", "P2P_ARRAY_NUMBER"), ("LOCAL_RANK", "LOCAL_WORLD_SIZE")
-    gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "a", "master_port": 1, "addresses": ["a", "b"]}
+    gang = {
+        "rank": 1,
+        "members": ["n3", "n2"],
+        "master_addr": "a",
+        "master_port": 1,
+        "key": "k",
+        "addresses": ["a", "b"],
+    }
     assert variables(*numbers, *local) == [None] * 4
     assert variables(*numbers, number=9, array={"id": "a", "number": 7}) == ["9", "7"]
     assert variables("P2P_GANG_ADDRESSES", *local, gang=gang) == ["a,b", "0", "1"]
