@@ -371,8 +371,8 @@ class FileSettings(Section):
     undeclared_outputs_mb: int = Field(
         1024,
         ge=0,
-        description="size limit for the new and changed files kept from an attempt with no other outputs; the rest "
-        "stays in the attempt's directory, and a warning gives the command that fetches it",
+        description="size limit for the new and changed files kept from a Python call or a recurring job with no other "
+        "outputs; the rest stays in the attempt's directory, and a warning gives the command that fetches it",
     )
 
 

@@ -7,7 +7,7 @@ voters compare, so they never change. The descriptions are added when a reason i
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 RETRY = "retry: "  # before the cause, if another attempt follows
@@ -23,12 +23,14 @@ SERVICE_EXITED = "service_exited"  # the cause of a service's attempt that exite
 GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or could not be opened
 DISK_QUOTA = "disk_quota"  # the cause of an attempt that failed while its node's volume was at its quota
 HUNG = "hung"  # the cause of an attempt that was stopped because it made no progress
+INCOMPLETE = "incomplete_result"  # the cause of an attempt whose process succeeded, but whose result is not whole
 NOT_PUBLISHED = "not_published"  # the cause of an attempt whose process succeeded, but whose `publish` failed
 MEMBER_LOST = "member_lost"  # the cause of a gang whose member failed while another member's node was silent
 GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
 HUB_CACHE_MISS = "hub_cache_miss"  # after this cause, hf:// inputs do not set HF_HUB_CACHE
 NEEDS_LOG_FILES = "needs_log_files"  # after this cause, the job's logs are files instead of pipes
 AFTER_PAUSE = "after_pause"  # after this cause, the job is not paused for snapshots
+STARTS_AFRESH = "starts_afresh"  # after this cause, one attempt starts without the files in its working directory
 FINAL_AFTER_PAUSE = f"{AFTER_PAUSE}: its error would have been final"  # the same, where no other rule would retry it
 INPUT_NOT_FOUND = "input_not_found"  # the hub does not have an hf:// input, so the job is not retried
 PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could not give it a port
@@ -37,7 +39,7 @@ COMPONENT_FAILED = "component_failed"  # the cause of a job whose other componen
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 # The causes of an attempt that was lost with its machine. The state machine decides by them.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
-REPEATED = frozenset({HUB_CACHE_MISS, NEEDS_LOG_FILES, AFTER_PAUSE})  # see `coordination.repetitions`
+REPEATED = frozenset({HUB_CACHE_MISS, NEEDS_LOG_FILES, AFTER_PAUSE, STARTS_AFRESH})  # see `coordination.repetitions`
 # With these, the worker has reported the end of the attempt, and so would have reported its start. Or it never had it.
 _START_IS_KNOWN = frozenset({
     "files_missing", "secret_missing", "image_missing", "setup_failed", "spawn_failed", "preempted", "drained",
@@ -59,6 +61,7 @@ CAUSES = {
     HUB_CACHE_MISS: "it did not find a file in the HF_HUB_CACHE of its inputs",
     NEEDS_LOG_FILES: "its output must be a file instead of a pipe",
     AFTER_PAUSE: "it failed just after a pause for a snapshot",
+    STARTS_AFRESH: "it failed with its restored files, before it had changed any",
     "memory_limit": "it exceeded its memory limit",
     "out_of_memory": "its machine ran out of memory",
     "gpu_memory": "its GPU had too little free memory",
@@ -83,11 +86,17 @@ CAUSES = {
     INPUT_NOT_FOUND: "one of its inputs was not found",
     "outputs_not_stored": "its outputs could not be stored",
     "no_source_files": "it cannot get the files of another job",
+    INCOMPLETE: "its result is incomplete",
     NOT_PUBLISHED: "its outputs could not be published",
     "secret_missing": "one of its secrets was unavailable",
     "image_missing": "its image could not be pulled",
     "setup_failed": "its setup failed",
 }
+
+
+def incomplete(problems: Iterable[str]) -> str:
+    """The error of an attempt with the cause `INCOMPLETE`."""
+    return f"its process succeeded, but its result is incomplete: {'; '.join(problems)}"
 
 
 def marked_final(cause: str) -> str:

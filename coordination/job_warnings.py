@@ -72,7 +72,7 @@ OUTPUTS_DROPPED = _kind("outputs_dropped", "its outputs were not taken: ", "No o
 SOME_OUTPUTS_DROPPED = _kind("some_outputs_dropped", "left out of its outputs: ",
     "Some outputs were unreadable, or exceeded a limit.", _DROPS | _PARTIAL)
 OUTPUT_ABSENT = _kind("output_absent", "it did not write a declared output: ",
-    "The declared `paths` were not written, so nothing is published.", _PARTIAL)
+    "The declared `paths` were not written. Those that do not exist are `absent`.", _PARTIAL)
 FILES_NOT_KEPT = _kind("files_not_kept", "not kept from its working directory: ", "Files are not outputs.", _FILES)
 FEW_COPIES = _kind("few_copies", "its outputs lacked copies when it finished: ", "Only `nodes` had the outputs.")
 FEW_LOG_COPIES = _kind("few_log_copies", "its logs lacked copies when it finished: ", "The logs lack a second copy.")
@@ -123,6 +123,8 @@ HUB_CACHE_MISS = _kind("hub_cache_miss", INPUTS.prefix, "`HF_HUB_CACHE` may have
 NEEDS_LOG_FILES = _kind("needs_log_files", ENVIRONMENT.prefix, "The program may need a file as its output.", _HINT)
 AFTER_PAUSE = _kind("after_pause", ENVIRONMENT.prefix, "A pause for a snapshot may have caused the failure.", _HINT)
 REPEATED = _kind("repeated", ENVIRONMENT.prefix, "After a failure, the job runs without pauses, or with log files.")
+FAILED_RESTORED = _kind("failed_restored", "", "The attempt failed before it had changed any of its restored files.")
+STEP_FAILED = _kind("step_failed", "", "An internal error has occurred while the node examined the attempt.")
 MIXED_GANG = _kind("mixed_gang", ENVIRONMENT.prefix, "The nodes of a gang differ in architecture.")
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")
 OVER_MEMORY = _kind("over_memory", "", "The job used `used_mb`, which is more than its limit.")

@@ -7,11 +7,11 @@ history then has the cause, from which each claim takes the fields that it overr
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from coordination import causes, job_warnings
-from coordination.causes import BY_HAND, HUNG, RETRY
+from coordination.causes import BY_HAND, HUNG, RELEASED, RETRY
 
 PAUSE_SECONDS = 10.0  # a failure within this time follows a pause; a launcher may outlive its child by some seconds
 KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something other than the program
@@ -22,7 +22,7 @@ class Repetition(NamedTuple):
     warning: job_warnings.WarningKind
     description: str  # for docs/reference/retries.md
     fields: Mapping[str, bool]  # of `ClaimedSpec`, for the later attempts
-    is_lasting: bool = True  # otherwise the fields apply until the next failed exit or manual retry
+    is_ended_by: Callable[[str], bool] = lambda reason: False  # a later reason in the job's history
 
 
 HUB_CACHE = Repetition(
@@ -31,7 +31,7 @@ HUB_CACHE = Repetition(
     "The program did not find a file in the `HF_HUB_CACHE` that the node sets for `PATH=hf://` inputs. "
     "The job is repeated once without that setting.",
     {"own_hub_cache": True},
-    is_lasting=False,  # the program may need its inputs in that cache as well
+    lambda reason: reason in (BY_HAND, f"{RETRY}exit"),  # the program may need its inputs in that cache as well
 )
 LOG_FILES = Repetition(
     causes.NEEDS_LOG_FILES,
@@ -47,7 +47,15 @@ PAUSE = Repetition(
     "nodes. Later attempts are not paused.",
     {"may_be_paused": False},
 )
-REPETITIONS = (HUB_CACHE, LOG_FILES, PAUSE)  # the first that a failure shows applies
+AFRESH = Repetition(
+    causes.STARTS_AFRESH,
+    job_warnings.FAILED_RESTORED,
+    "A job without `--output` failed with its restored files within ten minutes, and had changed none but logs. The "
+    "program may expect a new folder, so one attempt starts from the upload. The snapshot is kept.",
+    {"starts_afresh": True},
+    lambda reason: reason == BY_HAND or reason.startswith((RETRY, RELEASED)),
+)
+REPETITIONS = (HUB_CACHE, LOG_FILES, PAUSE, AFRESH)  # the first that a failure shows applies
 _BY_CAUSE = {repetition.cause: repetition for repetition in REPETITIONS}
 
 
@@ -61,9 +69,8 @@ def in_force(reasons: Iterable[str]) -> tuple[str, ...]:
     """The causes of the repetitions that apply to a job's next attempt. `reasons` are those of its history."""
     found: list[str] = []
     for reason in reasons:
-        if reason in (BY_HAND, f"{RETRY}exit"):
-            found = [cause for cause in found if _BY_CAUSE[cause].is_lasting]
-        elif reason.startswith(RETRY) and (cause := causes.key_of(reason)) in _BY_CAUSE:
+        found = [cause for cause in found if not _BY_CAUSE[cause].is_ended_by(reason)]
+        if reason.startswith(RETRY) and (cause := causes.key_of(reason)) in _BY_CAUSE:
             found.append(cause)
     return tuple(found)
 

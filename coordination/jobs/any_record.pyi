@@ -55,6 +55,7 @@ class AnyRecord(_Sources, total=False):
     confined_because: str
     definition_version: int
     published: int
+    kept: Literal["written", "none"]
     recurring: bool
     not_published: str
     outputs: list[LeftFiles]

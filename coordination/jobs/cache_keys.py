@@ -12,6 +12,7 @@ from coordination.job_warnings import first_of
 from coordination.jobs.declaration import Affects
 from coordination.jobs.fields import DECLARED, STORED
 from coordination.jobs.values import images
+from coordination.jobs.values.kept_paths import KEPT, WRITTEN
 
 _AFFECTS = {key: DECLARED[name].affects for key, name in STORED.items()}
 # The keys of a spec that say how a job is placed and stopped.
@@ -40,6 +41,8 @@ _ON_NODE = re.compile(r"""(?:^|[\s="'])(~?/(?!dev/)\w[^\s"';|&)]*)""")
 def key_of(spec: Mapping[str, Any], array: str) -> str:
     """The unique key for a stored spec, in which other jobs are named by their ids. `array` is its indexes, if any."""
     parts = {key: value for key, value in spec.items() if key not in NOT_IN_KEY}
+    if parts.get(KEPT) == WRITTEN:  # it follows from the other fields
+        del parts[KEPT]
     parts["env"] = {name: text for name, text in spec.get("env", {}).items() if name != TRACE_VARIABLE}
     parts["inputs"] = {
         path: spec_input.get("root") or [spec_input["name"], *sorted(spec_input.get("published_by", ()))]

@@ -282,8 +282,8 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     on_hang: Literal["warn", "restart", "resume"] = job_field(
         "response to a hang; warn: only report it; restart: also start another attempt; resume: restart only if the "
-        "job has a snapshot",
-        "warn",
+        "job has a snapshot; a `service` or an `interactive` job has warn by default",
+        "resume",
         route=FieldRoute.RECORD,
         affects=Affects.RUN,
         in_kind=InKind.SETTING,
@@ -397,13 +397,13 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     project: Root | None = job_field(
         "the root of an uploaded manifest with the modification times of `working_dir`; the output `.` then covers "
-        "all of that directory, and results report times and deletions; `p2pctl run` sets it",
+        "all of that directory, and results report times and deletions; `p2pctl` and `Client` set it",
         checked="there is a `working_dir`",
         needs=("working_dir", "describes a working_dir, and there is none"),
         affects=Affects.NOTHING,
         is_keyword=False,
-        about_job="root of the manifest that `p2pctl run` uploaded with its working directory",
-        about_claim="root of the manifest that `p2pctl run` uploaded with `working_dir`",
+        about_job="root of the manifest that was uploaded with its working directory",
+        about_claim="root of the manifest that was uploaded with `working_dir`",
         is_plain=True,
     )
     git: GitState | None = job_field(
@@ -456,7 +456,6 @@ class DeclaredFields(StrictModel, defer_build=True):
     publish: NameTemplate | None = job_field(
         "a file name, in which `{param}` is replaced; when the job completes, its outputs become the newest version "
         "of that name, unless they equal it",
-        route=FieldRoute.RECORD,
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
         affects=Affects.NOTHING,
@@ -472,7 +471,8 @@ class DeclaredFields(StrictModel, defer_build=True):
     )
     outputs: Annotated[list[OutputPath], BeforeValidator(one_or_many)] = job_field(
         "files and directories to keep, relative to where the job runs; they are replicated while it runs and restored "
-        "before a retry; the job's record lists them as `output_paths`",
+        "before a retry; by default a user's job keeps all that it writes in a private working directory, and `none` "
+        "keeps nothing; the job's record lists them as `output_paths`",
         list,
         max_length=output_paths.MAX_PATHS,
         json_schema_extra={"x-or": [{"type": "string"}, *AS_WRITTEN["x-or"]]},

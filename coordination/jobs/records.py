@@ -17,6 +17,7 @@ from coordination.job_warnings import JobWarning
 from coordination.jobs.experiments.timeline import Timeline
 from coordination.jobs.states import JobState
 from coordination.jobs.stored import ArrayFields, RecordFields
+from coordination.jobs.values.kept_paths import Kept
 from coordination.responses import AbsenceState, AsOf, At, FilesRole, says
 
 State = Annotated[str, GetPydanticSchema(lambda _, schema_of: schema_of(JobState))]  # the value of a `JobState`
@@ -166,6 +167,12 @@ class FileTree(TypedDict):
 _PROJECT = "for `p2pctl run`: modification times, deletions, and the files above the directory where the job started"
 
 
+class PassedOn(FileTree):
+    """The files from $P2P_OUTPUT_DIR among the outputs of an attempt."""
+
+    times: NotRequired[Annotated[str, says("the encoded modification times of the files")]]
+
+
 class LeftFiles(TypedDict):
     """The outputs of an attempt."""
 
@@ -177,6 +184,9 @@ class LeftFiles(TypedDict):
     ok: Annotated[bool, says("whether the attempt completed")]
     project: NotRequired[Annotated[FileTree, says(_PROJECT)]]
     times: NotRequired[Annotated[str, says("the encoded modification times of the files")]]
+    passed_on: NotRequired[
+        Annotated[PassedOn, says("what is published and given to other jobs, if that is only a part")]
+    ]
 
 
 class StoringMember(TypedDict):
@@ -365,6 +375,9 @@ class _QueuedJob(TypedDict):
     confined_because: NotRequired[Annotated[str, says("with `unconfined_on`: any reason besides its owner's role")]]
     definition_version: NotRequired[Annotated[int, says(_DEFINITION_VERSION)]]
     published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
+    kept: NotRequired[
+        Annotated[Kept, says("written: it keeps all that it writes in its working directory; none: nothing from there")]
+    ]
     recurring: NotRequired[Annotated[bool, says("only if the populator, a loop or a schedule of a kind submitted it")]]
     not_published: NotRequired[
         Annotated[str, says("only with `recurring`, in place of the warning: why `publish_if` withheld its outputs")]

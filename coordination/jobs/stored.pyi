@@ -33,6 +33,7 @@ class SentFields:
     not_sent: Mapping[str, Sequence[str]]
     project: str | None
     git: GitState | None
+    publish: str | None
     publish_if: str | Mapping[str, Mapping[str, float]] | None
     output_paths: Sequence[str]
     resume_with: Sequence[str]
@@ -189,6 +190,7 @@ class ClaimedFields(TypedDict):
     not_sent: NotRequired[dict[str, list[str]]]
     project: NotRequired[str]
     git: NotRequired[GitState]
+    publish: NotRequired[str]
     publish_if: NotRequired[str | dict[str, dict[str, float]]]
     output_paths: NotRequired[list[str]]
     resume_with: NotRequired[list[str]]

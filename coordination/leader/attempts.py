@@ -9,6 +9,7 @@ from typing import Any
 from coordination.events import Event
 from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.spelling import RECURRING
+from coordination.jobs.values.kept_paths import KEPT
 from coordination.leader import attempt_notes, job_secrets
 from coordination.leader.attempt_ends import rulings_of, with_rulings
 from coordination.leader.core import MAX_WORKERS, LeaderCore
@@ -179,6 +180,8 @@ class Attempts:
                 found[key]["members"] = record.get("members", [])
                 if RECURRING in record:
                     found[key][RECURRING] = True
+                if KEPT in record:
+                    found[key][KEPT] = record[KEPT]
                 if signal:
                     found[key]["stop_signal"] = signal
                 if (exempt := record.get("unconfined_on")) is not None:  # as it was claimed, whatever has changed since

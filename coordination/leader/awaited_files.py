@@ -15,7 +15,7 @@ from typing import Any
 from coordination import job_warnings
 from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.jobs.limits import MAX_JOB_BYTES
-from coordination.jobs.records import ArrayRow, JobRecord, LeftFiles
+from coordination.jobs.records import ArrayRow, JobRecord, LeftFiles, PassedOn
 from coordination.jobs.spelling import spelling_of
 from coordination.jobs.states import FINISHED
 from coordination.jobs.values import file_times
@@ -281,16 +281,21 @@ def _last_files(record: JobRecord) -> JsonObject:
     return _placed({"": record | {"outputs": left, "attempt": max((output["attempt"] for output in left), default=0)}})
 
 
+def passed_on(record: JobRecord) -> dict[int, PassedOn]:
+    """What other jobs get from the job's last attempt, by rank."""
+    left = (output for output in record["outputs"] if output["attempt"] == record["attempt"])
+    return {output["rank"]: output.get("passed_on") or output for output in left}
+
+
 def _times(record: JobRecord) -> dict[str, str]:
     """For those of the job's `_trees` that have times."""
-    left = (output for output in record["outputs"] if output["attempt"] == record["attempt"])
-    return {str(output["rank"]): output["times"] for output in left if "times" in output}
+    return {str(rank): tree["times"] for rank, tree in passed_on(record).items() if "times" in tree}
 
 
 def _trees(record: JobRecord) -> dict[str, str]:
-    left = [output for output in record["outputs"] if output["attempt"] == record["attempt"]]
-    if any(output["files"] for output in left):
-        return {str(output["rank"]): output["root"] for output in left}
+    trees = passed_on(record)
+    if any(tree["files"] for tree in trees.values()):
+        return {str(rank): tree["root"] for rank, tree in trees.items()}
     if "files_deleted" in record:
         raise NoFiles(f"the outputs of {record['id']} were {deleted_files.describe(record['files_deleted'])}")
     if record["stopped_early"]:

@@ -137,7 +137,7 @@ def _point(job: JobStanding, reports: list[HangReport]) -> str:
 def _obstacle(record: JobRecord, job: JobStanding, point: str, decision: RetryDecision) -> str:
     """Why a job that certainly hangs is not restarted, or ""."""
     if record["on_hang"] == "warn":
-        return f"it was submitted without {spelling_of(record).option('--on-hang', 'restart')}"
+        return f"it has {spelling_of(record).option('--on-hang', 'warn')}"
     has_saved = (record["snapshot"] and record["snapshot"]["files"]) or record["checkpoints"] or record["checkpoint"]
     if record["on_hang"] == "resume" and not has_saved:
         return "it has no snapshot to resume from"

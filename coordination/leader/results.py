@@ -13,6 +13,7 @@ from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.failure_signs import with_valid_details
+from coordination.leader.gang_outputs import GangOutputs
 from coordination.leader.hangs import Hangs
 from coordination.leader.leases import AttemptId
 from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
@@ -24,12 +25,13 @@ from coordination.reads.masking import masked_text
 class ResultRecorder:
     def __init__(self, leader: LeaderCore, attempts: Attempts, hangs: Hangs) -> None:
         self._leader, self._clock, self._attempts, self._hangs = leader, leader.clock, attempts, hangs
+        self._gang_outputs = GangOutputs()
 
     async def finish(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
         """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt)."""
         self._leader.check_leads()
         check_trees(items)
-        items = tuple(map(with_valid_details, items))
+        items = tuple(map(self._gang_outputs.judged, map(with_valid_details, items)))
         items = tuple(_without_passwords(self._hangs.explained(item)) for item in items)
         refusals = await self._record_ends(items)
         if any(refusals) and (late := await self._resume_late(items, refusals)):

@@ -28,7 +28,7 @@ from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
 from coordination.reads.saved_work import OWN_CODES, JobRetryChoices, JobStanding
-from coordination.repetitions import HUB_CACHE, KILLED, LOG_FILES, PAUSE, Repetition, pause_can_cause
+from coordination.repetitions import AFRESH, HUB_CACHE, KILLED, LOG_FILES, PAUSE, Repetition, pause_can_cause
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
 MAX_RENEWED_ATTEMPTS = 1_000  # later attempts always count
@@ -42,7 +42,7 @@ STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
 CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom", DISK_QUOTA}
 INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
 _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
-_ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE)  # `HUB_CACHE` renews the attempts instead
+_ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE, AFRESH)  # `HUB_CACHE` renews the attempts instead
 
 
 class RetryOutcome(Enum):
@@ -172,6 +172,8 @@ def _repeat(failure: AttemptFailure, rule: Rule) -> RetryDecision:
     otherwise = _first_rule(failure._replace(signs=failure.signs._replace(suspected=()))).outcome
     keeps_count = otherwise is not RetryOutcome.RENEWS
     ruling = c.Ruling(done.id, done.attempt, done.worker, True, at_once=True, spares=True, keeps_count=keeps_count)
+    if failure.repetition is AFRESH:  # the newest snapshot ranks first again
+        ruling = ruling._replace(switches_snapshot=failure.job.is_fallback)
     is_final = failure.repetition is PAUSE and otherwise is RetryOutcome.FAILS
     return RetryDecision(rule.code, True, FINAL_AFTER_PAUSE if is_final else rule.cause, ruling)
 
@@ -328,12 +330,22 @@ class AttemptFailure(NamedTuple):
     def repetition(self) -> Repetition | None:
         """The first of `_ADD_ONE_ATTEMPT` that may help, unless the user forbids a second run. The exit codes that
         `run` and sbatch list stand for the program's own errors, which these are not."""
+        if self.may_need_new_folder:
+            return AFRESH
         is_listed_by_user = self.is_listed and not (self.is_own_error or self.policy.is_batch)
         if self.policy.max_attempts == 1 or self.policy.is_interactive or is_listed_by_user:
             return None
         if self.needs_indexes or self.needs_own_hub_cache or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
             return None
-        return next(filter(self._may_help, _ADD_ONE_ATTEMPT), None)
+        return next(filter(self._may_help, (LOG_FILES, PAUSE)), None)
+
+    @property
+    def may_need_new_folder(self) -> bool:
+        """Its user did not ask for the restore, so no limit on retries applies. Another snapshot is tried first."""
+        if AFRESH.cause not in self.signs.suspected or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
+            return False
+        tries_other_snapshot = self.falls_back and self.has_attempt_left and not self.is_listed
+        return self.has_failed_before_saving and not (self.may_have_advanced or tries_other_snapshot)
 
     def _may_help(self, repetition: Repetition) -> bool:
         was_tried = any(key_of(retry.cause) == repetition.cause for retry in self.job.retries)

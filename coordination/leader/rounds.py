@@ -31,6 +31,7 @@ from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import ONE_CPU, Head, lane_key, with_features
 from coordination.jobs.lane_caches import lane_cache
 from coordination.jobs.spelling import RECURRING
+from coordination.jobs.values.kept_paths import KEPT
 from coordination.leader import trust_rules
 from coordination.leader.endings import Endings
 from coordination.leader.leases import AttemptId, Exit, Lease, LeaseTable
@@ -795,7 +796,7 @@ def _parsed(spec: bytes) -> StoredSpec:
 def _sent_fields(spec: bytes) -> dict[str, Any]:
     """The fields of a spec that are sent to a worker. The result is shared, as that of `_parsed` is."""
     fields: Mapping[str, Any] = _parsed(spec)
-    return ALWAYS_SENT | {key: fields[key] for key in (*SENT, RECURRING) if key in fields}
+    return ALWAYS_SENT | {key: fields[key] for key in (*SENT, RECURRING, KEPT) if key in fields}
 
 
 def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:

@@ -1,11 +1,11 @@
-"""The manifest of a snapshot (`p2p.worker.snapshots.manifest`). Releases before 0.6.0 wrote only its first items."""
+"""The manifest of a snapshot (`p2p.worker.snapshots.manifest`). Releases before 0.7.0 wrote only its first items."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
 
-REQUIRED_ITEMS, ITEMS = 3, 10
+REQUIRED_ITEMS, ITEMS = 3, 11
 
 
 def upgraded(old: Sequence[Any]) -> list[Any]:

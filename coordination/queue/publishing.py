@@ -11,7 +11,7 @@ from coordination import causes, job_warnings
 from coordination.errors import Refused
 from coordination.jobs import error_text
 from coordination.jobs.series import MARK, WAS_STALE
-from coordination.jobs.values import publish_if
+from coordination.jobs.values import kept_paths, publish_if
 from coordination.queue import commands as c
 from coordination.queue import origins, specs
 from coordination.queue.rows import RunStatement
@@ -53,11 +53,12 @@ def publish(
     if (name := job.get("publish")) is None:
         return item
     newest = _Newest(*run(_NEWEST, (name,)).fetchone() or ())
+    passed_on = _passed_on(job, item)
     try:
-        left = _outputs_to_publish(run, kind, job, item, newest)
+        left = _outputs_to_publish(run, kind, job, passed_on, newest)
         command = c.PutFiles(now_ms, name, *left, newest.kind, _tags(job, item, left, newest), newest.copies, 0,
                              **job["publisher"], numbers_once=lineage, job=item.id if lineage else "",
-                             times=Outputs.times_in(item.outputs or b"{}"))  # fmt: skip
+                             times=Outputs.times_in(passed_on.outputs or b"{}"))  # fmt: skip
         if isinstance(made := files.put(command, now_ms), Refused):
             raise _Failed(made.detail)
     except (_Failed, publish_if.LacksNumber) as problem:
@@ -73,6 +74,13 @@ def publish(
         text = f"{name}@{made['version']} {what} {doubt}"
         return _warned(item, job_warnings.STALE_PUBLICATION(text, name=name))
     return item
+
+
+def _passed_on(job: StoredSpec, item: c.AttemptDone) -> c.AttemptDone:
+    """The result, with only the outputs that are meant for others."""
+    if job.get(kept_paths.KEPT) != kept_paths.WRITTEN or item.outputs is None:
+        return item
+    return item._replace(outputs=Outputs.second_in(item.outputs) or item.outputs)
 
 
 def _outputs_to_publish(run: RunStatement, kind: str, job: StoredSpec, item: c.AttemptDone, newest: _Newest) -> Outputs:

@@ -14,6 +14,7 @@ from coordination.jobs.records import ArrayPlace, GridFields, Input, ReceivedSou
 from coordination.jobs.series import SeriesMark
 from coordination.jobs.stored import SpecFields
 from coordination.jobs.values.indexes import PLACEHOLDER
+from coordination.jobs.values.kept_paths import Kept
 from coordination.queue.commands import NewJob
 
 AWAITS: Final = "awaits"
@@ -89,6 +90,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     published: int
     series: SeriesMark
     was_stale: bool
+    kept: Kept
     recurring: bool  # see `coordination.jobs.spelling`
     resumed: Resumed  # see `tables.resume_checks`
     template: dict[str, list[str]]  # this and the next two: see `coordination.jobs.provenance`

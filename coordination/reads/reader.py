@@ -366,9 +366,11 @@ class QueueReader:
             "exit_code": exit_code,
             "result": _json(result),
             "checkpoint": _json(checkpoint),
-            "outputs": [left.as_json() for left in self.files.left_by(seq)],
+            "outputs": [left.as_json(carried.get("kept")) for left in self.files.left_by(seq)],
             **self.files.saved_by(seq, attempt, completed=state == "completed"),
         }
+        if "kept" in carried:
+            record["kept"] = carried["kept"]
         if "recurring" in carried:
             record["recurring"] = True
         if error:

@@ -15,6 +15,7 @@ from coordination.causes import BY_HAND, RETRY
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.kinds import RETRY_FIELDS
 from coordination.jobs.limits import OWN_EXIT_CODES
+from coordination.jobs.values.kept_paths import is_call
 from coordination.queue import traits
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec, parsed
@@ -156,7 +157,7 @@ def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -
     spans = no_retry.split(",") if no_retry else []
     # sbatch and the Python client list exit codes for errors that no retry could avoid, but indexes can.
     is_batch = "slurm" in json.loads(requires).get("features", ())
-    is_wrapped = is_batch or spec.get("command", [])[:1] == ["p2p-call"]
+    is_wrapped = is_batch or is_call(spec.get("command", []))
     part = spec.get("component")
     return JobRetryChoices(
         max_attempts,

@@ -21,7 +21,7 @@ from coordination.jobs.lane import ONE_CPU, shown_requires
 from coordination.jobs.limits import IDLE_SECONDS
 from coordination.jobs.provenance import TEMPLATE
 from coordination.jobs.records import Input
-from coordination.jobs.values import choices, components, sources
+from coordination.jobs.values import choices, components, kept_paths, sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import changed, job_of_template, parsed
@@ -121,6 +121,8 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
     if component := values["component"]:  # `of` is its place in a batch of the components, in the order of `ids`
         own = {key: component[key] for key in ("name", "continues", *components.DEFAULTS) if component.get(key)}
         values["component"] = own | ({} if component["job"] == job.id else {"of": "#0"})
+    if carried.get(kept_paths.KEPT) == kept_paths.NONE:
+        values["outputs"] = [kept_paths.NONE]
     if values["service"]:
         values |= {"max_attempts": None, "unique_key": None}
     implied = sources.dependencies((), values["from"].values())
@@ -138,6 +140,8 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
         defaults |= dict.fromkeys(set(carried.get("given", ())) - kind.model_fields_set)
         if kind.command is not None and TEMPLATE not in carried and _has_command_of_kind(values, kinds):
             values["command"] = None
+    if values["service"] or values["interactive"]:
+        defaults["on_hang"] = "warn"
     if values["interactive"]:
         defaults |= {"max_attempts": 1, "preemptible": False, "idle_seconds": IDLE_SECONDS}
     if defaults["requires"]:  # a job's `requires` replaces that of its kind as a whole, so a change must start from it

@@ -147,6 +147,7 @@ class Client:
             log.warning("%s", warning)
         if body.get("folder", True):
             body |= self.in_folder(self.send_folder(fields))
+            body |= folder.times() if (folder := self._folder()) else {}
         id = self._post_job(body, idempotency_key)["id"]
         return self._followed(id, is_call=False) if body.get("grid") is None else self.job(id)
 

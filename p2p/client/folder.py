@@ -15,6 +15,7 @@ from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from coordination.http.connection import Connection
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.wording import size_of
+from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import Scanned
 from p2p.transfer.sending.sender import Sender
 from p2p.transfer.sending.upload import Changed
@@ -45,6 +46,12 @@ def send_folder(
         raise InvalidInput("working_dir", f"{error} (to leave it out, list it in {folder / '.p2pignore'})") from None
     except BadTree as error:
         raise InvalidInput("working_dir", f"{folder}: {error}") from None
+
+
+def send_times(connection: Connection, times: Mapping[bytes, int]) -> str:
+    """Uploads the modification times of a working directory, and returns the job's field `project`."""
+    with _sender(connection) as sender:
+        return sender.send_manifest(ProjectManifest(times, only_times=True))
 
 
 def send_files(connection: Connection, files: Mapping[str, bytes]) -> Tree:

@@ -35,7 +35,7 @@ from typing import Any
 from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
 from coordination.job_warnings import first_of
-from p2p.client.folder import send_folder
+from p2p.client.folder import send_folder, send_times
 from p2p.client.folder_revision import Entries, Revision
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
 from p2p.client.own_writes import WriteRecorder, Writes, unrecorded
@@ -64,6 +64,7 @@ class PinnedFolder:
         self._watch: FolderWatch | None = None
         self._fields: Record = {}
         self._chosen = Chosen()
+        self._times = ""  # the root of their manifest, once a command has needed it
         self._checked: set[str] = set()  # the outputs that `check_outputs` has seen with these files
         self._sent: Entries = {}
         self._seen: Entries = {}
@@ -84,6 +85,12 @@ class PinnedFolder:
                     time.sleep(FINE_TICK_NS / 1e9)
                 self._send_changes(writes)
             return self._fields
+
+    def times(self) -> Record:
+        """The field that gives the files of the last `fields` their modification times."""
+        with self._lock, unrecorded():
+            self._times = self._times or send_times(self._connection, self._chosen.times)
+            return {"project": self._times}
 
     def refresh(self) -> None:
         """Uploads the directory as it is now, with all edits."""
@@ -138,6 +145,7 @@ class PinnedFolder:
         with unrecorded():
             fields, directory = send_folder(self._connection, self.path, warn=self._warn, revise=revision.apply)
         pinned, self._chosen, self._checked = revision.pinned, directory.chosen, set()
+        self._times = ""
         self._logs = set(filter(revision.is_log, pinned))
         if pinned - self._logs and "git" in self._fields:  # the checkout's commit is not that of the pinned sources
             fields["git"] = {**self._fields["git"], "dirty": True}

@@ -36,7 +36,6 @@ from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.next_versions import NextVersions
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
-from p2p.worker.agent.outputs.session_files import places_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.prefetch import Prefetcher
 from p2p.worker.agent.quota_faults import QuotaFaults
@@ -221,7 +220,6 @@ def _make_job_files(
         files,
         name,
         lambda: hooks.metrics,
-        partial(places_of, undeclared),
         received,
         runner_pid=runner_pid,
         pauser=partial(Pauser, runner=runner),

@@ -30,7 +30,8 @@ class Continued(NamedTuple):
 
 
 class ProjectManifest(NamedTuple):
-    """Paths are relative to the top of the project. An upload has only the first four fields, and `continued`."""
+    """Paths are relative to the top of the project. An upload has only the first four fields, `continued` and
+    `only_times`."""
 
     times: Mapping[bytes, int]  # in nanoseconds; a job lists only those that differ from the upload's
     paths: Sequence[bytes] = ()  # absolute: where jobs have seen their attempt's folder, which their files may name
@@ -48,6 +49,7 @@ class ProjectManifest(NamedTuple):
     output_dir: Sequence[bytes] = ()  # the paths in the tree of the outputs that are from $P2P_OUTPUT_DIR
     ignores_chmod: bool = False  # of the node's file system
     ignores_case: bool = False  # likewise
+    only_times: bool = False  # of an upload: no project waits for the job's changes, so it is not to describe them
 
     def packed(self) -> bytes:
         return bytes(msgpack.packb([VERSION, *self]))

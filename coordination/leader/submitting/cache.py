@@ -27,6 +27,7 @@ from coordination.jobs.compound_fields import Source
 from coordination.jobs.records import Input
 from coordination.jobs.values import file_times
 from coordination.jobs.values.indexes import parse
+from coordination.leader.awaited_files import passed_on
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
 from coordination.leader.proposals import entry_slices
@@ -183,9 +184,7 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
         return None
     if warning := next(filter(OUTPUT_ABSENT.matches, record["warning_details"]), None):
         raise Refused(409, f"the same step has run as {id}, and {warning['message']}", field="publish")
-    left = next(
-        (output for output in record["outputs"] if output["attempt"] == record["attempt"] and output["files"]), None
-    )
+    left = next((tree for tree in passed_on(record).values() if tree["files"]), None)
     if left is None:
         raise Refused(409, f"the same step has run as {id}, and left no outputs to publish", field="publish")
     newest = reader.files.find(name, 0)

@@ -15,6 +15,7 @@ from coordination.jobs.fields import DEFAULTS, PER_REQUEST
 from coordination.jobs.job import JobSpec
 from coordination.jobs.lane import runs_uv
 from coordination.jobs.limits import MAX_JOB_BYTES
+from coordination.jobs.values.kept_paths import is_call
 from coordination.queue.commands import NewJob
 
 MAX_CHARS = 64 << 10  # of a command; a longer one might exceed a limit
@@ -34,6 +35,7 @@ class Pattern(NamedTuple):
     lasts: bool  # whether later requests may use it: it does not depend on the time, on nodes or on other jobs
     features: set[str]  # the features that its command needs, which are part of its lane
     runs_uv: bool  # part of its lane if it has a working directory
+    is_call: bool  # decides what it keeps
 
     def with_own(self, body: dict[str, Any], new_id: Callable[[], str]) -> NewJob | None:
         """The job for this body, or None if other fields differ or the command or name needs full validation."""
@@ -45,7 +47,7 @@ class Pattern(NamedTuple):
             return None
         if "name" in body and not _is_plain_name(name):
             return None
-        if _others(body) != self.others or of_command(command) != self.features:
+        if _others(body) != self.others or of_command(command) != self.features or is_call(command) != self.is_call:
             return None
         if self.job.files and runs_uv(command) != self.runs_uv:
             return None
@@ -72,7 +74,8 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
     lasts = not pinned and all(getattr(spec, name) == DEFAULTS[name] for name in PER_REQUEST)
     if not job.spec.startswith(head):
         return None
-    return Pattern(job, others, job.spec[len(head) :], lasts, of_command(spec.command), runs_uv(spec.command))
+    command = spec.command
+    return Pattern(job, others, job.spec[len(head) :], lasts, of_command(command), runs_uv(command), is_call(command))
 
 
 def _others(body: dict[str, Any]) -> bytes | None:

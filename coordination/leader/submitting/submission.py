@@ -37,7 +37,8 @@ from coordination.jobs.names import NameIndex
 from coordination.jobs.series import MARK, Submitter
 from coordination.jobs.spelling import RECURRING
 from coordination.jobs.validation import join, validated
-from coordination.jobs.values import links, output_paths, resume_arguments, services, sources
+from coordination.jobs.values import kept_paths, links, output_paths, resume_arguments, services, sources
+from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
 from coordination.leader.submitting import components, named_files
 from coordination.leader.submitting.grid_jobs import GridJob
@@ -206,6 +207,9 @@ class Submission:
         if spec.inputs or spec.publish is not None:
             spec = named_files.with_params(spec, kind)
             self._warn(named_files.about_rerun(spec, kind))
+        keeps_nothing = kept_paths.NONE in spec.outputs
+        if keeps_nothing:
+            spec = _without_outputs(spec)
         grid = GridJob(spec, kinds, name) if spec.grid is not None else None
         spec = spec if grid is None else grid.spec
         if spec.params:
@@ -224,6 +228,8 @@ class Submission:
         elif spec.interactive:
             idle = IDLE_SECONDS if spec.idle_seconds is None else spec.idle_seconds
             values |= {"max_attempts": 1, "preemptible": bool(spec.preemptible), "idle_seconds": idle}
+        if (spec.service or spec.interactive) and "on_hang" not in spec.model_fields_set:  # waiting is their purpose
+            values["on_hang"] = "warn"
         values["env"] = {**self._env, **kind.env, **spec.env}
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
         self._warn(kinds.command_warnings(spec, name, grid.names if grid else ()))
@@ -260,6 +266,8 @@ class Submission:
             carried[provenance.INDIRECT] = True
         if self._by != "user":
             carried[RECURRING] = True
+        if self._voters.are_upgraded and (keeps_nothing or self._keeps_written(spec, values["command"])):
+            carried[kept_paths.KEPT] = kept_paths.NONE if keeps_nothing else kept_paths.WRITTEN
         if self._definition_version and (name != "command" or self._by != "user") and not spec.rerun_of:
             carried[provenance.DEFINITION_VERSION] = self._definition_version
         if mark := named_files.mark_of(spec, name, kind, self._by):
@@ -327,6 +335,13 @@ class Submission:
             array=spec.array or "",
             files=tuple(filter(None, (spec.working_dir, spec.project))),
         )
+
+    def _keeps_written(self, spec: JobSpec, command: list[str]) -> bool:
+        """A person does not know in advance what they will write, so an interactive job's outputs are no limit."""
+        has_files = spec.working_dir or spec.inputs or spec.sources or follows_docker(spec.image_mode)
+        if not has_files or self._by != "user" or (spec.outputs and not spec.interactive):
+            return False
+        return not (output_paths.is_on_host(spec.own_cwd or "") or kept_paths.is_call(command))
 
     def _service_key(self, values: Mapping[str, Any]) -> str:
         key = services.key_of(values["user"], values["name"])
@@ -443,6 +458,12 @@ def _with_script(carried: dict[str, Any]) -> bytes:
     batch = json_text.compact(carried.pop("slurm").model_dump())
     escaped = batch.replace(PLACEHOLDER.encode(), rb"\u007b" + PLACEHOLDER[1:].encode())
     return b'%s,"slurm":%s}' % (json_text.compact(carried)[:-1], escaped)
+
+
+def _without_outputs(spec: JobSpec) -> JobSpec:
+    if len(spec.outputs) > 1:
+        raise InvalidInput("outputs", f"{kept_paths.NONE!r} keeps nothing, so it cannot be combined with a path")
+    return spec.model_copy(update={"outputs": []})
 
 
 def _check_links(spec: JobSpec, outputs: Collection[str]) -> None:

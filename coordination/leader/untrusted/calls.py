@@ -283,7 +283,8 @@ def _checked_beat(beat: Beat) -> Beat:
 
 def _roots_of(outputs: bytes) -> list[str]:
     roots = [tree.root for tree in (Outputs.unpacked(outputs), Outputs.project_in(outputs)) if tree is not None]
-    return [*roots, *filter(None, [file_times.root_of(Outputs.times_in(outputs))])]
+    times = (Outputs.times_in(tree) for tree in (outputs, Outputs.second_in(outputs)) if tree is not None)
+    return [*roots, *filter(None, map(file_times.root_of, times))]
 
 
 def _checked_result(item: c.AttemptDone) -> c.AttemptDone | Refused:

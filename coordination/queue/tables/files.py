@@ -54,12 +54,14 @@ class Outputs(NamedTuple):
     size: int
     files: int
 
-    def packed(self, project: Outputs | None = None, times: str = "") -> bytes:
-        """`project` is the second tree of a job with that field, and `times` has the modification times of the files
-        (docs/internals/files.md)."""
+    def packed(self, project: Outputs | None = None, times: str = "", project_times: str = "") -> bytes:
+        """`times` has the modification times of the files. `project` is a second tree: the manifest of a job with that
+        field, or the part that is passed on by a job that keeps all that it writes (docs/internals/files.md)."""
         fields = self._asdict() | ({} if project is None else {"project": project._asdict()})
         if times:
             fields["times"] = times
+        if project_times:
+            fields["project"]["times"] = project_times
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -72,6 +74,12 @@ class Outputs(NamedTuple):
         """The `project` of `packed`. Raises ValueError."""
         project = json.loads(raw).get("project")
         return None if project is None else cls.of(project)
+
+    @staticmethod
+    def second_in(raw: bytes) -> bytes | None:
+        """The second tree of `packed`, packed by itself."""
+        second = json.loads(raw).get("project")
+        return None if second is None else json.dumps(second).encode()
 
     @staticmethod
     def times_in(raw: bytes) -> str:
@@ -206,8 +214,8 @@ class FileTable:
             self._run("INSERT OR IGNORE INTO needed_files VALUES (?, ?)", (seq, root))
 
     def publish(self, seq: int, item: c.AttemptDone, rank: int, now_ms: int) -> None:
-        """Records an attempt's outputs. Its project tree is a second row, with the negated attempt and without `ok`.
-        It is thus kept, copied and deleted like the outputs, but no other job receives it."""
+        """Records an attempt's outputs. Its second tree is another row, with the negated attempt and without `ok`.
+        It is thus kept, copied and deleted like the outputs."""
         if item.outputs is not None:
             insert = "INSERT OR REPLACE INTO outputs VALUES (?,?,?,?,?,?,?,?)"
             fields, rank = json.loads(item.outputs), max(rank, 0)
@@ -215,6 +223,8 @@ class FileTable:
             file_times.put_for_outputs(self._run, seq, item.attempt, rank, fields.get("times", ""))
             if (project := fields.get("project")) is not None:
                 self._run(insert, (seq, -item.attempt, rank, *_tree(project), 0, now_ms))
+                if "times" in project:
+                    file_times.put_for_outputs(self._run, seq, -item.attempt, rank, project["times"])
 
     def forget_lost(self, seq: int, roots: Iterable[str]) -> None:
         """Drops the references of job number `seq` to these trees. A snapshot is dropped as a whole."""

@@ -13,7 +13,6 @@ from typing_extensions import TypedDict
 from coordination.job_warnings import INPUTS, JobWarning
 from coordination.jobs.records import (
     ArrayRow,
-    FileTree,
     Input,
     JobRecord,
     LeftByMembers,
@@ -22,6 +21,7 @@ from coordination.jobs.records import (
     SavedFiles,
 )
 from coordination.jobs.values import choices
+from coordination.jobs.values.kept_paths import WRITTEN, Kept
 from coordination.queue.tables import attempt_snapshots, deleted_files, file_times, lineage
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
@@ -103,13 +103,17 @@ class LeftOutputs(NamedTuple):
     files: int
     ok: int
     times: str = ""
-    project: FileTree | None = None
+    second: LeftOutputs | None = None  # see `Outputs.packed`
 
-    def as_json(self) -> LeftFiles:
-        attempt, rank, root, size, files, ok, times, project = self
+    def as_json(self, kept: Kept | None = None) -> LeftFiles:
+        attempt, rank, root, size, files, ok, times, second = self
         left: LeftFiles = {"attempt": attempt, "rank": rank, "root": root, "size": size, "files": files, "ok": bool(ok)}
-        if project is not None:
-            left["project"] = project
+        if second is not None and kept == WRITTEN:
+            left["passed_on"] = {"root": second.root, "size": second.size, "files": second.files}
+            if second.times:
+                left["passed_on"]["times"] = second.times
+        elif second is not None:
+            left["project"] = {"root": second.root, "size": second.size, "files": second.files}
         if times:
             left["times"] = times
         return left
@@ -289,10 +293,8 @@ class FileReads:
             (seq,),
         )
         found = [LeftOutputs(*row) for row in rows]
-        projects: dict[tuple[int, int], FileTree] = {  # see `FileTable.publish`
-            (-row.attempt, row.rank): {"root": row.root, "size": row.size, "files": row.files} for row in found
-        }
-        return [row._replace(project=projects.get((row.attempt, row.rank))) for row in found if row.attempt > 0]
+        seconds = {(-row.attempt, row.rank): row for row in found}  # see `FileTable.publish`
+        return [row._replace(second=seconds.get((row.attempt, row.rank))) for row in found if row.attempt > 0]
 
     def left_between(self, first: int, last: int) -> LeftByMembers:
         """The totals of the outputs of completed attempts, for the jobs between these numbers."""

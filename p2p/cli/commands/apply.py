@@ -145,7 +145,7 @@ def _send_folder(client: CliClient, kinds: Kinds, file: Path, folder: str, *, ye
     try:
         working = working_folder.WorkingFolder(working_folder.find(folder, beside))
         working.leave_out(file, JOB_FILE)
-        fields = working.send(client, jobs, yes=yes)
+        fields = working.send(client, jobs, yes=yes, with_times=False)  # or each checkout would be a new definition
     except Usage as error:
         located = kinds.error_at(("kinds", kinds.named_folders[folder]), "working_dir", error.sentence)
         raise Usage(str(located), error.hint or f"the path is relative to {file}") from None

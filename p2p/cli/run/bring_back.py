@@ -11,10 +11,11 @@ import stat
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 
 from coordination.http.link import Address
-from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.job_warnings import FILES_OUTSIDE, MOST_NAMED, first_of
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from coordination.wording import files_of, size_of
@@ -272,6 +273,15 @@ def _undo(deleted: Collection[str], number: str, top: Path) -> str:
     is_plain = len(outermost) <= MOST_NAMED and all(_PLAIN.fullmatch(path) for path in outermost)
     patterns = [f"--include=/{path}" for path in outermost] if is_plain else []
     return shlex.join(["p2pctl", "fetch", "--code", *patterns, number, os.path.relpath(top, _here(top))])
+
+
+def files_not_back(record: AnyRecord) -> list[str]:
+    """What the job has written outside its project, where the same command in a shell would have left it here."""
+    paths = []
+    for warning in filter(FILES_OUTSIDE.matches, outcome.warning_details(record)):
+        paths += warning["fields"].get("beside", ())
+        paths += filterfalse(os.path.lexists, warning["fields"].get("at_home", ()))
+    return list(dict.fromkeys(paths))
 
 
 def _has_final_snapshot(record: AnyRecord) -> bool:

@@ -15,6 +15,7 @@ from typing import Annotated, Any, get_args
 
 import typer
 
+from coordination.job_warnings import first_of
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli import follow, ledger, local_node, short_help
@@ -28,7 +29,7 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import timeline as show_timeline
 from p2p.cli.output.terminal import say
 from p2p.cli.run import grid, offline, project, streams
-from p2p.cli.run.bring_back import ProjectDestination
+from p2p.cli.run.bring_back import ProjectDestination, files_not_back
 from p2p.cli.run.early_download import EarlyDownload
 from p2p.cli.run.opening import Opening, warnings_of
 from p2p.cli.run.start import CONNECTIONS, start
@@ -208,6 +209,9 @@ def _attach(
             say(line)
         if not record.get("stopping_on"):
             ledger.forget_start(id)
+        if not code and (stranded := files_not_back(record)):
+            say(f"the job has completed, but these files did not come back: {first_of(stranded)}")
+            code = 1
     else:
         say(f"job {short} is still {record['state']}; {_how_to_attach(call, short)}")
     return CommandResult({"jobs": [record], "exit_code": code}, shown, code)

@@ -68,7 +68,6 @@ def image(flags: Flags, *, uploads: bool) -> str | None:
 
 def outputs(flags: Flags, where: str) -> str | None:
     if flags["output"]:
-        flags["output"] = None if OFF in flags["output"] else flags["output"]
         return None
     flags["output"] = ["."]
     return f"files that the program writes {where} are kept and brought back (--output PATH, or {OFF})"
@@ -143,5 +142,4 @@ def retries(flags: Flags) -> str | None:
 def hangs(flags: Flags) -> str | None:
     if any(flags[name] for name in ("on-hang", "service", "interactive")):
         return None
-    flags["on-hang"] = "resume"
     return "restarted if it hangs and has a snapshot (--on-hang warn)"

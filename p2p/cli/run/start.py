@@ -224,7 +224,11 @@ class _Upload:
             self._place,
             brought={*brought.files, *shared_rows.collected(top)},
             inputs=self._inputs(),
-            outputs=["."] if flags["image"] else flags["output"] or [],  # a container does not see the node's disk
+            outputs=["."]
+            if flags["image"]
+            else [
+                path for path in flags["output"] or () if path != defaults.OFF
+            ],  # a container does not see the node's disk
             is_on_a_node=cache(self._is_on_a_node),
         )
         command = _under_engine(self._redirect(paths), options)

@@ -281,7 +281,7 @@ def submit(
             "on-hang",
             "ACTION",
             "Response to a hang: `warn`, `restart`, or `resume`, which restarts only a job that has a snapshot "
-            "(default: warn; for run, resume).",
+            "(default: resume).",
             LIFE,
         ),
     ] = None,
@@ -413,7 +413,8 @@ def submit(
             "output",
             "PATH",
             "File or directory to keep, relative to where the job runs. It is replicated while the job runs, restored "
-            "before a retry, and downloaded by `p2pctl fetch`. Repeatable.",
+            "before a retry, and downloaded by `p2pctl fetch`. `none` keeps nothing (default: all that the job writes "
+            "in its uploaded folder). Repeatable.",
             PLACE,
         ),
         SHELL,

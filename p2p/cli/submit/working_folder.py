@@ -21,6 +21,7 @@ from p2p.cli.output.terminal import say
 from p2p.cli.submit import local_files
 from p2p.system.errors import Usage
 from p2p.system.portable import with_slashes
+from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending import earlier_outputs
 from p2p.transfer.sending.not_sent import UnsentFiles
 from p2p.transfer.sending.working_dir import WorkingDir
@@ -108,9 +109,13 @@ class WorkingFolder(WorkingDir):
             hint = f"did you mean {near[0]}?" if near else "give its path relative to --working-dir"
             raise Usage(f"--environment: there is no file {name} in {self.top}", hint)
 
-    def send(self, client: CliClient, jobs: Iterable[Mapping[str, Any]] = (), *, yes: bool) -> dict[str, Any]:
+    def send(
+        self, client: CliClient, jobs: Iterable[Mapping[str, Any]] = (), *, yes: bool, with_times: bool = True
+    ) -> dict[str, Any]:
         """Uploads the directory for these jobs, and returns the fields of a job that runs in it."""
         jobs = list(jobs)
+        if with_times and self.project is None:
+            self.project = ProjectManifest({}, only_times=True)
         if warning := earlier_outputs.in_upload(self.chosen, jobs):
             self._warn(warning)
         for line in local_files.environment_warnings(self, jobs):

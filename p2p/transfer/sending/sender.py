@@ -83,7 +83,7 @@ class Sender:
             confirm(chosen.size)
         paths = directory.paths
         sender = self if directory.renaming is None else replace(self, revise=directory.renaming.apply)
-        manifest = _ManifestUpload(directory, self._send_manifest)
+        manifest = _ManifestUpload(directory, self.send_manifest)
         with _as_folder({} if directory.is_archived else scm_version.added_files(directory.top, set(paths))) as added:
             sent = sender.send(directory.top, paths, added=added, on_read=manifest.start)
         self._warn_all(directory.dangling_links(sent.tree))
@@ -105,7 +105,7 @@ class Sender:
         raw = times.pack(sent.tree, sent.times)
         return times.as_text(raw) or file_times.TREE + self._send_content(raw, copies)
 
-    def _send_manifest(self, manifest: ProjectManifest) -> str:
+    def send_manifest(self, manifest: ProjectManifest) -> str:
         return self._send_content(manifest.packed(), 0)
 
     def _send_content(self, content: bytes, copies: int) -> str:

@@ -109,9 +109,13 @@ class AttemptFiles:
         """Whether a finished attempt has files that are not stored yet. Blocks."""
         if job.outcome.outputs is not None or not _is_worth_reading(job, report):
             return False
-        return self.snapshots.has_files(job) or (
-            _result_has_outputs(job, report, None) and self.undeclared.has_any(job)
-        )
+        try:
+            return self.snapshots.has_files(job) or (
+                _result_has_outputs(job, report, None) and self.undeclared.has_any(job)
+            )
+        except Exception:  # storing them then fails too, or succeeds
+            log.exception("the files of job %s", job.id)
+            return True
 
     async def store_outputs(self, job: LocalJob, report: AttemptReport) -> StoredFiles:
         """Records the last snapshot, and adds the outputs to this node's store."""
@@ -123,7 +127,7 @@ class AttemptFiles:
 
     async def copy_outputs(self, job: LocalJob, report: AttemptReport, stored: StoredFiles) -> StoredFiles:
         """Lets clients download the outputs from now on, and waits until other nodes have them."""
-        self._expect(job, report, stored.outputs, stored.project)
+        self._expect(job, report, stored.outputs, None if job.spec.keeps_written else stored.project)
         if job.spec.is_like_shell:
             searching = self.outside.warnings(job, report.ended_ms, owes_outputs=stored.owes_outputs)
             copied, outside = await asyncio.gather(self._replicate(job, report, stored), searching)
@@ -225,6 +229,8 @@ class AttemptFiles:
             elif final.is_passed_over and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
                 warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
+            if final.is_as_restored and report.reason == "exit" and not ran_to_end(report):
+                warnings.append(job_warnings.FAILED_RESTORED("it failed before it had changed any restored file"))
         owes_outputs = report.reason not in UNSPENT
         if not _result_has_outputs(job, report, final):
             return StoredFiles(owes_outputs=owes_outputs, warnings=warnings)
@@ -275,7 +281,7 @@ def ran_to_end(report: AttemptReport) -> bool:
 def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
     """The directory of an attempt that never started may be half restored. After a power cut it lacks the last writes,
     so its declared outputs are worth less than their snapshot."""
-    is_protected = bool((job.spec.output_paths or job.is_session) and job.spec.snapshot)
+    is_protected = bool(job.spec.output_paths and job.spec.snapshot)
     return report.started_ms is not None and not (report.reason == "machine_restarted" and is_protected)
 
 

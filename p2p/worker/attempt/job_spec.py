@@ -9,6 +9,8 @@ from typing import Any, NotRequired, TypedDict
 from coordination.jobs.records import ArrayPlace, Member, SavedTree
 from coordination.jobs.spelling import Spelling
 from coordination.jobs.stored import SentFields
+from coordination.jobs.values.kept_paths import WRITTEN, Kept
+from coordination.jobs.values.output_paths import WHOLE_DIRECTORY
 from coordination.jobs.values.sources import is_in_place
 
 
@@ -73,6 +75,8 @@ class BatchScript(TypedDict, total=False):
     """The other options of a Slurm job are only passed on to its program."""
 
     script: str
+    output: str  # this and the next: patterns for the names of its logs
+    error: str
 
 
 class ClaimedSpec(SentFields):
@@ -100,12 +104,14 @@ class ClaimedSpec(SentFields):
     confined: bool = False  # see `p2p.access.confinement`
     confined_because: str = ""  # any reason besides its owner's role; it then cannot use the cluster
     recurring: bool = False  # the populator, a loop or a schedule has submitted it, from jobs.yaml
+    kept: Kept | None = None  # with `WRITTEN`, its `output_paths` here are the whole directory
     # Only with a claim:
     gang: Gang | None = None
     switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it
     own_hub_cache: bool = False  # its hf:// inputs set no HF_HUB_CACHE, because an earlier attempt missed a file there
     switched_to_log_files: bool = False  # the leader has cleared `piped_logs`, because an earlier attempt needed files
     may_be_paused: bool = True  # False once an attempt has failed just after a pause
+    starts_afresh: bool = False  # its working directory is not restored, because that made the last attempt fail
     snapshots: Sequence[SnapshotSpec] = ()  # in the order in which they are tried
     # Only for an adopted attempt:
     is_unknown: bool = False  # it is superseded, so the leader has sent none of its fields
@@ -115,6 +121,8 @@ class ClaimedSpec(SentFields):
 
     def __init__(self, sent: Mapping[str, Any]) -> None:
         self.__dict__ = {key: value for key, value in sent.items() if value is not None}
+        if self.kept == WRITTEN:
+            self.output_paths = [WHOLE_DIRECTORY, *(path for path in self.output_paths if path.startswith("/"))]
         if sources := sent.get("from"):
             self.sources = sources
             self.inputs = {**self.inputs, **{path: source for path, source in sources.items() if not is_in_place(path)}}
@@ -128,6 +136,11 @@ class ClaimedSpec(SentFields):
     def has_work_folder(self) -> bool:
         """Whether the job gets files in a private working directory."""
         return bool(self.working_dir or self.inputs or self.sources or self.image_start)
+
+    @property
+    def keeps_written(self) -> bool:
+        """Whether its outputs are all that it writes in that directory; see `coordination.jobs.values.kept_paths`."""
+        return self.kept == WRITTEN
 
     @property
     def follows(self) -> Collection[str]:
@@ -147,7 +160,8 @@ class ClaimedSpec(SentFields):
     @property
     def is_like_shell(self) -> bool:
         """Whether its user expects the job's files to come back, as with ``p2pctl run``."""
-        return bool(self.working_dir and self.output_paths and (self.project or "." in self.output_paths))
+        has_project = self.project or WHOLE_DIRECTORY in self.output_paths
+        return bool(self.working_dir and self.output_paths and has_project) and not self.keeps_written
 
     @property
     def spelling(self) -> Spelling:

@@ -53,6 +53,7 @@ class AttemptOutcome:
 
     yields_place: bool = False  # no retry will claim its resources, so the next job may have them; see `ExitedAttempts`
     has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
+    step_failures: Sequence[str] = ()  # the internal errors of the steps that were skipped
     outputs: bytes | None = None  # packed; empty if its files include no outputs
     owes_outputs: bool = True  # False if it has written some, or was stopped to run again; see `rest_is_scratch`
     storage_failure: str = ""  # why it fails although its process succeeded

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import os
 import stat
 import sys
-from collections.abc import Callable, Iterator, Set
+import time
+from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,6 +21,7 @@ from p2p.transfer.sending.choose import MARKS, OF_A_NODE
 from p2p.worker.reports.small_files import opened
 
 MOST_MANIFEST_BYTES = 64 << 20
+TICK_SECONDS, MAX_TICK_WAITS = 0.001, 20  # the kernel's clock for file times advances at least every 10 ms
 ENVIRONMENT_MARKS = frozenset(map(os.fsencode, MARKS))  # any of them shows an environment or a tagged cache
 NODE_MARKS = frozenset(map(os.fsencode, OF_A_NODE))  # all of them show a node's data folder
 _LIST = os.O_RDONLY | os.O_DIRECTORY
@@ -127,6 +130,22 @@ def list_quietly(location: bytes) -> Iterator[dict[bytes, os.DirEntry[str]]]:
         yield entries
     finally:
         os.close(handle)
+
+
+def write_stamps(path: str, changes: Mapping[bytes, tuple[int, int]], *, has_others: bool = False) -> None:
+    """Notes the `Stamp.last_change` of files. Returns once a write would give any of them a later ctime, and with
+    `has_others` any other file too. Raises OSError."""
+    with open(path, "wb", io.DEFAULT_BUFFER_SIZE) as manifest:  # noqa: PTH123 - slow
+        manifest.write(msgpack.packb(changes))
+        manifest.flush()
+        handle = manifest.fileno()
+        newest_ns = os.fstat(handle).st_ctime_ns if has_others else max((at for _, at in changes.values()), default=0)
+        for waits in range(MAX_TICK_WAITS):
+            if os.fstat(handle).st_ctime_ns > newest_ns:
+                return
+            if waits:
+                time.sleep(TICK_SECONDS)
+            os.utime(handle)
 
 
 def read_manifest(path: str | Path, most_bytes: int = MOST_MANIFEST_BYTES) -> Any:

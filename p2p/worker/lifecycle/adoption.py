@@ -14,6 +14,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.leader_errors import LeaderRetries
+from p2p.worker.snapshots import project_manifest
 from p2p.worker.workspace import image_layout
 
 NO_RECORD = "the runner has lost its record of the attempt"
@@ -82,4 +83,6 @@ class Adoption:
             spec.confined = spec.confined and self._allocations.node not in records[key].get("unconfined_on", ())
         for key in (key for key, spec in specs.items() if spec.image):
             await asyncio.to_thread(image_layout.recall, specs[key], self._allocations.directory_of(*key))
+        for key in (key for key, spec in specs.items() if spec.project):
+            await asyncio.to_thread(project_manifest.settle, specs[key], self._allocations.directory_of(*key))
         return specs

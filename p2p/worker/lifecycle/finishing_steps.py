@@ -43,6 +43,11 @@ class ExitBatch(NamedTuple):
     unread: Sequence[Key] = ()  # the attempts that must wait for a later batch to read the rest of their metrics
     logs: Noted = Noted({}, [], [])  # the attempts in `logs.awaited` must wait until their logs are stored
 
+    def only(self, keys: Container[Key]) -> ExitBatch:
+        """The input for a step that is to see just these attempts."""
+        ended = [(job, report) for job, report in self.ended if job.key in keys]
+        return self._replace(ended=ended, with_folder=[ended for ended in self.with_folder if ended[0].key in keys])
+
 
 # -- EXAMINE -----------------------------------------------------------------------------------------------------------
 

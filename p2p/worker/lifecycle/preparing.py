@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 
 from p2p.filestore.storing.store import Missing
 from p2p.transfer.download import Unavailable
@@ -78,8 +79,9 @@ class Preparer:
         except CannotStart as error:
             problem = error
         except (NotPrepared, Unavailable, Missing, OSError) as error:
-            denied = await self._files.denial_of(job, error)
-            problem = denied or CannotStart(f"its files could not be prepared on the node: {error}", FILES_MISSING)
+            problem = CannotStart(f"its files could not be prepared on the node: {error}", FILES_MISSING)
+            with suppress(Exception):  # the explanation is optional
+                problem = await self._files.denial_of(job, error) or problem
         except Exception as error:
             log.exception("the files of job %s", job.id)
             why = f"because of an internal error: {type(error).__name__}: {error}"

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination import job_warnings
-from coordination.causes import DISK_QUOTA, IDLE, INPUT_NOT_FOUND, STOPPED_EARLY
+from coordination.causes import DISK_QUOTA, IDLE, INCOMPLETE, INPUT_NOT_FOUND, STOPPED_EARLY, incomplete
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.leader import failure_signs
@@ -19,7 +19,7 @@ from coordination.wording import last_line, span
 from p2p.runner import logs as runner_logs
 from p2p.runner.client import AttemptReport
 from p2p.runner.scripts import WINDOWS_LINES
-from p2p.worker.agent.job_files import completed
+from p2p.worker.agent.job_files import completed, ran_to_end
 from p2p.worker.agent.job_secrets import SECRET_MISSING
 from p2p.worker.agent.logs import failure_summary
 from p2p.worker.agent.outputs import denials
@@ -30,8 +30,9 @@ from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folders.job_folders import note_end
 from p2p.worker.hooks import NOTHING, CollectedMetrics
 from p2p.worker.inspection import python_stack
+from p2p.worker.lifecycle import verdict
 from p2p.worker.lifecycle.checks import FinishedAttempt
-from p2p.worker.lifecycle.finishing import run_checks
+from p2p.worker.lifecycle.finishing import internal_error, run_checks
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
 
@@ -47,11 +48,31 @@ def collect_results(
     items: list[AttemptDone] = []
     size = 0
     for report, job in ended:
-        items.append(item := result_of(allocations, report, job, metrics.get(job.key, NOTHING)))
+        try:
+            item = result_of(allocations, report, job, metrics.get(job.key, NOTHING))
+        except Exception as error:  # the other results must still be sent
+            item = _unknown_result(allocations, report, job, internal_error(job, error))
+        items.append(item)
         size += len(item.result or b"") + len(item.checkpoint or b"") + len(item.metrics or b"")
         if size >= REPORT_BYTES:
             break
     return tuple(items)
+
+
+def _unknown_result(allocations: Allocations, report: AttemptReport, job: LocalJob, problem: str) -> AttemptDone:
+    return AttemptDone(
+        id=report.job,
+        attempt=report.attempt,
+        worker=allocations.node,
+        ok=False,
+        result=None,
+        error=job.reportable(f"its result could not be read, because of {problem}"),
+        exit_code=report.exit_code,
+        retryable=True,
+        started_ms=report.started_ms or 0,
+        cause=OUTPUTS_NOT_STORED,
+        outputs=job.outcome.outputs or None,
+    )
 
 
 def result_of(
@@ -76,6 +97,10 @@ def result_of(
     has_failed = not ok and cause in ("exit", "spawn_failed", SETUP_FAILED)
     unreadable += metrics.warnings
     warnings = run_checks(FinishedAttempt(job, report, allocations, ok, has_failed, cause, code, unreadable))
+    has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
+    if ok and ran_to_end(report) and (gaps := verdict.gaps(job, warnings)):
+        ok, cause, ending = False, INCOMPLETE, incomplete(job_warnings.messages(gaps))
+        warnings = [warning for warning in warnings if warning not in gaps]
     error, details = None, None
     if warnings or not ok:
         disk = f"; the disk of {allocations.node} was full" if job.met_full_disk and cause not in NO_FAILURE else ""
@@ -83,10 +108,9 @@ def result_of(
         warnings = job.masked(warnings)
         error = error_text.joined([failure, *job_warnings.messages(warnings)])
         details = failure_signs.details_of(job.reportable(ending), warnings)
-        if summary := _summary(ending, job, report):
+        if cause != INCOMPLETE and (summary := _summary(ending, job, report)):
             details["summary"] = job.reportable(_with_advice(summary, job, report, has_failed=has_failed) + disk)
     if outcome.has_folder:
-        has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE, has_only_copy=has_only_copy)
     return AttemptDone(
         id=report.job,
@@ -96,7 +120,7 @@ def result_of(
         result=result,
         error=error,
         exit_code=code,
-        retryable=cause not in (SECRET_MISSING, INPUT_NOT_FOUND),
+        retryable=cause not in (SECRET_MISSING, INPUT_NOT_FOUND, INCOMPLETE),
         started_ms=report.started_ms or 0,
         cause=cause,
         gpu_memory_mb=allocations.smallest_gpu_mb(job),
@@ -124,7 +148,6 @@ def _read_files(
         if not metrics.names or "result.json" in metrics.names:
             result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
     except ValueError as problem:
-        # Exit code 0 always completes the job: an unreadable result must not repeat a day of training.
         warnings.append(job_warnings.RESULT_DROPPED(str(problem)))
     try:
         if not ok:

@@ -112,7 +112,6 @@ class JobSnapshots:
         files: NodeFiles,
         node: str,
         metrics: Callable[[], SnapshotMetrics] = SnapshotMetrics,
-        places_of: Callable[[LocalJob], SnapshotPlaces] = SnapshotPlaces,
         received: Callable[[LocalJob], ReceivedPieces] = lambda job: NOTHING,
         *,
         runner_pid: Callable[[], int | None] = lambda: None,
@@ -121,7 +120,7 @@ class JobSnapshots:
     ) -> None:
         """`metrics` is a function, because features are added to the node later."""
         self._received = received
-        self._files, self._node, self._metrics, self._places_of = files, node, metrics, places_of
+        self._files, self._node, self._metrics = files, node, metrics
         self._attempts: dict[Key, _Attempt] = {}
         self._running: Collection[LocalJob] = ()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -137,7 +136,7 @@ class JobSnapshots:
 
     async def _attempt(self, job: LocalJob) -> _Attempt:
         if job.key not in self._attempts:
-            places = self._places_of(job)
+            places = SnapshotPlaces(job)
             activity, writers = await self._activity(places)
             capture = Capture(places, self._files.store, partial(self._make_room, job))
             own = None if self._files.room is None else OwnCopies(job, capture, self._files.room)
@@ -280,7 +279,7 @@ class JobSnapshots:
 
     def expects_files(self, job: LocalJob) -> bool:
         """Whether the job `has_files`, whatever is in its folder."""
-        return job.key in self._attempts or job.nodes > 1 or bool(job.spec.output_paths) or job.is_session
+        return job.key in self._attempts or job.nodes > 1 or bool(job.spec.output_paths)
 
     def note_new_metrics(self, job: LocalJob) -> None:
         """The job has reported a value that may describe its last save. May be called from any thread."""

@@ -3,14 +3,15 @@ it leaves out or could not capture, hard links, and the open files in folders th
 
 Programs find their newest checkpoint by its times, and mark finished files by their modes, so those must be restored.
 
-The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open, statuses, flaws, omitted]``.
+The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open, statuses, flaws, omitted,
+given]``.
 `statuses` has a `FileStatus` or nil for each item of `times`.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple, Self
 
 import msgpack
@@ -60,6 +61,7 @@ class SnapshotManifest(NamedTuple):
     statuses: Mapping[bytes, FileStatus] = {}
     flaws: Mapping[bytes, Flaw] = {}
     omitted: Sequence[bytes] = ()  # see `OmittedFiles.changed`
+    given: Collection[bytes] = ()  # see `UnwrittenFiles.given`
 
     def packed(self) -> bytes:
         times = sorted(self.times.items())
@@ -67,6 +69,7 @@ class SnapshotManifest(NamedTuple):
         flaws = [(path, os.fsencode(flaw.phrase), flaw.is_earlier) for path, flaw in sorted(self.flaws.items())]
         items = [VERSION, times, sorted(self.links.items()), [*map(os.fsencode, self.paths)], sorted(self.left_out)]
         items += [self.hard_links, sorted(self.open.items()), statuses, flaws, sorted(self.omitted)]
+        items.append(sorted(self.given))
         return bytes(msgpack.packb(items))
 
     @classmethod
@@ -74,7 +77,7 @@ class SnapshotManifest(NamedTuple):
         try:
             version, times, links, *later = snapshot_manifest.upgraded(msgpack.unpackb(raw))
             if version == VERSION:
-                paths, left_out, groups, open, statuses, flaws, omitted = later[:7]
+                paths, left_out, groups, open, statuses, flaws, omitted, given = later[:8]
                 of_paths = ((path, status) for (path, _), status in zip(times, statuses, strict=False) if status)
                 return cls(
                     dict(times),
@@ -86,6 +89,7 @@ class SnapshotManifest(NamedTuple):
                     {path: FileStatus(*map(int, status)) for path, status in of_paths},
                     {os.fsencode(path): _flaw(phrase, is_earlier) for path, phrase, is_earlier in flaws},
                     [*map(os.fsencode, omitted)],
+                    [*map(os.fsencode, given)],
                 )
         except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None

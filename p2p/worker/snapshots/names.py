@@ -109,9 +109,13 @@ def is_log(path: bytes) -> bool:
     return suffix(path) in _LOG_FORMATS or last_part in (b"log", b"logs", b"stdout", b"stderr") or is_event_log(path)
 
 
+def is_plain_log(path: bytes) -> bool:
+    return is_log(path) and suffix(path) not in _ROW_FORMATS
+
+
 def is_monitoring(path: bytes) -> bool:
     """Whether it is named like a plain log or a file of metrics. Unlike `is_log`, this excludes ``answers.jsonl``."""
-    if is_log(path) and suffix(path) not in _ROW_FORMATS:
+    if is_plain_log(path):
         return True
     return bool(words_in(name_of(path)) & _MONITORING_WORDS) and not is_weights(path)
 

@@ -1,7 +1,8 @@
 """Lists the files in a job's *places*: its output and checkpoint directories, and its declared outputs.
 
 A path in a listing starts with the prefix of its place: ``outputs/…``, ``checkpoints/…`` or ``declared/PATH/…``. If the
-outputs of a job with a `project` are its whole directory, the rest of the project is the place ``above/…``.
+outputs of a job with a `project` are its whole directory, the rest of the project is the place ``above/…``. The
+targets of links that lead elsewhere in the attempt's folder are ``linked/…``.
 """
 
 from __future__ import annotations
@@ -21,13 +22,15 @@ from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, contains, out
 from p2p.transfer.project_manifest import ABOVE
 from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_ENVIRONMENT
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.folders.folder_layout import FOLLOW
+from p2p.worker.folders.folder_layout import FOLLOW, WORK
 from p2p.worker.folders.folder_scan import NODE_MARKS, Stamp, walk
+from p2p.worker.snapshots.links import JobLinks, is_below
 from p2p.worker.snapshots.names import REPOSITORIES, FileRole, is_checkpoint, name_of, parent_of, role_of
 from p2p.worker.snapshots.omitted import BYTECODE, WHY, OmittedFiles, given_to
 from p2p.worker.workspace import ignored_copies, image_layout
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
+LINKED = b"linked"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 RECEIVED = b"received/"  # likewise, the start of the paths of `received`
 UNRETURNED = b"unreturned/"  # likewise, before each of `SnapshotPlaces.unreturned`, so that clients ignore it
@@ -62,6 +65,15 @@ class SnapshotPlace(NamedTuple):
         return path == self.prefix or path.startswith(self.prefix + b"/")
 
 
+class ListedLink(NamedTuple):
+    """The `LinkTargets` as paths of a listing. `last` is None if it is not to be stored in the link's place. The link
+    `is_dead` if it is then of no use on another machine."""
+
+    first: bytes | None
+    last: bytes | None
+    is_dead: bool
+
+
 class SnapshotPlaces:
     is_whole_job = True
 
@@ -84,6 +96,7 @@ class SnapshotPlaces:
             SnapshotPlace(CHECKPOINTS, job.checkpoints_folder),
             *self.declared,
         ]
+        self.linked, self._links = SnapshotPlace(LINKED, job.folder), JobLinks(job)
         cwd = image_layout.program_folder(job.spec)
         named = filter(None, (resume_arguments.path_in(word, paths, cwd) for word in job.spec.resume_with))
         self._resume_paths = [(OF_VARIABLE[path.variable], path.steps) for path in named if path.steps is not None]
@@ -104,7 +117,7 @@ class SnapshotPlaces:
         return any(steps[-1:] == tuple(names[-1:]) and resume_arguments.covers(steps, names) for steps in starts)
 
     def of(self, path: bytes) -> SnapshotPlace | None:
-        return next((place for place in (*self.all, *self.returned) if place.holds(path)), None)
+        return next((place for place in (*self.all, *self.returned, self.linked) if place.holds(path)), None)
 
     def locate(self, path: bytes) -> bytes:
         """Where a path of the listing is on the disk. A place that is itself a link is followed."""
@@ -120,7 +133,54 @@ class SnapshotPlaces:
         return Path(os.path.realpath(place.path)).is_relative_to(os.path.realpath(self.folder))
 
     def list(self) -> Listing:
-        return self.job.act(self.list_of, self.all)
+        return self.job.act(self._list)
+
+    def _list(self) -> Listing:
+        listing = self.list_of(self.all)
+        return listing | self.list_linked(listing, self._links.is_scratch) if self.is_whole_job else listing
+
+    def list_linked(self, listing: Listing, is_wanted: Callable[[bytes], bool] = lambda location: True) -> Listing:
+        """The targets of the listing's links that are in the attempt's folder, but not in the listing. Call it on the
+        job's behalf."""
+        found: Listing = {}
+        links = [path for path, stamp in listing.items() if stamp.is_link]
+        for link in links:
+            with suppress(OSError):  # it was replaced meanwhile, or has no target
+                location = self._links.targets(self.locate(link)).last
+                path = self._listed(location, listing)
+                is_new = path is not None and path.startswith(LINKED) and path not in listing and path not in found
+                if path and is_new and is_wanted(location) and self._may_follow(link, location):
+                    added = {path: Stamp.of(os.lstat(location))}
+                    if added[path].is_directory:
+                        added |= list_place(SnapshotPlace(path, Path(os.fsdecode(location))))
+                    links += (inner for inner, stamp in added.items() if stamp.is_link and inner not in found)
+                    found |= added
+        return found
+
+    def listed_link(self, link: bytes, listing: Listing) -> ListedLink:
+        """Raises OSError. Call it on the job's behalf."""
+        first, last = self._links.targets(location := self.locate(link))
+        end = self._listed(last, listing) if self._may_follow(link, last) else None
+        if self.job.spec.project and end and end.startswith(ABOVE):  # its manifest has the link
+            end = None
+        has_target = os.path.lexists(last) or self._links.is_input(last)  # the node does not see into an overlay
+        return ListedLink(self._listed(first, listing), end, has_target and not _is_above(last, location))
+
+    def _listed(self, location: bytes, listing: Listing) -> bytes | None:
+        """The path of a location in the listing, or else the one that it would have among the `LINKED` files."""
+        for place in (*self.all, *self.returned):
+            top = os.fsencode(os.path.realpath(place.path))
+            if is_below(location, [top]) and (path := place.prefix + location[len(top) :]) in listing:
+                return path
+        folder = self._links.folder
+        return LINKED + location[len(folder) :] if location.startswith(folder + b"/") else None
+
+    def _may_follow(self, link: bytes, target: bytes) -> bool:
+        """A job that keeps its whole directory may link to a data set or an environment that it was given."""
+        place = self.of(link)
+        if place is not None and place.is_project and self._links.is_in_work(target) and os.path.isdir(target):  # noqa: PTH112 - bytes
+            return False
+        return not _is_above(target, self.locate(link))
 
     def list_of(self, places: Iterable[SnapshotPlace]) -> Listing:
         """Call it on the job's behalf."""
@@ -204,6 +264,10 @@ class OneFolder(SnapshotPlaces):
         self.all = self.declared = [_declared(job, path, self._others)]
 
 
+def _is_above(folder: bytes, location: bytes) -> bool:
+    return is_below(os.path.realpath(os.path.dirname(location)), [folder])  # noqa: PTH120 - bytes
+
+
 def _is_plainly_below(path: str, folder: str) -> bool:
     """Whether `path` leads down from `folder` through no link. Resolving both would examine every directory above."""
     while path.startswith(folder + "/") and not path.endswith("/..") and not os.path.islink(path):  # noqa: PTH114 - slow
@@ -222,7 +286,7 @@ def returned_folders(job: LocalJob) -> list[str]:
 
 def keeps_project(job: LocalJob) -> bool:
     """Whether all of the job's working directory is kept, wherever in it the job starts."""
-    return bool(job.spec.project) and WHOLE_DIRECTORY in job.spec.output_paths
+    return job.spec.keeps_written or (bool(job.spec.project) and WHOLE_DIRECTORY in job.spec.output_paths)
 
 
 def _declared(job: LocalJob, path: str, others: Iterable[Path]) -> SnapshotPlace:
@@ -340,5 +404,7 @@ def user_path(path: bytes) -> str:
 def plain_path(path: bytes) -> str:
     """A path of a listing as the job's author knows it."""
     prefix, _, inside = path.partition(b"/")
+    if prefix == LINKED:
+        inside = inside.removeprefix(os.fsencode(WORK) + b"/")
     variable = {OUTPUTS: "$P2P_OUTPUT_DIR/", CHECKPOINTS: "$P2P_CHECKPOINT_DIR/"}.get(prefix, "")
     return variable + inside[:200].decode(errors="backslashreplace")

@@ -19,6 +19,7 @@ from p2p.transfer.fetching.layout import parents
 from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
+from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.file_times import WantedFileTimes
 from p2p.worker.folders.folder_scan import Stamp
@@ -39,6 +40,9 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
     """Gives the unpacked `tree` its times and modes. Call it on the job's behalf. Raises BadTree."""
     top, manifest, entries = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw), tree.by_path()
     times = manifest.times
+    if manifest.only_times:
+        _set_times(top, {path: times[path] for path in entries.keys() & times.keys() - {b""}}, ())
+        return
     modes = _given_modes(job, manifest)
     for path, mode in modes.items():
         if path and path in entries and entries[path] is None:
@@ -49,6 +53,12 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
     modes |= {entry.path: entry.mode & 0o777 for entry in tree.entries if entry.is_file}
     AttemptVolume(job).note({top + path: GivenAttributes(modes.get(path), times.get(path)) for path in entries if path})
     write_new(job.folder / FILE, manifest.packed())
+
+
+def settle(spec: ClaimedSpec, folder: str) -> None:
+    """Once its files have their times, a job whose manifest has `only_times` is like one without a project."""
+    if not os.path.lexists(f"{folder}/{FILE}"):
+        spec.project = None
 
 
 def _set_times(top: bytes, times: Mapping[bytes, int], brought: Collection[bytes]) -> None:

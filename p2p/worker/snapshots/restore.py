@@ -33,6 +33,7 @@ from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import (
     CHECKPOINTS,
     HISTORY,
+    OUTPUTS,
     RECEIVED,
     UNRETURNED,
     SnapshotPlace,
@@ -40,6 +41,7 @@ from p2p.worker.snapshots.places import (
     list_place,
 )
 from p2p.worker.snapshots.storing.lending import lend
+from p2p.worker.snapshots.unwritten import IN_WORK
 from p2p.worker.workspace.image_layout import DIRECTORY
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
@@ -70,6 +72,12 @@ class Contents:
     flaws: dict[bytes, Flaw] = field(default_factory=dict)  # of all members, as each gets the files of the others
     omitted: set[bytes] = field(default_factory=set)  # likewise; see `OmittedFiles.changed`
     unreturned: set[bytes] = field(default_factory=set)  # the entries among `SnapshotPlaces.unreturned`
+    given: set[bytes] = field(default_factory=set)  # of all members; see `UnwrittenFiles.given`
+
+    @property
+    def has_work_folder(self) -> bool:
+        """Whether they include a state of the working directory."""
+        return any(path.startswith(IN_WORK) for path in (*self.entries, *self.directories))
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
         """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
@@ -96,7 +104,7 @@ class Contents:
         self.add(Entry(path, stat.S_IFDIR, 0, b""), None)
 
 
-def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
+def contents_of(trees: Mapping[int, Tree], rank: int, store: Store, *, with_work_folder: bool = True) -> Contents:
     """Merges the snapshots of a job's members for the one of this rank. Where they differ, its own version wins, and
     then that of the lowest rank. Raises Missing and BadTree."""
     contents = Contents()
@@ -115,6 +123,9 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
         for path, target in described.links.items():
             check_entry(Entry(path, stat.S_IFDIR, 0, b""))  # the path, as that of any entry
             entries.setdefault(path, Entry(path, stat.S_IFLNK | 0o777, 0, target))
+        if not with_work_folder:
+            entries = {path: entry for path, entry in entries.items() if path.startswith((OUTPUTS, CHECKPOINTS))}
+            described = described._replace(flaws={}, omitted=())
         _add_member(contents, member, entries, described)
         if member == rank:
             contents.own, contents.left_out = entries.keys() | contents.directories, set(described.left_out)
@@ -143,6 +154,7 @@ def _add_member(contents: Contents, member: int, entries: Mapping[bytes, Entry],
         is_kept = path in contents.flaws and path not in entries
         contents.flaws[path] = contents.flaws[path] if is_kept else described.flaws[path]
     contents.omitted.update(described.omitted)
+    contents.given.update(described.given)
 
 
 def checkpoint_contents(tree: Tree, rank: int) -> Contents:
@@ -217,6 +229,21 @@ class Restore:
         for leftover in (aside, aside.parent) if aside is not None else ():
             with suppress(OSError):
                 leftover.rmdir()
+
+    def add_linked(self, contents: Contents) -> None:
+        """Restores the targets of links. The files beside them were in no snapshot, and stay as they are."""
+        work, linked = os.path.realpath(self._places.job.work), self._places.linked
+        for path in sorted(filter(linked.holds, {*contents.directories, *contents.entries} - {linked.prefix})):
+            location = self._path(path)
+            if not location.parent.resolve().is_relative_to(work):
+                continue
+            if path in contents.entries or not location.is_dir():
+                self._remove(location, location.parent, None)
+            if path in contents.entries:
+                self._write(contents.entries[path], contents.times.get(path), None)
+            else:
+                location.mkdir(exist_ok=True)
+            self._restored.add(path)
 
     def set_statuses(self, contents: Contents) -> int:
         """Gives the restored paths their modes and times. Returns the result of `statuses.set_in_order`."""

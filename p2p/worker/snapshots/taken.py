@@ -15,6 +15,7 @@ from p2p.transfer.times import NO_TIMES, Times
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
 from p2p.worker.snapshots.places import SnapshotPlace
+from p2p.worker.snapshots.result_tree import EMPTY, ResultTree
 
 
 class Taken(NamedTuple):
@@ -33,15 +34,15 @@ class Final(NamedTuple):
     needed, or if the hardware may have damaged the files. `interruption` says why they may be unusable, and
     `is_passed_over` that the next attempt starts from an earlier state because of that.
 
-    `skipped` has messages about outputs that could not be kept, and `outside_links` about links that point outside a
-    declared output, which tools such as wandb always create."""
+    `skipped` has messages about outputs that could not be kept, and `left_out` about sockets, pipes and links
+    to the host, which tools such as wandb always create."""
 
     taken: Taken | None
-    outputs: Tree
+    result: ResultTree  # its outputs
     checkpoints: Tree
     interruption: str
     skipped: list[str]
-    outside_links: list[str]
+    left_out: list[str]
     resumes: bool  # see `Snapshot`
     written: list[bytes]  # the paths of the listing, without those that came unchanged with the working directory
     project: Tree | None = None  # in the store; only of a job with that field
@@ -49,8 +50,15 @@ class Final(NamedTuple):
     declared: Sequence[SnapshotPlace] = ()
     # The `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`.
     deferred: TreeAddition | None = None
-    output_times: Times = NO_TIMES
     checkpoint_times: Times = NO_TIMES
+    in_work: ResultTree = EMPTY  # this and the next: the parts of `result`
+    in_output_dir: ResultTree = EMPTY
+    present: Sequence[bytes] = ()  # the paths of the listing that have any content
+    is_as_restored: bool = False  # its working directory was restored by default, and it has changed only logs
+
+    @property
+    def outputs(self) -> Tree:
+        return self.result.tree
 
 
 def large_objects(entries: Iterable[Entry], store: Store) -> dict[str, int]:

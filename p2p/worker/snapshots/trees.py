@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -23,6 +24,8 @@ from p2p.worker.snapshots.project_manifest import in_project
 from p2p.worker.snapshots.storing.capture import Capture
 from p2p.worker.snapshots.storing.files import UNREADABLE, SnapshotContents
 from p2p.worker.snapshots.taken import summary
+
+log = logging.getLogger(__name__)
 
 # The new work among the files, without these paths.
 FindWork = Callable[[SnapshotContents, Collection[bytes]], SavedNewWork]
@@ -59,7 +62,7 @@ class SnapshotTrees:
         job = self._job
         if not files.listing and job.nodes > 1 and not (job.spec.followed or job.spec.follows):
             return None
-        metrics = self._metrics(files.listing)
+        metrics = self._metrics_of(files.listing)
         whole, outputs, checkpoints = files.whole(metrics.history), files.outputs, files.checkpoints
         followed = {path: followed_tree(job, path, files, unfinished, self._uploaded()) for path in job.spec.followed}
         self.keep(files, [whole, outputs, checkpoints, *followed.values()])
@@ -80,7 +83,7 @@ class SnapshotTrees:
             outputs=summary(outputs) or summary(checkpoints),
             checkpoints=summary(checkpoints),
             name=_newest_checkpoint(files.listing),
-            resumes=resumes(files),
+            resumes=resumes(files.listing),
             ending=ending,
             metrics=metrics.summary,
             has_project=files.project is not None,
@@ -93,6 +96,13 @@ class SnapshotTrees:
             has_new_state=has_new_state,
             **work._asdict(),
         )
+
+    def _metrics_of(self, listing: Listing) -> Metrics:
+        try:
+            return self._metrics(listing)
+        except Exception:  # the files matter more
+            log.exception("a snapshot of job %s lacks its metrics", self._job.id)
+            return Metrics()
 
     def keep(self, files: SnapshotContents, trees: Iterable[Tree]) -> None:
         if by_root := {tree.root: tree for tree in trees if tree.entries}:
@@ -112,7 +122,7 @@ class SnapshotTrees:
 
     def written(self, files: SnapshotContents) -> list[bytes]:
         changed = (path for path, stamp in files.listing.items() if self.given.get(path) != stamp)
-        return [path for path in changed if path not in files.unreturned]
+        return [path for path in changed if path not in files.unreturned and path not in files.unwritten]
 
     def _state_in(self, entries: Iterable[Entry]) -> set[bytes]:
         """The contents that are neither logs, settings nor uploaded."""
@@ -137,15 +147,18 @@ def _newest_checkpoint(listing: Listing) -> str:
 
 
 def not_kept(files: SnapshotContents) -> tuple[list[str], list[str]]:
-    """`Final.skipped` and `Final.outside_links`. A project's manifest keeps the links that stay inside it."""
-    skipped = {path: text for path, text in sorted(files.skipped.items()) if not path.startswith(CHECKPOINTS)}
-    links = {path: skipped.pop(path) for path in sorted(files.outside_links) if path.startswith((DECLARED, ABOVE))}
-    skipped, links = (
-        {path: texts[path] for path in texts if path not in files.unreturned} for texts in (skipped, links)
-    )
-    if (project := files.project) is not None:
-        links = {path: text for path, text in links.items() if in_project(path, project.start) not in project.links}
-    return list(skipped.values()), list(links.values())
+    """`Final.skipped` and `Final.left_out`. A project's manifest keeps the links that stay inside it."""
+    listing, project = files.listing | files.returned, files.project
+    ignored = {*files.unreturned, *files.unwritten, *files.result.stored_links}
+    dropped, left_out = [], []
+    for path, text in sorted(files.skipped.items()):
+        if path in ignored or path.startswith(CHECKPOINTS):
+            continue
+        if listing[path].is_file or listing[path].is_directory:
+            dropped.append(text)
+        elif project is None or in_project(path, project.start) not in project.links:
+            left_out.append(text)
+    return dropped, left_out
 
 
 def _is_unreadable(files: SnapshotContents) -> bool:
@@ -154,5 +167,5 @@ def _is_unreadable(files: SnapshotContents) -> bool:
     return any(listing[path].is_file or listing[path].is_directory for path in files.skipped.keys() - files.unreturned)
 
 
-def resumes(files: SnapshotContents) -> bool:
-    return any(path.startswith((CHECKPOINTS, DECLARED, ABOVE)) for path in files.listing)
+def resumes(listing: Listing) -> bool:
+    return any(path.startswith((CHECKPOINTS, DECLARED, ABOVE)) for path in listing)

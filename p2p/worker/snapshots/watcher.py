@@ -94,6 +94,7 @@ class SnapshotWatcher:
         self._state = _State()  # that the current try captures
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
         self._is_as_restored = False  # the restored snapshot is still the newest
+        self._has_restored_work = False  # in a working directory that is kept by default
         self.error = self._obstacle = ""  # `error`: why the last try could not store a snapshot
         self._flaws = self._omitted = ""  # about what the last snapshot lacks, and what all of them leave out
         self.saved_at = -math.inf  # the last change that may be part of a save
@@ -116,6 +117,11 @@ class SnapshotWatcher:
         self._is_as_restored = bool(contents.entries) and not self._in_gang
         listing = self._activity.at_start = self._activity.listing
         self._trees.given = {} if contents.entries else listing
+        if self.capture.given is not None:
+            self.capture.given.note_start(listing, contents.given if contents.has_work_folder else None)
+            self._has_restored_work = contents.has_work_folder and bool(
+                listing.keys() - self.capture.given.among(listing)
+            )
         self._trees.note_restored(entry for entry in contents.entries.values() if entry.path not in contents.unreturned)
         self.is_wanted |= any(map(self._is_followed, self._trees.given))  # such as an initial model
         if self._job.spec.followed and contents.newest:
@@ -205,6 +211,8 @@ class SnapshotWatcher:
     def _has_news(self) -> bool:
         """Whether the files differ from the last snapshot. Only reading shows that for mapped ones."""
         activity = self._activity
+        if self._spares_snapshot():
+            return False
         if activity.rhythm.changed or self.is_wanted or self._taken_at < self.wanted_from:
             return True
         if self._job.spec.follows and activity.looked >= self._consumption.next_at:
@@ -217,6 +225,16 @@ class SnapshotWatcher:
                 activity.forget_unmapped()
                 self._logs.spend(activity.looked, self._clock(), self._deadline_seconds())
         return activity.has_minor_changes and activity.looked >= self._logs.next_at
+
+    def _spares_snapshot(self) -> bool:
+        """An attempt that has started afresh must do some work before it replaces the job's snapshot."""
+        return self._job.spec.starts_afresh and not self._in_gang and self._is_as_at_start()
+
+    def _is_as_at_start(self) -> bool:
+        """Whether the job has changed nothing but plain logs. Programs write those before they find an obstacle."""
+        before, now = self._activity.at_start, self._activity.listing
+        differing = {path for path, stamp in before.items() ^ now.items() if not stamp.is_directory}
+        return all(map(names.is_plain_log, differing))
 
     def _deadline_seconds(self) -> float:
         return timing.deadline_seconds(self._changed_bytes())
@@ -231,6 +249,7 @@ class SnapshotWatcher:
         subject = CaptureSubject(
             self._choose, self._may_advance, lambda path, now: path in self._state.drafts, self._received
         )
+        self.capture.recognize_upload(activity.listing)
         accepts_flaws = began - self._waits_since >= timing.DEADLINE_SECONDS
         with self._instants.captured(subject, accepts_flaws=accepts_flaws) as files:
             self._note_open(files, activity.open)
@@ -334,7 +353,9 @@ class SnapshotWatcher:
             state = _State() if ran_to_end else self._last_state(end, ending)
             damage = "" if ran_to_end else self._damage(end)
             returned = {} if end.is_preempted else self._returned()
-            with self.capture.of({}) as scratch, self.capture.of(activity.listing | returned) as files:
+            is_unchanged = self._has_restored_work and self._is_as_at_start()
+            is_needed = self._needs_last_snapshot(ending)
+            with self.capture.of({}) as scratch, self.capture.of(self._to_read(is_needed) | returned) as files:
                 if (problem := self._add_last_received(files, scratch)) and ending != COMPLETED:
                     damage = damage or problem
                 self._link_last(files, returned)
@@ -342,7 +363,7 @@ class SnapshotWatcher:
                     self._job.act(note_linking, self._job)
                 state = self._provable(files, state, end)
                 self._note_open(files, self._left_open(end, None if ending == COMPLETED else state.doubt))
-                is_stored = self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not damage)
+                is_stored = is_needed and (ending == COMPLETED or not damage)
                 taken = self._store_last(files, state, end, ending) if is_stored else None
                 deferred = _in_memory(files) if may_defer and not is_stored else None
                 if deferred is None and (state.drafts or not is_stored):
@@ -351,30 +372,48 @@ class SnapshotWatcher:
             last = None if taken is None else taken.snapshot
             return Final(
                 taken,
-                files.outputs,
+                files.result,
                 files.checkpoints,
                 damage or (state.doubt.reason if state.doubt else ""),
                 *trees.not_kept(files),
-                trees.resumes(files),
+                trees.resumes(files.listing),
                 self._trees.written(files),
                 project,
                 is_passed_over=bool(damage) or (last is not None and _is_passed_over(last, had_state)),
                 declared=activity.places.declared,
                 deferred=deferred,
-                output_times=files.output_times(),
+                in_work=files.in_work,
+                in_output_dir=files.in_output_dir,
+                present=[path for path, stamp in files.listing.items() if stamp.size and not stamp.is_directory],
+                is_as_restored=is_unchanged,
                 checkpoint_times=files.times_below(CHECKPOINTS, files.checkpoints.entries),
             )
 
     def _returned(self) -> Listing:
         places = self._activity.places
-        if not places.returned:
-            return {}
-        self._received.finish_delivery()
-        return self._job.act(places.list_of, places.returned)
+        if places.returned:
+            self._received.finish_delivery()
+        return self._job.act(self._list_returned)
+
+    def _list_returned(self) -> Listing:
+        places = self._activity.places
+        returned = places.list_of(places.returned)
+        return returned | places.list_linked(self._activity.listing | returned)
+
+    def _to_read(self, is_for_snapshot: bool) -> Listing:
+        """Outputs alone do not need the files that the job was given, unless a link leads to one."""
+        listing, given = self._activity.listing, self.capture.given
+        if given is None:
+            return listing
+        unwritten = given.among(listing)
+        if is_for_snapshot or any(stamp.is_link and path not in unwritten for path, stamp in listing.items()):
+            self.capture.recognize_upload(listing)
+            return listing
+        return {path: stamp for path, stamp in listing.items() if path not in unwritten or stamp.is_directory}
 
     def _link_last(self, files: SnapshotContents, returned: Listing) -> None:
         self.capture.link(files)
-        files.listing = self._activity.listing
+        files.listing = {path: stamp for path, stamp in files.listing.items() if path not in returned}
         files.returned = returned
 
     def _add_last_received(self, files: SnapshotContents, scratch: SnapshotContents) -> str:
@@ -450,17 +489,21 @@ class SnapshotWatcher:
                     left[newest.get(names.series_of(path), path)] = False
         return left
 
-    def _needs_last_snapshot(self, files: SnapshotContents, ending: str) -> bool:
+    def _needs_last_snapshot(self, ending: str) -> bool:
         """A completed job has its outputs instead. A directory that is found empty may have been wiped, so it replaces
         no snapshot unless the job was seen to empty it."""
         activity = self._activity
         if self._in_gang or (self._job.spec.followed and ending == COMPLETED):
             return True
         if ending == COMPLETED:
-            return any(path.startswith(CHECKPOINTS) for path in files.listing)
+            return any(path.startswith(CHECKPOINTS) for path in activity.listing)
         has_changed = bool(activity.rhythm.changed or activity.has_minor_changes or activity.mapped)
         has_changed = has_changed or self._received.has_consumed()
-        return has_changed or (bool(files.listing) and not (self._is_as_restored and trees.resumes(files)))
+        if self.capture.given is not None:
+            return has_changed and not self._spares_snapshot()
+        return has_changed or (
+            bool(activity.listing) and not (self._is_as_restored and trees.resumes(activity.listing))
+        )
 
 
 def _in_memory(files: SnapshotContents) -> TreeAddition | None:

@@ -16,6 +16,7 @@ import msgpack
 
 from p2p.features.experiments.metrics.series import MetricSeries, Point
 
+NAMES = "surrogatepass"  # a metric may be named after a file whose name is not UTF-8
 VERSION = 1
 NEAR = 5  # steps on each side of an interruption, which show the usual interval
 TICK_SECONDS = 0.05  # by which the time of a file may lag behind the clock
@@ -108,13 +109,13 @@ def _trailing(points: Sequence[Point], condition: Callable[[Point], bool]) -> in
 def packed(history: History, suspect: tuple[bytes, int] | None = None) -> bytes:
     """For `suspect`, see `BestFiles`."""
     rows = {name: [b"".join(starmap(_POINT.pack, saved.points)), *saved[1:]] for name, saved in history.items()}
-    return bytes(msgpack.packb([VERSION, rows, suspect] if suspect else [VERSION, rows]))
+    return bytes(msgpack.packb([VERSION, rows, suspect] if suspect else [VERSION, rows], unicode_errors=NAMES))
 
 
 def unpacked(raw: bytes) -> dict[str, SavedMetric]:
     """Raises ValueError. A job can write to the copy in its folder."""
     try:
-        version, rows, *_ = msgpack.unpackb(raw)
+        version, rows, *_ = msgpack.unpackb(raw, unicode_errors=NAMES)
         if version != VERSION:
             raise ValueError(f"they have version {version}")
         return {str(name): _saved(*row[: len(SavedMetric._fields)]) for name, row in rows.items() if row[0]}

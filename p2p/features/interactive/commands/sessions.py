@@ -74,7 +74,7 @@ def empty_folder(client: CliClient) -> JsonObject:
     from p2p.cli.submit import working_folder
 
     with tempfile.TemporaryDirectory() as folder:
-        sent = working_folder.WorkingFolder(working_folder.find(folder)).send(client, yes=True)
+        sent = working_folder.WorkingFolder(working_folder.find(folder)).send(client, yes=True, with_times=False)
     return {"working_dir": sent["working_dir"]}
 
 

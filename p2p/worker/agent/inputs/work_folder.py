@@ -157,6 +157,8 @@ class WorkFolders:
             finally:
                 stop.set()  # cancelling this task does not stop its thread
                 self._hooks.setup.release(job)
+        if job.spec.project:
+            await self._files.run(project_manifest.settle, job.spec, job.directory)
         return Preparation(warnings) if warnings else None
 
     async def _show_in_hub_cache(self, job: LocalJob, roots: Mapping[str, str]) -> list[JobWarning]:
@@ -187,12 +189,11 @@ class WorkFolders:
             with acting(job.user):
                 work.mkdir()
             return
-        with store.using(root) as tree:
-            with placing(job, ""):
-                job.act(unpack if tree.is_single_file else fill, tree, work, store.copy_object)
-            if job.spec.project:
+        with store.using(root) as tree, placing(job, ""):
+            job.act(unpack if tree.is_single_file else fill, tree, work, store.copy_object)
+            self._set_times(job)
+            if job.spec.project and (job.folder / project_manifest.FILE).exists():
                 job.act(volume.check_upload, job, tree)
-        self._set_times(job)
 
     def _set_times(self, job: LocalJob) -> None:
         store = self._files.store

@@ -8,23 +8,18 @@ entered. Ignore files do not apply, because they usually name exactly the result
 
 from __future__ import annotations
 
-import io
 import os
-import re
 import sys
-import time
 from collections.abc import Callable, Iterator, Set
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
-import msgpack
-
 from coordination.migrations import attempt_folder
 from p2p.transfer.holes import LEAST_BYTES, data_bytes_at
-from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.folders import caches
 from p2p.worker.folders.folder_layout import (
     CHECKPOINTS,
     FOLLOW,
@@ -34,24 +29,22 @@ from p2p.worker.folders.folder_layout import (
     TEMPORARY,
     WORK,
 )
-from p2p.worker.folders.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
-from p2p.worker.reports.small_files import opened
+from p2p.worker.folders.folder_scan import (
+    ENVIRONMENT_MARKS,
+    NODE_MARKS,
+    UNKNOWN,
+    Stamp,
+    read_manifest,
+    walk,
+    write_stamps,
+)
 from p2p.worker.snapshots.places import keeps_project
 from p2p.worker.workspace import image_layout
 
 MANIFEST = "work.manifest"
-TICK_SECONDS, MAX_TICK_WAITS = 0.001, 20  # the kernel's clock for file times advances at least every 10 ms
-CACHES = NEVER_SENT | {
-    "node_modules", "__pypackages__", ".eggs", ".cache", ".npm", ".nv", ".triton", ".hypothesis", "dask-worker-space",
-    "dask-scratch-space",
-}  # fmt: skip
-_CACHES = frozenset(map(os.fsencode, CACHES))
 _KNOWN_FOLDERS = frozenset(
     (WORK, OUTPUTS, CHECKPOINTS, JUPYTER, image_layout.MIRROR, HUB_VIEW, TEMPORARY, attempt_folder.TEMPORARY, FOLLOW)
 )
-_CACHE_SUFFIXES = (b".egg-info", b".dist-info", b".pyc")
-_CORE_NAME = re.compile(rb"core(\..+)?", re.DOTALL)
-_ELF_CORE = re.compile(rb"\x7fELF.{12}(\x04\x00|\x00\x04)", re.DOTALL)  # e_type is ET_CORE, in either byte order
 
 
 class ChangedPath(NamedTuple):
@@ -77,23 +70,7 @@ def record_start(job: LocalJob) -> None:
     if not job.spec.has_work_folder:
         return
     found = {path: stamp.last_change for path, stamp in _results(job)}
-    with open(f"{job.directory}/{MANIFEST}", "wb", io.DEFAULT_BUFFER_SIZE) as manifest:  # noqa: PTH123 - slow
-        manifest.write(msgpack.packb(found))
-        manifest.flush()
-        newest_ns = max((ctime_ns for _, ctime_ns in found.values()), default=0)
-        if job.spec.inputs:  # their files are not listed
-            newest_ns = os.fstat(manifest.fileno()).st_ctime_ns
-        _await_tick(manifest.fileno(), newest_ns)
-
-
-def _await_tick(handle: int, after_ns: int) -> None:
-    """A write in the same clock tick as the copy would leave a file's ctime unchanged."""
-    for waits in range(MAX_TICK_WAITS):
-        if os.fstat(handle).st_ctime_ns > after_ns:
-            return
-        if waits:
-            time.sleep(TICK_SECONDS)
-        os.utime(handle)
+    write_stamps(f"{job.directory}/{MANIFEST}", found, has_others=bool(job.spec.inputs))
 
 
 def changes(job: LocalJob) -> Iterator[ChangedPath]:
@@ -119,7 +96,9 @@ def changed(job: LocalJob, is_wanted: Callable[[bytes], bool] = lambda path: Tru
             is_changed = stamp.ctime_ns >= job.started_ms * 1_000_000
         else:
             is_changed = before.get(path) != stamp.last_change
-        if is_changed and not _is_core_dump(job.work, path):
+        if is_changed and not (
+            caches.has_name_of_core_dump(path) and caches.is_core_dump(job.work / os.fsdecode(path))
+        ):
             yield path, stamp
 
 
@@ -151,12 +130,14 @@ def _results(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
     excluded, start = _excluded(job), start_folder(job) + b"/"
 
     def skips(path: bytes, name: bytes) -> bool:
-        return name in _CACHES or name.endswith(_CACHE_SUFFIXES) or path in excluded
+        return caches.is_cache(name) or path in excluded
 
     def is_foreign(path: bytes, names: Set[bytes]) -> bool:
         """Whether it is an environment, a tagged cache, a target of ``pip install`` or a node's data folder."""
         is_marked = not ENVIRONMENT_MARKS.isdisjoint(names) or names >= NODE_MARKS
-        return not start.startswith(path + b"/") and (is_marked or any(name.endswith(b".dist-info") for name in names))
+        return not start.startswith(path + b"/") and (
+            is_marked or any(name.endswith(caches.INSTALLED) for name in names)
+        )
 
     if b"" not in excluded and not os.path.islink(job.work):  # noqa: PTH114 - Path raises EACCES
         for path, stamp, is_unreadable in walk(job.work, skips=skips, is_foreign=is_foreign):
@@ -179,10 +160,3 @@ def _excluded(job: LocalJob) -> set[bytes]:
 def _normal(path: bytes) -> bytes:
     path = os.path.normpath(path)
     return b"" if path == b"." else path
-
-
-def _is_core_dump(work: Path, path: bytes) -> bool:
-    if _CORE_NAME.fullmatch(path.rpartition(b"/")[2]):
-        with suppress(OSError), opened(work / os.fsdecode(path)) as handle:
-            return handle is not None and _ELF_CORE.match(os.read(handle, 18)) is not None
-    return False

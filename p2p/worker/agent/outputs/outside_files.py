@@ -29,6 +29,7 @@ from p2p.worker.agent.outputs.undeclared import CPU_SHARE, LARGE_BYTES, Undeclar
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.confinement.site import TMP
 from p2p.worker.inspection.processes import members
+from p2p.worker.machine import job_environment
 from p2p.worker.reports.small_files import write_new
 from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.writers import inspecting, open_for_writing
@@ -117,7 +118,8 @@ class OutsideFiles:
         text = f"{_summary(places)}, written {where}, on node {node.node} (host {node.host})"
         if len(found) >= MOST_FILES:
             text += f". The search stopped after {MOST_FILES:,} files"
-        return [FILES_OUTSIDE(f"{text}{self._advice(job, found)}", node=node.node, paths=list(places))]
+        text += self._advice(job, found)
+        return [FILES_OUTSIDE(text, node=node.node, paths=list(places), **_expected_back(job, found))]
 
     def _search(self, job: LocalJob, until_ms: int) -> list[OutsideFile]:
         search, seen = Search(job, until_ms), job.outside
@@ -175,6 +177,16 @@ async def _unless_hung(job: LocalJob, search: Callable[[], T]) -> T | None:
     log.warning("job %s, attempt %d: the search for files outside its project hangs", *job.key)
     job.outside.has_hung = True
     return None
+
+
+def _expected_back(job: LocalJob, found: Sequence[OutsideFile]) -> dict[str, list[str]]:
+    """The files that a shell would have left on the user's own machine, unlike those on shared storage. Those
+    `beside` the project never get there. Those `at_home` do if the user's machine has the node's home."""
+    folder, home = os.path.realpath(job.folder), os.path.realpath(job.home or job_environment.home())
+    temporary = [TMP, *([job.confinement.temporary] if job.confinement else [])]
+    paths = [file.path for file in found if is_weights(os.fsencode(file.path)) or not is_within(file.path, temporary)]
+    beside = [file.path for file in found if is_within(file.path, [folder]) and not is_within(file.path, temporary[1:])]
+    return {"beside": beside, "at_home": [path for path in paths if is_within(path, [home, *temporary])]}
 
 
 def _by_place(job: LocalJob, found: Iterable[OutsideFile]) -> dict[str, list[OutsideFile]]:

@@ -2,7 +2,8 @@
 
 The kernel does not record who wrote a file. A file counts if it belongs to the job's user, changed during the attempt,
 is open in no other process, and is connected with the job: the job had it or a file beside it open, names it or a
-directory above it, or was alone in the private directory that has it. The result only chooses a warning.
+directory above it, or was alone in the private directory that has it. The result only chooses a warning, and
+the exit code of ``p2pctl run``.
 """
 
 # ruff: noqa: PTH112, PTH113, PTH116, PTH119, PTH120 - paths are strings, because there are many and Path raises EACCES

@@ -1,6 +1,6 @@
-"""Keeps the files that a job wrote in its working directory without declaring them as outputs. Blocks.
+"""Deals with the files that a job wrote in its working directory, outside its kept paths. Blocks.
 
-`changes` finds the files. This module decides which of them become the outputs of an attempt that has no others, and
+`changes` finds the files. They become the outputs of a Python call or a recurring job that has no others. This module
 writes the warnings about the rest. Files that stay on the node are listed in the attempt's folder, beside a script that
 a second job can run to turn them into its own outputs.
 
@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, JobWarning, first_of
+from coordination.jobs.values.kept_paths import NONE
 from coordination.jobs.values.publish_if import HAS_OUTPUTS
 from p2p.filestore.freeing.keeper import size_text
 from p2p.runner.confinement.behalf import by_node, thread_time
@@ -79,13 +80,6 @@ class UndeclaredFiles:
             return False
         return _matters(list(changes(job))) or bool(self._strays(job, owes_outputs=True))
 
-    def below_start(self, job: LocalJob) -> list[bytes]:
-        """The files that `collect` would keep now, if they are in the directory where the job started. The paths are
-        relative to that directory."""
-        start = start_folder(job) and start_folder(job) + b"/"
-        kept, _ = _within(job.act(list, changes(job)), self.limit_bytes)
-        return [change.path[len(start) :] for change in kept if change.path.startswith(start)]
-
     def collect(self, job: LocalJob, *, owes_outputs: bool = True) -> UndeclaredOutputs:
         """The outputs of a finished attempt that has no others. Raises BadTree."""
         return job.act(self._collect, job, owes_outputs)
@@ -99,14 +93,15 @@ class UndeclaredFiles:
         base, found = _relative(job, found)
         kept, left = _within(found, self.limit_bytes)
         scanned = scan(base, [change.path for change in kept], lenient=True)
-        warnings = _skipped_warnings(scanned, kept)
+        warnings = _skipped_warnings(scanned, kept, is_published=job.spec.publish is not None)
         if rest_is_scratch(job, owes_outputs=owes_outputs):
             warnings = list(filter(SOME_OUTPUTS_DROPPED.matches, warnings))
         if left:
             protect(job.folder)
             limit = f"{self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files"
             reason = f"exceeded the limit for undeclared files ({limit})"
-            warnings.insert(0, SOME_OUTPUTS_DROPPED(f"{_summary(left)} {reason}. {self._advice(job, base, left)}"))
+            text = f"{_summary(left)} {reason}. {self._advice(job, base, left)}"
+            warnings.insert(0, SOME_OUTPUTS_DROPPED(text, undeclared=True))
         return UndeclaredOutputs(
             scanned if scanned.tree.entries else None, [*warnings, *self._strays(job, owes_outputs)]
         )
@@ -136,11 +131,9 @@ class UndeclaredFiles:
 
     def unprotected(self, job: LocalJob) -> str:
         """The warning for a running attempt that has written large files outside its snapshots, or ""."""
-        if job.spec.recurring:  # only its end shows whether they are scratch files
+        if job.spec.recurring or job.spec.kept:  # only the end of a recurring job shows whether they are scratch files
             return ""
         base, found = _relative(job, job.act(list, changes(job)))
-        if job.spec.interactive:  # see `session_files`
-            _, found = _within(found, self.limit_bytes)
         if not _matters(found):
             return ""
         advice = f"To protect such files against a node failure, {_declare(job, 'submit the job with', base, found)}"
@@ -168,7 +161,8 @@ def may_fall_back(job: LocalJob) -> bool:
     """Whether files that the job did not declare can become its outputs. A stray log file must not replace the state
     of a training loop, nor be published for a gate that has lost."""
     group, user = job.spec.group or "", job.spec.user or ""
-    return not (group.startswith("loops/") and user.startswith("loop ")) and job.spec.publish_if != HAS_OUTPUTS
+    is_in_loop = group.startswith("loops/") and user.startswith("loop ")
+    return not is_in_loop and job.spec.publish_if != HAS_OUTPUTS and job.spec.kept != NONE
 
 
 def rest_is_scratch(job: LocalJob, *, owes_outputs: bool) -> bool:
@@ -178,6 +172,8 @@ def rest_is_scratch(job: LocalJob, *, owes_outputs: bool) -> bool:
     a job has not brought that back: its outputs, or its result if it declares none. `has_outputs` allows it to be
     nothing. `owes_outputs` is False if the attempt has written outputs, or was stopped in order to run again.
     """
+    if job.spec.kept == NONE:
+        return True
     if not job.spec.recurring:
         return False
     if not owes_outputs or job.spec.publish_if == HAS_OUTPUTS:
@@ -212,13 +208,16 @@ def _within(found: Sequence[ChangedPath], limit_bytes: int) -> tuple[list[Change
     return kept, left
 
 
-def _skipped_warnings(scanned: Scanned, kept: Sequence[ChangedPath]) -> list[JobWarning]:
-    """An unreadable file is a dropped result. A link that leads outside is not, because tools such as wandb make them
-    in every run."""
+def _skipped_warnings(scanned: Scanned, kept: Sequence[ChangedPath], *, is_published: bool) -> list[JobWarning]:
+    """An unreadable file is a dropped result. A link that leads outside is one only if the result is published,
+    because tools such as wandb make them in every run."""
     names = {shown(change.path) for change in kept if change.is_link} if scanned.skipped else set()
     links = [problem for problem in scanned.skipped if problem.partition(" is a link to ")[0] in names]
     others = sorted(set(scanned.skipped).difference(links))
-    return [kind(first_of(some)) for kind, some in ((SOME_OUTPUTS_DROPPED, others), (FILES_NOT_KEPT, links)) if some]
+    if is_published:
+        others, links = [*others, *links], []
+    dropped = [SOME_OUTPUTS_DROPPED(first_of(others), undeclared=True)] if others else []
+    return dropped + ([FILES_NOT_KEPT(first_of(links))] if links else [])
 
 
 def _write_keep_script(job: LocalJob, base: Path, left: Sequence[ChangedPath]) -> Path:

@@ -204,22 +204,30 @@ def _lay_out(
         contents = (
             checkpoint_contents(trees[0], job.rank)
             if source.is_checkpoint
-            else contents_of(trees, job.rank, files.store)
+            else contents_of(trees, job.rank, files.store, with_work_folder=not job.spec.starts_afresh)
         )
         job.act(_claim_for_job, job, contents)
         for place in places.all:
-            if place.prefix == ABOVE and not contents.has_project:
+            if not _is_restored(job, place, contents):
                 continue
             is_shared = any(_overlap(place, other) for other in in_use)
             job.act(partial(writer.place, only_missing=is_shared), place, contents)
             if is_shared:
                 warnings.append(f"only where files were missing in {place.path}, which another job is using")
+        job.act(writer.add_linked, contents)
         received.restore(contents.received)
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
         warnings.append(f"with each rank's own version of files that differ between ranks: {named}")
     return contents, [*map(job_warnings.SNAPSHOT_RESTORED, warnings), *_complete(places, writer, contents)]
+
+
+def _is_restored(job: LocalJob, place: SnapshotPlace, contents: Contents) -> bool:
+    """A place that the snapshot does not cover keeps its uploaded files."""
+    if job.spec.keeps_written and place.is_project:
+        return contents.has_work_folder
+    return place.prefix != ABOVE or contents.has_project
 
 
 def _complete(places: SnapshotPlaces, writer: Restore, contents: Contents) -> list[JobWarning]:

@@ -29,7 +29,7 @@ from p2p.transfer.tree import BadTree, Entry, Tree
 from p2p.worker.folders import job_folders
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.places import Listing, SnapshotPlace, SnapshotPlaces, user_path
-from p2p.worker.snapshots.project_manifest import describe
+from p2p.worker.snapshots.project_manifest import describe, in_project
 from p2p.worker.snapshots.storing import lending, staging
 from p2p.worker.snapshots.storing.before_linking import BeforeLinking
 from p2p.worker.snapshots.storing.data_sizes import DataSizes
@@ -37,6 +37,7 @@ from p2p.worker.snapshots.storing.files import ChangedSinceListing, SnapshotCont
 from p2p.worker.snapshots.storing.mirror import Mirror, MirrorCopier
 from p2p.worker.snapshots.storing.saves import Saves
 from p2p.worker.snapshots.storing.sources import DAMAGE, Sources, is_as_listed
+from p2p.worker.snapshots.unwritten import UnwrittenFiles
 from p2p.worker.snapshots.volume import AttemptVolume
 
 STAGING = "staging"  # in the store's folder
@@ -70,6 +71,8 @@ class Capture:
         self.sizes = DataSizes(places)
         self.rejected: frozenset[bytes] = frozenset()  # files for which those nodes have no room
         self._before_linking = BeforeLinking(places)
+        self.given = UnwrittenFiles(places) if places.job.spec.keeps_written and places.is_whole_job else None
+        self._knows_upload = False
         self.other_nodes = 0
         self.is_aborted = False
 
@@ -86,7 +89,7 @@ class Capture:
         """Within it, call `collect` or `link`, and then `keep` for each tree."""
         places, staged = self._places, StagingFolder(f"{self.store.folder}/{STAGING}")
         files = SnapshotContents(
-            listing, staged, places.job.seen_paths, places.omitted.changed, places.atimes, places.unreturned
+            listing, staged, places.job.seen_paths, places.omitted.changed, places.atimes, places.unreturned, self.given
         )
         try:
             yield files
@@ -102,6 +105,17 @@ class Capture:
 
     def sources(self, files: SnapshotContents) -> Sources:
         return Sources(self._places, files, lambda: self.is_aborted)
+
+    def recognize_upload(self, listing: Listing) -> None:
+        """Spares reading the uploaded files that a job has not changed, unless something may have replaced them."""
+        spec = self._places.job.spec
+        if self._knows_upload or self.given is None or spec.setup or spec.in_place_sources or spec.image_start:
+            return
+        self._knows_upload, uploaded = True, {entry.path: entry for entry in self.uploaded()}
+        for path in self.given.given(listing) - self.known.keys():
+            entry, stamp = uploaded.get(in_project(path, self.given.start)), listing[path]
+            if entry is not None and entry.is_file and stamp.is_file and entry.size == stamp.size:
+                self.known[path] = stamp, entry._replace(path=path, mode=stat.S_IFREG | (stamp.mode & 0o777))
 
     def unknown(self, listing: Listing) -> list[bytes]:
         """The files that have to be read, the newest first."""
@@ -176,7 +190,10 @@ class Capture:
     def outdated(self, listing: Listing) -> list[bytes]:
         """The files that only seem unchanged, as after a write through a memory map. `link` reads lent ones anyway."""
         same = {path: entry for path, (stamp, entry) in self.known.items() if listing.get(path) == stamp}
-        return self.differing(path for path, entry in same.items() if entry.object not in self.store.loans)
+        given = self.given.given(listing) if self.given else ()
+        return self.differing(
+            path for path, entry in same.items() if entry.object not in self.store.loans and path not in given
+        )
 
     def _has_other_content(self, path: bytes) -> bool:
         stamp, entry = self.known[path]

@@ -6,7 +6,7 @@ import secrets
 import stat
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -17,9 +17,9 @@ from p2p.transfer.holes import copy_data
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.times import Times
-from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
+from p2p.transfer.tree import Entry, Tree, tree_of
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots import manifest
+from p2p.worker.snapshots import manifest, result_tree
 from p2p.worker.snapshots.manifest import FileStatus, Flaw, SnapshotManifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import (
@@ -29,12 +29,17 @@ from p2p.worker.snapshots.places import (
     OUTPUTS,
     RECEIVED,
     UNRETURNED,
+    ListedLink,
     Listing,
     user_path,
 )
+from p2p.worker.snapshots.project_manifest import in_project
+from p2p.worker.snapshots.result_tree import ResultTree, ResultTrees, folders_above, without_copies
 from p2p.worker.snapshots.storing.before_linking import Unlinked
+from p2p.worker.snapshots.unwritten import UnwrittenFiles
 
 _EMPTY = tree_of(())
+WORK_DIR = b"working-dir"  # the folder for the files of that directory, if $P2P_OUTPUT_DIR has one of their paths
 UNREADABLE = "could not be read"
 
 
@@ -75,7 +80,9 @@ class SnapshotContents:
     omitted: Callable[[], Sequence[bytes]] = tuple  # likewise; see `OmittedFiles.changed`
     atimes: Callable[[], Mapping[bytes, int]] = dict  # likewise
     find_unreturned: Callable[[Collection[bytes]], Set[bytes]] = lambda paths: set()  # see `SnapshotPlaces.unreturned`
+    given: UnwrittenFiles | None = None  # of a job that keeps all that it writes
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
+    links: dict[bytes, ListedLink] = field(default_factory=dict)
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
     earlier: dict[bytes, tuple[Stamp, Entry]] = field(default_factory=dict)
@@ -90,7 +97,7 @@ class SnapshotContents:
     drafts: Collection[bytes] = ()  # created after the state that the listing shows
     open: dict[bytes, bool] = field(default_factory=dict)  # see `SnapshotManifest`
     received: Sequence[Entry] = ()  # see `ReceivedPieces`
-    returned: Listing = field(default_factory=dict)  # only for `outputs`; see `places.returned_folders`
+    returned: Listing = field(default_factory=dict)  # only for `outputs`: followed folders, and targets of links
     corrected: Listing = field(default_factory=dict)  # see `AttemptVolume.corrections`
     before_linking: Unlinked = field(default_factory=dict)
 
@@ -102,6 +109,15 @@ class SnapshotContents:
     def unreturned(self) -> Set[bytes]:
         """The paths that only the tree of the `whole` snapshot has."""
         return self.find_unreturned([*self.listing, *self.earlier])
+
+    @cached_property
+    def unwritten(self) -> Set[bytes]:
+        """Likewise; see `UnwrittenFiles.among`."""
+        return self.given.among(self.listing) if self.given else set()
+
+    @property
+    def start(self) -> bytes | None:
+        return self.given.start if self.given else None
 
     def flawed(self) -> dict[bytes, str]:
         """The `flaws`, and the files and directories that could not be read."""
@@ -151,13 +167,16 @@ class SnapshotContents:
         return Entry(path, stat.S_IFDIR | (self.corrected.get(path, self.listing[path]).mode & 0o777), 0, b"")
 
     @cached_property
-    def outputs(self) -> Tree:
-        """$P2P_OUTPUT_DIR at the top, and each declared output at its own path."""
-        return merged(self._declared, self._in_output_dir, OUTPUT_DIR)
+    def result(self) -> ResultTree:
+        """$P2P_OUTPUT_DIR at the top, and each declared output at its own path. If their paths clash, what the user
+        has chosen stays at the top."""
+        if self.start is None:
+            return result_tree.merged(self.in_work, self.in_output_dir, OUTPUT_DIR)
+        return result_tree.merged(self.in_output_dir, without_copies(self.in_work, self.in_output_dir), WORK_DIR)
 
-    def output_times(self) -> Times:
-        declared, others = self.times_below(DECLARED, self._declared), self.times_below(OUTPUTS, self._in_output_dir)
-        return merged_times(self.outputs, declared, others, OUTPUT_DIR)
+    @property
+    def outputs(self) -> Tree:
+        return self.result.tree
 
     def times_below(self, prefix: bytes, entries: Iterable[Entry]) -> Times:
         """The modification times of a result of `below`."""
@@ -168,17 +187,32 @@ class SnapshotContents:
         return times
 
     @cached_property
-    def _in_output_dir(self) -> list[Entry]:
-        return self.below(OUTPUTS)
+    def in_output_dir(self) -> ResultTree:
+        return self._trees.build(self._trees.layout(OUTPUTS))
 
     @cached_property
-    def _declared(self) -> list[Entry]:
-        files = replace(self, listing=self.listing | self.returned) if self.returned else self
-        return files.below(DECLARED, self.unreturned)
+    def in_work(self) -> ResultTree:
+        """If a job has written above its `start`, all paths are relative to the top of its working directory."""
+        without = self.unreturned | self.unwritten
+        above = {} if self.start is None else self._trees.layout(ABOVE, without)
+        return self._trees.build(above | self._trees.layout(DECLARED, without, (self.start or b"") if above else b""))
+
+    @cached_property
+    def _trees(self) -> ResultTrees:
+        listing = self.listing | self.returned if self.returned else self.listing
+
+        def entry_of(path: bytes) -> Entry | None:
+            if listing[path].is_directory and path not in self.skipped:
+                return Entry(path, stat.S_IFDIR | (self.corrected.get(path, listing[path]).mode & 0o777), 0, b"")
+            return self.entries.get(path)
+
+        return ResultTrees(listing, self.links, entry_of, lambda path: self._corrected(path, listing[path]).mtime_ns)
 
     def _packed(self, project: ProjectManifest) -> bytes:
-        others = {entry.path for entry in self.outputs.entries} - {entry.path for entry in self._declared}
-        return project._replace(output_dir=sorted(others)).packed()
+        others = {entry.path for entry in self.outputs.entries} - {entry.path for entry in self.in_work.tree.entries}
+        stored = {in_project(path, project.start) for path in self.in_work.stored_links}
+        links = {path: target for path, target in project.links.items() if path not in stored}
+        return project._replace(output_dir=sorted(others), links=links).packed()
 
     @cached_property
     def checkpoints(self) -> Tree:
@@ -209,7 +243,7 @@ class SnapshotContents:
         statuses = {
             path: self._status_of(path, stamp, atimes.get(path, stamp.mtime_ns)) for path, stamp in stamps.items()
         }
-        for path in _folders_above(self.earlier) & statuses.keys():  # or the next attempt's snapshots would lose them
+        for path in folders_above(self.earlier) & statuses.keys():  # or the next attempt's snapshots would lose them
             statuses[path] = statuses[path]._replace(mode=statuses[path].mode | stat.S_IRUSR | stat.S_IXUSR)
         return SnapshotManifest(
             times,
@@ -221,6 +255,7 @@ class SnapshotContents:
             statuses,
             {path: Flaw(phrase, path in self.earlier) for path, phrase in self.flawed().items()},
             self.omitted(),
+            self.given.given(self.listing) if self.given else (),
         )
 
     def _corrected(self, path: bytes, stamp: Stamp) -> Stamp:
@@ -258,28 +293,3 @@ class SnapshotContents:
         scanned = scan(file)
         self.sources |= scanned.files
         return scanned.tree.entries[0]
-
-
-def _folders_above(paths: Iterable[bytes]) -> set[bytes]:
-    folders: set[bytes] = set()
-    for path in paths:
-        while (path := parent_of(path)) and path not in folders:
-            folders.add(path)
-    return folders
-
-
-def merged(first: Collection[Entry], second: Collection[Entry], name: bytes) -> Tree:
-    """One tree of two. If they have a path in common, all of the second goes into the directory `name`."""
-    with suppress(BadTree):
-        return tree_of([*first, *second])
-    return tree_of([*first, *(entry._replace(path=name + b"/" + entry.path) for entry in second)])
-
-
-def merged_times(tree: Tree, first: Times, second: Times, name: bytes) -> Times:
-    """The times for a result of `merged`. `first` and `second` have exactly the paths of its arguments."""
-    if not first or not second:
-        return first or second
-    both = {**first, **second}
-    if len(both) == len(tree.entries) and all(entry.path in both for entry in tree.entries):
-        return both
-    return {**first, **{name + b"/" + path: time_ns for path, time_ns in second.items()}}

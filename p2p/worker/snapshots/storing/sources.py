@@ -129,7 +129,10 @@ class Sources:
                 continue
             if (target := self._target_of(path)) is None:
                 changed.add(path)
-            elif scanned is not None and scanned.tree.entries:
+                continue
+            with suppress(OSError):
+                self._files.links[path] = self._places.listed_link(path, self.listing)
+            if scanned is not None and scanned.tree.entries:
                 self._files.entries[path] = scanned.tree.entries[0]._replace(path=path)
             else:
                 self._files.outside_links[path] = target

@@ -497,18 +497,6 @@ async def test_results_are_sent_in_reports_of_bounded_size(worker: Worker) -> No
     assert sorted(item.id for item in worker.dispatcher.finished) == jobs
 
 
-async def test_exit_0_completes_whatever_its_result_file_holds(worker: Worker) -> None:
-    folder = worker.loop.allocations.attempt_folder("j", 1)
-    folder.mkdir()
-    (folder / "result.json").write_text("{half")
-    worker.runner.known = [ended("j")]
-    worker.runner.lose()
-    await worker.until(lambda: worker.dispatcher.finished)
-    (item,) = worker.dispatcher.finished
-    assert (item.ok, item.result) == (True, None)
-    assert item.error is not None and "result.json is not JSON" in item.error
-
-
 async def end_of(worker: Worker, report: AttemptReport, **files: str) -> AttemptDone:
     """Return the result that the leader receives for an attempt that left these files."""
     folder = worker.loop.allocations.attempt_folder(report.job, report.attempt)

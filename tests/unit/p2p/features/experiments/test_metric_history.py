@@ -108,6 +108,11 @@ def test_without_steps_the_values_after_the_checkpoint_that_was_read_are_replace
     assert "1 is from work that was repeated" in joined.doubts.in_words(joined.points)
 
 
+def test_name_that_is_not_utf_8_is_stored():
+    name = os.fsdecode(b"caf\xe9/loss")
+    assert history.unpacked(history.packed({name: saved([5, 4])})).keys() == {name}
+
+
 def test_values_of_overwritten_files_are_dropped():
     stepped = metric(saved([5, 1, 4], [1, 2, 3]), [6, 5], [1, 2])
     assert (stepped.extent(RESUMED).min, stepped.values(RESUMED).restart) == (5, "its epoch went back from 3 to 1")

@@ -12,9 +12,10 @@ from coordination import job_warnings
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.hooks import AttemptHook, CannotStart, WorkerHooks
-from p2p.worker.lifecycle import checks, finishing
+from p2p.worker.lifecycle import checks, finishing, results
+from p2p.worker.lifecycle.finishing_steps import ExitBatch, FinishingParts
 from p2p.worker.lifecycle.preparing import Preparer
-from p2p.worker.lifecycle.results import result_of
+from p2p.worker.lifecycle.results import collect_results, result_of
 from tests.support.sources.documents import Page
 from tests.unit.p2p.worker.attempt.test_occupancy import Machine
 
@@ -61,3 +62,51 @@ def test_record_of_the_steps_has_one_writer(record, writer):
     assignment = re.compile(rf"job\.{record}(\.\w+)?(, [\w.]+)* [+|]?= ")
     files = (file for package in ("worker", "loops", "features") for file in (ROOT / "p2p" / package).rglob("*.py"))
     assert [file.stem for file in files if assignment.search(file.read_text())] == [writer]
+
+
+def raise_for_unlucky(job):
+    if job.id == "unlucky":
+        raise KeyError("planted")
+
+
+def exited(machine, *ids):
+    return [(machine.start(id), AttemptReport(id, 1, "exited", started_ms=1, reason="exit", exit_code=0)) for id in ids]
+
+
+def codes_of(result):
+    return [warning["code"] for warning in (result.details or {}).get("warnings", ())]
+
+
+@pytest.mark.parametrize("stage", ["EXAMINE", "READ", "CHECKS"])
+def test_step_that_raises_gives_only_its_attempt_a_warning(monkeypatch, stage):
+    planted = {
+        "EXAMINE": lambda parts, job, report: raise_for_unlucky(job),
+        "READ": lambda parts, batch: [raise_for_unlucky(job) for job, _ in batch.ended] and batch,
+        "CHECKS": lambda attempt: raise_for_unlucky(attempt.job) or (),
+    }
+    monkeypatch.setattr(finishing, stage, (planted[stage], *getattr(finishing, stage)))
+    finisher, ended = finishing.Finisher(FinishingParts(WorkerHooks([]))), exited(machine := Machine(), "unlucky", "b")
+
+    assert not any(finisher.holds(job, report) for job, report in ended)
+    batch = finisher.read(ExitBatch(ended, ()))
+    built = collect_results(machine.node, [(report, job) for job, report in batch.ended], batch.metrics)
+
+    assert [(result.ok, codes_of(result)) for result in built] == [(True, ["step_failed"]), (True, [])]
+
+
+async def test_storing_step_that_raises_fails_its_attempt(monkeypatch):
+    monkeypatch.setattr(finishing, "STORE", (AsyncMock(side_effect=KeyError("planted")), *finishing.STORE))
+    ((job, report),), stored = exited(machine := Machine(), "a"), asyncio.Event()
+
+    finishing.Finisher(FinishingParts(WorkerHooks([]))).store(job, report, stored.set)
+    await stored.wait()
+
+    result = result_of(machine.node, report, job)
+    assert (result.ok, result.retryable, "KeyError: 'planted'" in result.error) == (False, True, True)
+
+
+def test_result_that_cannot_be_built_fails_only_its_attempt(monkeypatch):
+    monkeypatch.setattr(results, "_read_files", lambda job, *_, ok: raise_for_unlucky(job) or (None, None, []))
+    ended = exited(machine := Machine(), "unlucky", "b")
+    built = collect_results(machine.node, [(report, job) for job, report in ended], {})
+    assert [result.ok for result in built] == [False, True]

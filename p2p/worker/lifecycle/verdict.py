@@ -1,0 +1,29 @@
+"""Decides whether an attempt whose process has succeeded completes its job.
+
+**A job completes only if its result is whole.** Otherwise it fails and keeps its files. It is not retried, because the
+same program would leave the same result. A failed job publishes nothing, is not cached, and starts no dependent.
+
+The steps before this one report what is missing as warnings, which is all that a failed attempt gets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coordination.job_warnings import OUTPUT_ABSENT, OUTPUTS_DROPPED, RESULT_DROPPED, SOME_OUTPUTS_DROPPED, JobWarning
+from coordination.jobs.values import kept_paths
+from p2p.worker.attempt.local_job import LocalJob
+
+
+def gaps(job: LocalJob, warnings: Sequence[JobWarning]) -> list[JobWarning]:
+    """Those of the warnings that make the result incomplete."""
+    return [warning for warning in warnings if _is_gap(job, warning)]
+
+
+def _is_gap(job: LocalJob, warning: JobWarning) -> bool:
+    spec, fields = job.spec, warning["fields"]
+    if OUTPUT_ABSENT.matches(warning):  # only the leader sees all ranks of a gang
+        return bool(fields.get("absent")) and job.nodes == 1
+    if fields.get("undeclared") and (spec.recurring or kept_paths.is_call(spec.command)):  # they are probably scratch
+        return spec.publish is not None
+    return any(kind.matches(warning) for kind in (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED))

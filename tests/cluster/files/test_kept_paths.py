@@ -1,0 +1,154 @@
+"""A user's job without declared outputs keeps all that it writes, and completes only if its result is whole."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.support.inside import p2pctl
+from tests.support.nodes import wait_until
+
+
+@pytest.fixture
+def project(tmp_path):
+    (folder := tmp_path / "project").mkdir()
+    (folder / "given.txt").write_text("given\n")
+    return folder
+
+
+class Jobs:
+    def __init__(self, node, project):
+        self.node, self.project, self.gate = node, project, project.with_name("gate")
+        self.waits = f"until [ -e {self.gate} ]; do sleep 0.05; done"
+
+    def submit(self, script, *flags):
+        words = ["--working-dir", self.project, "--cpus", 0.1, *flags, "--", "sh", "-ec", script]
+        return p2pctl("submit", *words, via=self.node).id
+
+    def finished(self, script, *flags):
+        return self.node.wait_for(self.submit(script, *flags), "completed", "failed")
+
+    def interrupted(self, script, *flags):
+        """The first attempt is released once it has printed something. `waits` holds it until then."""
+        job = self.submit(script, *flags)
+        wait_until(lambda: self.node.request("GET", f"/jobs/{job}/logs")[1])
+        assert p2pctl("jobs", "release", job, via=self.node).code == 0
+        wait_until(lambda: self.node.job(job)["attempt"] > 1)
+        self.gate.touch()
+        return self.node.wait_for(job, "completed", "failed")
+
+    def downloaded(self, *words):
+        folder = self.project.with_name(os.urandom(4).hex())
+        p2pctl(*words, folder, via=self.node)
+        files = (path for path in folder.rglob("*") if not path.is_dir())
+        return {str(path.relative_to(folder)): path.read_text().strip() for path in files}
+
+    def fetched(self, record, *flags):
+        return self.downloaded("fetch", *flags, record["id"])
+
+
+@pytest.fixture
+def jobs(running_node, project):
+    return Jobs(running_node, project)
+
+
+def test_interrupted_job_resumes_and_its_outputs_are_only_what_it_wrote(jobs, project):
+    (project / "todo").write_text("item\n")
+    script = f"""if [ -e epoch ]; then test ! -e todo; echo 6 > model
+        else mv todo done; echo 5 > epoch; echo saved; {jobs.waits}; fi"""
+    record = jobs.interrupted(script)
+    assert (record["state"], record["attempt"]) == ("completed", 2)
+    assert jobs.fetched(record) == {"done": "item", "epoch": "5", "model": "6"}
+
+
+def test_job_that_needs_a_new_folder_is_tried_afresh_and_keeps_its_snapshot(jobs):
+    script = f'echo start >> run.log; mkdir out; echo "$P2P_ATTEMPT" > out/model; echo saved; {jobs.waits}'
+    record = jobs.interrupted(script, "--max-attempts", 1)
+    assert (record["state"], jobs.fetched(record)) == ("completed", {"out/model": "3", "run.log": "start"})
+
+
+def test_snapshot_is_restored_again_if_the_fresh_attempt_fails_too(jobs):
+    script = f"""echo start >> run.log
+        case $P2P_ATTEMPT in 1) echo 5 > epoch; echo saved; {jobs.waits};; 2 | 3) exit 1;; *) cp epoch model;; esac"""
+    record = jobs.interrupted(script, "--retry-backoff", 0)
+    assert (record["attempt"], jobs.fetched(record)["model"]) == (4, "5")
+
+
+def test_target_of_a_link_beside_the_outputs_is_restored_with_the_link(jobs):
+    script = f"""if [ -L out/best ]; then cp out/best/model out/resumed; else mkdir out step5; echo 5 > step5/model
+        ln -s ../step5 out/best; echo saved; {jobs.waits}; fi"""
+    assert jobs.fetched(jobs.interrupted(script, "--output", "out")) == {"out/best/model": "5", "out/resumed": "5"}
+
+
+def test_output_directory_alone_is_published_and_passed_on(jobs):
+    script = 'echo 1 > last; echo 2 > best; cp best "$P2P_OUTPUT_DIR"'
+    record = jobs.finished(script, "--publish", "kept-part")
+    assert jobs.fetched(record) == {"best": "2", "last": "1"}
+    assert jobs.downloaded("files", "get", "kept-part") == {"best": "2"}
+    assert jobs.fetched(jobs.finished("ls in > seen", "--from", f"{record['id']}:in")) == {"seen": "best"}
+
+
+def test_output_directory_wins_a_path_that_both_have(jobs):
+    record = jobs.finished('echo draft > model; echo final > "$P2P_OUTPUT_DIR/model"')
+    assert jobs.fetched(record) == {"model": "final", "working-dir/model": "draft"}
+
+
+def test_files_above_the_start_are_kept(jobs, project):
+    (project / "src").mkdir()
+    (project / "src/train.py").touch()
+    assert jobs.fetched(jobs.finished("echo 1 > a; echo 2 > ../b", "--cwd", "src")) == {"src/a": "1", "b": "2"}
+
+
+def test_none_keeps_nothing_also_in_a_rerun(jobs):
+    record = jobs.finished("echo weights > model.pt", "--output", "none")
+    again = jobs.node.wait_for(p2pctl("rerun", record["id"], via=jobs.node).id, "completed")
+    assert [(job["outputs"], job["warnings"]) for job in (record, again)] == [([], [])] * 2
+
+
+def test_link_to_an_input_is_published_as_that_file(jobs, project):
+    p2pctl("files", "put", project / "given.txt", "candidate", via=jobs.node)
+    flags = ["--input", "candidate", "--output", "net", "--publish", "linked"]
+    jobs.finished("mkdir net; ln -s ../candidate net/model", *flags)
+    assert jobs.downloaded("files", "get", "linked") == {"net/model": "given"}
+
+
+@pytest.mark.parametrize("target", ["/etc/passwd", "../nowhere"])
+def test_other_link_fails_only_a_publication(jobs, target):
+    script = f"mkdir net; echo 1 > net/config; ln -s {target} net/model"
+    assert jobs.finished(script, "--output", "net")["state"] == "completed"
+    record = jobs.finished(script, "--output", "net", "--publish", "dead")
+    assert (record["state"], "'net/model' is a link" in record["failure"]) == ("failed", True)
+
+
+def test_absent_output_fails_the_job_without_a_retry_and_keeps_the_others(jobs):
+    record = jobs.finished("echo 1 > one", "--output", "one", "--output", "two")
+    assert (record["state"], record["attempt"], record["warnings"]) == ("failed", 1, [])
+    assert record["failure"].endswith("it did not write a declared output: 'two'")
+    assert jobs.fetched(record) == {"one": "1"}
+
+
+def test_output_that_was_up_to_date_is_not_absent(jobs):
+    assert jobs.finished("true", "--output", "given.txt")["state"] == "completed"
+
+
+def test_upload_keeps_its_times(jobs, project):
+    os.utime(project / "given.txt", (10**9, 10**9))
+    record = jobs.finished("mkdir out; stat -c %Y given.txt > out/time", "--output", "out")
+    assert (jobs.fetched(record), "project" in record["outputs"][0]) == ({"out/time": str(10**9)}, False)
+
+
+def test_job_is_adopted_with_what_it_was_given(start_node, project):
+    jobs = Jobs(node := start_node("--no-populate"), project)
+    job = jobs.submit(f"echo 1 > before; {jobs.waits}; echo 2 > after")
+    node.wait_for(job, "running")
+    node.kill(signal.SIGTERM)
+    node.start()
+    jobs.gate.touch()
+    assert jobs.fetched(node.wait_for(job, "completed")) == {"before": "1", "after": "2"}
+
+
+def test_run_fails_if_a_model_beside_the_project_does_not_come_back(running_node, project: Path):
+    script = "mkdir ../models; echo weights > ../models/model.pt"
+    said = p2pctl("run", "--cpus", 0.1, "--", "sh", "-c", script, via=running_node, cwd=project)
+    assert (said.code, "models/model.pt" in said.err.partition("did not come back")[2]) == (1, True)
