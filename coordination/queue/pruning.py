@@ -17,15 +17,15 @@ from coordination.queue.arrays import ArrayTable
 from coordination.queue.dependencies import Dependencies
 from coordination.queue.pending_lanes import PendingLanes
 from coordination.queue.tables.kept_jobs import IS_PINNED
+from coordination.queue.tables.tree_refs import ROLES_OF_JOB_TABLES
 
 MAX_KEYS = 500_000
 KEY_AGE_MS = 86_400_000
 KEPT_MINUTES = 1_500
 _OF_JOBS = (
-    "jobs", "history", "deps", "members", "outputs", "saved_files", "snapshots", "snapshot_trees", "needed_files",
-    "stored_logs", "metrics", "kept_jobs", "deleted_files", "rungs", "warnings",
-    "watched", "attempt_snapshots", "attempt_trees", "resume_checks", "attempt_notes", "long_history", "image_pins",
-    "tracked_jobs",
+    "jobs", "history", "deps", "members", "snapshots", "metrics", "kept_jobs", "deleted_files", "rungs", "warnings",
+    "watched", "attempt_snapshots", "resume_checks", "attempt_notes", "long_history", "image_pins", "tracked_jobs",
+    *ROLES_OF_JOB_TABLES,
 )  # fmt: skip
 
 

@@ -6,6 +6,8 @@ import json
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
+from coordination.queue.tables.tree_refs import INPUTS, SNAPSHOT, TREE_REFS
+
 # Only a gang's newest attempt has its members, and the history names only the first one.
 _PLACE = (
     "SELECT 0, m.rank, (SELECT count(*) FROM members WHERE seq = m.seq) FROM jobs j JOIN members m ON m.seq = j.seq "
@@ -18,8 +20,8 @@ _PLACE = (
 _NAMED = "id IN (SELECT value FROM json_each(?1))"
 _TREES = (
     f"WITH own AS (SELECT seq FROM jobs WHERE {_NAMED} UNION SELECT seq FROM arrays WHERE {_NAMED}) "  # noqa: S608 - a constant
-    "SELECT root FROM needed_files WHERE seq IN own UNION SELECT root FROM snapshot_trees WHERE seq IN own "
-    "UNION SELECT root FROM saved_files WHERE seq IN own UNION SELECT f.root FROM readings r CROSS JOIN files f "
+    f"SELECT root FROM {TREE_REFS} WHERE seq IN own AND role IN ('{INPUTS}', '{SNAPSHOT}') "
+    "UNION SELECT f.root FROM readings r CROSS JOIN files f "
     "ON f.name = r.name AND f.version BETWEEN r.first AND r.last WHERE r.seq IN own "
     "UNION SELECT t.root FROM readings r CROSS JOIN version_times t "
     "ON t.name = r.name AND t.version BETWEEN r.first AND r.last WHERE r.seq IN own AND t.root IS NOT NULL"

@@ -29,8 +29,9 @@ from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.files.reports import MissingFiles, all_missing
 from coordination.leader.monitoring.snapshot_warnings import unprotected
+from coordination.queue.tables.tree_refs import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT
 from coordination.reads.files.names import NameVersion
-from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.reads.files.owners import Owner
 from coordination.scheduling.space import shortage
 from coordination.wording import few
 from p2p.filestore.node_files import NodeFiles

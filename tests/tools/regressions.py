@@ -304,10 +304,17 @@ FAULTS: dict[str, Fault] = {
     ),
     "the code of a kind is deleted as unused": Fault(
         "569780bc",
-        "coordination/reads/files/names.py",
-        " | {root for _, root in self._run(FOLDERS, ())}",
+        "coordination/queue/tables/tree_refs.py",
+        '_Source(DEFINITION, _ONCE.format(FOLDERS), owner="name"),',
         "",
         "tests/unit/coordination/leader/definitions/test_applying.py::test_folder_is_kept_and_copied_while_the_definition_names_it",
+    ),
+    "a schedule loses the manifest of its project": Fault(
+        "c2a8f173",
+        "coordination/queue/tables/tree_refs.py",
+        "'$.job.project'",
+        "'$.job.working_dir'",
+        "tests/unit/coordination/queue/test_tree_refs.py::test_schedule_keeps_the_manifest_of_its_project",
     ),
     "a fixed kind stays paused": Fault(
         "569780bc",

@@ -12,7 +12,8 @@ from coordination.jobs.values import file_times
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import LOST, Absence
 from coordination.queue import specs
-from coordination.reads.files.owners import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.queue.tables.tree_refs import DEFINITION, INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT
+from coordination.reads.files.owners import Owner
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")

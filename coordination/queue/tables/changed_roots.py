@@ -11,10 +11,8 @@ from typing import Any
 
 import apsw
 
-TABLES = (
-    "files", "outputs", "needed_files", "stored_logs", "saved_files", "snapshot_trees", "attempt_trees",
-    "output_times", "version_times",
-)  # fmt: skip
+from coordination.queue.tables.tree_refs import TABLES
+
 MOST_ROOTS = 100_000
 _TRIGGERS = (
     *((table, "INSERT", "new") for table in TABLES),

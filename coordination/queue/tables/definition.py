@@ -18,8 +18,8 @@ NAME = "jobs"  # of the definition in force
 KEPT_VERSIONS = 10  # including the one in force
 # The root of each uploaded folder, and its name for messages, with the newest version that has it.
 FOLDERS = (
-    f"SELECT folder || iif(name = '{NAME}', '', ' (version ' || version || ')') AS folder, root FROM ("  # noqa: S608
-    "SELECT f.key AS folder, json_extract(f.value, '$.working_dir') AS root, a.name AS name, "
+    f"SELECT folder || iif(record = '{NAME}', '', ' (version ' || version || ')') AS name, root FROM ("  # noqa: S608
+    "SELECT f.key AS folder, json_extract(f.value, '$.working_dir') AS root, a.name AS record, "
     "max(json_extract(a.body, '$.version')) AS version "
     f"FROM access a, json_each(a.body, '$.folders') f WHERE a.kind = '{DEFINITION}' GROUP BY 1, 2)"
 )

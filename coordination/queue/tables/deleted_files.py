@@ -13,7 +13,7 @@ from coordination.jobs.records import FilesDeleted
 from coordination.queue import commands as c
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.gates import awaited_by
-from coordination.queue.tables.logs import EMPTY
+from coordination.queue.tables.tree_refs import INPUTS, LOGS, ROLES_OF_JOB_TABLES, SNAPSHOT, recorded_by_jobs
 
 UNKNOWN, UNFINISHED, PINNED = "unknown", "unfinished", "pinned"
 
@@ -64,20 +64,14 @@ def _is_pinned(run: Callable[..., Any], seqs: tuple[int, int]) -> bool:
 
 
 def _forget(run: Callable[..., Any], seq: int, command: c.DeleteFiles) -> set[str]:
-    def take(table: str) -> set[str]:
-        rows = run(f"DELETE FROM {table} WHERE seq = ? RETURNING root", (seq,))  # noqa: S608 - a constant
-        return {root for (root,) in rows}
-
-    saved = take("saved_files") | take("snapshot_trees")
-    run("DELETE FROM snapshots WHERE seq = ?", (seq,))
-    run("DELETE FROM attempt_snapshots WHERE seq = ?", (seq,))
-    if saved:  # a retry must not resume from a checkpoint.json whose files are gone
+    spared = {role for role, is_deleted in ((LOGS, command.logs), (INPUTS, command.inputs)) if not is_deleted}
+    tables = {table: role for table, role in ROLES_OF_JOB_TABLES.items() if role not in spared}
+    roots = {root for (root,) in run(recorded_by_jobs(*tables.values()), (f"[{seq}]",))}
+    # A retry must not resume from a checkpoint.json whose files are gone.
+    if run(recorded_by_jobs(SNAPSHOT), (f"[{seq}]",)).fetchall():
         run("UPDATE jobs SET checkpoint = NULL WHERE seq = ?", (seq,))
-    roots = saved | take("outputs") | take("attempt_trees")
-    if command.logs:
-        roots |= take("stored_logs") - {EMPTY}
-    if command.inputs:
-        roots |= take("needed_files")
+    for table in (*tables, "snapshots", "attempt_snapshots"):
+        run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - a constant
     return roots
 
 

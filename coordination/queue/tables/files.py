@@ -1,7 +1,7 @@
 """The queue's records of files: named versions, jobs' outputs and checkpoints, and the trees that jobs need.
 
-Only the roots of trees are stored here (`p2p.transfer`), and the data is on the nodes. A tree is kept while one of
-these tables refers to it, and may be deleted otherwise.
+Only the roots of trees are stored here (`p2p.transfer`), and the data is on the nodes. `tree_refs` says which
+of them are needed.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from coordination.queue import origins
 from coordination.queue.rows import RunStatement
 from coordination.queue.tables.kept_jobs import IS_PINNED
-from coordination.queue.tables.logs import EMPTY
+from coordination.queue.tables.tree_refs import INPUTS, ROLES_OF_JOB_TABLES, TREE_REFS, recorded_by_jobs
 from coordination.queue.versions.series import NO_LIMIT
 from coordination.queue.versions.tracking import COMPLETED, UNSUCCESSFUL
 
@@ -21,10 +21,8 @@ AT_ONCE = 500  # versions of a name, and jobs of an outcome
 _NEXT_NAME = "SELECT min(name) FROM lineage WHERE series = ? AND name > ?"
 _VERSION_BEYOND = "SELECT version FROM lineage WHERE series = ? AND name = ? ORDER BY version DESC LIMIT 1 OFFSET ?"
 _IS_READ = (
-    "EXISTS (SELECT 1 FROM readings r WHERE r.name = f.name AND f.version BETWEEN r.first AND r.last) "
-    "OR EXISTS (SELECT 1 FROM needed_files n WHERE n.root = f.root AND ("
-    "EXISTS (SELECT 1 FROM jobs WHERE seq = n.seq AND finished_ms IS NULL) "
-    "OR EXISTS (SELECT 1 FROM arrays WHERE seq = n.seq AND finished_ms IS NULL)))"
+    "EXISTS (SELECT 1 FROM readings r WHERE r.name = f.name AND f.version BETWEEN r.first AND r.last) "  # noqa: S608
+    f"OR EXISTS (SELECT 1 FROM {TREE_REFS} WHERE root = f.root AND role = '{INPUTS}' AND is_current)"
 )
 _OLD_VERSIONS = (
     "SELECT f.version FROM lineage l CROSS JOIN files f USING (name, version) "  # noqa: S608 - constants
@@ -45,13 +43,9 @@ _OLD_JOBS = (
     f"WHERE t.outcome = ? AND t.series = ? AND t.place <= ? AND NOT {IS_PINNED} "
     f"AND NOT {_IS_IN_NEWEST_ITERATION} ORDER BY t.place LIMIT ?"
 )
-_OF_JOBS = "seq IN (SELECT value FROM json_each(?1))"
-_ATTEMPTS = f"SELECT id, attempt FROM jobs WHERE {_OF_JOBS}"  # noqa: S608 - a constant
+_ATTEMPTS = "SELECT id, attempt FROM jobs WHERE seq IN (SELECT value FROM json_each(?1))"
 # A working directory or an input may just have been uploaded again for a new job, so those are left to the nodes.
-_RESULTS = " UNION ".join(
-    f"SELECT root FROM {table} WHERE {_OF_JOBS} AND root IS NOT NULL"  # noqa: S608 - constants
-    for table in ("outputs", "output_times", "attempt_trees", "snapshot_trees", "saved_files", "stored_logs")
-)
+_RESULTS = recorded_by_jobs(*set(ROLES_OF_JOB_TABLES.values()) - {INPUTS})
 _TIMES = "SELECT root FROM version_times WHERE name = ? AND version = ? AND root IS NOT NULL"
 
 
@@ -96,7 +90,7 @@ def delete(run: RunStatement, found: Surplus, delete_jobs: Callable[[list[int]],
     delete_jobs(found.jobs)
     for spared, _ in run(_ATTEMPTS, numbers).fetchall():
         del attempts[spared]
-    return Trimmed(len(found.versions) + len(attempts), attempts, sorted(roots - {EMPTY}))
+    return Trimmed(len(found.versions) + len(attempts), attempts, sorted(roots))
 
 
 def _names(run: RunStatement, series: str) -> Iterator[str]:

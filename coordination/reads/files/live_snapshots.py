@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.files import KEPT
 from coordination.queue.tables.snapshot_ranking import FAILED_TO_RESUME
 from coordination.queue.tables.snapshots import indispensable, recorded, restorable
+from coordination.queue.tables.tree_refs import EARLIER, SNAPSHOT, TREE_REFS
 
 
 class LiveTree(NamedTuple):
@@ -43,19 +44,24 @@ _HAS_MORE_SNAPSHOTS = (
     f"SELECT 1 FROM snapshots LIMIT 1 OFFSET (SELECT coalesce(sum(n), 0) FROM counts WHERE {_UNFINISHED})"  # noqa: S608
 )
 _MEMBERS = "SELECT rank, worker, state FROM members WHERE seq = ? AND attempt = ?"
-# The last snapshot of an earlier attempt is a result in its own right, once the job (?2) has a newer one (?3).
-_HAS_OTHER_OWNER = (
-    "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "  # noqa: S608 - constants
-    "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 UNION ALL SELECT 1 FROM saved_files WHERE root = ?1 "
-    "UNION ALL SELECT 1 FROM snapshot_trees WHERE root = ?1 AND seq <> ?2 "
-    f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = ?1 AND (t.seq <> ?2 OR ?3) LIMIT 1"
+# The age from which a snapshot is not the only owner of a tree, if any. The last snapshot of an earlier attempt is a
+# result in its own right, once the job has a newer one.
+_REFERENCES = f"SELECT 1 FROM {TREE_REFS} WHERE root = t.root"  # noqa: S608 - a constant
+_SHARED_FROM = (
+    f"SELECT root, CASE WHEN EXISTS ({_REFERENCES} AND (seq IS NOT t.seq OR role NOT IN ('{SNAPSHOT}', '{EARLIER}'))) "  # noqa: S608
+    f"THEN 0 WHEN EXISTS ({_REFERENCES} AND role = '{EARLIER}') THEN 1 END "
+    "FROM snapshot_trees t WHERE seq IN (SELECT value FROM json_each(?))"
 )
 
 
 def live_trees(run: Callable[..., Any]) -> dict[str, LiveTree]:
     """By root. `run` executes a statement."""
     query = _JOBS_BY_STATE if run(_HAS_MORE_SNAPSHOTS, ()).fetchall() else _JOBS
-    return dict(tree for job in run(query, ()).fetchall() for tree in _of_job(run, *job))
+    jobs = run(query, ()).fetchall()
+    shared_from = {
+        root: age for root, age in run(_SHARED_FROM, (json.dumps([job[1] for job in jobs]),)) if age is not None
+    }
+    return dict(tree for job in jobs for tree in _of_job(run, shared_from, *job))
 
 
 def oldest_reserves(run: Callable[..., Any], job: str) -> list[str]:
@@ -71,7 +77,7 @@ def hosts_of(run: Callable[..., Any], job: str, attempt: int) -> dict[int, str]:
 
 
 def _of_job(
-    run: Callable[..., Any], job: str, seq: int, attempt: int, state: str, worker: str
+    run: Callable[..., Any], shared_from: Mapping[str, int], job: str, seq: int, attempt: int, state: str, worker: str
 ) -> Iterator[tuple[str, LiveTree]]:
     is_placed = state in ("claimed", "running")
     members = (run(_MEMBERS, (seq, attempt)).fetchall() or [(0, worker, state)]) if is_placed else []
@@ -89,7 +95,7 @@ def _of_job(
         seen.update(root for family in families.values() for root in family)
         for rank, family in families.items():
             for root in family - newer:
-                is_alone = not run(_HAS_OTHER_OWNER, (root, seq, age)).fetchall()
+                is_alone = age < shared_from.get(root, len(snapshots))
                 host = running.get(rank) if is_alone and is_continued and not age and seen[root] == 1 else None
                 is_fallback = is_alone and is_reserve
                 yield root, LiveTree(job, seq, rank, tuple(family), hosts, host, is_fallback, is_alone, ranking)

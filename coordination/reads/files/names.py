@@ -24,12 +24,10 @@ from coordination.jobs.values import choices
 from coordination.jobs.values.kept_paths import WRITTEN, Kept
 from coordination.queue.tables import attempt_snapshots, deleted_files, file_times, lineage
 from coordination.queue.tables import logs as log_table
-from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
-from coordination.queue.tables.changed_roots import TABLES
-from coordination.queue.tables.definition import FOLDERS
 from coordination.queue.tables.files import owner_of
 from coordination.queue.tables.lineage import Lineage
-from coordination.queue.tables.snapshots import SET_ASIDE, Recorded, recorded
+from coordination.queue.tables.snapshots import Recorded, recorded
+from coordination.queue.tables.tree_refs import CANDIDATES, DEFINITION, NAME, SCHEDULE, TREE_REFS
 from coordination.queue.versions import choosing
 from coordination.reads.files import usage as file_usage
 from coordination.reads.files.live_snapshots import hosts_of, live_trees, oldest_reserves
@@ -143,42 +141,17 @@ class SavedBy(NamedTuple):
 _ANY_VERSION = 1 << 62
 _COLUMNS = "name, version, root, size, files, kind, tags, copies, at_ms"
 _WITH_TIMES = f"{_COLUMNS}, {file_times.OF_VERSION}"
-# An unfinished job needs its snapshots, and so does a failed one, whose retry may fall back. A cancelled job needs the
-# first and any newer ones, and a completed job its last checkpoints.
-# If the snapshots of a failed job were never ranked, the files of all but the first are already deleted.
-_SNAPSHOT_TREES = (
-    "snapshot_trees s JOIN jobs j ON j.seq = s.seq AND (j.finished_ms IS NULL "  # noqa: S608 - constants
-    f"OR (j.state = 'failed' AND {SET_ASIDE} IS NOT NULL) OR (j.state = 'cancelled' AND {SET_ASIDE} <> '') "
-    "OR (s.is_result OR j.state <> 'completed') "
-    "AND s.n = (SELECT max(n) FROM snapshots newest WHERE newest.seq = s.seq))"
-)
-# A tree is kept while a name or any of these refers to it.
-_OF_JOBS = (
-    "SELECT 1 FROM outputs WHERE root = e.value "  # noqa: S608
-    "UNION ALL SELECT 1 FROM needed_files WHERE root = e.value "
-    "UNION ALL SELECT 1 FROM stored_logs WHERE root = e.value "
-    "UNION ALL SELECT 1 FROM output_times WHERE root = e.value "
-    "UNION ALL SELECT 1 FROM version_times WHERE root = e.value "
-    "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
-    "WHERE s.root = e.value AND j.finished_ms IS NULL "
-    f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = e.value "
-    f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = e.value"
-)
-_REFERENCES = f"SELECT 1 FROM files WHERE root = e.value UNION ALL {_OF_JOBS}"  # noqa: S608 - a constant
+_REFERENCES = f"SELECT 1 FROM {TREE_REFS} WHERE root = e.value"  # noqa: S608 - a constant
 # A name that asks for a single copy must not take the second one from another owner of the same content.
 _COPIES = (
     "SELECT CASE WHEN min(copies) < 0 THEN -1 "  # noqa: S608 - a constant
-    f"WHEN max(copies) = 1 AND (min(copies) = 0 OR EXISTS ({_OF_JOBS})) THEN 0 "
+    f"WHEN max(copies) = 1 AND (min(copies) = 0 OR EXISTS ({_REFERENCES} AND role <> '{NAME}')) THEN 0 "
     "ELSE coalesce(max(copies), 0) END FROM files WHERE root = e.value"
 )
 # The next two queries return one JSON value, because each row would hand over the interpreter lock.
-_WANTED_AMONG = (
-    f"SELECT json_group_object(e.value, ({_COPIES})) "  # noqa: S608 - constants
-    f"FROM json_each(?) e WHERE e.value <> '' AND EXISTS ({_REFERENCES})"
-)
-# Merges the indexes in order, and reads them only as far as the page needs.
-_RECORDED = " UNION ".join(f"SELECT root FROM {table} WHERE root > ?1" for table in TABLES)  # noqa: S608 - constants
-_RECORDED_PAGE = f"SELECT json_group_array(root) FROM ({_RECORDED} ORDER BY root LIMIT ?2)"  # noqa: S608
+_WANTED_AMONG = f"SELECT json_group_object(e.value, ({_COPIES})) FROM json_each(?) e WHERE EXISTS ({_REFERENCES})"  # noqa: S608
+_CANDIDATES = f"SELECT json_group_array(root) FROM ({CANDIDATES} ORDER BY root LIMIT ?2)"  # noqa: S608
+_FOR_LATER_JOBS = f"SELECT root FROM {TREE_REFS} WHERE role IN ('{SCHEDULE}', '{DEFINITION}')"  # noqa: S608
 
 
 class FileReads:
@@ -328,14 +301,11 @@ class FileReads:
 
     def wanted_among(self, roots: list[str]) -> list[tuple[str, int]]:
         """As `wanted_copies`, for the needed trees among these, in any order."""
-        wanted = dict.fromkeys(self.for_later_jobs().intersection(roots), 0)
-        wanted |= json.loads(self._run(_WANTED_AMONG, (json.dumps(roots),)).fetchall()[0][0])
-        return list(wanted.items())
+        return list(json.loads(self._run(_WANTED_AMONG, (json.dumps(roots),)).fetchall()[0][0]).items())
 
     def for_later_jobs(self) -> set[str]:
         """The uploaded working directories of schedules and kinds."""
-        rows = self._run("SELECT DISTINCT json_extract(body, '$.job.working_dir') FROM schedules", ())
-        return {root for (root,) in rows if root is not None} | {root for _, root in self._run(FOLDERS, ())}
+        return {root for (root,) in self._run(_FOR_LATER_JOBS, ())}
 
     def wanted_copies(self, after: str, limit: int) -> list[tuple[str, int]]:
         """A page of (root, copies) for the needed trees, sorted by root. `copies` is -1 for every node, and 0 for the
@@ -350,8 +320,7 @@ class FileReads:
 
     def wanted_page(self, after: str, limit: int) -> tuple[list[tuple[str, int]], str]:
         """`wanted_among` the next `limit` recorded trees, and the `after` of the next page, or "" after the last."""
-        recorded = json.loads(self._run(_RECORDED_PAGE, (after, limit)).fetchall()[0][0])
-        roots = sorted({*recorded, *(root for root in self.for_later_jobs() if root > after)})[:limit]
+        roots = sorted(json.loads(self._run(_CANDIDATES, (after, limit)).fetchall()[0][0]))
         return self.wanted_among(roots), roots[-1] if roots and len(roots) == limit else ""
 
 

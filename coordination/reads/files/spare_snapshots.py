@@ -11,6 +11,7 @@ from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.kept_jobs import IS_PINNED
 from coordination.queue.tables.snapshot_ranking import FAILED_TO_RESUME
 from coordination.queue.tables.snapshots import SET_ASIDE, indispensable, recorded
+from coordination.queue.tables.tree_refs import EARLIER, SNAPSHOT, TREE_REFS
 
 
 class Spare(NamedTuple):
@@ -22,9 +23,8 @@ class Spare(NamedTuple):
 
 _FIRST = "(SELECT max(n) FROM snapshots WHERE seq = j.seq)"
 _IS_FREED = (
-    "NOT EXISTS (SELECT 1 FROM files WHERE root = t.root UNION ALL SELECT 1 FROM outputs WHERE root = t.root "  # noqa: S608 - constants
-    "UNION ALL SELECT 1 FROM needed_files WHERE root = t.root UNION ALL SELECT 1 FROM snapshot_trees s "
-    f"WHERE s.seq = j.seq AND s.n = {_FIRST} AND s.root = t.root AND (s.is_result OR j.state <> 'completed'))"
+    f"NOT EXISTS (SELECT 1 FROM {TREE_REFS} WHERE root = t.root "  # noqa: S608 - constants
+    f"AND (role NOT IN ('{SNAPSHOT}', '{EARLIER}') OR is_current))"
 )
 # A job that waits for its next attempt may still need its fallback, and one that has fallen back its newest state.
 _FALLBACKS = (

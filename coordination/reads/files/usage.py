@@ -13,6 +13,7 @@ from typing_extensions import TypedDict
 from coordination.queue.specs import of_template
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.snapshots import COMPLETED, Snapshot
+from coordination.queue.tables.tree_refs import OUTPUTS, SNAPSHOT, TREE_REFS
 from coordination.responses import says
 
 _Part = Literal["outputs", "snapshots", "logs", "inputs"]
@@ -24,8 +25,7 @@ _SUMS: dict[_Part, str] = {
 # Without the trees that count as the job's outputs or as its newest snapshot.
 _EARLIER = (
     f"SELECT DISTINCT t.seq, t.root, t.size FROM {EARLIER_TREES} WHERE t.root NOT IN ("  # noqa: S608 - a constant
-    "SELECT root FROM outputs WHERE seq = t.seq UNION ALL SELECT root FROM snapshot_trees s WHERE seq = t.seq "
-    "AND (is_result OR j.state <> 'completed') AND n = (SELECT max(n) FROM snapshots WHERE seq = t.seq))"
+    f"SELECT root FROM {TREE_REFS} WHERE seq = t.seq AND role IN ('{OUTPUTS}', '{SNAPSHOT}') AND is_current)"
 )
 _JOBS = (
     "SELECT seq, id, state, json_extract(CAST(spec AS TEXT), '$.name', '$.user') FROM jobs "

@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from coordination.queue.tables.definition import FOLDERS
+from coordination.queue.tables.tree_refs import TREE_REFS
 from coordination.reads.files.names import FileReads
+from coordination.reads.files.owners import Owner
 from p2p.filestore.backup.save import STATE, TREE_LIST
 from p2p.raft.journal import snapshot
 from p2p.transfer.durable import delete
@@ -45,7 +46,7 @@ def copy_queue(state: Path, folder: Path) -> QueueCopy:
     flags = apsw.SQLITE_OPEN_READONLY | apsw.SQLITE_OPEN_URI
     with closing(apsw.Connection(f"{copy.resolve().as_uri()}?immutable=1", flags=flags)) as db:
         wanted, described = dict(_wanted(FileReads(db.execute))), _descriptions(db)
-    lines = (f"{root} {described.get(root, f'files {root[:12]}')}\n" for root in wanted)
+    lines = (f"{root} {described[root]}\n" for root in wanted)
     (content / TREE_LIST).write_text("".join(lines), encoding="utf-8")
     everywhere = frozenset(root for root, copies in wanted.items() if copies < 0)
     return QueueCopy(scan(content), taken.at_index, taken_at, everywhere)
@@ -58,22 +59,10 @@ def _wanted(reads: FileReads) -> Iterator[tuple[str, int]]:
         after = page[-1][0]
 
 
-def _descriptions(db: apsw.Connection) -> dict[Any, Any]:
-    """One description for each root. Later queries take precedence."""
-    of_jobs = (
-        ("output_times", "modification times of the outputs"),
-        ("stored_logs", "logs"),
-        ("needed_files", "inputs"),
-        ("saved_files", "checkpoint"),
-        ("attempt_trees", "earlier snapshot"),
-        ("snapshot_trees", "snapshot"),
-        ("outputs", "outputs"),
-    )
-    queries = [
-        "SELECT json_extract(body, '$.job.working_dir'), 'working directory of schedule ' || name FROM schedules",
-        f"SELECT root, 'folder ' || folder || ' of the applied jobs.yaml' FROM ({FOLDERS})",  # noqa: S608
-        *(f"SELECT root, '{what} of job ' || id FROM {table} JOIN jobs USING (seq)" for table, what in of_jobs),  # noqa: S608
-        "SELECT root, 'modification times of ' || name || '@' || version FROM version_times",
-        "SELECT root, name || '@' || version FROM files",
-    ]
-    return {row[0]: row[1] for query in queries for row in db.execute(query)}
+def _descriptions(db: apsw.Connection) -> dict[str, str]:
+    """The most important reference to each root."""
+    described: dict[str, str] = {}
+    rows: Any = db.execute(f"SELECT role, owner, root, seq FROM {TREE_REFS}")  # noqa: S608 - a constant
+    for role, owner, root, seq in rows:
+        described.setdefault(root, f"{role} of job {owner}" if seq else str(Owner(role, owner, root)))
+    return described

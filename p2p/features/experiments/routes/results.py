@@ -15,10 +15,10 @@ from coordination.jobs.experiments.result_rows import MOST_IDS
 from coordination.jobs.values.indexes import MAX_MEMBERS
 from coordination.leader.files.reports import missing_of_job
 from coordination.operations import check_text
+from coordination.queue.tables.tree_refs import OUTPUTS
 from coordination.reads.experiments.metric_order import DisplayOrder, for_display, objectives_of
 from coordination.reads.experiments.results import ResultCollector, ResultPage
 from coordination.reads.experiments.runs import JobNumberSpan, StoredSpan, runs_to_come
-from coordination.reads.files.owners import OUTPUTS
 from coordination.reads.reader import QueueReader
 from coordination.responses import AsOf, says
 from coordination.wording import count

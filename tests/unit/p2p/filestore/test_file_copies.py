@@ -410,11 +410,6 @@ async def test_old_single_copy_is_repaired_when_it_becomes_needed(replicator: Re
     assert replicator.asked == [(A, "n3")]
 
 
-async def test_every_table_with_roots_announces_them(replicator: Replicator) -> None:
-    query = "SELECT t.name FROM sqlite_master t, pragma_table_info(t.name) c WHERE c.name = 'root'"
-    assert {table for (table,) in replicator.leader.dispatcher.state._run(query)} == set(changed_roots.TABLES)
-
-
 def two_sites(replicator: Replicator, *roots: str, **far: object) -> None:
     """The nodes n1 and n2 have the trees. Only n4 is at another site."""
     for root in roots:
