@@ -310,7 +310,7 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/coordination/leader/definitions/test_applying.py::test_folder_is_kept_and_copied_while_the_definition_names_it",
     ),
     "a schedule loses the manifest of its project": Fault(
-        "c2a8f173",
+        "2bdac87c",
         "coordination/queue/tables/tree_refs.py",
         "'$.job.project'",
         "'$.job.working_dir'",
