@@ -18,7 +18,7 @@ IN_USE_SECONDS = 10.0  # an archived tree that has just been fetched is about to
 MOUNTED_SECONDS = 3600.0  # a tree that a job has mounted is touched more often than this
 HEADROOM = 0.25  # superseded and archived trees go ahead of need, until this share of the space for files is free
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
-SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
+SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with an only copy are exempt from the share
 LEAST_RESERVE_BYTES = 2 << 20  # so that a job can start
 MARGIN_SHARE, MARGIN_BYTES = 0.15, 256 << 20  # the largest margin above the reserve, which finished folders leave free
 CACHE_SHORT_SHARE, CACHE_SHORT_BYTES = 0.1, 5 << 30  # caches give way while less than both is free
@@ -153,26 +153,31 @@ class Folder(NamedTuple):
         """Whether a lack of space may delete it without the user's command."""
         return not (self.has_results or self.has_only_copy)
 
+    @property
+    def worth(self) -> tuple[bool, bool]:
+        """Folders of greater worth are deleted later, whatever their age."""
+        return self.has_results, self.has_only_copy
+
 
 def folders_to_free(sizes: Mapping[Folder, Space], lacking: Space) -> list[Folder]:
-    """The oldest folders go first, then recent failures, and folders with results last."""
+    """The oldest folders go first, then recent failures, and those with an only copy last."""
     oldest_first = sorted(sizes)
-    failures = {*[folder for folder in oldest_first if folder.failed and not folder.has_results][-PROTECTED_FAILURES:]}
-    ordered = sorted(oldest_first, key=lambda folder: (folder.has_results, folder in failures))
+    failures = {*[folder for folder in oldest_first if folder.failed and folder.is_disposable][-PROTECTED_FAILURES:]}
+    ordered = sorted(oldest_first, key=lambda folder: (folder.worth, folder in failures))
     return first_to_free(((folder, sizes[folder]) for folder in ordered), lacking)
 
 
 def recent_folders(folders: Collection[Folder], now: float, *, keep: int, hours: float) -> list[Folder]:
     """The folders that ``work.keep_folders`` and ``work.keep_folders_hours`` keep."""
     recent = (folder for folder in folders if folder.at >= now - hours * 3600)
-    return sorted(recent, key=lambda folder: (folder.has_results, folder), reverse=True)[:keep]
+    return sorted(recent, key=lambda folder: (folder.worth, folder), reverse=True)[:keep]
 
 
 def folders_over_share(sizes: Mapping[Folder, Space], disk: Disk, share: float) -> list[Folder]:
     """The folders that go so that the others fit into ``work.keep_folders_disk_share``."""
     short = disk.total * SHORT_DISK_SHARE - disk.free
-    results = total(size for folder, size in sizes.items() if folder.has_results)
-    exempt = Space(0 if short.bytes > 0 else results.bytes, 0 if short.inodes > 0 else results.inodes)
+    only_copies = total(size for folder, size in sizes.items() if not folder.is_disposable)
+    exempt = Space(0 if short.bytes > 0 else only_copies.bytes, 0 if short.inodes > 0 else only_copies.inodes)
     used = total(sizes.values()) - exempt
     return folders_to_free(sizes, used - disk.total * share)
 

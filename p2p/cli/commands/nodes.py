@@ -179,7 +179,7 @@ def clean(
     """Delete caches and finished jobs' directories to free disk space on a node.
 
     Caches (environments, URL inputs, packages, models of jobs in images, and confined users' ~/.cache) and then
-    directories are deleted until 10% of the disk is free, the oldest first and recent failures last. Unused
+    directories are deleted until 10% of the disk is free, the oldest first and only copies last. Unused
     environments of single scripts are always deleted. Outputs, stored logs and the host's Hugging Face cache are kept.
     """
     options = [f"node={quote(node, safe='')}"] if node is not None else []

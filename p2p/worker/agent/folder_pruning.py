@@ -43,7 +43,8 @@ class FolderPruner:
         """Deletes folders until `free_bytes` are free, and returns how many."""
         await asyncio.to_thread(self._work.copies.free, free_bytes)
         async with self._deleting:
-            deleted = await asyncio.to_thread(self._allocations.make_room, free_bytes)
+            unstored = list(self._logs.unstored) if self._logs is not None else ()
+            deleted = await asyncio.to_thread(self._allocations.make_room, free_bytes, unstored)
         self._stats["folders_deleted"] += deleted
         return deleted
 

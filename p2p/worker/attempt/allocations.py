@@ -212,8 +212,8 @@ class Allocations:
         busy = self.busy_folders() | {_folder_name(*key) for key in spared}
         return self._folders.prune(busy, keep=keep, hours=hours, disk_share=disk_share)
 
-    def make_room(self, free_bytes: int) -> int:
-        return self._folders.make_room(self.busy_folders(), free_bytes)
+    def make_room(self, free_bytes: int, unstored_logs: Iterable[Key] = ()) -> int:
+        return self._folders.make_room(self.busy_folders(), free_bytes, {_folder_name(*key) for key in unstored_logs})
 
     def busy_folders(self) -> set[str]:
         """The names of the folders in use. An earlier attempt's may have links to those of a resumed one. Blocks."""

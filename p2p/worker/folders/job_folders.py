@@ -107,11 +107,15 @@ class JobFolders:
             doomed.update(node_plan.folders_over_share(self._measure(recent), disk, disk_share))
         return self._delete_all(doomed)
 
-    def make_room(self, busy: Collection[str], free_bytes: int) -> int:
+    def make_room(self, busy: Collection[str], free_bytes: int, unstored_logs: Collection[str] = ()) -> int:
         """Deletes folders not named in `busy` until `free_bytes` and the reserve of inodes are free, and returns how
-        many. Even the newest are deleted, because they may be what fills the disk."""
+        many. Even the newest are deleted, because they may be what fills the disk. Those named in
+        `unstored_logs` have the only copy of a log."""
         disk = disk_space.measure(self._root)
-        sizes = self._measure(self._ended(busy, youngest_seconds=0.0))
+        sizes = {
+            folder._replace(has_only_copy=folder.has_only_copy or folder.name in unstored_logs): size
+            for folder, size in self._measure(self._ended(busy, youngest_seconds=0.0)).items()
+        }
         return self._delete_all(node_plan.folders_to_free(sizes, disk.reserve(free_bytes) - disk.free))
 
     def disposable(self, busy: Collection[str]) -> dict[Folder, Space]:

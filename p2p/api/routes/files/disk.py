@@ -23,7 +23,8 @@ CACHES = flag("caches", "1: delete all caches that are not in use, even if enoug
 @operation("cleanNode", query=(OF_NODE, CACHES), body=Nothing, problems=(404, 502))
 async def clean(request: web.Request, body: Nothing) -> Json[Cleaned] | Relayed:
     """Deletes unused caches and then finished jobs' directories, until a tenth of the node's disk is free. The oldest
-    are deleted first, and the directories of recent failures last. Outputs and stored logs are kept."""
+    are deleted first, then recent failures, and those with the only copy of a file last. Outputs and stored logs are
+    kept."""
     all_caches = CACHES.of(request)
     if (other := elsewhere(request, OF_NODE.of(request))) is not None:
         return await relay(request, other, f"/clean?{urlencode({'node': other})}" + "&caches=1" * all_caches)

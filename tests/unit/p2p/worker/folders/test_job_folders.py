@@ -134,6 +134,27 @@ def test_finish_time_and_failure_are_recorded_on_the_folder(
     assert bool(status.st_mode & stat.S_ISVTX) == failed
 
 
+@pytest.mark.parametrize("reason", ["count", "share", "clean"])
+def test_folder_with_an_only_copy_is_deleted_last(reason: str) -> None:
+    only = node_plan.Folder(1.0, "only.1", failed=False, has_only_copy=True)
+    others = [node_plan.Folder(2.0, "good.1", failed=False), node_plan.Folder(3.0, "bad.1", failed=True)]
+    sizes = dict.fromkeys([only, *others], Space(100))
+    if reason == "count":
+        assert node_plan.recent_folders(sizes, 4.0, keep=1, hours=1) == [only]
+    elif reason == "share":
+        assert only not in node_plan.folders_over_share(sizes, Disk(Space(1_000, 1_000), Space(700, 700)), 0.05)
+    else:
+        assert node_plan.folders_to_free(sizes, Space(300)) == [*others, only]
+
+
+def test_make_room_deletes_the_only_copy_of_a_log_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ended(tmp_path, "unstored.1", ago=200.0)
+    ended(tmp_path, "stored.1", ago=100.0)
+    monkeypatch.setattr(job_folders.disk_space, "measure", lambda path: Disk(Space(1 << 30), Space(0)))
+    Allocations("n", Offer(node="n", cpus=1), tmp_path, 4).make_room(KB, [("unstored", 1)])
+    assert names(tmp_path) == ["unstored.1"]
+
+
 def test_folder_with_results_is_deleted_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ended(tmp_path, "results", ago=400.0, kb=512)
     job_folders.protect(tmp_path / "results")
