@@ -14,24 +14,18 @@ from __future__ import annotations
 
 import json
 import re
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2p.filestore.backup.bucket import Bucket, BucketError
-from p2p.system.tasks import start_thread
+from p2p.filestore.backup.parallel import in_parallel
 from p2p.transfer.content import digest_of
 from p2p.transfer.incoming import IncomingTree
 from p2p.transfer.tree import ROOT, BadTree, Tree, decode
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 FORMAT = 1
 OWNER, CHUNKS, TREES, MANIFESTS = "backup.json", "chunks", "trees", "manifests"
-PARALLEL = 8  # requests of one transfer
 _MANIFEST = re.compile(r"manifests/([0-9]{10})-([0-9]{1,12})\.json")
 
 
@@ -198,16 +192,3 @@ class BackupArchive:
 
 def _digest_of_fields(fields: dict[str, Any]) -> str:
     return digest_of(json.dumps(fields, sort_keys=True).encode()).hex()
-
-
-def in_parallel(
-    work: Callable[[T], R], items: Iterable[T], most: int = PARALLEL, *, seconds: float | None = None
-) -> Iterator[R]:
-    """Like `map`, with several calls running at a time. Raises TimeoutError after `seconds` without a result."""
-    running: deque[Future[R]] = deque()
-    for item in items:
-        running.append(start_thread(work, item))
-        if len(running) >= most:
-            yield running.popleft().result(seconds)
-    while running:
-        yield running.popleft().result(seconds)

@@ -9,11 +9,13 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import cached_property
+from itertools import compress
 from pathlib import Path
 from typing import Any, Protocol
 
 from config.atomic_files import write_private
 from config.urls import without_passwords
+from p2p.filestore.backup.parallel import in_parallel
 from p2p.filestore.drivers import missing_driver_message
 from p2p.filestore.remote_fetch import shown
 from p2p.system import portable
@@ -44,7 +46,8 @@ class Bucket(Protocol):
 
     def is_empty(self) -> bool: ...
 
-    def delete(self, keys: Sequence[str]) -> None: ...
+    def delete(self, keys: Sequence[str]) -> None:
+        """Delete these keys. It is an error if one of them remains."""
 
     def flush(self) -> None:
         """Make everything that was written so far durable."""
@@ -202,9 +205,15 @@ class _Remote:
                 return True
 
     def delete(self, keys: Sequence[str]) -> None:
+        """S3 reports each refusal inside a successful response, and s3fs up to 2026.9.0 ignores those."""
         with self._system() as (system, top):
             if keys:
                 system.rm([f"{top}/{key}" for key in keys])
+        if left := list(compress(keys, in_parallel(self.has, keys))):
+            raise BucketError(
+                f"{self.name} refused to delete {len(left)} of {len(keys)} objects, such as {left[0]}; "
+                "check that the credentials may delete there, and that the objects are not locked"
+            )
 
     def flush(self) -> None:
         """An acknowledged upload is durable."""

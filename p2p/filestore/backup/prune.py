@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from coordination.http.link import Links
-from p2p.filestore.backup.archive import CHUNKS, TREES, BackupArchive, ManifestKey, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.archive import CHUNKS, TREES, BackupArchive, ManifestKey, chunk_key, tree_key
 from p2p.filestore.backup.bucket import BucketError
+from p2p.filestore.backup.parallel import in_parallel
 from p2p.filestore.backup.save import named_trees
 from p2p.transfer.content import digests_of
 from p2p.transfer.download import Stopped

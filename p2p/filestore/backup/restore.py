@@ -20,7 +20,8 @@ import apsw
 
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
-from p2p.filestore.backup.archive import BackupArchive, BackupManifest, BadObject, in_parallel
+from p2p.filestore.backup.archive import BackupArchive, BackupManifest, BadObject
+from p2p.filestore.backup.parallel import in_parallel
 from p2p.filestore.backup.save import PARALLEL_TREES, STATE, named_trees
 from p2p.filestore.storing.flush import sync_file_system
 from p2p.filestore.storing.store import IncomingTree, Store

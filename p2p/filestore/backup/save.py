@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from itertools import compress
 from typing import Protocol
 
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from coordination.retries import BACKOFF
-from p2p.filestore.backup.archive import BackupArchive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.archive import BackupArchive, BadObject, chunk_key, tree_key
+from p2p.filestore.backup.parallel import in_parallel
 from p2p.transfer.content import digest_of, digests_of
 from p2p.transfer.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
 from p2p.transfer.parts import FileChunk, Parts, batches, ranges
@@ -33,6 +35,10 @@ class BackupSource(Protocol):
         """Return the verified content of these parts."""
 
 
+class _Corrupt(LinkBroken):
+    """A part does not have its digest."""
+
+
 class NodeSource:
     """The trees of a cluster, through one node. That node relays requests for trees that it does not have."""
 
@@ -46,10 +52,16 @@ class NodeSource:
         def is_transient(error: Exception) -> bool:
             return error.status >= 500 if isinstance(error, LinkRefused) else isinstance(error, LinkBroken)
 
+        def read() -> list[bytes]:
+            try:
+                return self._read(root, parts, numbers)
+            except _Corrupt:
+                with suppress(LinkBroken, LinkRefused), self._links.to(self._node) as link:
+                    link.post(f"/trees/{root}/verify")  # the node drops its copy, and relays the next request
+                raise
+
         try:
-            return BACKOFF.retry(
-                lambda: self._read(root, parts, numbers), on=is_transient, tries=TRIES, sleep=self._links.wait
-            )
+            return BACKOFF.retry(read, on=is_transient, tries=TRIES, sleep=self._links.wait)
         except (LinkBroken, LinkRefused) as error:
             raise Unavailable(str(error)) from None
 
@@ -61,7 +73,7 @@ class NodeSource:
             for number in numbers:
                 chunk = body.read(parts.lengths[number])
                 if digest_of(chunk) != parts[number].digest:
-                    raise LinkBroken(f"a node's copy is corrupt; check it with POST /trees/{root}/verify?node=NODE")
+                    raise _Corrupt(f"a node's copy is corrupt; check it with POST /trees/{root}/verify?node=NODE")
                 chunks.append(chunk)
         return chunks
 

@@ -7,8 +7,9 @@ import time
 from collections.abc import Callable, Collection, Iterator
 
 from coordination.space.node_plan import idle_trees
-from p2p.filestore.backup.archive import BackupArchive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.archive import BackupArchive, BadObject, chunk_key, tree_key
 from p2p.filestore.backup.bucket import BucketError
+from p2p.filestore.backup.parallel import in_parallel
 from p2p.filestore.storing.store import HeldTree, Missing, Store
 from p2p.transfer.parts import FileChunk, Parts
 

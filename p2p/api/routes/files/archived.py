@@ -10,8 +10,9 @@ from typing import NamedTuple
 from aiohttp import web
 
 from p2p.api.server.errors import ProblemError
-from p2p.filestore.backup.archive import BackupArchive, BadObject, in_parallel
+from p2p.filestore.backup.archive import BackupArchive, BadObject
 from p2p.filestore.backup.bucket import BucketError
+from p2p.filestore.backup.parallel import in_parallel
 from p2p.system.tasks import in_thread
 from p2p.transfer.content import CHUNK_BYTES, digests_of
 from p2p.transfer.tree import Entry

@@ -81,6 +81,16 @@ def test_prune_keeps_needed_chunks_when_a_listing_is_empty(
     assert archive.bucket.has(MODEL)
 
 
+@pytest.mark.parametrize("folder", [MANIFESTS, TREES, CHUNKS])
+def test_deletion_that_the_driver_silently_skips_stops_the_pruning(archive, monkeypatch, folder) -> None:
+    rm = LocalFileSystem.rm
+    monkeypatch.setattr(LocalFileSystem, "rm", lambda self, paths: f"/{folder}/" in paths[0] or rm(self, paths))
+    chunks = archive.bucket.keys(CHUNKS)
+    with pytest.raises(BucketError, match=f"refused to delete 1 of 1 objects, such as {folder}/"):
+        prune(archive, "c", archive.manifests()[1:], Links())
+    assert archive.bucket.keys(CHUNKS) == chunks
+
+
 def test_prune_accepts_a_tree_that_was_never_saved(archive: BackupArchive, tmp_path: Path) -> None:
     archive.bucket.delete([tree_key(scan(tmp_path / "output").tree.root)])
     prune(archive, "c", archive.manifests()[1:], Links())
