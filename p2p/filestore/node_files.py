@@ -43,6 +43,7 @@ from p2p.filestore.freeing.package_caches import PackageCaches
 from p2p.filestore.freeing.space import FileSpace
 from p2p.filestore.leader_files import LeaderFiles
 from p2p.filestore.peer_addresses import PeerAddresses
+from p2p.filestore.presence import PresenceCheck
 from p2p.filestore.reporting.cache_reports import CacheReports
 from p2p.filestore.reporting.report_schedule import ReportSchedule
 from p2p.filestore.storing.additions import Additions
@@ -68,6 +69,7 @@ HOLDERS_SECONDS = 3.0  # a transfer does not wait for a slow leader, because it 
 BRIEF_SECONDS = 0.3  # the same when the source is known, or this node is leaving
 MOST_GUESSES = 2  # nodes that a fetch tries after its hints, before it asks the leader
 KNOWN_TREES = 8
+REPAIRS_AT_ONCE = 32
 ASK_THREADS = 64  # more than the leader's repairs occupy, so that the outputs of its own jobs do not wait for them
 
 
@@ -154,6 +156,11 @@ class NodeFiles:
         self.room = self.space.room
         self.additions = Additions(self.store, self.run, self.spawn)
         self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots), jobs.is_in_use)  # noqa: PLW0108 - late binding
+        self.presence = PresenceCheck(store)
+        self.repairing: set[str] = set()  # lost trees that are being fetched, or wait for their turn
+        self._repair_turns = asyncio.Semaphore(REPAIRS_AT_ONCE)
+        self._event_loop, self._is_stopped = asyncio.get_running_loop(), False
+        store.on_loss = self._on_loss
 
     async def run(self, work: Callable[..., T], *arguments: Any) -> T:
         """Runs blocking work on the file threads, so that it never delays other work such as lease renewals."""
@@ -164,6 +171,7 @@ class NodeFiles:
         return spawn(self._soon, work, name=name)
 
     async def stop(self) -> None:
+        self._is_stopped = True
         self._asking.end()
         await self.fetches.stop()
         await self._bundles.stop()
@@ -191,7 +199,12 @@ class NodeFiles:
 
     async def free_bytes(self) -> int | None:
         """How many more bytes of files this node can take; None if that is not known."""
-        return await self.run(self.space.keeper.free_bytes)
+
+        def measure() -> int:
+            self.store.check_folders()  # this runs every few seconds, and nothing can be stored without them
+            return self.space.keeper.free_bytes()
+
+        return await self.run(measure)
 
     # -- locating trees ------------------------------------------------------------------------------------------------
 
@@ -300,11 +313,11 @@ class NodeFiles:
         return {root for root, nodes in holders.items() if ARCHIVE in nodes and not self.old.is_in_use(root)}
 
     def numbered(self, root: str) -> Parts:
-        """The parts of a tree that is here. Blocks. Raises Missing."""
+        """The parts of a tree that is here, or is damaged here. Blocks. Raises Missing."""
         return self._local(root).parts
 
     def listed(self, root: str) -> Tree:
-        """The file list of a tree that is here. Blocks. Raises Missing."""
+        """The file list of a tree that is here, or is damaged here. Blocks. Raises Missing."""
         return self._local(root).tree
 
     async def listed_anywhere(self, root: str) -> Tree:
@@ -341,6 +354,8 @@ class NodeFiles:
 
     def _local(self, root: str) -> _Known:
         known = self._known.get(root)
+        if (remains := self.store.remains(root)) is not None:
+            return known or self._remember(remains)
         return known if known is not None and self.store.has(root) else self._remember(self.store.tree(root))
 
     def _remember(self, tree: Tree, hole_bytes: int = 0) -> _Known:
@@ -349,22 +364,52 @@ class NodeFiles:
         known = self._known[tree.root] = _Known(tree, hole_bytes)
         return known
 
-    def fetch_soon(self, root: str) -> None:
-        """Fetches a tree in the background."""
+    # -- repairing -----------------------------------------------------------------------------------------------------
 
-        async def fetch() -> None:
-            try:
+    def _on_loss(self) -> None:
+        """Runs on the thread that has found the damage."""
+
+        def react() -> None:
+            self.on_change()
+            self.repair_lost()
+            self.space.trim_due.set()
+
+        self.presence.is_urgent = True
+        if not self._is_stopped:
+            with suppress(RuntimeError):  # the event loop has just closed
+                self._event_loop.call_soon_threadsafe(react)
+
+    def repair_lost(self) -> None:
+        """Fetches the store's lost trees in the background."""
+        for root in () if self._is_stopped else self.store.lost.copy():
+            self.store.lost.discard(root)
+            if root not in self.repairing:
+                self.repairing.add(root)
+                self.spawn(self._repair(root), name=f"repair-{root[:12]}")
+
+    async def _repair(self, root: str) -> None:
+        try:
+            async with self._repair_turns:
                 await self.ensure(root, priority=Priority.REPAIR)
-            except (Unavailable, OSError) as error:
-                log.warning("files %s: %s", root[:12], error)
+        except (Unavailable, OSError) as error:
+            log.warning("files %s: %s", root[:12], error)
+        finally:
+            self.repairing.discard(root)
 
-        spawn(self._soon, fetch(), name=f"files-{root[:12]}")
+    async def _has(self, root: str) -> bool:
+        """As `Store.check`. The check of a huge tree continues in the background, so that its caller can respond."""
+        if self.store.has(root):
+            checking = self.spawn(self.run(self.store.check, root), name=f"check-{root[:12]}")
+            if (await asyncio.wait([checking], timeout=POLL_SECONDS))[0]:
+                return checking.result()
+        return self.store.has(root)
 
     async def verify(self, root: str) -> bool | None:
         """Verifies the local copy, and refetches corrupt parts. Returns None while still reading. Raises Missing."""
         check = self._checks.get(root)
         if check is None:
-            check = self._checks[root] = asyncio.create_task(self._check(root), name=f"verify-{root[:12]}")
+            verifying = self.run(self.store.verify, root)
+            check = self._checks[root] = asyncio.create_task(verifying, name=f"verify-{root[:12]}")
             check.add_done_callback(
                 lambda check: asyncio.get_running_loop().call_later(HEARD_SECONDS, self._forget_check, root, check)
             )
@@ -380,13 +425,6 @@ class NodeFiles:
             if not check.cancelled():
                 check.exception()  # the caller may have gone
 
-    async def _check(self, root: str) -> bool:
-        sound = await self.run(self.store.verify, root)
-        if not sound:
-            self.on_change()
-            self.fetch_soon(root)
-        return sound
-
     # -- replicating ---------------------------------------------------------------------------------------------------
 
     async def hold(
@@ -395,7 +433,7 @@ class NodeFiles:
         """Takes a copy for another node, which polls this. The response reports progress in bytes. A caller that names
         a `priority` polls without a pause, and the fetch stops when that caller `is_gone`. ``measured`` has the bytes
         and seconds of what is arriving from the `source`."""
-        if self.store.has(root):
+        if await self._has(root):
             return {"has": True, "left": 0, "took": 0, "why": "", "free_bytes": await self.free_bytes()}
         why, until, fetch = "", time.monotonic() + POLL_SECONDS, self.fetches.begin(root, [source] if source else ())
         wish, linger = (Priority.NORMAL, CLIENT_POLL_SECONDS) if priority is None else (priority, NODE_POLL_SECONDS)
@@ -415,6 +453,8 @@ class NodeFiles:
 
     async def hold_bundle(self, roots: Sequence[str]) -> dict[str, Any]:
         """As `hold`, for the small trees among these: ``{"has", "done"}``, with the roots that this node has now."""
+        if held := list(filter(self.store.has, roots)):
+            await self.run(self.store.check_all, held)
         done = await self._bundles.wait(roots, POLL_SECONDS)
         return {"has": [root for root in roots if self.store.has(root)], "done": done}
 

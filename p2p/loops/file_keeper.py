@@ -1,4 +1,4 @@
-"""Deletes this node's unneeded files and fetches corrupt ones again. `SpaceKeeper` does the work."""
+"""Deletes this node's unneeded files and finds absent and corrupt ones. `SpaceKeeper` does most of the work."""
 
 from __future__ import annotations
 
@@ -30,12 +30,11 @@ class FileKeeperLoop(Loop):
     async def turn(self) -> None:
         self.keeper.is_stopping = False
         try:
+            await self._files.run(self._files.presence.advance, self.interval_seconds, lambda: self.keeper.is_stopping)
             self.stats["read_bytes"] += await self._files.run(self.keeper.read_on, self.interval_seconds)
             if await self._files.run(self._files.store.restore):
                 self._files.on_change()
-            for root in list(self._files.store.lost):
-                self._files.store.lost.discard(root)
-                self._files.fetch_soon(root)
+            self._files.repair_lost()
             await self._files.run(self._files.space.caches.trim)
             await self._files.run(self._files.space.room.settle_loans)
             try:

@@ -88,6 +88,15 @@ class IncomingTree:
         return self._whole.locked()
 
     @property
+    def is_prepared(self) -> bool:
+        return self._missing is not None
+
+    @property
+    def has_vanished(self) -> bool:
+        """Whether its folder was deleted, with the parts that it had received. Blocks."""
+        return self.is_prepared and not self.folder.is_dir()
+
+    @property
     def needed_bytes(self) -> int:
         """The space that the missing parts are expected to take."""
         return self.missing_bytes if self._room_bytes is None else min(self.missing_bytes, self._room_bytes)

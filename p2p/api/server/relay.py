@@ -42,7 +42,7 @@ CONNECT_SECONDS = 1.0
 LISTEN_SECONDS = 0.5
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _READ_METHODS = ("GET", "HEAD")
-_HEADERS_PASSED_ON = ("Range", "If-Range", WITH_CONTENT, SPARSE)
+_HEADERS_PASSED_ON = ("Range", "If-Range", "X-P2P-Kept", WITH_CONTENT, SPARSE)
 _HEADERS_PASSED_BACK = (
     "Content-Type", "Content-Length", "Content-Range", "Content-Disposition", "Accept-Ranges", "ETag",
     "X-Content-Type-Options", "Retry-After",

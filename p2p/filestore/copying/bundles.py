@@ -85,7 +85,7 @@ def unpack(store: Store, bundle: bytes, roots: Collection[str] | None, make_room
         store.add_whole(trees)
     except (BadPart, Missing, OSError) as error:
         log.info("a bundle of %d trees was not stored completely: %s", len(trees), error)
-    store.restore()
+    store.restore(tree for tree, _ in trees)
     stored = [tree.root for tree, _ in trees if store.has(tree.root)]
     return Unpacked(stored, sum(tree.size for tree in new if store.has(tree.root)))
 

@@ -201,6 +201,8 @@ class Fetches:
                     fetch.relies_on_hints = False
                     continue
                 except Unavailable as error:
+                    if self._store.has(fetch.root):  # it was uploaded or restored meanwhile
+                        return
                     if fetch.relies_on_hints:
                         fetch.relies_on_hints = False
                         continue
@@ -270,7 +272,7 @@ class Fetches:
             if fetch.links.ended and fetch.root not in self._under_way:  # others may have its files and its space now
                 arrival.written_at, arrival.touched_at = 0.0, time.time() - COMING_SECONDS
             self._receiving.discard(fetch)
-        self._store.restore()
+        self._store.restore([arrival.tree])
         loop.call_soon_threadsafe(self._on_arrival)  # also if the fetch was cancelled too late
 
     def _write_whole(self, fetch: TreeFetch, arrival: IncomingTree, content: bytes) -> None:

@@ -109,5 +109,5 @@ def _copy(store: Store, source: Source, arrival: IncomingTree, number: int) -> b
     with suppress(OSError, BadPart):
         with suppress(FileNotFoundError):  # the store has the object
             data = part.read_from(folder / part.object) if folder else None
-        arrival.write(number, data or store.read_object(part.object, part.length, part.offset))
+        arrival.write(number, data or store.content.read([(part.object, part.offset, part.length)])[0])
     return not arrival.is_missing(number)

@@ -38,7 +38,7 @@ class TreeReader:
     def _list(self, root: str) -> Tree:
         with suppress(Missing):
             return self._store.tree(root)
-        return fetch_tree(root, self._sources)
+        return self._store.remains(root) or fetch_tree(root, self._sources)
 
     def content(self, entry: Entry) -> bytes:
         """All bytes of a file. Raises Unavailable."""
@@ -89,6 +89,9 @@ class TreeReader:
                     found[number] = data
                 else:
                     problems = ["the copy on this node is damaged"]
+        if len(found) < len(numbers):
+            with suppress(OSError):
+                self._store.check(self.tree.root)
         while missing := sorted(numbers - found.keys()):
             if not self._sources:
                 raise Unavailable("; ".join(problems) or "no node that can be reached has it")

@@ -20,6 +20,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from itertools import takewhile
 from typing import Protocol
@@ -35,7 +36,7 @@ from p2p.transfer.tree import MAX_BYTES
 
 log = logging.getLogger(__name__)
 
-KEPT = "X-P2P-Kept"  # with the list of a tree, unless it relies on loans or is being given up
+KEPT = "X-P2P-Kept"  # with the list of a tree, unless it relies on loans or is being given up; see `_is_at`
 MARGIN_SHARE, MARGIN_BYTES = 0.05, 4 << 30  # the smaller is kept free for what a program writes while room is made
 BUSY_SECONDS, CALM_SECONDS = 0.1, 1.0  # between looks at the disk
 CALM_BYTES = 20 << 30  # with this much to spare, no program can fill the disk between two looks
@@ -238,8 +239,10 @@ class JobRoom:
 
 
 def _is_at(addresses: Sequence[Address], root: str) -> bool:
+    """`KEPT` in the request makes the node look on its disk first."""
     for address in addresses:
-        with suppress(LinkBroken, LinkRefused), closing(Link(address)) as link, link.get(f"/trees/{root}") as response:
+        asking = replace(address, headers={**address.headers, KEPT: "?"})
+        with suppress(LinkBroken, LinkRefused), closing(Link(asking)) as link, link.get(f"/trees/{root}") as response:
             response.read(MAX_BYTES)  # the link treats an unread response as broken
             if response.getheader(KEPT) is not None:
                 return True

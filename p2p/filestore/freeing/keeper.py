@@ -19,7 +19,7 @@ Archived trees are only a cache, and are evicted for space even if they are need
 `tree_cache` keep their trees until `cache_limits` evicts them.
 
 All objects are read slowly once a week. Corrupt ones are deleted and fetched again. Packs of small objects are
-loosened a few minutes after they have arrived (`objects`).
+loosened a few minutes after they have arrived (`objects`). What remains of a damaged tree stays while it is needed.
 """
 
 from __future__ import annotations
@@ -126,6 +126,7 @@ class SpaceKeeper:
                 self._sweep()
             elif self._now() - self._swept_at >= SWEEP_SECONDS:
                 self._sweep()
+            self._give_up_damaged()
             before = self._dropped
             if self._drop_expired():
                 self._sweep()
@@ -146,6 +147,15 @@ class SpaceKeeper:
             self._swept_at = self._now()
         else:
             self._sweep()
+
+    def _give_up_damaged(self) -> None:
+        """The needed ones are fetched again instead, because a node with the lost files may have returned."""
+        idle = self._store.damaged(untouched_since=self._now() - node_plan.YOUNG_SECONDS)
+        for at in range(0, len(idle), ASK_AT_ONCE):
+            needed = self._ask(page := idle[at : at + ASK_AT_ONCE])
+            self._store.lost.update(needed)
+            for root in set(page) - needed if self._is_settled() else ():
+                self._store.give_up(root)
 
     def _drop_expired(self) -> int:
         if not self._unasked:

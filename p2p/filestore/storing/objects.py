@@ -45,6 +45,7 @@ _READ = os.O_RDONLY | os.O_CLOEXEC
 class _Pack(NamedTuple):
     places: dict[str, PackLocation]
     added_at: float  # unix seconds
+    content_bytes: int  # where its last object ends
 
 
 class ObjectFiles:
@@ -78,9 +79,10 @@ class ObjectFiles:
                 self.unreadable.append(pack)
 
     def _index(self, pack: str, places: dict[str, PackLocation], added_at: float) -> None:
+        content_bytes = max((place.offset + place.length for place in places.values()), default=0)
         with self._lock:
             self.used_bytes += sum(place.length for id, place in places.items() if id not in self._packed)
-            self._packs[pack] = _Pack(places, added_at)
+            self._packs[pack] = _Pack(places, added_at, content_bytes)
             self._packed.update(places)
 
     # -- lookup. Packs come first, because an object leaves its pack only after it has become loose --------------------
@@ -137,6 +139,8 @@ class ObjectFiles:
 
     def lacking(self, sizes: Mapping[str, int]) -> list[str]:
         """Those of these objects that are not here with their size. Their sequence is kept."""
+        for pack in self.packs_of(sizes) if self._packs else ():
+            self._forget_cut_off(pack)
         by_prefix: dict[str, list[str]] = {}
         for id, size in sizes.items():
             if (place := self._packed.get(id)) is None or place.length != size:
@@ -148,6 +152,17 @@ class ObjectFiles:
                 id for id in ids if (names is not None and id[2:] not in names) or self.size(id) != sizes[id]
             )
         return [id for id in sizes if id in lacking]
+
+    def _forget_cut_off(self, path: str) -> None:
+        """Forgets the objects that a pack has lost because it was deleted or truncated."""
+        try:
+            length = os.stat(path).st_size
+        except FileNotFoundError:
+            length = 0
+        if (pack := self._packs.get(path)) is not None and length < pack.content_bytes:
+            for id, place in pack.places.items():
+                if place.offset + place.length > length and self._packed.get(id) is place:
+                    self.forget(id)
 
     def _few_names(self, prefix: str, most: int) -> set[str] | None:
         """The names in a folder of loose objects, or None if it has more than `most`."""
@@ -167,7 +182,10 @@ class ObjectFiles:
         for prefix in sorted(entry.name for entry in os.scandir(self._loose)):
             if prefix < after[:2]:
                 continue
-            for entry in sorted(os.scandir(self._loose / prefix), key=lambda entry: entry.name):
+            entries = []
+            with suppress(FileNotFoundError):  # a scrub resumes this listing days later
+                entries = sorted(os.scandir(self._loose / prefix), key=lambda entry: entry.name)
+            for entry in entries:
                 if prefix + entry.name > after:
                     with suppress(FileNotFoundError):
                         yield prefix + entry.name, entry.stat().st_size

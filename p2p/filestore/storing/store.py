@@ -8,6 +8,7 @@
     trees/ROOT.BYTES.FILES   a tree whose objects are all present; its mtime is its last use
     sparse/ROOT.BYTES        how much of such a tree is holes (`sparse_trees`)
     incoming/ROOT/           an arriving tree, and its complete or partial objects
+    incoming/ROOT/damaged    marks a tree that was complete here, and has lost objects
     folders/ROOT/            a tree as a folder, the lower layer of overlays (`shared_folder`)
     cache/ID                 an entry of the cache of trees (`cache_entries`), which keeps its tree here
     downloads/               URLs that are being downloaded (`remote_fetch`), and trees that are being added (`drafts`)
@@ -17,6 +18,9 @@
 
 Files get their final names only once they are durable, so a crash leaves complete trees and resumable arrivals.
 `keeper` decides which trees to delete.
+
+A tree counts only while its list and all its objects exist. Once one is found absent or corrupt, the tree is *damaged*:
+it is an arrival again, and keeps its other objects until `keeper` gives it up, because they may be the only copies.
 """
 
 # ruff: noqa: PTH101, PTH104, PTH105, PTH108 - a Path for each small file takes longer than the work on it
@@ -31,7 +35,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -65,6 +69,12 @@ ABANDONED_SECONDS = 3600.0  # an arrival without progress for this long is delet
 TOUCH_SECONDS = 10.0  # the last use of a tree is recorded on the disk with this precision
 MOST_TRIES = 100  # to add a tree; each loss of any object meanwhile costs one
 _AT_ONCE = 200  # objects removed per lock acquisition
+_FOLDERS = ("objects", "packs", "loans", "trees", "incoming", "folders", "cache", "downloads", "trash")
+_DAMAGED = "damaged"
+
+
+class Gone(Missing, FileNotFoundError):
+    """An object has vanished from the disk, or is too short."""
 
 
 class HeldTree(NamedTuple):
@@ -118,8 +128,9 @@ class Store:
         self._leaving: Counter[str] = Counter()  # see `drop_if`
         self._is_measured = False
         self.losses = 0  # how often damaged objects were deleted
-        self.lost: set[str] = set()  # trees that were dropped as corrupt
-        self._damaged: set[IncomingTree] = set()  # their arrivals
+        self.lost: set[str] = set()  # trees that were dropped as corrupt or incomplete, and are not being fetched yet
+        self.on_loss: Callable[[], None] = lambda: None  # called after `lost` has grown, on any thread
+        self._damaged: dict[str, IncomingTree] = {}  # by root
         self._forgotten = self._swept = 0  # trees that were dropped, and how many of them a sweep has seen
         for entry in os.scandir(self._trees):
             root, _, rest = entry.name.partition(".")
@@ -129,6 +140,7 @@ class Store:
         self._sparse = SparseTrees(folder / "sparse")
         for root, hole_bytes in self._sparse.load(self._held).items():
             self._held[root] = self._held[root]._replace(hole_bytes=hole_bytes)
+        self._resume_damaged()
         if self.content.unreadable:
             self._lose_unreadable_packs()
         if self.loans or self.loans.lapsed:
@@ -192,8 +204,9 @@ class Store:
                 raise  # for example too many open files, which does not mean corruption
             if root in self._held:
                 log.warning("files %s: their list cannot be read: %s", root[:12], error)
+                self.check_folders()
                 self._forget([root])
-                self.lost.add(root)
+                self._note_lost([root])
             raise Missing(f"the list of the files {root[:12]} cannot be read here any more: {error}") from None
 
     @contextmanager
@@ -259,8 +272,10 @@ class Store:
         """Starts or resumes a tree's arrival. Several callers may write its parts concurrently."""
         with self._lock:
             arrival = self._arrivals.get(tree.root)
-            if arrival is None:
+            if arrival is None or arrival.has_vanished:
                 arrival = self._arrivals[tree.root] = IncomingTree(self, tree, self._incoming / tree.root)
+                if tree.root in self._damaged:
+                    self._damaged[tree.root] = arrival
                 if self._spared is not None:
                     self._spared.update(arrival.sizes)
             arrival.touched_at = time.time()
@@ -372,7 +387,7 @@ class Store:
             if (content := contents.get(entry.object)) is not None:
                 self.own(entry, content if link and isinstance(content, Path) else None)
         self.touch(tree.root)
-        if not self.has(tree.root) and tree.root not in drafts.roots:
+        if not self.check(tree.root) and tree.root not in drafts.roots:
             self.loans.rely(tree.root, (entry.object for entry in self._lent(tree)))
             sizes = tree.object_sizes()
             drafts.add(tree, {id: sizes[id] for id in self.lacking(sizes, tree.root)}, contents)
@@ -454,17 +469,23 @@ class Store:
         self._held[tree.root] = held
         self._references.note_added(tree.root)
         self.lost.discard(tree.root)
+        self._damaged.pop(tree.root, None)
         self._decoded.keep(tree)
 
     # -- reading -------------------------------------------------------------------------------------------------------
 
     def read_object(self, id: str, length: int, offset: int = 0) -> bytes:
-        """Up to `length` bytes of an object, unverified. Raises OSError."""
-        return self.content.read([(id, offset, length)])[0]
+        """Bytes of an object of a complete tree, unverified. Raises OSError, which is Gone if the object is lost."""
+        with suppress(FileNotFoundError):
+            (data,) = self.content.read([(id, offset, length)])
+            if len(data) == length or self.is_sound(id):
+                return data
+        self.lose([id])
+        raise Gone(f"the content {id[:12]} is gone")
 
     def read_part(self, part: FileChunk) -> bytes | None:
         """None if the part is damaged. Raises OSError."""
-        data = self.read_object(part.object, part.length, part.offset)
+        (data,) = self.content.read([(part.object, part.offset, part.length)])
         return data if digest_of(data) == part.digest else None
 
     def object_path(self, id: str) -> Path:
@@ -574,7 +595,51 @@ class Store:
             for pack in self.content.unreadable:
                 pack.unlink()
 
-    # -- corruption ----------------------------------------------------------------------------------------------------
+    # -- damage --------------------------------------------------------------------------------------------------------
+
+    def check(self, root: str) -> bool:
+        """As `has`, but looks on the disk for the list, and for each object with its size. Call it before relying on a
+        tree without reading it. It deletes nothing, so a volume that fails for a moment loses nothing."""
+        if self.has(root):
+            with suppress(Missing):
+                tree = self.tree(root)
+                self._drop_if_lacking(tree, tree.object_sizes())
+        return self.has(root)
+
+    def check_all(self, roots: Iterable[str]) -> list[str]:
+        """The roots that fail the `check`."""
+        return [root for root in roots if not self.check(root)]
+
+    def require(self, root: str, sizes: Mapping[str, int]) -> None:
+        """Raises Missing, and drops the tree, unless these objects of it are here."""
+        if self.lacking(sizes, root):
+            self.check(root)
+            raise Missing(f"some of the files {root[:12]} are gone from this node")
+
+    def _drop_if_lacking(self, tree: Tree, sizes: Mapping[str, int]) -> None:
+        if not (gone := self.lacking(sizes, tree.root)):
+            return
+        self.check_folders()
+        self._folders.doubt(tree.root)
+        with self._sparing(sizes):
+            with self._lock:  # the tree may have been deleted or repaired meanwhile
+                if tree.root not in self._held or not any(self.lacking({id: sizes[id]}, tree.root) for id in gone):
+                    return
+                self._forget([tree.root])
+                self._is_measured = False
+            log.warning("%d files of %s are absent or damaged on this disk", len(gone), tree.root[:12])
+            self._keep_damaged([tree])
+
+    def check_folders(self) -> None:
+        """Creates the store's own folders again if they have vanished. Raises OSError if the folder above them has
+        too, since its volume may be unmounted."""
+        if absent := [name for name in _FOLDERS if not (self.folder / name).is_dir()]:
+            log.warning("folders have vanished from %s: %s", self.folder, ", ".join(absent))
+            for name in ("", *absent):
+                (self.folder / name).mkdir(mode=0o700, exist_ok=True)
+            sync_all([self.folder, self.folder.parent], self.folder)
+            self.recheck()
+            self.on_loss()
 
     def verify(self, root: str) -> bool:
         """Reads a whole tree, and drops it with its corrupt objects so that `receive` refetches those. Raises
@@ -605,6 +670,15 @@ class Store:
         self.recall(lent := list(filter(self.content.is_lent, ids)))  # the program has moved on
         if not (ids := [id for id in ids if id not in lent]):
             return
+        self.check_folders()
+        with ExitStack() as stack:
+            hit = self._drop_with(ids, stack)
+            log.warning("%d files are damaged on this disk, and %d trees have them", len(ids), len(hit))
+            self._keep_damaged(hit)
+        self._loosen_garbage()
+
+    def _drop_with(self, ids: Collection[str], stack: ExitStack) -> list[Tree]:
+        """Deletes objects, and returns the trees that had them. Their other objects stay while `stack` is open."""
         looked: dict[str, Tree | None] = {}
         while True:
             for root in self._held.keys() - looked.keys():
@@ -621,33 +695,69 @@ class Store:
                     continue  # another tree arrived meanwhile
                 self.losses += 1
                 hit = [tree for root, tree in looked.items() if tree is not None and root in self._held]
+                stack.enter_context(self._sparing({id for tree in hit for id in tree.object_sizes()}))
                 self._forget([tree.root for tree in hit])
-                self.lost.update(tree.root for tree in hit)
                 for id in ids:
                     self.content.remove(id, os.unlink)
                 self._is_measured = False  # a damaged file may have changed its size
-            break
-        log.warning("%d files are damaged on this disk, and %d trees have them", len(ids), len(hit))
-        for tree in hit:
-            self._damaged.add(self.receive(tree))
-        self._loosen_garbage()
+            return hit
 
-    def restore(self) -> bool:
-        """Completes the damaged trees whose lost objects have since arrived with other trees, and returns whether there
-        were any. No other node may have such a tree, so fetching it would fail."""
-        restored = False
-        for arrival in list(self._damaged):
-            root, lacking = arrival.tree.root, arrival.missing_objects()
-            if self.arriving(root) is not arrival:  # it is complete, or was abandoned
-                self._damaged.discard(arrival)
-            elif not self.lacking({id: arrival.sizes[id] for id in lacking}):
-                try:
-                    self.lose([id for id in lacking if not self.is_sound(id)])
-                    arrival.finish_from_store()
-                    restored = True
-                except (Missing, OSError) as error:
-                    log.warning("files %s: cannot restore them yet: %s", root[:12], error)
-        return restored
+    def _keep_damaged(self, trees: Collection[Tree]) -> None:
+        for tree in trees:
+            with suppress(OSError):  # on a full disk, the arrival exists only in memory
+                (self.receive(tree).folder / _DAMAGED).touch()
+            with self._lock:
+                if tree.root in self._arrivals and tree.root not in self._held:
+                    self._damaged[tree.root] = self._arrivals[tree.root]
+        self._note_lost([tree.root for tree in trees])
+
+    def _resume_damaged(self) -> None:
+        for mark in list(self._incoming.glob(f"*/{_DAMAGED}")):
+            with suppress(OSError, BadTree):
+                tree = decode(_read(f"{mark.parent}/tree"))
+                if tree.root == mark.parent.name and tree.root not in self._held:
+                    self._keep_damaged([tree])
+
+    def _note_lost(self, roots: Collection[str]) -> None:
+        if roots:
+            self.lost.update(roots)
+            self.on_loss()
+
+    def remains(self, root: str) -> Tree | None:
+        """A damaged tree, whose other objects can still be read. Never blocks."""
+        arrival = self._damaged.get(root)
+        return None if arrival is None else arrival.tree
+
+    def damaged(self, untouched_since: float = float("inf")) -> list[str]:
+        return [root for root, arrival in self._damaged.copy().items() if arrival.touched_at <= untouched_since]
+
+    def give_up(self, root: str) -> None:
+        """Lets a sweep delete what remains of a damaged tree."""
+        self._damaged.pop(root, None)
+        (self._incoming / root / _DAMAGED).unlink(missing_ok=True)
+
+    def restore(self, arrived: Iterable[Tree] | None = None) -> bool:
+        """Completes the damaged trees whose lost objects are back, and returns whether there were any. No other node
+        may have such a tree, so fetching it would fail. `arrived` limits it to those that share objects with these."""
+        damaged = list(self._damaged.values())
+        if damaged and arrived is not None:
+            ids = {id for tree in arrived for id in tree.object_sizes()}
+            damaged = [arrival for arrival in damaged if not ids.isdisjoint(arrival.sizes)]
+        return sum(map(self._restore, damaged)) > 0
+
+    def _restore(self, arrival: IncomingTree) -> bool:
+        try:
+            if not arrival.is_prepared or arrival.has_vanished:
+                arrival = self.receive(arrival.tree)
+            lacking = arrival.missing_objects()
+            if self.lacking({id: arrival.sizes[id] for id in lacking}):
+                return False
+            self.lose([id for id in lacking if not self.is_sound(id)])
+            arrival.finish_from_store()
+        except (Missing, OSError) as error:
+            log.warning("files %s: cannot restore them yet: %s", arrival.tree.root[:12], error)
+            return False
+        return True
 
     # -- deletion ------------------------------------------------------------------------------------------------------
 
@@ -783,10 +893,9 @@ class Store:
                 newest = max(child.stat().st_mtime for child in (entry, *os.scandir(entry.path)))
                 with self._lock:
                     arrival = self._arrivals.get(entry.name)
-                    if arrival is not None and (arrival.is_busy or arrival.touched_at >= before):
+                    if arrival is not None and (arrival.is_busy or entry.name in self._damaged):
                         continue
-                    is_known = arrival is not None and arrival not in self._damaged  # then `touched_at` decides
-                    if is_known or newest < (time.time() - ABANDONED_SECONDS if arrival else before):
+                    if (newest if arrival is None else arrival.touched_at) < before:
                         self._arrivals.pop(entry.name, None)
                         self._throw_away(Path(entry.path))
 

@@ -43,7 +43,7 @@ class Deposit:
     def __init__(self, store: Store, tree: Tree, proofs: Proofs, data_bytes: int | None = None) -> None:
         self._store, self._root, self._proofs = store, tree.root, proofs
         store.touch(tree.root)
-        self.arrival: IncomingTree | None = None if store.has(tree.root) else store.receive(tree)
+        self.arrival: IncomingTree | None = None if store.check(tree.root) else store.receive(tree)
         self.parts = self.arrival.parts if self.arrival is not None else Parts(tree)
         if self.arrival is not None and data_bytes is not None:
             self.arrival.data_bytes = data_bytes

@@ -27,7 +27,7 @@ from p2p.api.server.file_body import ObjectRange, send
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import NO_HEADERS
 from p2p.filestore.backup.archive import BackupArchive
-from p2p.filestore.storing.store import Missing, Store
+from p2p.filestore.storing.store import Missing
 from p2p.transfer.tree import Entry, Tree, shown
 
 routes = Routes()
@@ -70,7 +70,7 @@ async def download(
 
     try:
         entry = find(await files.run(files.listed, root), path)
-        await files.run(_check_content, files.store, entry)
+        await files.run(files.store.require, root, {entry.object: entry.size} if entry.size else {})
     except Missing:
         return await from_elsewhere(request, root, f"/trees/{root}/files/{quote(path)}", from_archive, added=added)
     span, headers = _describe(request, entry, added)
@@ -120,11 +120,6 @@ def _first_from(tree: Tree, path: bytes) -> Entry | None:
     """Returns the first entry that does not sort before this path."""
     at = bisect_left(tree.entries, path, key=lambda entry: entry.path)
     return tree.entries[at] if at < len(tree.entries) else None
-
-
-def _check_content(store: Store, entry: Entry) -> None:
-    if entry.size and not store.has_object(entry.object, entry.size):
-        raise Missing(f"the content {entry.object[:12]} is gone")
 
 
 def _span(request: web.Request, size: int, etag: str) -> ByteSpan:

@@ -49,7 +49,7 @@ async def read_new_tree(request: web.Request) -> tuple[str, Tree | None]:
     with _body(request):
         raw = await _read_list(request)
         root = (await files.run(digest_of, raw)).hex()
-        return root, None if files.store.has(root) else await files.run(decode, raw)
+        return root, None if await files.run(files.store.check, root) else await files.run(decode, raw)
 
 
 async def _read_list(request: web.Request) -> bytes:

@@ -269,6 +269,8 @@ async def listing(request: web.Request) -> web.StreamResponse:
     """Returns the listing of a tree in its stored format, or on request a small tree whole (`p2p.transfer.listing`)."""
     check_query(request)
     files, root = context(request).files, root_of(request)
+    if KEPT in request.headers:  # the caller is about to delete its own copy
+        await files.run(files.store.check, root)
     try:
         body, headers = await files.run(_read_listing, files.store, root, WITH_CONTENT in request.headers)
     except Missing:
@@ -276,7 +278,12 @@ async def listing(request: web.Request) -> web.StreamResponse:
         async def from_archive(archive: BackupArchive, tree: Tree) -> web.StreamResponse:
             return web.Response(body=tree.raw, content_type=BYTES)
 
-        return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
+        try:
+            return await from_elsewhere(request, root, request.rel_url.raw_path_qs, from_archive)
+        except ProblemError:
+            if (remains := files.store.remains(root)) is None:
+                raise
+            return web.Response(body=remains.raw, content_type=BYTES)  # its other files can still be read
     return web.Response(body=body, headers=headers)
 
 
@@ -302,12 +309,12 @@ async def parts(request: web.Request) -> web.StreamResponse:
     files, root = context(request).files, root_of(request)
     try:
         numbered = await files.run(files.numbered, root)
+        with parts_errors():
+            pieces, size = await files.run(_stored_pieces, files.store, root, numbered, query_text(request, "parts"))
     except Missing:
         if is_stripe:
             raise Refused(404, "this node does not have these files", field="root") from None
-        return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
-    with parts_errors():
-        pieces, size = await files.run(_pieces, numbered, query_text(request, "parts") or "")
+        return await _parts_from_elsewhere(request, root)
     if is_stripe:
         offset = query_int(request, "offset", least=0, most=size) or 0
         size = query_int(request, "length", least=1, most=size - offset) or size - offset
@@ -322,6 +329,23 @@ async def parts(request: web.Request) -> web.StreamResponse:
     if request.method != "HEAD":
         await send(request, response, files, pieces, head)
     return response
+
+
+async def _parts_from_elsewhere(request: web.Request, root: str) -> web.StreamResponse:
+    """If each copy has lost other files, no node has all of these parts until one is repaired. The client retries."""
+    try:
+        return await from_elsewhere(request, root, request.rel_url.raw_path_qs, partial(_archived_parts, request))
+    except ProblemError as problem:
+        if DIRECT in request.headers or root not in context(request).files.repairing:
+            raise
+        raise ProblemError(503, problem.detail, field="root") from None
+
+
+def _stored_pieces(store: Store, root: str, numbered: Parts, text: str | None) -> tuple[list[ObjectRange], int]:
+    """As `_pieces`. Raises Missing if one is gone, since no other node could step in once the response has begun."""
+    pieces, size = _pieces(numbered, text or "")
+    store.require(root, {piece.object: numbered.size_of(piece.object) for piece in pieces})
+    return pieces, size
 
 
 def _without_holes(store: Store, numbered: Parts, pieces: list[ObjectRange]) -> tuple[bytes, list[ObjectRange]]:

@@ -27,7 +27,8 @@ log = logging.getLogger(__name__)
 
 async def download(files: NodeFiles, inputs: Iterable[InputSpec]) -> None:
     """Downloads the times that are in trees of their own."""
-    roots = [root for root in file_times.roots_of(inputs) if not files.store.has(root)]
+    if roots := list(file_times.roots_of(inputs)):
+        roots = await files.run(files.store.check_all, roots)
     for at in range(0, len(roots), source_trees.AT_ONCE):
         await asyncio.gather(*(_download(files, root) for root in roots[at : at + source_trees.AT_ONCE]))
 

@@ -23,6 +23,7 @@ async def root_of(files: NodeFiles, source: InputSpec) -> str:
     if root := only_root(source):
         return root
     roots = list({root for ranks in trees.values() for root in ranks.values()})
+    await files.run(files.store.check_all, roots)
     for at in range(0, len(roots), AT_ONCE):
         for result in await asyncio.gather(*map(files.ensure, roots[at : at + AT_ONCE]), return_exceptions=True):
             if result is not None:

@@ -129,8 +129,9 @@ class WorkFolders:
         if root is None and not inputs and not in_place and not its_windows:
             return None
         warnings: list[JobWarning] = []
+        roots = list(filter(None, [root, job.spec.project, *inputs.values(), *in_place.values()]))
         for more_tries in (True, True, False):
-            for needed in filter(None, [root, job.spec.project, *inputs.values(), *in_place.values()]):
+            for needed in roots:
                 await self._files.ensure(needed)
             await self._windows.fetch(its_windows.values())
             await self._files.run(self._make_room, [root, *inputs.values(), *in_place.values()])
@@ -154,6 +155,8 @@ class WorkFolders:
             except Missing:  # some of it was corrupt on this disk, and only that is fetched again
                 if not more_tries:
                     raise
+                versions = (row[1] for window in its_windows.values() for row in window.rows)
+                await self._files.run(self._files.store.check_all, [*roots, *versions])  # they may have lost files too
             finally:
                 stop.set()  # cancelling this task does not stop its thread
                 self._hooks.setup.release(job)

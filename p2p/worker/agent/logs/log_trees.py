@@ -127,7 +127,7 @@ class TreeWriter:
         digests = b"".join(digest_of(pack[at : at + CHUNK_BYTES]) for at in range(0, len(pack), CHUNK_BYTES))
         entry = Entry(PACK, _MODE, len(pack), digests)
         tree = tree_of([entry, *self._segments])
-        if self._store.has(tree.root):
+        if self._store.check(tree.root):
             self._store.touch(tree.root)
             return TreeAddition(tree, {})
         make_room(len(pack) + len(self._spooled) * SEGMENT_BYTES)

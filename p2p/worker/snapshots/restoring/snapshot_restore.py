@@ -119,6 +119,7 @@ async def _continue(
     earlier = await files.run(continuing.earlier_of, job)
     if earlier is None:
         return Contents(), warnings
+    await files.run(files.store.check_all, earlier.roots.values())
     await member_trees.for_each(earlier.roots.values(), files.ensure)
     try:
         contents, more = await files.run(_lay_out_earlier, files, job, earlier, received)

@@ -20,6 +20,7 @@ from p2p.filestore.freeing import keeper
 from p2p.filestore.freeing.job_use import NO_JOBS
 from p2p.filestore.freeing.keeper import SETTLED_SECONDS, SpaceKeeper
 from p2p.filestore.freeing.space import FileSpace
+from p2p.filestore.presence import PresenceCheck
 from p2p.filestore.storing.store import Store
 from p2p.loops.file_keeper import FileKeeperLoop
 from tests.support.patience import HUNG
@@ -156,7 +157,7 @@ def test_scrub_reads_everything_within_a_week_across_restarts_and_finds_corrupti
     assert not Store(tmp_path / "store").has(roots[5])
 
 
-async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Path) -> None:
+async def test_loop_queries_the_leader_and_refetches_incomplete_trees(tmp_path: Path) -> None:
     node = KeptStore(tmp_path)
     root = node.add("a")
     fetched: list[str] = []
@@ -174,11 +175,12 @@ async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Pat
         leader=SimpleNamespace(needed_files=needed_files),
         run=run,
         on_change=lambda: None,
-        fetch_soon=fetched.append,
+        presence=PresenceCheck(node.store),
+        repair_lost=lambda: fetched.extend(node.store.lost),
     )
     files.space = FileSpace(files, NO_JOBS, None, reserve_bytes=0)
     loop = FileKeeperLoop(files)
-    node.store.lose([node.store.tree(root).entries[0].object])
+    node.store.object_path(node.store.tree(root).entries[0].object).unlink()
     async with asyncio.timeout(HUNG):
         await loop.run_once()
         assert fetched == [root]

@@ -181,12 +181,12 @@ async def test_tree_is_served_over_tls(tmp_path: Path, large: Scanned) -> None:
             await stop()
 
 
-async def test_missing_file_aborts_the_response(tmp_path: Path, large: Scanned) -> None:
+async def test_file_that_vanishes_during_a_response_aborts_it(tmp_path: Path, large: Scanned) -> None:
     """An error message in the body would be taken for file content."""
     async with boxes(tmp_path, "a") as only:
         store = only.a.files.store
         store.add(large.tree, large.files, link=False)
-        store.object_path(Parts(large.tree)[2].object).unlink()
+        store.require = lambda root, sizes: store.object_path(Parts(large.tree)[2].object).unlink()
         with pytest.raises(aiohttp.ClientPayloadError):
             await only.a.ask("GET", f"/trees/{large.tree.root}/parts?parts=0-2")
 

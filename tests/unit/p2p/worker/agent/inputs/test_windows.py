@@ -220,6 +220,21 @@ async def test_window_that_does_not_fit_fails_and_leaves_nothing(node, monkeypat
     assert copies_on_disk(node) == []
 
 
+async def test_job_starts_although_many_of_its_versions_have_lost_files(node, monkeypatch):
+    given, store = window(node, 1, 5), node.files.store
+    trees = [store.tree(row[1]) for row in given["window"]]
+    contents = {id: store.read_object(id, size) for tree in trees for id, size in tree.object_sizes().items()}
+
+    async def fetch(files, roots):
+        await files.run(store.add_whole, [(tree, contents) for tree in trees if tree.root in roots])
+
+    monkeypatch.setattr(windows, "ensure_all", fetch)
+    for id in contents:
+        store.object_path(id).unlink()
+    await node.job("auto", inputs={"games": given})
+    assert all(store.verify(tree.root) for tree in trees)
+
+
 async def test_damaged_version_is_named(node, monkeypatch):
     async def fetch_nothing(files, roots):
         pass
