@@ -221,7 +221,7 @@ async def test_window_that_does_not_fit_fails_and_leaves_nothing(node, monkeypat
 
 
 async def test_job_starts_although_many_of_its_versions_have_lost_files(node, monkeypatch):
-    given, store = window(node, 1, 5), node.files.store
+    given, store = window(node, 1, 2, 3, 4), node.files.store
     trees = [store.tree(row[1]) for row in given["window"]]
     contents = {id: store.read_object(id, size) for tree in trees for id, size in tree.object_sizes().items()}
 
