@@ -68,8 +68,8 @@ async def missing_of_job(leader: ReportDispatcher, id: str) -> list[MissingFiles
 
 
 async def single_log_copies(leader: ReportDispatcher, record: JobRecord | ArrayRecord, now_ms: int) -> list[JobWarning]:
-    """Warnings for the record of a finished job whose logs should be on several nodes and are on one. The result of a
-    short job is reported before its logs are stored, so it cannot contain this warning."""
+    """Warnings for the record of a finished job whose logs should be on several nodes and are on one, unless its result
+    has reported that already."""
     files, finished_at = leader.files, record.get("finished_at")
     if not files.short or finished_at is None or now_ms - finished_at * 1000 < REPORTED_MS:
         return []

@@ -19,13 +19,13 @@ from p2p.runner.client import AttemptReport
 from p2p.system.tasks import run_periodically
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
-from p2p.worker.agent.logs.job_logs import is_long
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.attempt.repeats import follows_pause
 
 CLAIM_BATCH = 256
+LONG_MS = 3_000  # an attempt that ran this long is expected to have logs
 EXITS_SECONDS = 0.5  # between checks for exited attempts
 LITTLE_GPU_MEMORY_MB = 256  # smaller changes are not worth waking the leader for
 SLOW_SECONDS = 1.0  # most results arrive sooner, and need no report of their own
@@ -146,7 +146,8 @@ class ExitedAttempts:
         """Has `look` list an attempt that has just exited, if its files or logs must cross a long distance. Returns
         whether it will. Any other result gets time to arrive, so that a job that depends on it can take its place."""
         job = self._allocations.jobs[report.key]
-        has_files = report.started_ms is not None and (job.spec.output_paths or is_long(report))
+        ended_ms = report.ended_ms or time.time() * 1000
+        has_files = report.started_ms is not None and (job.spec.output_paths or ended_ms - report.started_ms >= LONG_MS)
         if not (has_files and job.outcome.yields_place and self._is_far()):
             return False
         self._since = dict.fromkeys([*self._since, job.key], -math.inf)  # the earlier ones are released first

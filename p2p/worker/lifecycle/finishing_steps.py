@@ -11,7 +11,7 @@ from p2p.runner.client import AttemptReport
 from p2p.worker.agent.attempt_notes import AttemptNotes
 from p2p.worker.agent.job_files import AttemptFiles, ran_to_end
 from p2p.worker.agent.job_secrets import mask_report_files
-from p2p.worker.agent.logs.job_logs import FinishedLogs, JobLogs, Noted, is_long
+from p2p.worker.agent.logs.job_logs import FinishedLogs, JobLogs, Noted
 from p2p.worker.agent.outputs.job_outputs import StoredFiles
 from p2p.worker.agent.quota_faults import QuotaFaults
 from p2p.worker.agent.resume_reports import ResumeReports
@@ -41,7 +41,7 @@ class ExitBatch(NamedTuple):
     unstored: Mapping[Key, AttemptReport] = {}  # the attempts that must wait for `STORE`
     metrics: Mapping[Key, CollectedMetrics] = {}
     unread: Sequence[Key] = ()  # the attempts that must wait for a later batch to read the rest of their metrics
-    logs: Noted = Noted({}, [], [])  # the attempts in `logs.awaited` must wait until their logs are stored
+    logs: Noted = Noted({}, [])  # the attempts in `logs.awaited` must wait until their logs are stored
 
     def only(self, keys: Container[Key]) -> ExitBatch:
         """The input for a step that is to see just these attempts."""
@@ -96,14 +96,12 @@ def collect_metrics(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
 
 
 def find_unstored_logs(parts: FinishingParts, batch: ExitBatch) -> ExitBatch:
-    """The result of a short attempt without files does not wait for its logs."""
     if parts.logs is None:
         return batch
     unseen = []
     for job, report in batch.with_folder:
         if job.key in batch.metrics and job.key not in batch.logs_seen:
-            is_awaited = job.key in batch.unstored or job.outcome.outputs is not None or is_long(report)
-            unseen.append(FinishedLogs(job, report, is_awaited, batch.metrics[job.key].names))
+            unseen.append(FinishedLogs(job, report, batch.metrics[job.key].names))
     return batch._replace(logs=parts.logs.note(unseen))
 
 

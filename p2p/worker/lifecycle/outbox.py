@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Container
 from functools import partial
-from itertools import chain, islice
+from itertools import islice
 
 from coordination.causes import SERVICE_EXITED
 from coordination.queue.commands import AttemptDone
@@ -92,7 +92,7 @@ class ResultOutbox:
 
     def _save_logs(self, logs: JobLogs, noted: Noted, looked_at: list[Key]) -> None:
         self._logs_seen.update((item.id, item.attempt) for item in noted.empty)
-        self._logs_seen.update(source.key for source in chain(noted.awaited, noted.later))
+        self._logs_seen.update(source.key for source in noted.awaited)
         self._awaiting_logs.update((source.key, None) for source in noted.awaited)
         logs.take(noted, self._on_logs_saved)
         for key in self._awaiting_logs.keys() & self._reports.keys() & set(looked_at):

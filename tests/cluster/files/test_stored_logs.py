@@ -30,6 +30,7 @@ class Scene(NamedTuple):
     running: str
     last: str
     measured: str
+    brief: str
 
 
 def shell(node: NodeProcess, script: str, on: str | None = "n3", **more: Any) -> str:
@@ -56,9 +57,6 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
 
         cut_short = shell(via, f"echo whole; {REPORTS}", "n2")
         via.wait_for(cut_short, "completed")
-        other.kill()  # most likely before its batch
-        other.start()
-        wait_until(lambda: copies(via, cut_short))
         other.kill()
         for name in ("stdout", "reports.jsonl"):
             os.truncate(other.data / "jobs" / f"{cut_short}.1" / name, 2)
@@ -72,11 +70,12 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         last = shell(via, f"seq 400000; echo oops >&2; {REPORTS}; echo stack > .stack.txt; echo 1 > outputs/model")
         script = "echo val 2; echo val 1e-3; printf 'step,acc\\n5,0.5\\n' > outputs/metrics.csv"
         measured = shell(via, script, metrics={"val": "val ([0-9.]+)"})
-        for job in (last, measured):
+        brief = shell(via, "echo accuracy 0.93")
+        for job in (last, measured, brief):
             via.wait_for(job, "completed")
         lost.destroy()
         cluster.leader(other_than=lost)
-        yield Scene(via, pruned, cut_short, gang, array, silent, unstored, running, last, measured)
+        yield Scene(via, pruned, cut_short, gang, array, silent, unstored, running, last, measured, brief)
 
 
 def test_the_log_of_a_job_with_outputs_is_stored_before_its_result(scene):
@@ -94,6 +93,7 @@ def test_parts_of_a_stored_log(scene, query, text):
 
 
 def test_short_jobs_and_gang_members_have_stored_logs(scene):
+    assert p2pctl("logs", scene.brief, via=scene.via).out == "accuracy 0.93\n"
     assert p2pctl("logs", scene.array, via=scene.via).out.count("member") == 3
     assert "member on n3" in p2pctl("logs", scene.gang, via=scene.via).out
 

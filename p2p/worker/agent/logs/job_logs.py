@@ -1,10 +1,9 @@
-"""Stores the logs and curves of this node's attempts on two nodes, and records them in the queue.
+"""Stores the logs and curves of this node's attempts on several nodes, and records them in the queue.
 
-Logs are stored periodically while an attempt runs. The result of a long attempt, or one with files, waits for its logs,
-and the others are batched. `p2p.worker.agent.logs.log_trees` has the format, and docs/internals/logs.md the design.
+An attempt's result waits until its logs are stored, unless they are empty. Attempts that finish together share a tree.
+`p2p.worker.agent.logs.log_trees` has the format, and docs/internals/logs.md the design.
 
-A running attempt's logs are first copied after 10 to 15 s, and then every 30 s if they have grown. An attempt is long
-from 3 s on. A batch follows its results by 1 to 2 s, and those logs are lost if the machine fails in between.
+A running attempt's logs are first copied after 10 to 15 s, and then every 30 s if they have grown.
 
 If no other node takes a copy, the tree is recorded with one, the job gets a warning, and the leader arranges another
 when it can. If the store is full, the result does not wait, and storing is retried for `GIVE_UP_SECONDS`.
@@ -43,8 +42,6 @@ from p2p.worker.leader_errors import NO_ANSWER
 
 log = logging.getLogger(__name__)
 
-LONG_SECONDS = 3.0  # the result of an attempt that ran this long waits for its logs
-BATCH_SECONDS = 1.0  # the logs of shorter attempts are batched for this long
 FIRST_COPY_SECONDS, COPY_SECONDS = 10.0, 30.0  # a running attempt's age at its first copy, and the interval
 LOOK_SECONDS = 5.0
 BATCH_ATTEMPTS, BATCH_BYTES = 1_000, 2 << 20
@@ -80,7 +77,6 @@ class _Periodic:
 class FinishedLogs(NamedTuple):
     job: LocalJob
     report: AttemptReport
-    is_awaited: bool  # its result waits for its logs
     names: Collection[str]  # see `written_in`
 
 
@@ -88,7 +84,6 @@ class Noted(NamedTuple):
     """The logs of finished attempts."""
 
     awaited: dict[LogSource, list[LogFileState]]
-    later: list[LogSource]
     empty: list[AttemptLog]
 
 
@@ -129,28 +124,20 @@ class JobLogs:
     # -- finished attempts ---------------------------------------------------------------------------------------------
 
     def note(self, ended: Sequence[FinishedLogs]) -> Noted:
-        """Finds the logs for `take`, and lists those for a restart that no result waits for. The runner still has the
-        other attempts then. Blocks."""
-        noted = Noted({}, [], [])
-        for job, report, is_awaited, names in ended:
+        """Finds the logs for `take`. Blocks."""
+        noted = Noted({}, [])
+        for job, report, names in ended:
             if files := written_in(job.directory, names):
                 source = LogSource(job.id, job.attempt, job.rank, final=report.reason != "machine_restarted")
-                if is_awaited:
-                    noted.awaited[source] = files
-                else:
-                    noted.later.append(source)
+                noted.awaited[source] = files
             elif (names or os.access(job.directory, os.R_OK)) and (item := self.empty.item_of(job, report)):
                 noted.empty.append(item)
-        if noted.later:
-            self._pending.add(noted.later)
         return noted
 
     def take(self, noted: Noted, then: Callable[[Key], None]) -> None:
         """Starts to store the awaited logs in this iteration of the event loop, to send them with the outputs.
-        Calls `then` for each of them on success or failure. The others are stored with the next batch."""
+        Calls `then` for each of them on success or failure."""
         self.empty.add(noted.empty)
-        for source in noted.later:
-            self._add(source)
         found = []
         for source, files in noted.awaited.items():
             task = self._add(source, partial(then, source.key))
@@ -159,7 +146,7 @@ class JobLogs:
             self._begin(found)
 
     def _add(self, source: LogSource, then: Callable[[], None] | None = None) -> _Task:
-        due_at = time.monotonic() + (BATCH_SECONDS if then is None else 0.0)
+        due_at = time.monotonic()
         earlier = self._tasks.get(source.key)
         waiters = [*(earlier.waiters if earlier is not None else ()), *([then] if then is not None else ())]
         task = self._tasks[source.key] = _Task(source, due_at, waiters)
@@ -203,7 +190,6 @@ class JobLogs:
             await cancel_all(self._batches)
 
     async def _begin_when_due(self) -> None:
-        """Attempts that are not due yet join the batches, unless they have failed before."""
         while True:
             self._wake.clear()
             now = time.monotonic()
@@ -216,7 +202,7 @@ class JobLogs:
             await self._begin_ready(idle, now)
 
     async def _begin_ready(self, idle: list[_Task], now: float) -> None:
-        ready = [task for task in idle if task.due_at <= now or task.failed_at == math.inf]
+        ready = [task for task in idle if task.due_at <= now]
         ready.sort(key=lambda task: (not task.waiters, task.due_at))
         self._begin(await asyncio.to_thread(self._look, ready[:BATCH_ATTEMPTS]))
 
@@ -314,7 +300,8 @@ class JobLogs:
         files.on_change()
         earlier = [last for logs in batch if (last := self._periodic.get(logs.task.source.key)) is not None]
         near = {node for last in earlier for node in last.nodes}  # these have the segments already
-        copies = min(files.settings.copies, 2)  # the leader adds more
+        is_awaited = any(logs.task.waiters for logs in batch)
+        copies = files.settings.copies if is_awaited else min(files.settings.copies, 2)  # the leader adds more
         nodes, _, refusals = await files.replicate(root, copies, near, of=[logs.task.source.key for logs in batch])
         if refusals:
             self._warn(batch, f"they were only on {', '.join(nodes)} ({job_warnings.first_of(refusals)})")
@@ -351,11 +338,6 @@ class JobLogs:
         await STEADY.retry_async(
             lambda: self._record(self._allocations.node, root, items), on=is_transient, sleep=sleep_and_touch
         )
-
-
-def is_long(report: AttemptReport) -> bool:
-    ended_ms = report.ended_ms or time.time() * 1000
-    return report.started_ms is not None and ended_ms - report.started_ms >= LONG_SECONDS * 1000
 
 
 def _notify(task: _Task) -> None:

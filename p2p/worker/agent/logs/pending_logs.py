@@ -1,4 +1,4 @@
-"""A file that lists the finished attempts whose logs are not stored yet, so that a restarted node still stores them.
+"""A file that lists the finished attempts whose logs could not be stored, so that a restarted node tries again.
 
 Like the logs themselves, it is not fsynced. Blocks. Thread-safe.
 """

@@ -52,6 +52,7 @@ class Worker:
         return work(*arguments)
 
     async def replicate(self, root, copies, near, of):
+        self.wanted_copies = copies
         return self.copies
 
     async def record(self, worker, root, items):
@@ -97,22 +98,28 @@ class Worker:
 
 
 @pytest.fixture(autouse=True)
-def batches_wait_for_a_flush(monkeypatch, quick_retries):
-    monkeypatch.setattr(job_logs, "BATCH_SECONDS", 3600.0)
+def empty_logs_wait_for_a_flush(monkeypatch, quick_retries):
     monkeypatch.setattr(empty_logs, "BATCH_SECONDS", 3600.0)
 
 
-async def test_short_jobs_are_reported_first_and_share_a_tree_also_after_a_restart(tmp_path):
-    before = Worker(tmp_path)
-    for id, text in (("a", "text"), ("silent", ""), ("b", "text"), ("large", "x" * job_logs.OWN_TREE_BYTES)):
-        before.end(id, text)
-    await before.deliver_all()
-    assert before.events == [("results", ["a", "silent", "b", "large"])]
-    for expected in ([("logs", ["a", "b"]), ("logs", ["large"])], []):
-        after = Worker(tmp_path)
-        async with after.running():
-            await after.logs.flush()
-        assert sorted(after.events) == expected
+async def test_results_of_short_jobs_wait_for_their_logs_which_share_a_tree(tmp_path):
+    worker = Worker(tmp_path)
+    async with worker.running():
+        for id, text in (("a", "text"), ("silent", ""), ("b", "text"), ("large", "x" * job_logs.OWN_TREE_BYTES)):
+            worker.end(id, text)
+        await worker.deliver_all()
+    assert sorted(ids for kind, ids in worker.events if kind == "logs") == [["a", "b"], ["large"]]
+    for id, expected in {"a": ["logs", "results"], "large": ["logs", "results"], "silent": ["results"]}.items():
+        assert [kind for kind, ids in worker.events if id in ids] == expected
+
+
+async def test_result_waits_for_as_many_copies_of_its_logs_as_of_its_outputs(tmp_path):
+    worker = Worker(tmp_path)
+    worker.settings.copies = 3
+    async with worker.running():
+        worker.end("a")
+        await worker.deliver_all()
+    assert worker.wanted_copies == 3
 
 
 async def test_the_result_of_a_long_job_waits_for_its_logs_through_an_election(tmp_path):
@@ -188,12 +195,3 @@ async def test_a_running_job_is_copied_again_only_if_it_has_written_more(tmp_pat
         (job.folder / "stderr").write_text("more")
         await worker.logs.flush()
     assert len(worker.events) == 2
-
-
-async def test_result_waits_for_logs_that_are_first_seen_after_its_files_gave_no_outputs(tmp_path):
-    """That happens when the search for other jobs' metrics has used up the time of its batch."""
-    worker = Worker(tmp_path)
-    async with worker.running():
-        worker.end("a").outcome.outputs = b""
-        await worker.deliver_all()
-    assert worker.events == [("logs", ["a"]), ("results", ["a"])]
