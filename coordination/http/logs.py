@@ -138,10 +138,10 @@ class LogStream:
             if self.cut_off and self._rewound:
                 return  # the remaining part has been read already
             self._rewound = False
-            if self.started and start > query["offset"]:
-                self._warn(f"{start - query['offset']} bytes of the {query['stream']} of {self._job} were discarded")
-            if query.get("offset") is not None:
-                self.skipped_bytes += max(start - query["offset"], 0)
+            if query.get("offset") is not None and (skipped := start - query["offset"]) > 0:
+                self.skipped_bytes += skipped
+                where = "" if self.read_bytes else "the first "
+                self._warn(f"{where}{skipped:,} bytes of the {query['stream']} of {self._job} were discarded")
             if "X-P2P-Log-Size" in response.headers:
                 self.size_bytes = _number(response, "X-P2P-Log-Size")
             query.update(attempt=attempt or None, offset=start, tail=None)

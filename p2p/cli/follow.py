@@ -470,6 +470,19 @@ class JobOutput:
             self._say(f"some of its output is unavailable: {self._error or 'its node does not respond'}")
         return self._record
 
+    def missing(self, sources: Iterable[JobLogStream]) -> str:
+        """What the output of these sources lacks, or "". They must be `exact`, or have a `tail`. An attempt that was
+        lost with its node may lack its end if the user chose that attempt, or if another one followed."""
+        has_tail = self._part.tail is not None
+        for source in sources:
+            logs = list(self.logs.get(source, {}).values())  # a thread may still wait for its node
+            if not has_tail and (skipped := sum(log.skipped_bytes for log in logs)):
+                return f"work.log_cap_mb has dropped {skipped:,} bytes of {source}; write long output to a file instead"
+            for last in logs[-1:]:
+                if not ((has_tail or self._part.attempt is not None) if last.cut_off else last.is_at_end):
+                    return f"the end of {source} is unavailable"
+        return ""
+
     def _finish_streams(self, threads: list[threading.Thread], seconds: float, until: float | None) -> None:
         """Wait for the remaining output of a finished job. Give up after `seconds` without new output, or sooner after
         `until`."""

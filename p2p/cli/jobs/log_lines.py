@@ -1,10 +1,10 @@
-"""Reads the output of all members of an array, and the last lines of a job."""
+"""Reads the output of all members of an array and the last lines of a job, and checks that a log is whole."""
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 
 from coordination.jobs import outcome
@@ -13,7 +13,7 @@ from coordination.wording import count, few, last_line
 from p2p.cli.client import CliClient
 from p2p.cli.follow import Contact, JobLogStream, JobOutput, LogSelection, Say, Sink, get_with_retries, job_record
 from p2p.cli.jobs.pages import pages
-from p2p.system.errors import CliError
+from p2p.system.errors import CliError, CommandFailed
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0
 _CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
@@ -34,7 +34,10 @@ def show(client: CliClient, array: AnyRecord, part: LogSelection, sinks_of: Sink
                 continue
             shown.add(index)
             try:
-                JobOutput(client, member, sinks_of(index, width), say, part).copy(0.0 if missing else None)
+                sinks = sinks_of(index, width)
+                output = output_of(client, member, sinks, say, part)
+                output.copy(0.0 if missing else None)
+                check_whole(output, sinks)
             except CliError as error:
                 if not any(error.sentence == earlier.sentence for earlier in missing.values()):
                     say(f"{member}: {error.sentence}")
@@ -47,6 +50,19 @@ def show(client: CliClient, array: AnyRecord, part: LogSelection, sinks_of: Sink
         first = next(iter(missing.values()))
         first.sentence = f"the output of {count(len(missing), 'run')} is missing: {few(list(missing))}"
         raise first
+
+
+def output_of(
+    client: CliClient, job: str, sinks: Mapping[JobLogStream, Sink], say: Say, part: LogSelection
+) -> JobOutput:
+    """Without a tail, it reads all that the node has, and counts what is missing."""
+    return JobOutput(client, job, sinks, say, part, exact=sinks if part.tail is None else ())
+
+
+def check_whole(output: JobOutput, sources: Iterable[JobLogStream]) -> None:
+    """Raises CommandFailed if the output lacks something that the user asked for."""
+    if missing := output.missing(sources):
+        raise CommandFailed(f"the log is incomplete: {missing}")
 
 
 def last_lines(client: CliClient, job: str, say: Say) -> dict[str, str]:

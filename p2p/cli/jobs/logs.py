@@ -39,6 +39,7 @@ from p2p.cli.jobs.command import Id, Ids
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
+from p2p.cli.run.redirected import is_redirected
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
 from p2p.cli.units import time_of
 from p2p.system.errors import CliError, CommandFailed, Usage
@@ -86,7 +87,10 @@ def logs(
     that names its stream.
 
     Without --follow, stdout is printed first, then stderr. With --follow, the command resumes after a lost connection
-    or a node restart, and exits with 0 when the job finishes. Use `p2pctl wait` to get the job's exit code.
+    or a node restart, and exits when the job finishes. Use `p2pctl wait` to get the job's exit code.
+
+    The exit code is 1 if the log is incomplete, as when the limit on logs has dropped its beginning. What is left is
+    printed all the same. Use --tail to ask for the end only.
 
     For a multi-node job (gang), each line is prefixed with its rank. --rank or --node prints one rank's
     output unchanged. For an array, lines are prefixed with the index, and --follow prints each run's output when
@@ -126,7 +130,8 @@ def logs(
             return None
         ranks = _ranks(record, part, follow=follow)
         found = documents(ranks) if call.as_json else of_members(ranks, raw=raw) if ranks else both(raw=raw)
-        output = JobOutput(client, id, wanted(found), note, part)
+        sinks = wanted(found)
+        output = log_lines.output_of(client, id, sinks, note, part)
         if follow:
             if (ended := output.follow(strict=True, record=record))["state"] == "failed" and attempt is None:
                 say(outcome.sentence(ended))
@@ -136,6 +141,7 @@ def logs(
                 note(f"{id} has no output because it has not started: {show_jobs.why(record, time.time())}")
             elif terminal.is_terminal(sys.stderr):
                 _name_attempt(record, attempt)
+        log_lines.check_whole(output, sinks)
     except Closed:
         pass  # `p2pctl logs ID | head`
     return None
@@ -269,7 +275,9 @@ def show_to_the_end(client: CliClient, id: str, within: float | None = None) -> 
     until = None if within is None else time.monotonic() + within
     try:
         record = job_record(client, id, Contact(say), until)
-        output = JobOutput(client, id, sinks_of(record), say, LogSelection())
+        sinks = sinks_of(record)
+        data = [source for source in sinks if source.stream == "stdout" and is_redirected()]
+        output = JobOutput(client, id, sinks, say, LogSelection(), exact=data)
         record = output.follow(strict=False, until=until, record=record)
     except KeyboardInterrupt:
         raise _interrupted([id]) from None
@@ -284,4 +292,7 @@ def show_to_the_end(client: CliClient, id: str, within: float | None = None) -> 
         say(line)
     for files in show_jobs.files_left(record):
         say(f"{id} has left {files}")
-    return CommandResult({"jobs": [record], "exit_code": outcome.exit_code(record)}, (), outcome.exit_code(record))
+    if missing := output.missing(data):
+        say(f"standard output is incomplete: {missing}")
+    code = outcome.exit_code(record) or int(bool(missing))
+    return CommandResult({"jobs": [record], "exit_code": code}, (), code)

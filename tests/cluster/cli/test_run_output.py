@@ -70,9 +70,8 @@ def test_output_beyond_the_cap_on_logs_equals_a_shells_even_if_it_is_read_afterw
     code, out, err = finish(start(node, "run", "--attach", job))
     assert (code, len(out), out == expected) == (0, len(expected), True), err
 
-    _, out, _ = finish(start(node, "logs", job))
-    notice, _, newest = out.partition(b"\n")
-    assert b"bytes were dropped here" in notice and newest == expected[-4 * CAP :]
+    code, out, err = finish(start(node, "logs", job))
+    assert (code, out == expected) == (0, True), err
 
 
 def test_gap_is_an_error_and_leaves_no_notice_in_the_output(node: NodeProcess) -> None:

@@ -172,6 +172,7 @@ async def logs(request: web.Request) -> web.StreamResponse:
 
     Offsets count all bytes ever written. To resume, pass as `offset` the header `X-P2P-Log-Offset` plus the number of
     bytes that you have read. If the header is higher than the requested offset, the bytes between were dropped.
+    Without `offset`, a log that lacks its beginning starts with a notice, and the header is above 0.
     """
     wanted = LogRequest.of(request)
     number, rank, node = ATTEMPT.of(request), RANK.of(request), NODE.of(request)
