@@ -396,11 +396,11 @@ class Client:
     def logs(self, job: Named, *, stream: str = "stdout", follow: bool = False) -> Iterator[str]:
         """Yields the log lines of a job's latest attempt. With `follow`, continues until the attempt finishes. If the
         attempt is lost with its node, warns that its log is incomplete, and with `follow` continues with the next
-        attempt."""
+        attempt. It also warns if the limit on logs has dropped lines."""
         id, attempt = _id(job), None
         while True:
             warn = cache(partial(warnings.warn, stacklevel=5))  # each warning is given once
-            source = LogStream(self.connection, id, warn, stream=stream, follow=int(follow), attempt=attempt)
+            source = LogStream(self.connection, id, warn, stream=stream, follow=int(follow), attempt=attempt, offset=0)
             yield from self._lines(source, follow=follow)
             if not (follow and source.cut_off):
                 return
@@ -482,8 +482,12 @@ class Client:
     ) -> Path:
         """Downloads a job's outputs, or its newest files if it has not completed, as ``p2pctl fetch`` does with the
         options of the same names. Each job of a map gets a folder ``into/INDEX``. Files that you changed or created
-        stay as they are. Such files, and files that are not a final result, are reported as warnings of the logger
-        ``p2p.client``."""
+        stay as they are.
+
+        After downloading what it can, it raises `IncompleteFetch` if such a file was in the way, or
+        if a finished job lacks its result. To ask for the files of a failed job, pass `attempt`. An unfinished job only
+        causes a warning of the logger ``p2p.client``. A folder that has another job's files raises FileExistsError,
+        unless you pass `overwrite`."""
         selection = PathSelection(*([given] if isinstance(given, str) else given for given in (include, exclude)))
         fetch(
             self.connection,

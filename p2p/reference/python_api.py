@@ -65,6 +65,7 @@ EXCEPTIONS = (
     *(f"coordination.errors {name}" for name in ("NodeUnreachable", "OutcomeUnknown")),
     "p2p.client.calls Failed",
     "p2p.client.futures JobFailed",
+    "p2p.client.fetching IncompleteFetch",
     "coordination.http.target UnencryptedTokenWarning",
 )
 OF_OPERATORS = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import quote, urlencode
@@ -21,11 +22,13 @@ from p2p.cli.complete import a_file
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain, say
 from p2p.system.errors import Usage
+from p2p.transfer.fetching.fetch_log import NAME_PREFIX
 from p2p.transfer.fetching.landing import WantedTrees
 from p2p.transfer.fetching.results import differing
 
 app = typer.Typer(help="Manage named files that jobs use as inputs.")
 PAGE = 1_000
+MOST_COMPARED = 100  # versions that a folder of unknown origin is compared with
 Name = Annotated[
     str,
     argument("NAME", "Name in the cluster, such as models/best, or one version of it, such as models/best@3.", a_file),
@@ -200,21 +203,45 @@ def get(
 ) -> CommandResult:
     """Download a named file or folder.
 
-    A folder's contents go directly into PATH, as with rsync. Existing files are never overwritten: identical files are
-    skipped, and files that differ are reported and make the exit code 1.
+    A folder's contents go directly into PATH. If PATH has another version of the name, that version is replaced
+    completely, which deletes the files that only it has. Files that you created or changed are never replaced or
+    deleted. If one is in the way, nothing is changed, and the exit code is 1.
     """
     client = call.client()
     found = _one_version(client, name)
     last = found["name"].rpartition("/")[2]
-    wanted = WantedTrees({0: found["root"]}, target or Path(last), found["created_at"], last, keeps_modes=True)
-    landed = transfers.fetch(client, wanted._replace(times={0: found["times"]}) if "times" in found else wanted)
-    what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
+    target = target or Path(last)
+    wanted = WantedTrees(
+        {0: found["root"]},
+        target,
+        found["created_at"],
+        last,
+        owner=NAME_PREFIX + found["name"],
+        keeps_modes=True,
+        times={0: found["times"]} if "times" in found else {},
+        versions=partial(_roots, client, found, target),
+    )
+    landed = transfers.fetch(client, wanted)
     which = f"{found['name']}@{found['version']}"
-    lines = [f"{plain(landed.path)}: {which}, {what}"] if landed.is_new or not landed.differing else []
+    data = {**found, "path": str(landed.path), "new_files": landed.files, "deleted_files": landed.deleted}
+    data["differing"] = list(landed.differing)
     if landed.differing:
-        say(f"not overwritten, because it differs from {which}: {differing(landed)}")
-    data = {**found, "path": str(landed.path), "new_files": landed.files, "differing": list(landed.differing)}
-    return CommandResult(data, lines, int(bool(landed.differing)))
+        say(f"nothing was changed, because these differ from {which} and may be yours: {differing(landed)}")
+        say("move them away, or choose another destination")
+        return CommandResult(data, (), 1)
+    what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "there already"
+    deleted = f", {landed.deleted:,} deleted" if landed.deleted else ""
+    return CommandResult(data, [f"{plain(landed.path)}: {which}, {what}{deleted}"])
+
+
+def _roots(client: CliClient, wanted: JsonObject, target: Path) -> list[str]:
+    """The roots of this version and of the others that `target` may hold: those from when it last changed, or now."""
+    if target.is_dir() and not any(target.iterdir()):
+        return []
+    times = target.lstat().st_mtime, time.time()
+    versions = client.read(f"/files/{quote(wanted['name'])}")["versions"]
+    versions.sort(key=lambda version: min(abs(version["created_at"] - at) for at in times))
+    return list(dict.fromkeys(version["root"] for version in (wanted, *versions)))[:MOST_COMPARED]
 
 
 def _one_version(client: CliClient, text: str) -> JsonObject:

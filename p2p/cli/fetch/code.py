@@ -9,6 +9,7 @@ from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
 from p2p.cli.call import CommandResult
 from p2p.cli.client import CliClient
+from p2p.cli.fetch.report import check_destination
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CommandFailed
@@ -30,8 +31,11 @@ def fetch_code(
         )
     if "working_dir" in spec.deleted:
         raise CommandFailed(f"{id}: {spec.deleted['working_dir']}")
+    folder = folder or Path(f"{id}-code")
+    if not overwrite:
+        check_destination(folder, id)
     wanted = WantedTrees(
-        {0: root}, folder or Path(f"{id}-code"), selection=selection, overwrite=overwrite, keeps_modes=True
+        {0: root}, folder, owner=f"{id} code", selection=selection, overwrite=overwrite, keeps_modes=True
     )
     landed = transfers.fetch(client, wanted)
     warnings = [f"--{kind} {pattern} matches no file" for kind, pattern in selection.unmatched()]

@@ -20,7 +20,7 @@ from p2p.cli.call import CommandResult, Invocation, argument, command, flag, opt
 from p2p.cli.client import CliClient, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.fetch import best_run
-from p2p.cli.fetch.report import FetchReport
+from p2p.cli.fetch.report import FetchReport, check_destination
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
 from p2p.cli.job_numbers import split_number
@@ -28,6 +28,7 @@ from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, CommandFailed, Usage
+from p2p.transfer.fetching import other_jobs
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.transfer.fetching.job_changes import Ask, JobRecordWatch
 from p2p.transfer.fetching.landing import Landed, WantedTrees
@@ -47,7 +48,6 @@ app = typer.Typer()
 LOOK_SECONDS = 0.5
 IDLE_FACTOR = 10  # a watch waits this many times as long as its requests took
 NOT_FOUND = 404
-BEST_OWNER = "best run"
 MOST_COMPARED = 3  # jobs whose checkpoint files are looked for among their outputs
 
 
@@ -88,7 +88,7 @@ def fetch(
         ),
     ] = None,
     overwrite: Annotated[
-        bool, flag("--overwrite", "Replace local files that differ, even if you changed or created them.")
+        bool, flag("--overwrite", "Replace local files that differ, even if they are yours or another job's.")
     ] = False,
     best: Annotated[
         str | None,
@@ -115,11 +115,11 @@ def fetch(
 
     Run the command again to update the folder or to resume a download. Only changed files are downloaded. Files that
     fetch wrote for the same job are replaced or deleted to follow the job. Files that you changed or created are left
-    alone, and named if they differ from the job's.
+    alone, and named if they differ from the job's. A folder that has another job's files is rejected without
+    --overwrite.
 
-    The exit code is 1 if none of the jobs has a final result: the files of a completed job, or those that you asked for
-    with --failed or --attempt. It is also 1 if a file was left alone, or if the node dropped a result, such as a link
-    that leads out of the outputs.
+    The exit code is 1 if you get less than you asked for: a job or a run of an array has no final result, a result was
+    dropped or deleted, or a file was left alone. To ask for a part, use --completed, --failed, --attempt or --best.
     """
     if completed and failed:
         raise Usage("--completed and --failed exclude each other")
@@ -220,12 +220,21 @@ class _Fetching:
         self.had_files = False
 
     def run(self, where: list[FetchDestination]) -> None:
+        is_best = self._best_folder is not None
+        destinations = {self._best_folder or folder: id for id, folder in where}
+        for folder, id in () if self._overwrite else destinations.items():
+            check_destination(folder, id, is_best=is_best)
         followed = [(JobRecordWatch(self._ask, id), folder) for id, folder in where]
         self._bring(self._look(followed))
         while self._watch and not all(changes.is_over for changes, _ in followed):
             if self.had_files:
                 self._report.unmatched_patterns(" so far")
             self._bring(self._wait(followed))
+        for changes, _ in followed:
+            self._report.saw_all(changes.record)
+        for folder, id in destinations.items() if self._overwrite else ():
+            if remainder := other_jobs.remainder(folder, id, is_best=is_best):
+                say(f"warning: {remainder} too, because --overwrite deletes nothing")
         self._mention_checkpoints()
 
     def run_best(self, id: str, folder: Path | None) -> None:
@@ -306,9 +315,9 @@ class _Fetching:
         return superseded
 
     def _wanted(self, left: AttemptDownload) -> WantedTrees:
-        """The folder of the best run is never final, because the next fetch may find a better run to replace it."""
+        """All best runs have one owner, so that a better one replaces the files of an earlier one."""
         wanted = left.wanted(self._selection, overwrite=self._overwrite)
-        return wanted._replace(owner=BEST_OWNER, is_final=False) if self._best_folder else wanted
+        return wanted._replace(owner=other_jobs.BEST_OWNER) if self._best_folder else wanted
 
     def _is_superseded(self, left: AttemptDownload) -> bool:
         """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch fail over."""

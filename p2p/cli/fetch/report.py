@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 import time
 from collections import Counter
+from pathlib import Path
 
-from coordination.job_warnings import Trait, has
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
@@ -19,6 +19,7 @@ from p2p.cli.call import CommandResult, JsonObject
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, CommandFailed
+from p2p.transfer.fetching import other_jobs
 from p2p.transfer.fetching.landing import Landed
 from p2p.transfer.fetching.results import (
     AttemptChoice,
@@ -31,6 +32,7 @@ from p2p.transfer.fetching.results import (
     why_nothing,
 )
 from p2p.transfer.fetching.selection import PathSelection
+from p2p.transfer.fetching.shortfall import Shortfall
 
 MOST_WARNED = 10  # jobs whose warnings are printed
 
@@ -46,12 +48,14 @@ class FetchReport:
         self._problems: dict[str, CliError] = {}
         self._warnings: dict[str, list[str]] = {}
         self._said: set[str] = set()
-        self._dropped = False
+        self._shortfall = Shortfall(choice)
+        self._unlisted: dict[str, str] = {}  # by array: a message about its runs that have no record
         self.best: JsonObject | None = None  # the run that --best has chosen
 
     def saw(self, record: AnyRecord, left: AttemptDownload | None) -> None:
         """Notes a job's record, and what will be fetched of it."""
         id = record["id"]
+        self._shortfall.saw(record, left)
         is_unused = record["state"] == "cancelled" and not record["attempt"] and outcome.is_part(record)  # a spare copy
         if left is None and not is_unused:
             self._nothing[id] = NothingToFetch.of(record, self._choice.attempt)
@@ -64,10 +68,13 @@ class FetchReport:
             record
         ):
             self._warnings[id] = outcome.warnings(record)
-            if not self._choice.checkpoints and (left is not None or record["state"] == "completed"):
-                self._dropped |= any(has(warning, Trait.DROPS_RESULTS) for warning in outcome.warning_details(record))
             for line in outcome.warning_lines(record) if len(self._warnings) <= MOST_WARNED else ():
                 self.say_once(line)
+
+    def saw_all(self, record: AnyRecord) -> None:
+        """Notes the last record of a job or an array that the user has named."""
+        if message := self._shortfall.unlisted(record):
+            self._unlisted[record["id"]] = message
 
     def failed(self, left: AttemptDownload, error: CliError) -> None:
         self._problems[left.job] = error
@@ -84,7 +91,9 @@ class FetchReport:
             self._new_files.setdefault(left.job, Counter()).update(landed.files_by_rank)
             if not self._as_json:
                 terminal.show([_line(left, landed, name_state=before is not None)])
-        if landed.differing:
+        if landed.is_refused:
+            self.say_once(f"nothing of {left.job} was fetched, because its folder has other files: {differing(landed)}")
+        elif landed.differing:
             self.say_once(f"not overwritten, because it differs from the output of {left.job}: {differing(landed)}")
         if landed.conflicts:
             self.say_once(f"warning: {left.job}: {conflicts(landed.conflicts)}")
@@ -105,6 +114,7 @@ class FetchReport:
         """Raises Failed if there was nothing to fetch. `had_files`: some job has files, selected or not."""
         nothing = sorted(self._nothing.values(), key=lambda job: (len(job.id), job.id))
         reasons = why_nothing(nothing, self._choice)
+        reasons += [(message, f"see its runs: p2pctl job {id}") for id, message in self._unlisted.items()]
         if len(self._warnings) > MOST_WARNED:
             say(f"warning: {len(self._warnings):,} jobs have warnings; --json lists all of them")
         if had_files and not self._problems:
@@ -115,7 +125,7 @@ class FetchReport:
             sentence, hint = reasons[0] if reasons else ("there is nothing to fetch", "")
             raise CommandFailed("; ".join([sentence, *(more for more, _ in reasons[1:])]), hint)
         partial = [left.job for left, _ in self._fetched.values() if left.is_partial]
-        has_no_result = len(partial) == len(self._fetched)
+        missing = [*self._shortfall.jobs, *self._unlisted]
         differs = any(landed.differing for _, landed in self._fetched.values())
         if not self._as_json:
             for sentence, hint in reasons:
@@ -129,6 +139,8 @@ class FetchReport:
                     f"{named([left.job for left in skipped])}: the files are from the last consistent snapshot; "
                     f"for those at the end of the attempt: p2pctl fetch {option} {first.job}"
                 )
+            if missing and len(partial) < len(self._fetched):
+                say(f"the download lacks results of {named(missing)}")
             if differs:
                 say("to replace the files that were left alone, add --overwrite")
             if any(getattr(error, "status", None) not in (401, 403) for error in self._problems.values()):
@@ -138,7 +150,7 @@ class FetchReport:
         return CommandResult(
             self._document(),
             [f"{there} {'was' if there == 1 else 'were'} there already"] if there else [],
-            codes[0] if codes else int(differs or self._dropped or has_no_result),
+            codes[0] if codes else int(differs or bool(missing)),
         )
 
     def _document(self) -> JsonObject:
@@ -149,6 +161,7 @@ class FetchReport:
             "fetched": rows[False],
             "partial": rows[True],
             "nothing": [job._asdict() for job in self._nothing.values()],
+            "incomplete": [*self._shortfall.jobs, *self._unlisted],
             "problems": [
                 {"job": job, "error": error.sentence, "exit_code": error.code} for job, error in self._problems.items()
             ],
@@ -178,6 +191,12 @@ class FetchReport:
                 if conflict.rank == part.rank
             ],
         }
+
+
+def check_destination(folder: Path, id: str, *, is_best: bool = False) -> None:
+    """Raises CommandFailed if the folder has another job's files."""
+    if refusal := other_jobs.refusal(folder, id, is_best=is_best):
+        raise CommandFailed(refusal, "choose another folder, or add --overwrite to write over them")
 
 
 def _line(left: AttemptDownload, landed: Landed, *, name_state: bool) -> str:

@@ -4,6 +4,9 @@ Only missing and changed files are downloaded. Files that an earlier fetch of th
 they are replaced atomically, extended in place if they have only grown, or deleted. Any other file that differs is left
 alone and reported. A folder that does not exist yet appears complete.
 
+Two results are never mixed: if a file differs and the folder has nothing of this job yet, nothing is changed. A version
+of a name replaces another (`p2p.transfer.fetching.earlier_versions`) completely or not at all.
+
 `p2p.transfer.fetching.layout` decides where each file goes, and `p2p.transfer.fetching.folder_changes` what has to be
 done for that.
 
@@ -21,18 +24,27 @@ import shutil
 import stat
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from coordination.http.link import Address, Links
 from p2p.transfer.content import CHUNK_BYTES, read_sparse
-from p2p.transfer.download import fetch_listing
-from p2p.transfer.fetching import local_names, stored_times
+from p2p.transfer.download import Unavailable, fetch_listing, fetch_tree
+from p2p.transfer.fetching import earlier_versions, local_names, stored_times
 from p2p.transfer.fetching.fetch_log import FetchedEntry, FetchLog
-from p2p.transfer.fetching.folder_changes import FolderChanges, local_path
-from p2p.transfer.fetching.layout import FetchLayout, PlacedEntry, RankConflict, lay_out, parents, without_rank
+from p2p.transfer.fetching.folder_changes import FolderChanges
+from p2p.transfer.fetching.layout import (
+    FetchLayout,
+    PlacedEntry,
+    RankConflict,
+    lay_out,
+    local_path,
+    parents,
+    without_rank,
+)
 from p2p.transfer.fetching.selection import PathSelection
 from p2p.transfer.fetching.staging import Begin, Staging, locked
 from p2p.transfer.holes import copy_data, pieces_with_data
@@ -51,14 +63,13 @@ class WantedTrees(NamedTuple):
     made_at: float | None = None  # unix seconds
     name: str = ""  # for a tree that is a single file, if `into` is a folder
     owner: str = ""  # files that were fetched for the same owner are replaced and deleted
-    is_final: bool = True  # the owner's files will not change again
     rank_folders: bool = False
     selection: PathSelection = PathSelection()
     overwrite: bool = False
-    may_replace: Callable[[bytes], bool] | None = None  # selects the local files to overwrite, by path
     keeps_modes: bool = False  # a private file stays private; frameworks make theirs private by accident
     times: Mapping[int, str] = {}  # by rank; see `coordination.jobs.values.file_times`
     is_first: bool = False  # the owner had no earlier files with times of their own
+    versions: Callable[[], Iterable[str]] | None = None  # for a name: returns the roots of its versions
 
 
 class Landed(NamedTuple):
@@ -74,6 +85,7 @@ class Landed(NamedTuple):
     conflicts: tuple[RankConflict, ...] = ()
     selected: bool = True  # false if the selection has excluded every file
     warnings: tuple[str, ...] = ()  # about paths that this operating system cannot store, and about missing times
+    is_refused: bool = False  # nothing was changed, because of the `differing` paths
 
 
 def _no_progress(size: int) -> Callable[[int], None]:
@@ -87,17 +99,17 @@ def land(address: Address, wanted: WantedTrees, begin: Begin = _no_progress) -> 
     by_root = {root: fetch_listing(root, [address], Links(), with_content=needs_all) for root in roots}
     listings = {rank: by_root[root] for rank, root in wanted.roots.items()}
     is_single_file = any(listing.tree.is_single_file for listing in listings.values())
-    if is_single_file and wanted.name and wanted.into.is_dir():
-        wanted = wanted._replace(into=wanted.into / wanted.name)
-    landing = _Landing(address, wanted, listings, begin)
+    landing = partial(_Landing, address, wanted, listings, begin)
     if not os.path.lexists(wanted.into):
-        return landing.create()
-    if is_single_file:
-        return landing.update()
-    if not wanted.into.is_dir():
+        return landing().create()
+    if wanted.into.is_dir() and (wanted.name or not is_single_file):
+        with locked(wanted.into, waits=wanted.versions is not None):
+            landed = landing().update(wanted.into / STAGING)
+        return landed._replace(path=wanted.into / wanted.name) if is_single_file and not landed.differing else landed
+    if not is_single_file:
         raise NotADirectoryError(errno.ENOTDIR, "exists and is not a folder", str(wanted.into))
-    with locked(wanted.into):
-        return landing.update()
+    with locked(scratch := _scratch_beside(wanted.into)):
+        return landing().update(scratch)
 
 
 class _Landing:
@@ -107,11 +119,20 @@ class _Landing:
         self._address, self._wanted, self._listings, self._begin = address, wanted, listings, begin
         members = {rank: [*filter(self._is_selected, listing.tree.entries)] for rank, listing in listings.items()}
         self._log = FetchLog(wanted.into, wanted.owner)
-        local, self._warnings = local_names.adapt(members, self._log.written)
+        local, self._warnings = self._with_local_paths(members)
         self._layout: FetchLayout = lay_out(local, rank_folders=wanted.rank_folders)
         self._selected = any(members.values()) or wanted.selection.is_everything
         self._made_ns = round((time.time() if wanted.made_at is None else wanted.made_at) * 1000) * 1_000_000
         self._times = self._stored_times(members, local) if wanted.times else {}
+
+    def _with_local_paths(self, members: Mapping[int, list[Entry]]) -> tuple[Mapping[int, list[Entry]], list[str]]:
+        """In a folder, a tree that is a single file has its name as its path."""
+        name = os.fsencode(self._wanted.name) if self._wanted.into.is_dir() else b""
+        named = {
+            rank: [entry if entry.path else entry._replace(path=name) for entry in entries]
+            for rank, entries in members.items()
+        }
+        return local_names.adapt(named, self._log.written)
 
     def _stored_times(self, members: Mapping[int, list[Entry]], local: Mapping[int, list[Entry]]) -> dict[bytes, int]:
         """By the paths of the layout. `local` has the entries of the `members` with their local paths."""
@@ -146,8 +167,7 @@ class _Landing:
         into = self._wanted.into
         if not self._selected:
             return Landed(into, 0, 0, is_new=False, selected=False)
-        scratch = into.with_name(f".{into.name}.fetch")
-        scratch.mkdir(mode=0o700, parents=True, exist_ok=True)
+        scratch = _scratch_beside(into)
         self._log.written.clear()
         with locked(scratch):
             paths, draft = list(self._layout.placed), scratch / "new"
@@ -159,31 +179,53 @@ class _Landing:
             if os.path.lexists(into):
                 raise FileExistsError(errno.EEXIST, "was created during the download", str(into))
             draft.rename(into)
-            self._save_log(finished=True)
+            self._log.save()
             shutil.rmtree(scratch, ignore_errors=True)
         return self._landed(paths)._replace(is_new=True)
 
-    def update(self) -> Landed:
-        into, changes, staging = self._wanted.into, self._changes(), None
-        if changes.write:
-            staging = self._download(into / STAGING, changes.write, changes.local_chunks())
+    def update(self, scratch: Path) -> Landed:
+        is_known, remains = bool(self._log.written), self._recognize_versions()
+        changes, staging = self._changes(), None
+        changes.differing += remains
+        is_known = is_known or bool(self._log.written or changes.replaced)
+        is_indivisible = self._wanted.versions is not None or not (is_known or self._wanted.overwrite)
+        if changes.write and not (is_indivisible and changes.differing):
+            staging = self._download(scratch, changes.write, changes.local_chunks())
             self._keep_edits_made_meanwhile(changes)
-        deleted = sum(self._log.written[path].entry.is_file for path in changes.delete)
-        in_the_way, finished = set(filter(self._is_in_the_way, changes.delete)), False
+        is_refused = is_indivisible and bool(changes.differing)
+        landed = self._landed([]) if is_refused else self._apply(changes, staging)
+        shutil.rmtree(scratch, ignore_errors=True)
+        return landed._replace(differing=tuple(map(os.fsdecode, sorted(set(changes.differing)))), is_refused=is_refused)
+
+    def _recognize_versions(self) -> set[bytes]:
+        """See `earlier_versions.recognize`."""
+        if (roots := self._wanted.versions) is None:
+            return set()
+
+        def versions() -> Iterator[list[Entry]]:
+            for root in roots():
+                with suppress(Unavailable):  # a lost version must not keep the user from the others
+                    yield self._with_local_paths({0: list(fetch_tree(root, [self._address]).entries)})[0][0]
+
+        return earlier_versions.recognize(self._wanted.into, self._layout, self._log, versions(), self._mtime_ns)
+
+    def _apply(self, changes: FolderChanges, staging: Staging | None) -> Landed:
+        into, written = self._wanted.into, self._log.written
+        deleted = sum(written[path].entry.is_file for path in changes.delete)
+        in_the_way = set(filter(self._is_in_the_way, changes.delete))
+        if self._wanted.versions is not None:  # its files have no marks, so the list must be there if this is killed
+            new = (self._layout.placed[path].entry for path in changes.write if path not in written)
+            written |= {entry.path: FetchedEntry(entry, self._mtime_ns(entry)) for entry in new}
+            self._log.save()
         try:
             self._delete(in_the_way)
             if staging is not None:
                 self._write(into, changes.write, staging, changes.replaced)
-            self._delete(
-                changes.delete - in_the_way
-            )  # last, so that an old checkpoint stays until the new one is there
+            self._delete(changes.delete - in_the_way)  # last, so that an old checkpoint stays until the new one is in
             self._date_folders(into, [*changes.write, *changes.delete, *self._date_fetched_files()])
-            finished = True
         finally:
-            self._save_log(finished=finished)
-        shutil.rmtree(into / STAGING, ignore_errors=True)
-        differing = tuple(map(os.fsdecode, sorted(set(changes.differing))))
-        return self._landed(changes.write, deleted)._replace(differing=differing)
+            self._log.save()
+        return self._landed(changes.write, deleted)
 
     def _changes(self) -> FolderChanges:
         wanted = self._wanted
@@ -193,7 +235,7 @@ class _Landing:
             self._log,
             proving_time=self._proving_time,
             is_selected=self._was_looked_for,
-            may_overwrite=wanted.may_replace or (lambda path: wanted.overwrite),
+            overwrite=wanted.overwrite,
         )
 
     def _keep_edits_made_meanwhile(self, changes: FolderChanges) -> None:
@@ -277,7 +319,9 @@ class _Landing:
 
     def _appendable(self, replaced: Mapping[bytes, os.stat_result]) -> set[bytes]:
         """The files that may be extended in place: they have grown, and no hard link to them must stay as it is. An
-        empty file may be the start of a checkpoint, which must appear atomically."""
+        empty file may be the start of a checkpoint, which must appear atomically. So must a file of a name."""
+        if self._wanted.versions is not None:
+            return set()
         links = Counter((status.st_ino, self._layout.placed[path].entry.content) for path, status in replaced.items())
         return {
             path
@@ -304,12 +348,6 @@ class _Landing:
             with suppress(OSError):
                 local_path(self._wanted.into, path).rmdir()
 
-    def _save_log(self, *, finished: bool) -> None:
-        if finished and self._wanted.is_final:
-            for path in self._layout.placed:
-                self._log.written.pop(path, None)
-        self._log.save()
-
     def _landed(self, paths: list[bytes], deleted: int = 0) -> Landed:
         files = [placed for placed in self._originals(paths) if placed.entry.is_file]
         return Landed(
@@ -323,6 +361,12 @@ class _Landing:
             selected=self._selected,
             warnings=tuple(self._warnings),
         )
+
+
+def _scratch_beside(path: Path) -> Path:
+    scratch = path.with_name(f".{path.name}.fetch")
+    scratch.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return scratch
 
 
 def _append(new: Path, local: Path) -> bool:

@@ -9,9 +9,11 @@ links.
 
 from __future__ import annotations
 
+import os
 import re
 import stat
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import NamedTuple
 
 from p2p.transfer.tree import Entry
@@ -102,6 +104,10 @@ def _with_rank_folders(merged: FetchLayout, members: Mapping[int, list[Entry]]) 
 def without_rank(path: bytes) -> bytes:
     """The path that a file below ``rank-N`` has in its member's tree."""
     return _RANK_FOLDER.sub(b"", path)
+
+
+def local_path(folder: Path, path: bytes) -> Path:
+    return folder / os.fsdecode(path) if path else folder
 
 
 def parents(path: bytes) -> Iterator[bytes]:

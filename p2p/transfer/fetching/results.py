@@ -90,7 +90,6 @@ class AttemptDownload(NamedTuple):
             self.into,
             self.at,
             owner=f"{self.job} checkpoints" if self.checkpoints else self.job,
-            is_final=not self.is_partial,
             rank_folders=self.rank_folders,
             selection=selection,
             overwrite=overwrite,

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
@@ -24,18 +25,22 @@ from p2p.transfer.holes import copy_file
 from p2p.transfer.incoming import BadPart, IncomingTree
 from p2p.transfer.tree import Entry, Tree
 
+AGAIN_SECONDS = 0.1
 Begin = Callable[[int], Callable[[int], None]]
 Chunks = Mapping[bytes, tuple[Path, int]]  # digest -> a local file that has this chunk, and the offset in it
 
 
 @contextmanager
-def locked(folder: Path) -> Iterator[None]:
-    """Raises BlockingIOError if another process is fetching to the same place."""
+def locked(folder: Path, *, waits: bool = False) -> Iterator[None]:
+    """Raises BlockingIOError if another process is fetching to the same place, unless it `waits` for that."""
     with ExitStack() as stack:
-        try:
-            stack.enter_context(lock_folder(folder))
-        except BlockingIOError:
-            raise BlockingIOError(errno.EWOULDBLOCK, "another fetch is writing to this folder", str(folder)) from None
+        while True:
+            with suppress(BlockingIOError):
+                stack.enter_context(lock_folder(folder))
+                break
+            if not waits:
+                raise BlockingIOError(errno.EWOULDBLOCK, "another fetch is writing to this folder", str(folder))
+            time.sleep(AGAIN_SECONDS)
         yield
 
 

@@ -255,10 +255,8 @@ def test_files_commands_accept_common_spellings_of_names(cluster: ClusterProcess
     assert "no version of models/best has the tag 'good'" in files("get", "models/best@good", code=USAGE)
     files("put", "best.pt", "models/best", "--tag", "good")
     assert files("get", "models/best@good", "good") == "good: models/best@2, 1 file, 3 B\n"
-    assert files("get", "models/best@latest", "old", code=REFUSED).startswith(
-        "p2pctl: not overwritten, because it differs"
-    )
-    assert (tmp_path / "old").read_text() == "one"
+    assert files("get", "models/best@latest", "old") == "old: models/best@2, 1 file, 3 B\n"
+    assert (tmp_path / "old").read_text() == "two"
     (tmp_path / "folder").mkdir()
     assert files("get", "models/best", "folder") == "folder/best: models/best@2, 1 file, 3 B\n"
     shown = files("show", "models/best").splitlines()

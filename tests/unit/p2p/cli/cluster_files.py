@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, unquote
 
 from coordination.http.link import Address, address
 from p2p.transfer.content import CHUNK_BYTES, digest_of
@@ -29,6 +29,7 @@ class FakeNode(ThreadingHTTPServer):
         self.trees: dict[str, Tree] = {}
         self.chunks: dict[bytes, bytes] = {}
         self.records: dict[str, dict[str, Any]] = {}
+        self.names: dict[str, list[dict[str, Any]]] = {}  # the versions, newest first
         self.before: Callable[[str], None] = lambda path: None
         self.sent = 0  # bytes of files
         self.url = f"http://127.0.0.1:{self.server_port}"
@@ -63,6 +64,13 @@ class FakeNode(ThreadingHTTPServer):
                 data = b"".join(self.chunks[parts[number].digest] for number in parts.parse(query["parts"]))
                 self.sent += len(data)
                 return data
+            case ["jobs"]:
+                runs = [record for id, record in self.records.items() if id.startswith(query["array"] + ".")]
+                return json.dumps({"jobs": runs, "cursor": None}).encode()
+            case ["files", text]:
+                name, _, number = unquote(text).partition("@")
+                versions = [found for found in self.names[name] if number in ("", str(found["version"]))]
+                return json.dumps({"versions": versions}).encode()
             case ["jobs", id]:
                 return json.dumps(self.records[id]).encode()
         raise KeyError(path)

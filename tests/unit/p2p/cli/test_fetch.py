@@ -1,10 +1,12 @@
-"""`p2pctl fetch` and `Client.fetch` of jobs that have snapshots."""
+"""`p2pctl fetch` and `Client.fetch`: snapshots, incomplete results, and folders that have other files."""
 
 from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -13,12 +15,13 @@ import pytest
 
 from p2p import Client
 from p2p.cli.fetch import command as fetch_command
+from p2p.client.fetching import IncompleteFetch
 from p2p.transfer.fetching.job_changes import JobRecordWatch
 from tests.support.cli import Said
 from tests.support.inside import p2pctl
 from tests.unit.p2p.cli.cluster_files import FakeNode, Files, fake_node
 
-JOB = "1mas20mzvzwg3hnt3bxa5"
+JOB, OTHER = "1mas20mzvzwg3hnt3bxa5", "1mas20mzvzwg3hnt3bxa6"
 
 
 @pytest.fixture
@@ -149,29 +152,96 @@ def test_only_a_gang_without_declared_outputs_has_full_rank_folders(
     assert [(row["into"], row["new_files"]) for row in rows] == list(zip(folders, [1, 2], strict=True))
 
 
-def test_the_client_merges_a_gang_and_warns_of_files_that_it_left_alone(
-    node: FakeNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_the_client_merges_a_gang_and_fails_if_a_file_is_in_the_way(node: FakeNode, tmp_path: Path) -> None:
     completes(node, {"a": b"0", "big.pt": b"0"}, {"b": b"1"})
     (tmp_path / "a").write_text("earlier")
     client = Client(node.url)
-    client.fetch(JOB, tmp_path, exclude="*.pt")
-    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"a": "earlier", "b": "1"}
-    assert f"{tmp_path}/a" in caplog.text
-    assert (client.fetch(JOB, tmp_path, overwrite=True) / "a").read_text() == "0"
+    with pytest.raises(IncompleteFetch, match=f"{tmp_path}/a"):
+        client.fetch(JOB, tmp_path, exclude="*.pt")
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"a": "earlier"}
+    client.fetch(JOB, tmp_path, exclude="*.pt", overwrite=True)
+    assert {path.name: path.read_text() for path in tmp_path.iterdir()} == {"a": "0", "b": "1"}
 
 
-def test_a_job_that_has_not_completed_does_not_change_the_exit_code_of_others(node: FakeNode, tmp_path: Path) -> None:
-    runs(node, {"step-1": b"1"})
-    other = JOB[:-1] + "6"
-    node.records[other] = {**node.records[JOB], "id": other}
-    completes(node, {"model": b"22"})
-    said = fetch(node, tmp_path, other)
-    assert (said.code, "not a final result" in said.err, (tmp_path / "out" / other / "step-1").exists()) == (
-        0,
-        True,
-        True,
+def ends(node: FakeNode, id: str, files: Files | None, state: str = "completed", **more: object) -> None:
+    rows = [{"attempt": 1, "rank": 0, "ok": state == "completed", **node.add(files)}] if files else []
+    node.records[id] = {"id": id, "state": state, "attempt": 1, "finished_at": time.time(), "outputs": rows, **more}
+    array, _, index = id.partition(".")
+    if index:
+        node.records[id]["array"] = {"id": array, "index": int(index)}
+        counts = Counter(record["state"] for id, record in node.records.items() if id.startswith(f"{array}."))
+        node.records[array] = {"id": array, "state": state, "counts": counts, "count": counts.total()}
+
+
+@pytest.mark.parametrize(
+    ("files", "state", "more", "code", "code_of_completed"),
+    [
+        ({"part": b"half"}, "failed", {}, 1, 0),
+        (None, "failed", {}, 1, 0),
+        (None, "cancelled", {}, 1, 0),
+        (None, "completed", {"files_deleted": {"at": 1, "reason": "by hand"}}, 1, 1),
+        (None, "completed", {}, 0, 0),
+        (None, "cancelled", {"component": {"job": OTHER}}, 0, 0),
+    ],
+    ids=["failed", "failed without files", "cancelled", "deleted", "nothing to keep", "stopped with its job"],
+)
+def test_array_that_lacks_a_result_fails_unless_that_run_was_not_asked_for(
+    node: FakeNode, tmp_path: Path, files: Files | None, state: str, more: Any, code: int, code_of_completed: int
+) -> None:
+    ends(node, f"{JOB}.1", {"part": b"whole"})
+    ends(node, f"{JOB}.2", files, state, **more)
+    said = fetch(node, tmp_path)
+    assert (said.code, f"lacks results of {JOB}.2" in said.err) == (code, bool(code))
+    assert (tmp_path / "out/1/part").read_bytes() == b"whole"
+    assert (
+        fetch(node, tmp_path, "--completed").code == fetch(node, tmp_path, "--attempt", "1").code == code_of_completed
     )
+    with pytest.raises(IncompleteFetch, match=f"{JOB}.2") if code else nullcontext():
+        Client(node.url).fetch(JOB, tmp_path / "python")
+    assert (tmp_path / "python/1/part").exists()
+
+
+def test_array_whose_runs_were_not_all_created_is_incomplete(node: FakeNode, tmp_path: Path) -> None:
+    ends(node, f"{JOB}.1", {"part": b"whole"})
+    node.records[JOB] |= {"state": "cancelled", "count": 3}
+    said = fetch(node, tmp_path)
+    assert (said.code, "no files of 2 runs" in said.err, fetch(node, tmp_path, "--completed").code) == (1, True, 0)
+
+
+def test_unfinished_job_among_several_is_fetched_and_fails_the_command(node: FakeNode, tmp_path: Path) -> None:
+    runs(node, {"step-1": b"1"})
+    ends(node, OTHER, {"model": b"22"})
+    said = fetch(node, tmp_path, "--json", OTHER)
+    assert (said.code, json.loads(said.out)["incomplete"]) == (1, [JOB])
+    assert (tmp_path / "out" / JOB / "step-1").exists()
+
+
+@pytest.mark.parametrize(("earlier", "later"), [("", ""), (".1", ".2"), (".1", ""), ("", ".1")])
+def test_folder_with_the_files_of_another_job_is_rejected_unless_they_may_be_overwritten(
+    node: FakeNode, tmp_path: Path, earlier: str, later: str
+) -> None:
+    ends(node, OTHER + earlier, {"old": b"1"})
+    ends(node, JOB + later, {"new": b"2"})
+    p2pctl("--url", node.url, "fetch", OTHER, "./out", cwd=tmp_path)
+    fetch(node, tmp_path).refused(1, OTHER, "--overwrite")
+    with pytest.raises(FileExistsError, match=OTHER):
+        Client(node.url).fetch(JOB, tmp_path / "out")
+    assert not list(tmp_path.rglob("new"))
+    said = fetch(node, tmp_path, "--overwrite")
+    assert (said.code, OTHER in said.err, len([*tmp_path.rglob("old"), *tmp_path.rglob("new")])) == (0, True, 2)
+    assert fetch(node, tmp_path).code == 0
+
+
+def test_folder_is_accepted_if_the_other_jobs_files_are_deleted_or_in_a_folder_of_their_own(
+    node: FakeNode, tmp_path: Path
+) -> None:
+    ends(node, OTHER, {"old": b"1"})
+    ends(node, JOB, {"new": b"2"})
+    for folder in ("./out", "./out/earlier", "./out/2026"):
+        p2pctl("--url", node.url, "fetch", OTHER, folder, cwd=tmp_path)
+    (tmp_path / "out/old").unlink()
+    (tmp_path / "out/notes").write_text("mine")
+    assert fetch(node, tmp_path).code == 0
 
 
 def test_watching_an_array_reads_only_members_that_run_or_have_just_finished() -> None:

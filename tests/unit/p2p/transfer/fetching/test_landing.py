@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 
-from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching import folder_changes, landing
 from p2p.transfer.fetching.landing import Landed, WantedTrees, land
@@ -33,7 +34,7 @@ class Laptop:
         self._at += 10
         roots = {rank: self.node.add(files)["root"] for rank, files in enumerate(ranks)}
         self.node.sent = 0
-        options = {"made_at": self._at, "owner": "job", "is_final": False, **options}
+        options = {"made_at": self._at, "owner": "job", **options}
         return land(self.node.address, WantedTrees(roots, self.out, **options))
 
     def files(self) -> Files:
@@ -57,7 +58,7 @@ def laptop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Laptop]:
 def test_equal_files_are_recognized_by_their_time_or_else_by_their_content(
     laptop: Laptop, monkeypatch: pytest.MonkeyPatch, owner: str
 ) -> None:
-    options = {"made_at": AT, "owner": owner, "is_final": True}
+    options = {"made_at": AT, "owner": owner}
     laptop.fetch(TREE, **options)
     with monkeypatch.context() as patch:
         patch.delattr(folder_changes, "hash_file")
@@ -66,7 +67,6 @@ def test_equal_files_are_recognized_by_their_time_or_else_by_their_content(
     assert laptop.fetch(TREE, **options).differing == ()
     (laptop.out / "a").write_text("new")
     assert laptop.fetch(TREE, **options).differing == ("a",)
-    assert not list(laptop.cache.rglob("fetched/*")), "a final result needs no list"
 
 
 def test_missing_files_are_fetched_again_unless_a_users_file_is_in_the_way(laptop: Laptop) -> None:
@@ -173,7 +173,17 @@ def test_a_file_that_the_user_changes_during_the_download_is_kept(laptop: Laptop
 
 def test_the_files_of_another_job_are_kept(laptop: Laptop) -> None:
     laptop.fetch(first := {"a": b"1", "b": b"1"})
-    assert (laptop.fetch({"a": b"2"}, owner="other").differing, laptop.files()) == (("a",), first)
+    assert (laptop.fetch({"a": b"2", "c": b"2"}, owner="other").differing, laptop.files()) == (("a",), first)
+
+
+def test_list_of_release_0_6_is_read(laptop: Laptop) -> None:
+    laptop.fetch({"step-1": b"1"})
+    (path,) = laptop.cache.rglob("fetched/*")
+    rows = msgpack.unpackb(path.read_bytes())[1]["job"]
+    path.with_name(digest_of(bytes(laptop.out) + b"\0job").hex()[:32]).write_bytes(msgpack.packb([1, rows]))
+    path.unlink()
+    laptop.fetch({"step-2": b"2"})
+    assert laptop.files() == {"step-2": b"2"}
 
 
 @pytest.mark.parametrize("damage", ["deleted", "corrupt"])
@@ -237,9 +247,9 @@ def test_only_selected_files_are_downloaded(
 
 def test_fetched_files_outside_the_selection_stay_until_a_later_fetch(laptop: Laptop) -> None:
     laptop.fetch({"log": b"1", "step-1": b"w"})
-    laptop.fetch(last := {"log": b"12", "step-2": b"w"}, selection=PathSelection(["log"]), is_final=True)
+    laptop.fetch(last := {"log": b"12", "step-2": b"w"}, selection=PathSelection(["log"]))
     assert laptop.files() == {"log": b"12", "step-1": b"w"}
-    laptop.fetch(last, is_final=True)
+    laptop.fetch(last)
     assert laptop.files() == last
 
 

@@ -34,14 +34,14 @@ def test_files_links_and_folders_get_their_times(laptop, exists):
 
 
 def test_named_files_get_their_exact_times(laptop):
-    laptop.fetch(TREE, times={0: text_for(laptop, TREE)}, owner="")
+    laptop.fetch(TREE, times={0: text_for(laptop, TREE)}, owner="files net")
     assert (laptop.out / "a").stat().st_mtime_ns == OLD
 
 
 @pytest.mark.parametrize("rank_folders", [False, True])
 def test_result_corrects_the_times_of_files_that_came_from_a_snapshot(laptop, rank_folders):
     laptop.fetch(TREE, rank_folders=rank_folders)
-    laptop.fetch(TREE, times={0: text_for(laptop, TREE)}, is_final=True, rank_folders=rank_folders)
+    laptop.fetch(TREE, times={0: text_for(laptop, TREE)}, rank_folders=rank_folders)
     assert ages(laptop, "a", "below/b", "below") == [0, 1, 1]
     assert not rank_folders or ages(laptop, "rank-0/below/b", "rank-0/below") == [1, 1]
 
@@ -56,12 +56,12 @@ def test_equal_file_of_the_user_keeps_its_time(laptop):
 @pytest.mark.parametrize("owner", ["", "job"])
 def test_other_content_with_the_same_time_and_size_is_not_taken_for_fetched(laptop, owner):
     for files in ({"a": b"one"}, {"a": b"two"}):
-        landed = laptop.fetch(files, times={0: text_for(laptop, files)}, owner=owner, is_final=True)
+        landed = laptop.fetch(files, times={0: text_for(laptop, files)}, owner=owner)
     assert (laptop.files(), landed.differing) == (({"a": b"two"}, ()) if owner else ({"a": b"one"}, ("a",)))
 
 
 def test_result_of_a_first_attempt_is_recognized_without_reading_it(laptop, monkeypatch):
-    options = {"times": {0: text_for(laptop, TREE)}, "is_final": True, "is_first": True}
+    options = {"times": {0: text_for(laptop, TREE)}, "is_first": True}
     laptop.fetch(TREE, **options)
     monkeypatch.delattr(folder_changes, "hash_file")
     assert not laptop.fetch(TREE, **options).is_new
