@@ -39,7 +39,6 @@ from p2p.cli.jobs.command import Id, Ids
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.run.redirected import is_redirected
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
 from p2p.cli.units import time_of
 from p2p.system.errors import CliError, CommandFailed, Usage
@@ -276,7 +275,7 @@ def show_to_the_end(client: CliClient, id: str, within: float | None = None) -> 
     try:
         record = job_record(client, id, Contact(say), until)
         sinks = sinks_of(record)
-        data = [source for source in sinks if source.stream == "stdout" and is_redirected()]
+        data = [source for source in sinks if source.stream == "stdout" and terminal.is_redirected()]
         output = JobOutput(client, id, sinks, say, LogSelection(), exact=data)
         record = output.follow(strict=False, until=until, record=record)
     except KeyboardInterrupt:

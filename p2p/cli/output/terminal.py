@@ -75,6 +75,13 @@ def is_terminal(stream: TextIO) -> bool:
     return bool(stream.isatty())
 
 
+def is_redirected() -> bool:
+    """Whether standard output is neither a terminal nor the null device."""
+    if is_terminal(sys.stdout):
+        return False
+    return sys.platform == "win32" or not os.path.samestat(os.fstat(sys.stdout.fileno()), os.stat(os.devnull))  # noqa: PTH116
+
+
 def can_redraw() -> bool:
     """Whether stderr is a terminal on which progress can be drawn in place."""
     return is_terminal(sys.stderr) and os.environ.get("TERM") != "dumb"

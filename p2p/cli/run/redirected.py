@@ -31,13 +31,6 @@ Logs = Mapping[JobLogStream, Mapping[int, LogStream]]
 _OVERWRITTEN = "the program overwrote it, as `> /dev/stdout` does (`>> /dev/stdout` appends)"
 
 
-def is_redirected() -> bool:
-    """Whether standard output is neither a terminal nor the null device."""
-    if terminal.is_terminal(sys.stdout):
-        return False
-    return sys.platform == "win32" or not os.path.samestat(os.fstat(sys.stdout.fileno()), os.stat(os.devnull))  # noqa: PTH116
-
-
 def is_piped() -> bool:
     """Whether standard output is a pipe, or a socket, which some shells and CI agents use in its place."""
     try:

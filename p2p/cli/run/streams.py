@@ -15,7 +15,8 @@ from p2p.cli.call import JsonObject
 from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import short_id
 from p2p.cli.jobs.logs import sinks_of
-from p2p.cli.run.redirected import RedirectedOutput, is_piped, is_redirected
+from p2p.cli.output.terminal import is_redirected
+from p2p.cli.run.redirected import RedirectedOutput, is_piped
 from p2p.system.background import Background
 from p2p.system.errors import CommandFailed
 
