@@ -12,7 +12,8 @@ from typing import NamedTuple
 from coordination.job_warnings import first_of
 from coordination.jobs.records import JobRecord
 from coordination.jobs.values.image_paths import own_cwd
-from coordination.jobs.values.output_paths import is_on_host
+from coordination.jobs.values.kept_paths import WRITTEN
+from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, is_on_host
 from coordination.leader.core import LeaderCore
 from coordination.queue import traits
 from coordination.queue.commands import NewJob
@@ -62,12 +63,16 @@ def _left_behind(spec: StoredSpec, earlier: list[JobRecord], exits: ExitingServi
     for record in earlier:
         if record["id"] in named:
             return None
-        has_outputs = record["output_paths"] and (
+        has_outputs = _kept_paths(record) and (
             (record["snapshot"] and record["snapshot"]["files"]) or exits.has(record)
         )
         if (has_outputs or record["checkpoints"]) and (not named or ids & _sources(record)):
             return record
     return None
+
+
+def _kept_paths(record: JobRecord) -> list[str]:
+    return [WHOLE_DIRECTORY] if record.get("kept") == WRITTEN else record["output_paths"]
 
 
 def _sources(job: JobRecord | StoredSpec) -> set[str]:
@@ -76,9 +81,9 @@ def _sources(job: JobRecord | StoredSpec) -> set[str]:
 
 def _warning(spec: StoredSpec, old: JobRecord) -> str:
     id, cwd = old["id"], own_cwd(spec.get("cwd"), spec.get("image_mode")) or ""
-    saved = first_of([path[:80] for path in old["output_paths"]]) or "$P2P_CHECKPOINT_DIR"
+    saved = first_of([path[:80] for path in _kept_paths(old)]) or "$P2P_CHECKPOINT_DIR"
     problem = f"the service {spec['name']} replaces {id}, but does not get its files ({saved})"
-    if not old["output_paths"]:
+    if not _kept_paths(old):
         return f"{problem}; to download them: p2pctl fetch --checkpoints {id}"
     if not is_on_host(cwd):
         return f"{problem}; to keep them, cancel the new service and submit it again with --from {id}:."

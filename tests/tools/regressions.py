@@ -2189,6 +2189,41 @@ FAULTS: dict[str, Fault] = {
         "",
         "tests/unit/coordination/leader/test_retention.py::test_warning_continues_while_the_node_that_needs_space_is_away",
     ),
+    "a job without outputs starts over": Fault(
+        "3596551b",
+        "coordination/leader/submitting/submission.py",
+        'keeps_nothing or self._keeps_written(spec, values["command"])',
+        "keeps_nothing",
+        "tests/cluster/files/test_kept_paths.py::test_interrupted_job_resumes_and_its_outputs_are_only_what_it_wrote",
+    ),
+    "a model that is a link is dropped": Fault(
+        "3596551b",
+        "p2p/worker/snapshots/result_tree.py",
+        "elif link.last in self._listing and",
+        "elif False and",
+        "tests/cluster/files/test_kept_paths.py::test_link_to_an_input_is_published_as_that_file",
+    ),
+    "a job completes without a declared output": Fault(
+        "3596551b",
+        "p2p/worker/lifecycle/verdict.py",
+        'bool(fields.get("absent")) and job.nodes == 1',
+        "False",
+        "tests/cluster/files/test_kept_paths.py::test_absent_output_fails_the_job_without_a_retry_and_keeps_the_others",
+    ),
+    "a fresh attempt replaces the snapshot with nothing": Fault(
+        "3596551b",
+        "p2p/worker/snapshots/watcher.py",
+        "return has_changed and not self._spares_snapshot()",
+        "return has_changed",
+        "tests/cluster/files/test_kept_paths.py::test_snapshot_is_restored_again_if_the_fresh_attempt_fails_too",
+    ),
+    "a check that raises stops the worker": Fault(
+        "3596551b",
+        "p2p/worker/lifecycle/finishing.py",
+        "            _note_failure(attempt.job, error)",
+        "            raise",
+        "tests/unit/p2p/worker/lifecycle/test_steps.py::test_step_that_raises_gives_only_its_attempt_a_warning",
+    ),
 }
 
 

@@ -380,7 +380,7 @@ def _snapshot(record: AnyRecord, now: float) -> str:
         return ""
     snapshot = record["snapshot"]
     if snapshot is None:
-        expected = record.get("output_paths") and record["attempt"]
+        expected = (record.get("output_paths") or record.get("kept") == "written") and record["attempt"]
         return "" if not expected else "none" if outcome.is_over(record) else "none yet"
     parts = [age(now - snapshot["at"]), files_of(snapshot["files"]), size_of(snapshot["size"])]
     if snapshot["final"] or snapshot["attempt"] != record["attempt"]:

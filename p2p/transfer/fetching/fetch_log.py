@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from config.atomic_files import write_atomically
+from coordination.migrations import fetch_lists
 from p2p.transfer.content import digest_of
 from p2p.transfer.fetching.layout import local_path, without_rank
 from p2p.transfer.sending.remembered import usual_place
@@ -53,7 +54,7 @@ class FetchLog:
         self._folder, self._owner = folder, owner
         self._has_marks = bool(owner) and not owner.startswith(NAME_PREFIX)
         self.others = _read(folder)
-        self.written = self.others.pop(owner) if owner in self.others else _read_version_1(folder, owner)
+        self.written = self.others.pop(owner) if owner in self.others else _read_migrated(folder, owner)
 
     def mtime_ns(self, entry: Entry, made_ns: int) -> int:
         """The modification time for a file that was made at this time. The mark changes it by less than 1 ms."""
@@ -133,10 +134,10 @@ def _read(folder: Path) -> dict[str, Rows]:
     return {}
 
 
-def _read_version_1(folder: Path, owner: str) -> Rows:
-    """Up to 0.6.0, each unfinished job had a list of its own."""
+def _read_migrated(folder: Path, owner: str) -> Rows:
     with suppress(*_UNREADABLE):
-        return _rows(msgpack.unpackb(_file_of(folder, b"\0" + owner.encode()).read_bytes(), use_list=False)[1])
+        raw = _file_of(folder, fetch_lists.key_suffix(owner)).read_bytes()
+        return _rows(fetch_lists.rows_of(msgpack.unpackb(raw, use_list=False)))
     return {}
 
 

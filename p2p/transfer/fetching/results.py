@@ -227,7 +227,7 @@ class NothingToFetch(NamedTuple):
     @classmethod
     def of(cls, record: AnyRecord, attempt: int | None = None) -> NothingToFetch:
         has_left = bool(record.get("outputs") or record.get("snapshot"))
-        output_paths = tuple(record.get("output_paths") or ())
+        output_paths = (".",) if record.get("kept") == "written" else tuple(record.get("output_paths") or ())
         is_stopped = bool(record.get("stopped_early"))
         dropped = next(
             (snapshot["reason"] for snapshot in record.get("dropped_snapshots", ()) if snapshot["attempt"] == attempt),
@@ -262,6 +262,8 @@ def _why(job: NothingToFetch, choice: AttemptChoice) -> tuple[str, str]:
         return f"attempt {choice.attempt} left no files", "see which attempts did: p2pctl job {id}"
     if job.stopped_early:
         return "stopped early, before it had saved any files", "run it to its end: p2pctl rerun {id}"
+    if job.state == "completed" and job.output_paths == (".",):
+        return "completed, and wrote no files in its working directory", "see what it printed: p2pctl logs {id}"
     if job.state == "completed" and job.output_paths:
         return f"completed, and left no files in {named(job.output_paths)}", "check that --output names where it writes"
     if job.state == "completed":
