@@ -41,7 +41,7 @@ jobs:
           p2pctl --version
           p2pctl run --help
           python -c 'from p2p import Client'
-      - name: Test it # tests/conftest.py needs Linux
+      - name: Test it, also with an appended log and a sparse upload # tests/conftest.py needs Linux
         run: >-
           python -m pytest --noconftest
           tests/cluster/client/test_this_platform.py

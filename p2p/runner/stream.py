@@ -198,6 +198,8 @@ def data_from(fd: int, at: int) -> int:
         return 0
     size = _size(fd)  # read before the search for data: what is written meanwhile is not a hole
     try:
+        if os.pread(fd, 1, at) != b"\0":  # on ZFS, a seek would sync the whole pool
+            return at
         return os.lseek(fd, at, os.SEEK_DATA)
     except OSError as error:
         if error.errno != errno.ENXIO:

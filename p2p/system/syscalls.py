@@ -18,6 +18,7 @@ import select
 import struct
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Self
 
 FIRST_POLL_SECONDS, LONGEST_POLL_SECONDS = 0.001, 0.1  # between two reads of /proc, for a process without a pidfd
@@ -152,6 +153,15 @@ def file_system_type(file: int) -> int:
     except OSError:
         return 0
     return int(status[0]) & 0xFFFFFFFF
+
+
+def wait_for_writes(file: int) -> None:
+    """Waits for a write or a truncation that is in progress, on file systems such as ext4. They set a file's times
+    before they change it.
+
+    The seek only serves to take the file's lock. It starts beyond the end, so no file system searches for holes."""
+    with suppress(OSError):
+        os.lseek(file, 1 << 62, os.SEEK_DATA)
 
 
 def birth_time_ns(path: bytes) -> int:

@@ -1,6 +1,7 @@
 """Sparse files. A hole reads as zeros and takes no space, so a file should cost only as much as its data.
 
 Holes are never part of a file's content or digests. Where the system cannot find or keep them, files are merely dense.
+A wrong answer would turn data into zeros, so holes are sought only where the answer is reliable (`_can_seek`).
 """
 
 from __future__ import annotations
@@ -21,10 +22,14 @@ BLOCK_BYTES = 4096  # the smallest hole on common file systems
 LEAST_BYTES = 1 << 20  # a smaller file is treated as dense, so that it costs no further system call
 _COPY_BYTES = 4 << 20
 _ZERO_BLOCK = bytes(BLOCK_BYTES)
+_FUSE, _ZFS = 0x65735546, 0x2FC12FC1  # the magic numbers of statfs(2)
 
 
 def data_ranges(handle: int, start: int, end: int) -> Iterator[tuple[int, int]]:
-    """(offset, end) of each part between `start` and `end` that may hold data. Always queries the kernel."""
+    """(offset, end) of each part between `start` and `end` that may hold data."""
+    if start < end and not _can_seek(handle):
+        yield start, end
+        return
     while start < end and (found := _next_data(handle, start, end)):
         yield found
         start = found[1]
@@ -39,9 +44,17 @@ def pieces_with_data(handles: Iterable[int], start: int, end: int, piece_bytes: 
     return numbers
 
 
+def _can_seek(handle: int) -> bool:
+    """macOS skips the data in which a seek starts. The server of a FUSE mount has not seen cached writes. ZFS syncs its
+    whole pool for a seek in a new file, and some versions report data as a hole (openzfs/zfs#15526)."""
+    if sys.platform != "linux" or not may_have_holes(os.fstat(handle)):
+        return False
+    from p2p.system.syscalls import file_system_type  # it needs Linux
+
+    return file_system_type(handle) not in (_FUSE, _ZFS)
+
+
 def _next_data(handle: int, start: int, end: int) -> tuple[int, int] | None:
-    if sys.platform == "win32":
-        return start, end
     try:
         position = os.lseek(handle, 0, os.SEEK_CUR)
         first = os.lseek(handle, start, os.SEEK_DATA)
@@ -90,7 +103,7 @@ def data_bytes_at(path: Path | str | bytes, status: os.stat_result | None = None
 
 def is_hole(handle: int, offset: int, length: int) -> bool:
     """Whether this range is known to have no data."""
-    return _next_data(handle, offset, offset + length) is None
+    return not any(data_ranges(handle, offset, offset + length))
 
 
 @lru_cache(maxsize=1024)
@@ -160,6 +173,6 @@ def copy_data(source: int, target: int, start: int, end: int) -> None:
     for first, stop in data_ranges(source, start, end):
         offset = first
         while offset < stop and (data := pread(source, min(stop - offset, _COPY_BYTES), offset)):
-            write_fully(target, data, offset)
+            write_sparse(target, data, offset)
             offset += len(data)
     os.ftruncate(target, end)

@@ -17,6 +17,7 @@ import pytest
 from p2p.cli.app import COMMANDS
 from p2p.cli.main import main
 from p2p.system import portable
+from p2p.transfer.content import CHUNK_BYTES, read_sparse
 from p2p.transfer.sending.scan import scan
 from tests.support.patience import HUNG
 from tests.unit.p2p.cli.cluster_files import fake_node
@@ -62,6 +63,31 @@ def test_fetch_keeps_every_file_whatever_names_the_file_system_allows(tmp_path: 
     fetched = [path.read_bytes() for path in (tmp_path / "results").rglob("*") if path.is_file()]
     assert sorted(fetched) == sorted(files.values())
     assert (tmp_path / "results/out/model.bin").exists()
+
+
+def test_fetch_appends_the_new_lines_of_a_log(tmp_path: Path) -> None:
+    log = b"epoch 1\n" * 1_000
+    with fake_node() as node:
+        for content in (log, log + b"epoch 2\n" * 1_000):
+            outputs = [{"attempt": 1, "rank": 0, "ok": True, **node.add({"train.log": content})}]
+            record = {"id": JOB, "state": "completed", "attempt": 1, "finished_at": time.time(), "nodes": 1}
+            node.records[JOB] = record | {"outputs": outputs}
+            done = p2pctl(tmp_path, "--url", node.url, "fetch", JOB, "./results")
+            assert done.returncode == 0, done.stderr
+            assert (tmp_path / "results/train.log").read_bytes() == content
+
+
+def test_sparse_file_is_uploaded_with_all_its_data(tmp_path: Path) -> None:
+    with (tmp_path / "replay.bin").open("wb") as file:
+        file.write(BINARY * 3)  # its data crosses the starts of several chunks
+        file.seek(60 << 20)
+        file.write(b"end")
+    content = (tmp_path / "replay.bin").read_bytes()
+    with fake_node() as node:
+        (expected,) = node.trees[node.add({"replay.bin": content})["root"]].entries
+    assert [entry.content for entry in scan(tmp_path).tree.entries] == [expected.content]
+    with (tmp_path / "replay.bin").open("rb") as file:
+        assert read_sparse(file.fileno(), CHUNK_BYTES, CHUNK_BYTES) == content[CHUNK_BYTES : 2 * CHUNK_BYTES]
 
 
 def test_folder_is_locked_by_one_fetch_at_a_time(tmp_path: Path) -> None:

@@ -28,7 +28,7 @@ from p2p.features.components.sqlite.committed import (
 )
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
-from p2p.system.syscalls import birth_time_ns
+from p2p.system.syscalls import birth_time_ns, wait_for_writes
 from p2p.transfer.content import CHUNK_BYTES, hash_file
 from p2p.transfer.tree import Entry
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
@@ -122,7 +122,7 @@ class SourceFiles:
             identity = birth_time_ns(location) ^ stamp.inode
             is_uploaded = upload is not None and upload.size == stamp.size and hash_file(handle)[1] == upload.content
             if not stamp.size:
-                _outlast_truncation(handle)
+                wait_for_writes(handle)  # a file that is being emptied has its old times, and no descriptor shows it
             start = os.pread(handle, HEADER_BYTES, 0)
             return _Seen(stamp, now, is_database(start), cutting.is_text(handle, stamp.size), is_uploaded, identity)
         return _Seen(stamp, now)
@@ -338,10 +338,3 @@ class SourceFiles:
 
 def _had_lines(handle: int, previous: LastCut) -> bool:
     return previous.version.kind is FileChangeKind.LINES or os.pread(handle, 1, previous.version.size - 1) == b"\n"
-
-
-def _outlast_truncation(handle: int) -> None:
-    """While ext4 empties a file that a program opens for writing, the file has its old times and no descriptor shows
-    it. This call waits for the same lock, so the next scan finds the change."""
-    with suppress(OSError):
-        os.lseek(handle, 0, os.SEEK_DATA)

@@ -9,7 +9,7 @@ from itertools import groupby
 from pathlib import Path
 
 from p2p.system.job_user import as_node
-from p2p.system.syscalls import copy_range
+from p2p.system.syscalls import copy_range, wait_for_writes
 from p2p.transfer.content import CHUNK_BYTES, read_fully
 from p2p.transfer.durable import write_behind
 from p2p.transfer.holes import BLOCK_BYTES, data_bytes, data_ranges, pieces_with_data, write_fully
@@ -21,7 +21,7 @@ PIECE_BYTES = 128 << 10  # compared at a time, so that both sides stay in the pr
 
 class FileCopy:
     """Each method reads the file from the descriptor `source`, and raises Changed if it has become too short.
-    Finding its holes waits for a write in progress, so no method sees a part of one."""
+    It first waits for a write in progress, so that it sees no part of one."""
 
     def __init__(self, location: Path, inode: int) -> None:
         self.location = location
@@ -38,6 +38,7 @@ class FileCopy:
     def resize(self, source: int, size: int, check: Callable[[], None]) -> None:
         """Copies the file from the end of this copy up to `size`, or cuts the copy. Calls `check` after each chunk."""
         self.exact = None
+        wait_for_writes(source)
         with self._target() as target:
             try:
                 for offset, end in data_ranges(source, self.size, size):
@@ -61,6 +62,7 @@ class FileCopy:
 
     def chunks(self, source: int) -> set[int]:
         """The numbers of the chunks in which the file or the copy has data."""
+        wait_for_writes(source)
         with self._target() as target:
             return pieces_with_data((source, target), 0, self.size, CHUNK_BYTES)
 
@@ -73,6 +75,7 @@ class FileCopy:
         `is_hurried`."""
         chunk = number * CHUNK_BYTES, min((number + 1) * CHUNK_BYTES, self.size)
         differs = False
+        wait_for_writes(source)
         with self._target() as target:
             for piece in sorted(pieces_with_data((source, target), *chunk, PIECE_BYTES)):
                 differs |= self._update_piece(source, target, piece * PIECE_BYTES, is_hurried=is_hurried)

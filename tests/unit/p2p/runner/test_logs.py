@@ -192,17 +192,18 @@ def test_trim_between_lookup_and_read_is_detected(tmp_path, monkeypatch):
 @pytest.mark.parametrize("there", [b"", b"before\n"], ids=["the first line", "another line"])
 def test_data_written_during_a_lookup_is_not_reported_as_dropped(tmp_path, monkeypatch, there):
     """Otherwise readers would skip that data and report the log as capped."""
-    file, seek = tmp_path / "stdout", os.lseek
+    file, read = tmp_path / "stdout", os.pread
     file.write_bytes(there)
 
-    def written_meanwhile(fd: int, at: int, how: int) -> int:
+    def written_meanwhile(fd: int, length: int, at: int) -> bytes:
         try:
-            return seek(fd, at, how)
+            return read(fd, length, at)
         finally:
             with file.open("ab") as job:
                 job.write(b"now\n")
 
-    monkeypatch.setattr(os, "lseek", written_meanwhile)
+    monkeypatch.setattr(os, "pread", written_meanwhile)
+    monkeypatch.delattr(os, "lseek")  # a log without holes needs no seek
     stream = CapturedStream(str(file))
     assert stream.look().start == 0
     assert stream.read(len(there), 100)[0] == len(there)

@@ -3,12 +3,23 @@
 import errno
 import os
 import random
+import sys
 
 import pytest
 
+from p2p.system import syscalls
 from p2p.transfer import content
 from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file
-from p2p.transfer.holes import BLOCK_BYTES, data_bytes, data_ranges, write_sparse, zero_digest
+from p2p.transfer.holes import (
+    BLOCK_BYTES,
+    copy_data,
+    data_bytes,
+    data_ranges,
+    is_hole,
+    may_have_holes,
+    write_sparse,
+    zero_digest,
+)
 
 
 @pytest.fixture
@@ -34,6 +45,23 @@ def test_everything_is_data_where_holes_cannot_be_found(handle, monkeypatch):
     os.ftruncate(handle, 1 << 20)
     monkeypatch.setattr(os, "lseek", unsupported)
     assert list(data_ranges(handle, 5, 1 << 20)) == [(5, 1 << 20)]
+
+
+@pytest.mark.parametrize("case", ["dense", "darwin", "FUSE", "ZFS"])
+def test_holes_are_sought_only_where_the_answer_is_reliable_and_cheap(handle, tmp_path, monkeypatch, case):
+    size = 2 << 20
+    os.pwrite(handle, b"x" * (size if case == "dense" else 100), 0)
+    os.ftruncate(handle, size)
+    kind = {"FUSE": 0x65735546, "ZFS": 0x2FC12FC1}.get(case, 0xEF53)
+    with (tmp_path / "copy").open("wb") as copy, monkeypatch.context() as patch:
+        patch.setattr(sys, "platform", "darwin" if case == "darwin" else "linux")
+        patch.setattr(syscalls, "file_system_type", lambda handle: kind)
+        patch.delattr(os, "lseek")
+        assert list(data_ranges(handle, 5, size)) == [(5, size)]
+        assert not is_hole(handle, 1 << 20, BLOCK_BYTES)
+        copy_data(handle, copy.fileno(), 0, size)
+    assert (tmp_path / "copy").read_bytes() == os.pread(handle, size, 0)
+    assert may_have_holes((tmp_path / "copy").stat()) == (case != "dense")
 
 
 @pytest.mark.parametrize("seed", range(8))
