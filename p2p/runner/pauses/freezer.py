@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from p2p.runner.linux import groups, processes, thaw
+from p2p.runner.pauses import writes
 from p2p.runner.pauses.stopping import Stopper
 
 
@@ -36,6 +37,9 @@ class Freezer(Stopper):
 
     def _advance(self, pid: int) -> None:
         own = self._group / str(pid)
+        if pid not in self.moved and writes.is_writing(pid):  # it is left to the tracer, which can continue the write
+            self.obstacles[pid] = writes.WRITING
+            return
         try:
             if pid not in self.moved:
                 own.mkdir(exist_ok=True)

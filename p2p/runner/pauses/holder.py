@@ -2,7 +2,7 @@
 
 The node sends a `PauseRequest` and receives a `PauseResponse`, each as a line of JSON. The pause ends when the node
 closes its side, or at its limit. The holder sends an empty string before any process resumes, and closes its side
-afterwards.
+afterwards. Its threads stay until the `writes` that the pause has cut are complete.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from p2p.runner.json_lines import JsonLinesChannel
 from p2p.runner.linux import processes
-from p2p.runner.pauses import alarm, restarts
+from p2p.runner.pauses import alarm, restarts, writes
 from p2p.runner.pauses.tracer import PtraceStopper
 from p2p.system.job_user import acting_as_owner
 from p2p.system.syscalls import first_ready
@@ -34,7 +34,7 @@ class PauseRequest(NamedTuple):
     stop_seconds: float  # for the processes to stop
     limit_seconds: float  # of the whole pause
     quiet_seconds: float  # see `restarts.arrange`
-    frozen: Sequence[int] = ()  # of these processes; they are traced only for `restarts`
+    frozen: Sequence[int] = ()  # of these processes; they are traced only for `restarts` and `writes`
     known: Sequence[int] = ()  # see `Stopper.stop`
 
 
@@ -96,13 +96,17 @@ class PauseHolder:
         processes.set_name(THREAD_NAME)
         try:
             tracer.stop(_to_trace(request), began + request.stop_seconds, request.known)
-            thread = threading.get_native_id() if tracer.seized else 0
+            thread = threading.get_native_id() if tracer.seized or tracer.paused else 0
             node.send(PauseResponse(sorted(tracer.paused), list(tracer.obstacles.items()), thread)._asdict())
             if tracer.paused:
                 first_ready([connection], max(began + request.limit_seconds - time.monotonic(), 0.0))
         finally:
             node.send("")
             tracer.resume()
+            if tracer.cut:
+                with suppress(OSError):
+                    self._connection.shutdown(socket.SHUT_RDWR)
+                tracer.finish_writes()
 
     def _close(self) -> None:
         with self._connection, suppress(OSError):
@@ -113,7 +117,10 @@ class PauseHolder:
 def is_traced(pid: int) -> bool:
     """Whether a pause has stopped this process, and not a debugger."""
     tracer = processes.tracer_of(pid)
-    return bool(tracer) and processes.name_of(tracer) == THREAD_NAME
+    if not tracer or processes.name_of(tracer) != THREAD_NAME:
+        return False
+    stat = processes.read_stat(pid)
+    return stat is not None and stat.state != "S"  # otherwise it is finishing a write
 
 
 def _to_trace(request: PauseRequest) -> list[tuple[int, int]]:
@@ -121,5 +128,7 @@ def _to_trace(request: PauseRequest) -> list[tuple[int, int]]:
 
 
 def _needs_restart(pid: int) -> bool:
+    """Whether a thread of a frozen process was in a call that the tracer must restart or continue."""
     with acting_as_owner(pid):
-        return any(restarts.is_needed(pid, thread) for thread in processes.live_threads(pid))
+        calls = {processes.system_call_of(pid, thread) for thread in processes.live_threads(pid)}
+    return writes.CAN_CONTINUE and not calls.isdisjoint({*restarts.CALLS, *writes.CALLS})

@@ -8,15 +8,29 @@ import platform
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
+from signal import SIGTRAP
+from typing import NamedTuple
 
-_PEEKDATA, _POKEUSER, _GETREGS, _DETACH = 2, 6, 12, 17  # <linux/ptrace.h>
-_GETSIGINFO, _SEIZE, _INTERRUPT = 0x4202, 0x4206, 0x4207
+R10, R9, R8, RAX, RDX, RSI, RDI, ORIG_RAX, RIP, CS = 7, 8, 9, 10, 12, 13, 14, 15, 16, 17  # in `registers`
+CS_64_BIT = 0x33
+_PEEKDATA, _POKEUSER, _GETREGS, _SETREGS, _DETACH, _SYSCALL = 2, 6, 12, 13, 17, 24  # <linux/ptrace.h>
+_SETOPTIONS, _GETSIGINFO, _SEIZE, _INTERRUPT = 0x4200, 0x4202, 0x4206, 0x4207
+_O_TRACESYSGOOD, _O_EXITKILL = 1, 1 << 20
 _EVENT_STOP = 128
+_AT_CALL = SIGTRAP | 0x80
 # The C library's setresuid and setresgid change all threads, so the system calls are made directly.
 _SET_IDS = {"x86_64": (117, 119), "aarch64": (147, 149), "riscv64": (147, 149), "ppc64le": (164, 169)}
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.ptrace.argtypes, _libc.ptrace.restype = [ctypes.c_long] * 4, ctypes.c_long
+
+
+class Stop(NamedTuple):
+    """Why a tracee has stopped. After `interrupt`, no field is set."""
+
+    signal: int = 0  # that it is about to receive
+    is_at_call: bool = False  # it enters or leaves a system call, after `run_to_call`
+    is_job_control: bool = False  # a signal such as SIGSTOP has stopped its process
 
 
 def seize(thread: int) -> None:
@@ -31,13 +45,26 @@ def interrupt(thread: int) -> None:
 
 def held_signal(thread: int) -> int | None:
     """The signal that a stopped tracee was about to receive, or 0. None if it has not stopped, or has exited."""
+    return None if (stop := stop_of(thread)) is None else stop.signal
+
+
+def stop_of(thread: int) -> Stop | None:
     info = ctypes.create_string_buffer(128)  # siginfo_t
     try:
         _request(_GETSIGINFO, thread, 0, ctypes.addressof(info))
     except OSError:
         return None
     number, _, code = struct.unpack_from("iii", info)
-    return 0 if code >> 8 == _EVENT_STOP else int(number)
+    if code >> 8 == _EVENT_STOP:
+        return Stop(is_job_control=number != SIGTRAP)
+    return Stop(is_at_call=True) if (number, code) == (SIGTRAP, _AT_CALL) else Stop(number)
+
+
+def run_to_call(thread: int) -> None:
+    """Resumes a stopped tracee without its signal, until it enters or leaves a system call. If this thread dies before
+    it has detached, the tracee is killed, so that it never continues with borrowed registers. Raises OSError."""
+    _request(_SETOPTIONS, thread, 0, _O_TRACESYSGOOD | _O_EXITKILL)
+    _request(_SYSCALL, thread)
 
 
 def detach(thread: int, signal: int) -> None:
@@ -50,6 +77,11 @@ def registers(thread: int) -> list[int]:
     words = (ctypes.c_long * 27)()
     _request(_GETREGS, thread, 0, ctypes.addressof(words))
     return list(words)
+
+
+def set_registers(thread: int, values: list[int]) -> None:
+    words = (ctypes.c_long * len(values))(*values)
+    _request(_SETREGS, thread, 0, ctypes.addressof(words))
 
 
 def set_register(thread: int, index: int, value: int) -> None:

@@ -13,18 +13,16 @@ import errno
 import platform
 from contextlib import suppress
 
-from p2p.runner.linux import processes
 from p2p.runner.pauses import ptrace
+from p2p.runner.pauses.ptrace import CS, CS_64_BIT, ORIG_RAX, R10, RAX, RDX
 
 LONGEST_TIMEOUT_SECONDS = 3.0
 _IS_SUPPORTED = platform.machine() == "x86_64"
-_R10, _RAX, _RDX, _ORIG_RAX, _CS = 7, 10, 12, 15, 17  # in `user_regs_struct`
-_CS_64_BIT = 0x33
 _ERESTARTNOHAND = 514  # the kernel repeats the call, or returns EINTR if a signal handler runs first
 _SEMOP = 65
-_MILLISECONDS = {232: _R10, 281: _R10}  # the timeouts of epoll_wait and epoll_pwait
-_TIMESPEC = {128: _RDX, 220: _R10, 441: _R10}  # those of rt_sigtimedwait, semtimedop and epoll_pwait2
-_CALLS = {_SEMOP, *_MILLISECONDS, *_TIMESPEC}
+_MILLISECONDS = {232: R10, 281: R10}  # the timeouts of epoll_wait and epoll_pwait
+_TIMESPEC = {128: RDX, 220: R10, 441: R10}  # those of rt_sigtimedwait, semtimedop and epoll_pwait2
+CALLS = {_SEMOP, *_MILLISECONDS, *_TIMESPEC}
 
 
 def arrange(thread: int, quiet_seconds: float) -> None:
@@ -33,22 +31,17 @@ def arrange(thread: int, quiet_seconds: float) -> None:
         return
     with suppress(OSError):  # it was killed
         registers = ptrace.registers(thread)
-        is_interrupted = registers[_RAX] == -errno.EINTR and registers[_ORIG_RAX] in _CALLS
-        if not is_interrupted or registers[_CS] != _CS_64_BIT:
+        is_interrupted = registers[RAX] == -errno.EINTR and registers[ORIG_RAX] in CALLS
+        if not is_interrupted or registers[CS] != CS_64_BIT:
             return
         timeout_seconds = _timeout_seconds(thread, registers)
         if timeout_seconds <= LONGEST_TIMEOUT_SECONDS and timeout_seconds < quiet_seconds:
-            ptrace.set_register(thread, _RAX, -_ERESTARTNOHAND)
-
-
-def is_needed(pid: int, thread: int) -> bool:
-    """Whether a frozen thread was in one of these calls."""
-    return _IS_SUPPORTED and processes.system_call_of(pid, thread) in _CALLS
+            ptrace.set_register(thread, RAX, -_ERESTARTNOHAND)
 
 
 def _timeout_seconds(thread: int, registers: list[int]) -> float:
     """Negative if the call has no timeout."""
-    call = registers[_ORIG_RAX]
+    call = registers[ORIG_RAX]
     if call in _MILLISECONDS:
         milliseconds = registers[_MILLISECONDS[call]] & 0xFFFFFFFF
         return -1.0 if milliseconds >> 31 else milliseconds / 1000
