@@ -56,6 +56,7 @@ VARIABLES = {
     "P2P_SECRETS": "the job's secrets as `VARIABLE=NAME`, separated by commas",
     "P2P_GIT_COMMIT P2P_GIT_BRANCH P2P_GIT_DIRTY": "the state of the checkout that the job was submitted from",
     "GIT_CEILING_DIRECTORIES": "a boundary that stops git from finding a repository above the job folders",
+    "P2P_ENTERED": "1 in a process that `p2pctl jobs exec` has started; the job does not wait for it",
     "P2P_NODE_PREFIX": "the node's Python environment; unset it to let pip or uv change that environment",
     "MASTER_ADDR MASTER_PORT RANK NODE_RANK WORLD_SIZE": "in a gang, the values that torchrun and similar tools read",
     "LOCAL_RANK LOCAL_WORLD_SIZE": "0 and 1 in a gang whose ranks have one GPU or none; to let Lightning start "

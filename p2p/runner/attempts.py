@@ -11,6 +11,7 @@ from typing import Any
 
 from p2p.runner.confinement.link import DoorLink
 from p2p.runner.containers.record import Record
+from p2p.runner.leftovers.watch import Leftovers
 from p2p.runner.linux.groups import Group
 from p2p.runner.logs import LogPair
 from p2p.runner.masker import Masker
@@ -107,6 +108,8 @@ class RunnerAttempt:
     strays: set[int] = field(default_factory=set)  # pids of live descendants that were reparented to the runner
     stray_commands: dict[int, str] = field(default_factory=dict)  # the command line of each, by pid
     cut_short: str = ""  # the command line of a stray that was killed because the main process exited
+    leftovers: Leftovers | None = None  # if its main process has succeeded, and has left other processes
+    awaiting: asyncio.Task[None] | None = None  # while those may still finish their work
     timeout: asyncio.TimerHandle | None = None  # stops it after `timeout_seconds`
     others: asyncio.TimerHandle | None = None  # sends SIGTERM to the other processes, if the main one still runs then
     deadline: asyncio.TimerHandle | None = None  # sends SIGKILL
@@ -120,6 +123,11 @@ class RunnerAttempt:
     @property
     def key(self) -> Key:
         return (self.job, self.attempt)
+
+    @property
+    def is_interruptible(self) -> bool:
+        """Whether a stop would now decide its outcome."""
+        return self.ending is None and (not self.reaped or self.awaiting is not None)
 
     @property
     def command_pid(self) -> int | None:
@@ -207,8 +215,8 @@ def failure_sentence(attempt: RunnerAttempt, last_lines: str) -> str | None:
         if not attempt.cut_short:
             return None
         return (
-            f"it exited while {attempt.cut_short!r} still ran in the background, which was killed with it; a job lasts "
-            "as long as its main process, so make that process wait"
+            f"it exited while {attempt.cut_short!r} still ran in the background, which was then killed; if that "
+            "process had work to do, make the main process wait for it"
         )
     error = f"{_status(attempt)}: {last_lines}" if last_lines else _status(attempt)
     why = why_it_failed(attempt.exit_code, last_lines)

@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 
-from p2p.runner import masking
+from p2p.runner import line_buffering, masking
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 
 STARTUP_MS = 25  # about that of the masking process. A job that finishes sooner does not wait for it
@@ -45,8 +45,7 @@ class Masker:
                 source, end = os.pipe()
                 own.callback(os.close, source)
                 callers.callback(os.close, end)
-                with suppress(OSError):
-                    os.fchmod(end, 0o622)  # a job of another Unix user may open /dev/stdout
+                line_buffering.mark_as_log(end)
                 pipes.append((source, target))
                 ends.append(end)
             control, theirs = socket.socketpair()

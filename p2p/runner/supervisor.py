@@ -8,7 +8,8 @@ script with a trap), and at the latest when a quarter remains. SIGKILL follows t
 
 The runner is a child subreaper, so a descendant whose parent dies (a *stray*) becomes its child. The runner assigns it
 to an attempt by session or environment, and stops it after the main process. This needs no polling, and no signal goes
-to a pid that could have been reused.
+to a pid that could have been reused. If the main process has succeeded, strays may first finish their work
+(`leftovers`).
 
 A job over its memory limit gets SIGKILL immediately, as with Slurm's OverMemoryKill, because memory that it allocated
 during a grace period would be taken from other jobs.
@@ -31,6 +32,7 @@ from p2p.runner.confinement import door
 from p2p.runner.confinement.link import DoorLink
 from p2p.runner.containers import record as records
 from p2p.runner.containers.owner import Containers
+from p2p.runner.leftovers.watch import Leftovers, descendants_of
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.linux.groups import Group, Groups
 from p2p.runner.linux.kernel_log import WRITE_SECONDS, KernelLog
@@ -212,7 +214,8 @@ class ProcessSupervisor:
             return attempt.link.enter(argv, attempt.env, logs[1])
         try:
             with Path(os.devnull).open("rb") as nothing:
-                pid = PreparedProcess(argv, attempt.env, nothing.fileno(), logs, "/").begin(argv[0])
+                env = {**attempt.env, **processes.ENTERED}
+                pid = PreparedProcess(argv, env, nothing.fileno(), logs, "/").begin(argv[0])
         except (OSError, ValueError) as error:
             return str(error)
         if attempt.group is not None and self.groups is not None:
@@ -247,7 +250,7 @@ class ProcessSupervisor:
         attempt.over_memory_mb = max(attempt.over_memory_mb, used_mb)
         if not attempt.memory_kill:
             return
-        if attempt.ending is None and not attempt.reaped:
+        if attempt.is_interruptible:
             attempt.ending = "memory_limit"
             attempt.ending_error = f"{memory_sentence(attempt)} (it had {used_mb:.0f} MB)"
         if attempt.deadline is not None:
@@ -258,7 +261,7 @@ class ProcessSupervisor:
         """Stops an attempt. A second call can shorten the grace period, but does not change the reason."""
         if attempt.state == EXITED:
             return
-        if attempt.ending is None and not attempt.reaped:
+        if attempt.is_interruptible:
             attempt.ending, attempt.ending_error = reason, error
         if attempt.state == STARTING:
             attempt.grace_seconds = min(attempt.grace_seconds, grace_seconds)  # it may be starting now
@@ -293,17 +296,21 @@ class ProcessSupervisor:
         if self._sessions.get(attempt.pid or 0) is not attempt or (attempt.reaped and not attempt.strays):
             self.stop(attempt, reason=reason, grace_seconds=0, error=error)
             return
-        if attempt.ending is None and not attempt.reaped:
+        if attempt.is_interruptible:
             attempt.ending, attempt.ending_error = reason, error
         if attempt.deadline is not None:
             attempt.deadline.cancel()
         self._kill(attempt)
 
     def _timed_out(self, attempt: RunnerAttempt, timeout_seconds: float) -> None:
+        if attempt.awaiting is not None and attempt.leftovers is not None:  # an idle leftover must not fail the job
+            attempt.leftovers.limit_seconds = 0.0
+            return
         error = f"timeout after {timeout_seconds:g} s"
         self.stop(attempt, reason="timeout", grace_seconds=attempt.grace_seconds, error=error)
 
     def _end_within(self, attempt: RunnerAttempt, seconds: float) -> None:
+        _stop_awaiting(attempt)
         when = self._loop.time() + seconds
         if not attempt.killing and (attempt.deadline is None or when < attempt.deadline.when()):
             if attempt.deadline is not None:
@@ -341,6 +348,7 @@ class ProcessSupervisor:
         self._signal(attempt)
 
     def _kill(self, attempt: RunnerAttempt) -> None:
+        _stop_awaiting(attempt)
         attempt.killing = True
         attempt.deadline = self._loop.call_later(_patience(attempt), self._give_up, attempt)
         # Once its parent is dead, a process with its own session and no environment belongs to no known job.
@@ -510,13 +518,35 @@ class ProcessSupervisor:
                 self.finish(attempt)
         elif attempt.killing or attempt.deadline is not None:
             self._signal(attempt)
-        elif attempt.reaped:
-            self._end_within(attempt, min(attempt.grace_seconds, LEFTOVER_GRACE_SECONDS))
+        elif attempt.reaped and (attempt.exit_code != 0 or attempt.ending is not None):
+            self._end_leftovers(attempt)
+        elif attempt.reaped and attempt.leftovers is None:
+            ran_seconds = time.clock_gettime(time.CLOCK_BOOTTIME) - attempt.spawned_at
+            attempt.leftovers = Leftovers(attempt.directory, ran_seconds, Mask(attempt.secrets))
+            attempt.awaiting = self._loop.create_task(self._await_leftovers(attempt, attempt.leftovers))
+
+    async def _await_leftovers(self, attempt: RunnerAttempt, leftovers: Leftovers) -> None:
+        def look(strays: list[int]) -> float | None:
+            return leftovers.look(descendants_of(strays))
+
+        try:
+            async with asyncio.timeout(leftovers.limit_seconds + UNKILLABLE_SECONDS):  # a file server may hang
+                while (seconds := await asyncio.to_thread(look, [*attempt.strays])) is not None:
+                    await asyncio.sleep(seconds)
+                    self._adopt()
+        except Exception as error:
+            self._log(f"{attempt.key}: cannot watch its background processes: {error!r}")
+        attempt.cut_short = leftovers.command
+        self._end_leftovers(attempt)
+
+    def _end_leftovers(self, attempt: RunnerAttempt) -> None:
+        self._end_within(attempt, min(attempt.grace_seconds, LEFTOVER_GRACE_SECONDS))
 
     def finish(self, attempt: RunnerAttempt) -> None:
         """Finishes an attempt that has no process left. It may be one of an earlier runner."""
         if attempt.state == EXITED:
             return
+        _stop_awaiting(attempt)
         for timer in (attempt.timeout, attempt.deadline, attempt.others):
             if timer is not None:
                 timer.cancel()
@@ -565,6 +595,13 @@ class ProcessSupervisor:
         if unknown and self._kernel_log is not None and attempt.pid is not None and attempt.spawned_at:
             since_us = int(attempt.spawned_at * 1e6) - CLOCKS_APART_US
             attempt.killed_by = self._kernel_log.who_killed(attempt.command_pid or 0, since_us=since_us)
+
+
+def _stop_awaiting(attempt: RunnerAttempt) -> None:
+    """The attempt has run until now."""
+    if attempt.awaiting is not None:
+        attempt.awaiting.cancel()
+        attempt.awaiting, attempt.ended_ms = None, _now_ms()
 
 
 def _patience(attempt: RunnerAttempt) -> float:

@@ -31,7 +31,7 @@ LEFTOVER_SECONDS = 5.0  # as in the runner
 MEMORY_MARGIN_MB = 64
 CA_FILE = "/.p2p/ca.pem"
 # The node's variables that describe the machine's network. All others describe software that the image replaces.
-_OF_MACHINE = re.compile(r"(NCCL|GLOO|UCX|FI)_|(TZ|PYTHONUNBUFFERED|\w+_NUM_THREADS|(?i:(https?|no|all)_proxy))$")
+_OF_MACHINE = re.compile(r"(NCCL|GLOO|UCX|FI)_|(TZ|\w+_NUM_THREADS|(?i:(https?|no|all)_proxy))$")
 
 
 class Runtime(NamedTuple):
@@ -105,6 +105,7 @@ class Image(NamedTuple):
             "stdin": "" if job.spec.stdin is None else f"{folder}/{STDIN_FILE}",
             "signal_group": job.spec.signal == "group",
             "leftover_seconds": min(job.spec.grace_seconds, LEFTOVER_SECONDS),
+            "is_job": True,
             "stop_signal": applied.stop_signal,
             "has_entrypoint": bool(applied.entrypoint),
             "searched": applied.searched(

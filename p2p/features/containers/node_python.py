@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.runner import line_buffering
 from p2p.worker.machine import job_environment
 from p2p.worker.machine.job_environment import CALLS, ENGINE, INTERACTIVE, MASK, OWN_PYTHON, ROOT
 
@@ -58,11 +59,12 @@ def write_commands(python: NodePython, folder: Path) -> None:
     """Writes the scripts that are mounted at `COMMANDS`. Raises OSError. Blocks."""
     interpreter, cloudpickle = shlex.join(python.interpreter), importlib.util.find_spec("cloudpickle")
     pickler = HOST + os.path.realpath(cloudpickle.origin) if cloudpickle and cloudpickle.origin else ""
+    path = f"{HOST}{os.path.realpath(line_buffering.FOLDER)}:{python.path}"
     scripts = {
         "p2pctl": f'exec {shlex.join(python.command("p2p.p2pctl"))} "$@"',
         ENGINE: f'exec {shlex.join(python.command("p2p.features.engines.main"))} "$@"',
         INTERACTIVE: f'exec {shlex.join(python.command("p2p.features.interactive.in_job.main"))} "$@"',
-        OWN_PYTHON: f'unset PYTHONHOME; PYTHONPATH={shlex.quote(python.path)} exec {interpreter} "$@"',
+        OWN_PYTHON: f'unset PYTHONHOME; PYTHONPATH={shlex.quote(path)} exec {interpreter} "$@"',
         MASK: f"exec {interpreter} -I -S {shlex.quote(f'{HOST}{ROOT}/p2p/runner/masking.py')}",
         # A client names its own Python by default, which an image rarely has at the same path.
         CALLS: 'case $1 in /*) [ -x "$1" ] || { shift; set -- python3 "$@"; } ;; esac\n'

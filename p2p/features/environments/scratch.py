@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from p2p.features.containers.launch import side_command
+from p2p.runner import line_buffering
 from p2p.worker import side_process, uv_guard
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
@@ -53,6 +54,8 @@ class Scratch:
         """Only a recipe's script has a `wrapper`. Returns and raises as `side_process.run` does."""
         job, work = self.job, str(self.job.work)
         env, cwd = {**env, "PWD": work}, job.work if job.user is None else self._folder
+        if wrapper and job.launch.container is None:
+            env |= line_buffering.variables(env)
         if job.launch.container is not None:
             command, env = side_command(job, command, env, work, limit_mb=memory_mb, is_setup=bool(wrapper))
             # The wrapper would run as root in the job user's folder. The engine enforces the memory limit.

@@ -14,6 +14,7 @@ from typing import BinaryIO
 from p2p.runner.address import CONNECTED
 from p2p.runner.confinement import door, kernel, launcher
 from p2p.runner.confinement.policy import ConfinementPolicy
+from p2p.runner.linux.processes import ENTERED
 
 _CLOSE_ON_EXEC = 1
 
@@ -45,7 +46,7 @@ class DoorLink:
         try:
             with (
                 socket.socket(socket.AF_UNIX) as stdin,
-                _file_with([[*argv[:-1], CONNECTED], dict(env), log]) as order,
+                _file_with([[*argv[:-1], CONNECTED], {**env, **ENTERED}, log]) as order,
             ):
                 stdin.setblocking(False)
                 stdin.connect(f"\0{argv[-1]}")

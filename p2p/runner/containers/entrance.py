@@ -15,7 +15,7 @@ from pathlib import Path
 
 from p2p.runner.containers.channel import entrance_address
 from p2p.runner.json_lines import JsonLinesChannel
-from p2p.runner.linux.processes import host_folder
+from p2p.runner.linux.processes import ENTERED, host_folder
 
 INIT = "p2p.runner.containers.init"
 REQUEST_SECONDS = 5.0
@@ -61,7 +61,7 @@ class ContainerEntrance:
         try:
             child = subprocess.Popen(
                 command,
-                env=self._activated(self._env),
+                env=self._activated(self._env) | ENTERED,
                 cwd="/",
                 stdin=stdin,
                 stdout=subprocess.DEVNULL,

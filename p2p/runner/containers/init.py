@@ -22,12 +22,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from p2p.runner import line_buffering
 from p2p.runner.confinement import restriction
 from p2p.runner.containers import entry_points, hub_home, unkept
 from p2p.runner.containers.channel import TERM_MAIN, address, pause_address
 from p2p.runner.containers.entrance import ContainerEntrance
 from p2p.runner.json_lines import JsonLinesChannel
+from p2p.runner.leftovers.watch import Leftovers, descendants_of
 from p2p.runner.linux import process_tree, processes
+from p2p.runner.masking import mask_of_job
 from p2p.runner.pauses.server import PauseServer
 from p2p.system.exit_codes import NOT_RUNNABLE, of_failed_start
 
@@ -77,7 +80,9 @@ def _run(keeper: JsonLinesChannel, order: dict[str, Any], env: dict[str, str], s
     has_entrypoint = order["has_entrypoint"]
     activated = partial(entry_points.environment_behind, child.pid) if has_entrypoint else dict
     entrance = ContainerEntrance(env, stderr, activated, is_confined=bool(order.get("confinement")))
-    job = ContainerProcesses(child.pid, order["leftover_seconds"], order["stop_signal"])
+    job = ContainerProcesses(
+        child.pid, order["leftover_seconds"], order["stop_signal"], env if order.get("is_job") else None
+    )
     with _listening(pause_address(processes.host_folder(env))) as for_pauses:
         keeper.send({"pid": child.pid})
         outcome = job.watch(keeper, wakeups, entrance, for_pauses)
@@ -86,15 +91,19 @@ def _run(keeper: JsonLinesChannel, order: dict[str, Any], env: dict[str, str], s
 
 
 class ContainerProcesses:
-    """The processes of the container."""
+    """The processes of the container. `job_env` is None for a side command, whose leftovers are not awaited."""
 
-    def __init__(self, main: int, leftover_seconds: float, stop_signal: int) -> None:
+    def __init__(self, main: int, leftover_seconds: float, stop_signal: int, job_env: dict[str, str] | None) -> None:
         self._main, self._leftover_seconds, self._stop_signal = main, leftover_seconds, stop_signal
         self._outcome: dict[str, Any] = {}  # set when the main process has exited
         self._kill_at: float | None = None
         self._stopping = False
         self._signalled: dict[int, str] = {}  # command lines, by pid
         self._pauses = PauseServer()
+        self._began = time.monotonic()
+        self._job_env = job_env
+        self._leftovers: Leftovers | None = None  # while they may finish their work
+        self._look_at = 0.0
 
     def watch(
         self, keeper: JsonLinesChannel, wakeups: int, entrance: ContainerEntrance, for_pauses: socket.socket | None
@@ -102,8 +111,8 @@ class ContainerProcesses:
         """Returns the outcome once no process is left."""
         sources = [wakeups, keeper.socket.fileno(), *([for_pauses.fileno()] if for_pauses else [])]
         while self._reap():
-            left = None if self._kill_at is None else self._kill_at - time.monotonic()
-            if left is not None and left <= 0:
+            left = self._await_leftovers()
+            if self._kill_at is not None and (left := self._kill_at - time.monotonic()) <= 0:
                 signal_descendants(os.getpid(), signal.SIGKILL)
                 left = KILL_SECONDS
             ready = [] if keeper.has_message else select.select(sources + entrance.descriptors, [], [], left)[0]
@@ -141,10 +150,32 @@ class ContainerProcesses:
             elif had_exited and os.WIFSIGNALED(status) and pid in self._signalled:
                 self._outcome.setdefault("cut_short", self._signalled[pid])
         if self._outcome and not had_exited:
-            self._terminate("")
-            if not self._stopping and self._kill_at is None:  # otherwise the runner ends the grace period
-                self._kill_at = time.monotonic() + self._leftover_seconds
+            if (env := self._job_env) is None or self._outcome["code"]:
+                self._end_leftovers()
+            else:
+                self._leftovers = Leftovers(env["P2P_JOB_DIR"], time.monotonic() - self._began, mask_of_job(env))
         return True
+
+    def _await_leftovers(self) -> float | None:
+        """Returns the seconds until the next look at them."""
+        if self._leftovers is None:
+            return None
+        if not self._stopping and self._kill_at is None:
+            if (left := self._look_at - time.monotonic()) > 0:
+                return left
+            if (seconds := self._leftovers.look(descendants_of([os.getpid()]))) is not None:
+                self._look_at = time.monotonic() + seconds
+                return seconds
+        if self._leftovers.command:
+            self._outcome["cut_short"] = self._leftovers.command
+        self._end_leftovers()
+        return None
+
+    def _end_leftovers(self) -> None:
+        self._leftovers = None
+        self._terminate("")
+        if not self._stopping and self._kill_at is None:  # otherwise the runner ends the grace period
+            self._kill_at = time.monotonic() + self._leftover_seconds
 
     def _interrupt(self, number: int) -> None:
         self._stopping = True
@@ -188,7 +219,7 @@ def _environment(order: dict[str, Any], home: str) -> dict[str, str]:
     of_image: dict[str, str] = {name: value for name, value in values.items() if value is not None}
     env: dict[str, str] = of_image | {"HOME": home} | order["env"]
     env["PATH"] = env["PATH"].replace(IMAGE_PATH, of_image.get("PATH", DEFAULT_PATH))
-    return env
+    return env | line_buffering.variables(env)
 
 
 @contextmanager

@@ -51,6 +51,7 @@ class ContainerPlan(NamedTuple):
     has_memory_limit: bool = False
     signal_group: bool = False
     leftover_seconds: float = 0.0  # between SIGTERM and SIGKILL, for processes that outlive the command
+    is_job: bool = False  # and not a side command, so its background work may finish
     prints_failure: bool = False  # instead of leaving it to the runner
     mounts: Sequence[Sequence[str]] = ()  # sources and targets, if some of the sources are inside `folder`
     folder: str = ""

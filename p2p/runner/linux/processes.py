@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.system.job_user import acting_as_owner
 from p2p.system.syscalls import ProcessHandle
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
@@ -26,6 +27,7 @@ PAGE_MB = os.sysconf("SC_PAGE_SIZE") / 1024 / 1024
 COMMAND_BYTES = 80  # of a command line, for display
 EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # together far longer than an exec takes
 HOST_FOLDER = "P2P_HOST_JOB_DIR"  # an attempt's folder, if the job sees it at another path than the host does
+ENTERED = {"P2P_ENTERED": "1"}  # for a process that the node starts in a running attempt, and its descendants
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36  # <linux/prctl.h>
 _PF_EXITING = 4  # <linux/sched.h>
@@ -222,6 +224,13 @@ def mark_of(pid: int, *, looks: int = 1) -> JobMark | None:
         return JobMark(os.fsdecode(values[b"P2P_JOB_ID"]), attempt, os.fsdecode(folder))
     except (KeyError, ValueError):
         return None
+
+
+def has_entered(pid: int) -> bool:
+    """Whether a process has the variable `ENTERED`. A launcher may have put a prefix before its name."""
+    with suppress(OSError), acting_as_owner(pid):
+        return b"P2P_ENTERED=" in _environment(pid, 1)
+    return False
 
 
 def host_folder(env: Mapping[str, str]) -> str:

@@ -19,6 +19,7 @@ from coordination.jobs.values import slurm as slurm_spec
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.reads import trace
 from p2p.access.job_credentials import CredentialClaim
+from p2p.runner import line_buffering
 from p2p.runner.client import StartSpec
 from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.environment import Environment
@@ -80,7 +81,10 @@ class StartSpecs:
         if not argv and launch.container is not None:
             argv = launch.container.default_command
         env: Mapping[str, str]
-        env = given = self.environment_of(job, cwd or folder)
+        given = self.environment_of(job, cwd or folder)
+        if launch.container is None:  # otherwise its init does this, because the image may have a PYTHONPATH
+            given = Environment(given.shared, {**given.own, **line_buffering.variables(given)})
+        env = given
         if job.preparation.resume_arguments:
             argv = resume_arguments.appended(argv, job.preparation.resume_arguments, given)
         argv = [_with_absolute_paths(spec, word, cwd or folder) for word in argv]

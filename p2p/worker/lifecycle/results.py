@@ -98,9 +98,10 @@ def result_of(
     unreadable += metrics.warnings
     warnings = run_checks(FinishedAttempt(job, report, allocations, ok, has_failed, cause, code, unreadable))
     has_only_copy = bool(outcome.storage_failure) or any(map(_leaves_only_copy, warnings))
-    if ok and ran_to_end(report) and (gaps := verdict.gaps(job, warnings)):
-        ok, cause, ending = False, INCOMPLETE, incomplete(job_warnings.messages(gaps))
-        warnings = [warning for warning in warnings if warning not in gaps]
+    if ok and ran_to_end(report):
+        problems, warnings = verdict.judge(job, report, warnings)
+        if problems:
+            ok, cause, ending = False, INCOMPLETE, incomplete(problems)
     error, details = None, None
     if warnings or not ok:
         disk = f"; the disk of {allocations.node} was full" if job.met_full_disk and cause not in NO_FAILURE else ""

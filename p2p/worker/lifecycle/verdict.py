@@ -12,12 +12,17 @@ from collections.abc import Sequence
 
 from coordination.job_warnings import OUTPUT_ABSENT, OUTPUTS_DROPPED, RESULT_DROPPED, SOME_OUTPUTS_DROPPED, JobWarning
 from coordination.jobs.values import kept_paths
+from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.lifecycle.killed_work import killed_work
 
 
-def gaps(job: LocalJob, warnings: Sequence[JobWarning]) -> list[JobWarning]:
-    """Those of the warnings that make the result incomplete."""
-    return [warning for warning in warnings if _is_gap(job, warning)]
+def judge(job: LocalJob, report: AttemptReport, warnings: Sequence[JobWarning]) -> tuple[list[str], list[JobWarning]]:
+    """Returns why the result is incomplete, and the remaining warnings. Blocks."""
+    problems = [warning["message"] for warning in warnings if _is_gap(job, warning)]
+    if killed := killed_work(job, report):
+        problems.insert(0, killed)
+    return problems, [warning for warning in warnings if not _is_gap(job, warning)]
 
 
 def _is_gap(job: LocalJob, warning: JobWarning) -> bool:

@@ -30,10 +30,11 @@ log = logging.getLogger(__name__)
 
 ROOT = Path(__file__).resolve().parents[3]
 # A job must not see the cluster secret or the node's settings. uv's project variables would make all jobs build the
-# same environment, perhaps the node's.
+# same environment, perhaps the node's. Services often have PYTHONUNBUFFERED, which would cut a job's pipes.
 _HIDDEN = re.compile(
     r"^(RINGRIFT_CLUSTER_AUTH_TOKEN|P2P_|"
-    r"(UV|UV_PROJECT|UV_PROJECT_ENVIRONMENT|UV_WORKING_DIR|UV_WORKING_DIRECTORY|UV_RUN_RECURSION_DEPTH)$)"
+    r"(UV|UV_PROJECT|UV_PROJECT_ENVIRONMENT|UV_WORKING_DIR|UV_WORKING_DIRECTORY|UV_RUN_RECURSION_DEPTH)$|"
+    r"PYTHONUNBUFFERED$)"
 )
 _ENVIRONMENT_VARIABLES = ("VIRTUAL_ENV", "VIRTUAL_ENV_PROMPT")
 OWN_PYTHON = "p2p-python"
@@ -66,8 +67,7 @@ fi
 
 
 def environment(node: Mapping[str, str], commands: Path | None = None) -> dict[str, str]:
-    """Derives a job's environment from the `node`'s. Python's output is unbuffered, so that it counts as activity
-    immediately. `commands` is the folder of `COMMANDS`."""
+    """Derives a job's environment from the `node`'s. `commands` is the folder of `COMMANDS`."""
     env = {name: value for name, value in node.items() if not _HIDDEN.match(name)}
     folders = env.get("PATH", os.defpath).split(os.pathsep)
     own = _own_environment(node)
@@ -82,7 +82,6 @@ def environment(node: Mapping[str, str], commands: Path | None = None) -> dict[s
         env.setdefault("UV_LOCK_TIMEOUT", UV_LOCK_SECONDS)
     env["PATH"] = os.pathsep.join(folders)
     env.pop("OLDPWD", None)
-    env.setdefault("PYTHONUNBUFFERED", "1")
     return env
 
 

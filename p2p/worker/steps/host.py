@@ -11,6 +11,7 @@ from typing import Any
 
 import psutil
 
+from p2p.runner import line_buffering
 from p2p.system.tasks import cancel_all
 from p2p.worker.steps import pipes, processes
 from p2p.worker.steps.wire import Message
@@ -94,6 +95,7 @@ class _Group:
         try:
             for stream in range(2 if start["merge"] else 3):
                 read_end, write_end = os.pipe()
+                line_buffering.mark_as_log(write_end)
                 ours.append(read_end if stream else write_end)
                 theirs.append(write_end if stream else read_end)
             pid = processes.start(task["argv"], env, cwd, (theirs[0], theirs[1], theirs[-1]))

@@ -161,6 +161,12 @@ def test_failures_read_as_without_an_image(site: Site) -> None:
     assert not processes_of(left["id"])
 
 
+def test_background_work_finishes_and_its_prints_are_logged(site: Site) -> None:
+    work = "while kill -0 $$ 2> /dev/null; do :; done; p2p-python -c 'import os; print(True); os._exit(0)'"
+    record = site.finish(f"test -f $PYTHONPATH/sitecustomize.py || exit 1; ({work}) &")
+    assert (record["state"], record["error"], record["out"]) == ("completed", None, "True\n")
+
+
 def test_main_process_is_signalled_first_and_all_are_killed_after_the_grace_period(site: Site) -> None:
     child = "trap 'echo child' TERM; echo ready; while :; do sleep 1000 & wait; done"
     job = site.start(f"trap 'echo main' TERM; setsid sh -c \"{child}\" & while :; do wait; done", grace_seconds=4)

@@ -26,6 +26,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     node = NodeProcess(tmp_path_factory.mktemp("surroundings"), ["--no-populate"])
     own = Path(sys.prefix)
     node.environment = {"VIRTUAL_ENV": str(own), "PATH": f"{own}/bin:{os.environ['PATH']}", "PYTHONPATH": ""}
+    node.environment["PYTHONUNBUFFERED"] = "1"
     with node:
         yield node
 
@@ -57,6 +58,14 @@ def test_job_imports_the_same_modules_as_in_the_shell(node: NodeProcess, project
     id = node.submit(command=command, cwd=str(project))
     node.wait_for(id, "completed")
     assert output(node, id) == told.stdout
+
+
+@pytest.mark.parametrize("env", [{}, {"PYTHONPATH": "lib"}])
+def test_print_reaches_the_log_at_once_but_a_pipe_is_buffered(node: NodeProcess, project: Path, env: dict) -> None:
+    python = "venv/bin/python -c 'import os, sys; print(sys.argv[1]); os._exit(0)'"
+    id = node.submit(command=["sh", "-c", f"{python} logged; {python} piped | cat"], cwd=str(project), env=env)
+    node.wait_for(id, "completed")
+    assert output(node, id) == "logged\n"
 
 
 def test_bare_python_is_not_the_interpreter_of_the_node(node: NodeProcess) -> None:

@@ -29,9 +29,12 @@ from p2p.features.slurm.in_job.allocation import NodeShare, StepAllocator
 from p2p.features.slurm.in_job.controller import Controller
 from p2p.features.slurm.in_job.log_files import LogFile, write_all
 from p2p.features.slurm.in_job.member import describe, follow, prepare, this_member
+from p2p.runner import line_buffering
+from p2p.runner.leftovers.watch import Leftovers, descendants_of
 from p2p.runner.linux.processes import die_of
+from p2p.runner.masking import mask_of_job
 from p2p.system.exit_codes import TERMINATED
-from p2p.system.tasks import wait_for_event
+from p2p.system.tasks import in_thread, wait_for_event
 from p2p.worker.steps import pipes, processes, wire
 from p2p.worker.steps.host import Send, TaskHost
 from p2p.worker.steps.wire import Message
@@ -81,6 +84,8 @@ class FirstNode:
             target: control.Target = "script" if self._batch.signal_script else "steps"
             asyncio.get_running_loop().call_later(max(delay, 1), self._signal, self._batch.signal, target)
         code = await script.run(arguments)  # no await since the check above, so a SIGTERM cannot miss the script
+        if code == 0:
+            await self._await_leftovers(env)
         if self._stopping.is_set():
             await processes.until_gone(processes.descendants)
             await host.until_idle()
@@ -90,6 +95,14 @@ class FirstNode:
         await script.finish()
         announcing.cancel()
         return code
+
+    async def _await_leftovers(self, env: Mapping[str, str]) -> None:
+        """The runner would wait too, but background work needs this process for its output and its steps."""
+        leftovers = Leftovers(env["P2P_JOB_DIR"], time.monotonic() - self._began, mask_of_job(env))
+        while not self._stopping.is_set() and (left := [stat for stat in descendants_of([os.getpid()]) if stat.alive]):
+            if (seconds := await in_thread(leftovers.look, left)) is None:
+                return
+            await wait_for_event(self._stopping, seconds)
 
     async def _gather(self, script: ScriptRunner) -> None:
         """Waits until all nodes have joined, or the job is stopped."""
@@ -258,6 +271,7 @@ class ScriptRunner:
         try:
             for stream in self._files:
                 read_end, streams[stream] = os.pipe()
+                line_buffering.mark_as_log(streams[stream])
                 opened.append(streams[stream])
                 self._copying.append(asyncio.create_task(self._copy(stream, read_end)))
             stderr = streams[1 if self._merged else 2]

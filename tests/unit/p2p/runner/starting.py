@@ -82,8 +82,10 @@ def _begin_late() -> None:
 
 
 def main() -> None:
+    from p2p.runner.leftovers import watch
     from p2p.runner.serve import run
 
+    watch.QUIET_SECONDS = 0.0  # `test_leftovers` tests the wait
     if LATE_VARIABLE in os.environ:
         _begin_late()
     door = socket.socket(fileno=int(sys.argv[1]))

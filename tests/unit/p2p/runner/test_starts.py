@@ -20,6 +20,7 @@ from p2p.runner.starts import StartOutcome, Starts
 from p2p.runner.stream import CapturedStream
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
+from tests.unit.p2p.runner.test_leftovers import IMPATIENT
 
 # Blocks the thread that spawned the first process until a line is written to a named pipe.
 FIRST_IS_LATE = """
@@ -96,7 +97,7 @@ async def test_job_stopped_before_its_start_is_recorded_gets_the_chosen_signal(n
 @pytest.mark.parametrize("way", ["env -i", "setsid"], ids=["known by its session", "known by its environment"])
 async def test_leftovers_are_killed_if_the_job_exits_before_its_start_is_recorded(node, new_signal, way):
     pids, gate, never = new_signal("pids"), new_signal("gate"), new_signal("never")
-    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path))):
+    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path)) + IMPATIENT):
         await node.connect()
         await node.start("job", f"{way} /bin/sh -c 'echo $0 $$ > {pids.path}; read line < {never.path}' $$ &")
         main, stray = map(int, (await pids.line()).split())

@@ -104,6 +104,11 @@ def test_large_streams_arrive_whole_while_another_step_is_blocked(job: Job) -> N
     assert (lines[0], lines[-1]) == ("same", "freed")
 
 
+def test_background_work_can_print_and_run_steps_after_the_script_has_exited(job: Job) -> None:
+    work = "until grep -q zombie /proc/$$/status; do :; done; srun -n1 echo step; echo done"
+    assert job.run(f"({work}) &") == "step\ndone\n"
+
+
 def test_step_leaves_no_process_behind_even_in_another_session(job: Job) -> None:
     job.run("""srun sh -c 'mkfifo up; (setsid sh -c "echo \\$\\$ >up; exec sleep 1000" &); cat up >pid'""")
     pid = int((job.folder() / "work/pid").read_text())

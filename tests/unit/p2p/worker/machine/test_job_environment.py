@@ -56,7 +56,7 @@ def test_a_job_has_the_environment_of_its_users_shell(
 ) -> None:
     monkeypatch.setattr(sys, "prefix", prefix)
     monkeypatch.setattr(sys, "base_prefix", "/usr")
-    assert job_environment.environment(before) == {**after, "PYTHONUNBUFFERED": "1"}
+    assert job_environment.environment(before) == after
 
 
 def run(command: str, env: dict[str, str], cwd: Path) -> str:
