@@ -210,6 +210,27 @@ FAULTS: dict[str, Fault] = {
         "if True:",
         "tests/unit/p2p/runner/pauses/test_invisible.py::test_launcher_sees_no_pause",
     ),
+    "a pause cuts a write to a pipe": Fault(
+        "e45764a9",
+        "p2p/runner/pauses/writes.py",
+        "if write._rest() and not _is_file(",
+        "if False and not _is_file(",
+        "tests/unit/p2p/runner/pauses/test_writes.py::test_unbuffered_pipeline_loses_nothing",
+    ),
+    "holes are sought where data can pass for one": Fault(
+        "0fe09f22",
+        "p2p/transfer/holes.py",
+        "if start < end and not _can_seek(handle):",
+        "if False:",
+        "tests/unit/p2p/transfer/test_holes.py::test_holes_are_sought_only_where_the_answer_is_reliable_and_cheap",
+    ),
+    "a job completes although its background training was killed": Fault(
+        "8b4894f9",
+        "p2p/runner/leftovers/watch.py",
+        "if is_busy or task in blamed:",
+        "if False:",
+        "tests/unit/p2p/worker/lifecycle/test_killed_work.py::test_process_that_creates_or_rewrites_a_kept_file_fails_the_job",
+    ),
     "a pause swallows a signal": Fault(
         "c00cace2",
         "p2p/runner/pauses/tracer.py",
