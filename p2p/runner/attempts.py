@@ -86,6 +86,7 @@ class RunnerAttempt:
 
     # The fields below are not stored.
     durable: bool = False  # the result is on disk, so it may be reported
+    timeout_seconds: float | None = None
     memory_limit_mb: int = 0
     memory_kill: bool = True
     stderr_start: int = 0  # before this offset, its stderr has the output of a build
@@ -154,6 +155,7 @@ class RunnerAttempt:
             log_cap_bytes=spec.log_cap_bytes,
             command=" ".join(spec.argv[:20])[:_COMMAND_CHARACTERS],
             boot_id=boot_id,
+            timeout_seconds=spec.timeout_seconds,
             memory_limit_mb=spec.memory_limit_mb,
             memory_kill=spec.memory_kill,
             signal_group=spec.signal_group,

@@ -149,7 +149,7 @@ class ProcessSupervisor:
                 spec = self._on_started(attempt, outcome.pid, outcome.started_ms)
                 if outcome.death is None:
                     attempt.env = spec.env
-                    self._watch(attempt, spec.timeout_seconds)
+                    self._watch(attempt)
                     if attempt.ending is not None:  # it was stopped while it was being started
                         if attempt.deferred_signal:
                             self._send_instead_of_sigterm(attempt, attempt.deferred_signal)
@@ -179,10 +179,10 @@ class ProcessSupervisor:
         self._main_processes[pid] = self._sessions[pid] = attempt
         return spec
 
-    def _watch(self, attempt: RunnerAttempt, timeout_seconds: float | None) -> None:
+    def _watch(self, attempt: RunnerAttempt) -> None:
         """Starts enforcing the limits of an attempt, and reports its start. Most short attempts finish before this."""
         attempt.logs = LogPair(attempt.directory, attempt.log_cap_bytes)
-        if timeout_seconds is not None:
+        if (timeout_seconds := attempt.timeout_seconds) is not None:
             attempt.timeout = self._loop.call_later(timeout_seconds, self._timed_out, attempt, timeout_seconds)
         self.busy.set()
         if attempt.memory_limit_mb:
@@ -449,7 +449,7 @@ class ProcessSupervisor:
         for attempt in dict.fromkeys(touched):
             self._after_death(attempt)
             if attempt.state == RUNNING and attempt.logs is None:  # its strays are still running
-                self._watch(attempt, None)
+                self._watch(attempt)
 
     def _on_main_death(self, pid: int, status: int, usage: resource.struct_rusage) -> RunnerAttempt:
         attempt = self._main_processes.pop(pid)

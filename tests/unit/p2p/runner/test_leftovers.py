@@ -13,7 +13,10 @@ from tests.unit.p2p.runner.altered import altered
 
 pytestmark = pytest.mark.system
 
-PATIENT = 'sys.modules["p2p.runner.leftovers.watch"].QUIET_SECONDS = 1e6'
+PATIENT = """
+from p2p.runner.leftovers import watch
+watch.QUIET_SECONDS = watch.LEAST_LIMIT_SECONDS = watch.MOST_LIMIT_SECONDS = 1e6
+"""
 IMPATIENT = 'sys.modules["p2p.runner.leftovers.watch"].QUIET_SECONDS = 0'
 
 
@@ -55,7 +58,7 @@ async def test_idle_leftover_is_stopped(node, new_signal):
     ids=["sleep", "the job has failed", "started with exec"],
 )
 async def test_some_leftovers_are_not_awaited(node, script):
-    with altered(node.directory, f"{PATIENT}\nsys.modules['p2p.runner.leftovers.watch'].LEAST_LIMIT_SECONDS = 1e6"):
+    with altered(node.directory, PATIENT):
         await node.connect()
         assert (await node.run("job", script)).reason == "exit"
 

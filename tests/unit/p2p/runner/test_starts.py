@@ -20,7 +20,7 @@ from p2p.runner.starts import StartOutcome, Starts
 from p2p.runner.stream import CapturedStream
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
-from tests.unit.p2p.runner.test_leftovers import IMPATIENT
+from tests.unit.p2p.runner.test_leftovers import IMPATIENT, PATIENT
 
 # Blocks the thread that spawned the first process until a line is written to a named pipe.
 FIRST_IS_LATE = """
@@ -107,6 +107,18 @@ async def test_leftovers_are_killed_if_the_job_exits_before_its_start_is_recorde
         report = await node.exited("job")
     assert not Path(f"/proc/{stray}").exists()
     assert report.exit_code == 0 and "still ran in the background" in report.error
+
+
+async def test_timeout_ends_the_wait_for_leftovers_of_a_job_that_exits_before_its_start_is_recorded(node, new_signal):
+    pids, gate, never = new_signal("pids"), new_signal("gate"), new_signal("never")
+    with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path)) + PATIENT):
+        await node.connect()
+        await node.start("job", f"read line < {never.path} & echo $$ > {pids.path}", timeout_seconds=0.05)
+        await node.gone(int(await pids.line()))
+        await node.run("other", "/bin/true")
+        gate.path.write_text("go on\n")
+        report = await node.exited("job")
+    assert (report.reason, report.exit_code) == ("exit", 0)
 
 
 async def test_log_is_capped_if_the_job_exits_before_its_start_is_recorded(node, new_signal):
