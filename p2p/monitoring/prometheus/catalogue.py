@@ -24,7 +24,7 @@ REASONS = (
     "runner_stopped", "machine_restarted", "lease_lapsed", "lease_lost", "never_started", "no_sign_of_life",
     "preempted", "drained", "cancelled", "stale", "files_missing", "setup_failed", "outputs_not_stored",
     "secret_missing", "image_missing", "idle", "gpu_failed", "hung", "gpu_uuids", "hub_cache_miss", "input_not_found",
-    "disk_quota", "needs_log_files", "after_pause", OTHER,
+    "disk_quota", "needs_log_files", "after_pause", "incomplete_result", OTHER,
 )  # fmt: skip
 # Reasons that occur in every cluster are initialized to 0, because `rate` and `increase` miss the start of a series.
 FORESEEN_REASONS = ("exit", "timeout", "lease_lapsed")

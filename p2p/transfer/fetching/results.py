@@ -149,9 +149,10 @@ def left_by(record: AnyRecord, into: Path, choice: AttemptChoice) -> AttemptDown
         taken = []
     is_running = attempt == record["attempt"] and record["state"] in ("claimed", "running")
     # An attempt that ended without a final snapshot died during a save, so what it published may be half written.
-    # An interactive job has its result however it ends.
+    # That does not apply if it failed after exit code 0. An interactive job has its result however it ends.
     is_session = bool(record.get("interactive") and parts) and outcome.is_over(record)
-    skips_end = bool(taken and parts) and not (snapshot["final"] or is_apart or is_running or is_session)
+    is_whole = snapshot["final"] or (attempt == record["attempt"] and record.get("exit_code") == 0)
+    skips_end = bool(taken and parts) and not (is_whole or is_apart or is_running or is_session)
     if skips_end:
         parts = {rank: part for rank, part in parts.items() if all(rank != taken_part.rank for taken_part in taken)}
     taken = [part for part in taken if part.rank not in parts]

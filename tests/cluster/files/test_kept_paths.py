@@ -122,7 +122,10 @@ def test_other_link_fails_only_a_publication(jobs, target):
 
 
 def test_absent_output_fails_the_job_without_a_retry_and_keeps_the_others(jobs):
-    record = jobs.finished("echo 1 > one", "--output", "one", "--output", "two")
+    job = jobs.submit(f"echo 0 > one; {jobs.waits}; echo 1 > one", "--output", "one", "--output", "two")
+    wait_until(lambda: jobs.node.job(job)["snapshot"])
+    jobs.gate.touch()
+    record = jobs.node.wait_for(job, "completed", "failed")
     assert (record["state"], record["attempt"], record["warnings"]) == ("failed", 1, [])
     assert record["failure"].endswith("it did not write a declared output: 'two'")
     assert jobs.fetched(record) == {"one": "1"}
