@@ -44,7 +44,7 @@ queue:
   heartbeat_seconds: 5            # interval between lease renewals; at most half a lease
   max_unfinished: 2000000         # further submissions get 429
   keep_finished: null             # finished jobs to keep; null: 200,000, plus all jobs that have outputs
-  keep_finished_hours: null       # null: 14 days, and jobs with outputs stay until space is needed
+  keep_finished_hours: null       # null: 14 days, and jobs with outputs stay
   min_free_disk_mb: 256           # with less free space, submissions get 507
 
 work:

@@ -116,13 +116,13 @@ class QueueSettings(Section):
     keep_finished: int | None = Field(
         None,
         ge=0,
-        description="number of finished jobs to keep; older unpinned ones are deleted with their files; results that "
-        "were never fetched first get a day's warning; null: 200,000, plus all jobs that have outputs",
+        description="number of finished jobs to keep; older ones are deleted with their files, unless they are "
+        "pinned or have unfetched results; null: 200,000, plus all jobs that have outputs",
     )
     keep_finished_hours: FiniteFloat | None = Field(
         None,
         gt=0,
-        description="how long finished jobs are kept; results that were never fetched first get a day's warning; "
+        description="how long unpinned finished jobs are kept; their results go with them, even if never fetched; "
         "null: 14 days, except that jobs with outputs stay",
     )
     min_free_disk_mb: int = Field(256, ge=0, description="free disk space below which submissions get 507")

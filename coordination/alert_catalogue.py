@@ -19,8 +19,8 @@ INFO, WARNING, CRITICAL = SEVERITIES
 UNRANKED = 16
 # The sources whose alerts belong to the current leader. All other alerts belong to the node that raised them.
 SHARED = frozenset({
-    "queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "pruning", "operator",
-    "pools", "snapshots",
+    "queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "operator", "pools",
+    "snapshots",
 })  # fmt: skip
 
 
@@ -167,17 +167,10 @@ SNAPSHOTS_FAILING = AlertType("snapshots_failing", "snapshots", UNRANKED, WARNIN
     "For 30 s, the snapshots of a running job could not be stored or got no second copy, usually because a node is "
     "[full](../concepts/files.md#when-disks-are-full). An interruption would lose the job's recent work.",
     "Free space with `p2pctl jobs rm` or `p2pctl files drop`, raise `files.disk_share`, or add a node.")
-OUTPUTS_EXPIRING = AlertType("outputs_expiring", "retention", UNRANKED, WARNING, None,
-    "Results that were never fetched [will be deleted](../concepts/files.md#retention) after a day. The message "
-    "says when the disks will be full.", "Run `p2pctl fetch` or `p2pctl jobs keep`, or set the kind's `keep`.")
 SPACE_RUNNING_OUT = AlertType("space_running_out", "retention", UNRANKED, WARNING, None,
-    "The disks' bytes or inodes, or the limit of 100,000 versions, "
-    "[will be used up](../concepts/files.md#the-forecast) within a week, and deleting results cannot prevent that. "
-    "Or they are used up, and jobs cannot store their results.",
-    "Set the kind's `keep`, free space with `p2pctl jobs rm` or `p2pctl files drop`, or add a node.")
-OUTPUTS_DELETED = AlertType("outputs_deleted", "pruning", UNRANKED, WARNING, None,
-    "Results that were never fetched have been deleted. The alert clears a day after the last deletion.",
-    "Fetch results sooner, or raise `queue.keep_finished`.")
+    "The disks' bytes or inodes, or the limit of 100,000 versions, will be used up within a week. Or the disks are "
+    "[nearly full](../concepts/files.md#when-disks-are-full), and the largest users get no new jobs.",
+    "Fetch results, free space with `p2pctl jobs rm` or `p2pctl files drop`, set the kind's `keep`, or add a node.")
 ARCHIVE_FAILING = AlertType("archive_failing", "archive", UNRANKED, WARNING, 3600,
     "Two consecutive writes to [the archive](../operating/backup.md#continuous-archive) failed, or the store has not "
     "responded for ten minutes.", "Restore the leader's access to `archive.url`.")

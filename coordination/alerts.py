@@ -33,6 +33,7 @@ from coordination.backoff import doubled
 from coordination.errors import InvalidInput
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.migrations import alert_sources
 from coordination.responses import At, says
 from coordination.troubles import rank
 from coordination.wording import span
@@ -328,7 +329,7 @@ class AlertBook:
         alerts = [alert for alert in map(Alert.parse, kept) if alert is not None][: self.MAX_STANDING]
         with self._lock:
             self._shadow = {alert.alert: alert for alert in alerts if alert.source in SHARED}
-            own = [alert for alert in alerts if alert.source not in SHARED]
+            own = [alert for alert in alerts if alert.source not in SHARED | alert_sources.RETIRED]
             self._standing.update((alert.alert, alert) for alert in own)
         unsent = [self._event(E.ALERT_RAISED, alert, now_ms, was=alert.was) for alert in own if not alert.told]
         self._bus.publish(unsent)

@@ -316,7 +316,7 @@ class Operations:
 
     async def job(self, id: str) -> Found:
         """The whole record of a job, with its history and, while it is pending, `why_pending`. Raises Refused (404)."""
-        limit, now_ms = self._dispatcher.retention.count_limit, self._dispatcher.now_ms()
+        hours, now_ms = self._dispatcher.retention.policy.keep_finished_hours, self._dispatcher.now_ms()
 
         def read(reader: QueueReader) -> tuple[JobRecord | None, int | None, RetentionFields, list[JobNotification]]:
             job, ahead = reader.job(id), None
@@ -325,8 +325,9 @@ class Operations:
             if job is not None and (timeline := reader.timelines.of_job(job, now_ms)):
                 job["timeline"] = timeline
             kept = reader.retention.fields(id)
-            if limit is not None and any(j.has_unfetched and not j.is_pinned for j in reader.retention.finished([id])):
-                kept["files_expire_after_jobs"] = limit
+            for finished in reader.retention.finished([id]) if hours else ():
+                if hours and finished.has_unfetched and not finished.is_pinned:
+                    kept["files_expire_at"] = finished.finished_ms / 1000 + hours * 3600
             sent = reader.notifications.of_job(id, notifications.MOST_OF_JOB)
             return job, ahead, kept, [notifications.shown(notification) for notification in sent]
 
@@ -362,7 +363,7 @@ class Operations:
         """The summary of an array, or of an array member that has not been created yet."""
         record = await self._dispatcher.ask(lambda reader: reader.array(id) or reader.member_to_come(id))
         if record is None:
-            limit = self._dispatcher.retention.count_limit
+            limit = self._dispatcher.retention.policy.keep_finished
             hint = "" if limit is None else f"; only the newest {limit:,} finished jobs are kept (queue.keep_finished)"
             raise Refused(404, f"there is no job {id[:80]!r}{hint}", field="id")
         if "counts" in record and _has_in_progress(record):
@@ -370,7 +371,11 @@ class Operations:
             self._estimate_from_runs([record])
         has_pools = any(supply.may_add_nodes for supply in self._dispatcher.hooks.node_supplies)
         always = has_pools or ("counts" in record and record["component"])
-        if "counts" in record and record["counts"]["pending"] and (always or self._dispatcher.rounds.planner.quotas):
+        if (
+            "counts" in record
+            and record["counts"]["pending"]
+            and (always or self._dispatcher.rounds.planner.has_limits)
+        ):
             member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
             reason = None if member is None else self._dispatcher.waiting.diagnose(member)
             if reason is not None and (always or reason.code == pending.OVER_QUOTA):

@@ -156,7 +156,6 @@ class AnyRecord(_Sources, total=False):
     checkpoints: list[SavedFiles]
     pinned: bool
     fetched_at: float
-    files_expire_after_jobs: int
     files_expire_at: float
     image_digest: str
     image_id: str

@@ -313,10 +313,9 @@ class SavedFields(TypedDict):
 class RetentionFields(TypedDict):
     pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
     fetched_at: NotRequired[Annotated[At, says("only if its final result was fetched")]]
-    files_expire_after_jobs: NotRequired[
-        Annotated[int, says("only with unfetched results: `queue.keep_finished`, if that is set")]
+    files_expire_at: NotRequired[
+        Annotated[At, says("only with unfetched results: when `queue.keep_finished_hours` deletes them")]
     ]
-    files_expire_at: NotRequired[Annotated[At, says("the earliest deletion of unfetched outputs, if planned")]]
 
 
 class ImageFields(TypedDict):

@@ -12,7 +12,7 @@
 6. `results` records how it finished, and `retry_decision` decides whether a failed job is retried.
 
 The other modules handle operators' commands (`operator_commands`, `node_maintenance`), stored files (`files`,
-`file_queries`, `file_expiry`, `space_survey`), `retention` and `monitoring`.
+`file_queries`, `file_expiry`, `space_survey`, `space_holds`), `retention` and `monitoring`.
 
 Two parts of the leader are outside this package. The populator is `coordination.unified_queue_populator`, and
 `auto_submit` has its rules. The reaper is `p2p.loops.job_reaper`, which acts on what `leases` finds.

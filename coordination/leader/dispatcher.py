@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from coordination.causes import COMPONENT_FAILED, is_marked_final
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from coordination.leader import quota_rules, trust_rules
+from coordination.leader import quota_rules, space_holds, trust_rules
 from coordination.leader.attempt_reports import AttemptReports
 from coordination.leader.attempts import Attempts
 from coordination.leader.components.admission import Admission
@@ -39,7 +39,6 @@ from coordination.leader.submitting.definition_in_force import Definitions, stor
 from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.submitting.watched_work import WatchedWork
 from coordination.leader.waiting_jobs import WaitingJobs
-from coordination.leader.warning_ages import WarningAges
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.scheduling.planner import PlanPolicy
 
@@ -86,7 +85,6 @@ class Dispatcher(LeaderCore):
         self.waiting.components = Admission(self)
         self.following = Following(self)
         self.keeper = SeriesKeeper(self)
-        self.retention.warning_ages = WarningAges(self)
         self.watched_work = WatchedWork(self)
         self.grants = Grants(self, self.following.roots)
         self.snapshots = SnapshotRecorder(self, self._note_snapshot)
@@ -103,11 +101,12 @@ class Dispatcher(LeaderCore):
         self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()
         self.took_over_ms = self.state.now_ms
         self._unsubscribe = self.bus.subscribe(self.on_events, joined=True)
-        rows, marks, quotas, trust, resuming, definition = await self.ask(
+        rows, marks, quotas, holds, trust, resuming, definition = await self.ask(
             lambda reader: (
                 reader.held(),
                 reader.nodes(),
                 quota_rules.stored(reader),
+                space_holds.stored(reader),
                 trust_rules.stored(reader),
                 reader.next_attempts(None),
                 stored_definition(reader),
@@ -116,6 +115,7 @@ class Dispatcher(LeaderCore):
         await self.definitions.catch_up(definition)  # no placement round may run between the steps below
         self.rounds.set_trust(*trust)
         self.placement.set_quotas(*quotas)
+        self.rounds.planner.set_holds(holds)
         self._began_at = self.clock.mono_ms()
         for row in rows:
             self.attempts.restore(row)

@@ -1,13 +1,14 @@
 """Deletes the records of finished jobs by age and by count, and records pins and fetches.
 
-Pinned jobs always stay. Jobs with results are exempt from a limit unless it is set explicitly. Many jobs may stay, so
-each limit has a cursor behind the jobs that it has spared, and those are examined again only once an hour, or
-less often if they are many.
+Pinned jobs always stay. Jobs with results are exempt from a limit unless it is set explicitly. Unfetched results are
+exempt from the count even then, because a burst of other jobs would delete them before their user could look.
+
+Many jobs may stay, so each limit has a cursor behind the jobs that it has spared, and those are examined again only
+once an hour, or less often if they are many.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -16,13 +17,10 @@ from itertools import islice
 from config.settings import QueueSettings
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import entry_slices
-from coordination.leader.warning_ages import WarningAges
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
 from coordination.queue.tables.kept_jobs import FETCHED, FinishedJob
 from coordination.reads.reader import QueueReader
-
-log = logging.getLogger(__name__)
 
 HOUR_MS = 3_600_000
 DEFAULT_AGE_MS, DEFAULT_COUNT = 14 * 24 * HOUR_MS, 200_000
@@ -52,9 +50,7 @@ class Retention:
         self._by_age, self._by_count = _Cursor(), _Cursor()
         self._pruned_ms = 0
         self._parts: dict[str, tuple[str, int]] = {}  # job -> the part of its results that was fetched, and when
-        self.count_limit: int | None = None  # queue.keep_finished, as last applied
-        self.deleted_unfetched: list[str] = []  # by the count limit, until `file_expiry` has reported them
-        self.warning_ages = WarningAges(leader)
+        self.policy = QueueSettings()  # as last applied
 
     async def mark(self, ids: Sequence[str], mark: str) -> list[str]:
         """Returns the ids that exist."""
@@ -85,15 +81,12 @@ class Retention:
         """Applies both limits, and returns how many jobs were deleted."""
         now = self._leader.now_ms()
         hours, count = policy.keep_finished_hours, policy.keep_finished
-        self.count_limit = count
+        self.policy = policy
         before = now - (DEFAULT_AGE_MS if hours is None else int(hours * HOUR_MS))
 
         def has_files(job: FinishedJob) -> bool:
             """The record also stays for a while to explain why the files are gone."""
             return job.has_results or (job.deleted_ms is not None and job.deleted_ms > now - DEFAULT_AGE_MS)
-
-        def needs_warning(job: FinishedJob) -> bool:
-            return self.warning_ages.corrected(job).needs_warning(self._leader.now_ms())
 
         # After a pause another node may have led, so the cursors are out of date.
         is_stale, self._pruned_ms = not 0 <= now - self._pruned_ms < HOUR_MS, now
@@ -101,10 +94,10 @@ class Retention:
             _Cursor(now) if is_stale or cursor.must_restart(now) else cursor
             for cursor in (self._by_age, self._by_count)
         )
-        deleted = await self._sweep(self._by_age, before, NEVER, has_files if hours is None else needs_warning)
+        deleted = await self._sweep(self._by_age, before, NEVER, has_files if hours is None else lambda _: False)
         total = await self._leader.ask(lambda reader: reader.retention.finished_count())
         excess = total - self._by_count.spared - (DEFAULT_COUNT if count is None else count)
-        deleted += await self._sweep(self._by_count, NEVER, excess, has_files if count is None else needs_warning)
+        deleted += await self._sweep(self._by_count, NEVER, excess, has_files if count is None else _has_unfetched)
         await self._delete(c.Prune(now, (), before, -1, PAGE, now - AGE_MS))  # empty arrays, old keys and sums
         return deleted
 
@@ -119,24 +112,17 @@ class Retention:
             now, last = self._leader.now_ms(), jobs[-1]
             command = c.Prune(now, STATES, 0, -1, PAGE, now - AGE_MS, only, last.finished_ms)
             gone = await self._delete(command) if only else 0
-            await self._note_unfetched(cursor, [job for job in jobs if not job.is_pinned and not stays(job)])
             cursor.after, cursor.spared = (last.finished_ms, last.seq), cursor.spared + len(jobs) - gone
             deleted, most = deleted + gone, most - len(jobs)
         return deleted
 
-    async def _note_unfetched(self, cursor: _Cursor, chosen: list[FinishedJob]) -> None:
-        """A warning cannot say when the count limit will be reached, so its deletions are also reported afterwards."""
-        ids = [job.id for job in chosen if job.has_unfetched]
-        if cursor is not self._by_count or not ids:
-            return
-        # A job stays if it was pinned or retried meanwhile, or if others still wait for it.
-        if gone := await self._leader.ask(lambda reader: reader.retention.absent(ids)):
-            log.warning("queue.keep_finished has deleted jobs whose results were never fetched: %s", " ".join(gone))
-            self.deleted_unfetched += gone
-
     async def _delete(self, command: c.Prune) -> int:
         async with self._leader.forgetting:
             return int(await self._leader.propose(command))
+
+
+def _has_unfetched(job: FinishedJob) -> bool:
+    return job.has_unfetched
 
 
 def _oldest(after: tuple[int, int], before_ms: int, limit: int, reader: QueueReader) -> list[FinishedJob]:

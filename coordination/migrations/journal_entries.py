@@ -1,4 +1,4 @@
-"""The rules by which the queue applies the journal entries of releases before 0.6.0.
+"""The rules by which the queue applies the journal entries of earlier releases.
 
 The effect of an entry never changes, because a journal is replayed after a crash, and every voter must end with the
 same rows. Switching today's flags on for an old entry would give other rows. An entry that lacks a flag therefore gets
@@ -15,6 +15,9 @@ from coordination.queue.rows import RunStatement
 from coordination.queue.tables import attempt_snapshots, snapshots
 from coordination.queue.tables.files import KEPT, Outputs, Saved
 from coordination.queue.tables.snapshots import Recorded, Snapshot, SnapshotTable
+
+# Up to 0.6.0, a `MarkJobs` started or withdrew a day of warning, after which unfetched results were deleted for space.
+WARNING_MARKS = {"warn": "warned_ms = :now", "unwarn": "warned_ms = NULL"}
 
 
 def upgraded_finish(command: c.Finish) -> c.Finish:

@@ -8,12 +8,11 @@ from collections.abc import Callable, Sequence
 from coordination.pools.facts import NodeCapacity, Waiting
 from coordination.scheduling.fit import NO_END, Need, without_hints
 from coordination.scheduling.planner import Lane, Planner
-from coordination.scheduling.quotas import Amounts, Quotas
+from coordination.scheduling.quotas import POPULATOR, Amounts, Quotas
 
 PATIENCE_MS = 2_000  # how long jobs must have been pending, so that placement has had its chance
 WINDOW_MS = 30_000  # over which the speed of a lane is measured
 MOST_LANES = 500  # the others are considered once these have started
-POPULATOR = "populator"  # its jobs only fill idle capacity, and there is no end to them
 
 
 class PoolBacklog:

@@ -9,12 +9,12 @@ from coordination.findings import pending
 from coordination.findings.finding import Finding
 from coordination.jobs.names import shortened_list
 from coordination.jobs.records import JobRecord
-from coordination.pools.backlog import POPULATOR
 from coordination.pools.facts import NodeCapacity, Waiting
 from coordination.pools.limits import Headroom
 from coordination.pools.records import MachinePool, RentedMachine
 from coordination.scheduling.fit import need_of, without_hints
 from coordination.scheduling.pending_reasons import shape_of
+from coordination.scheduling.quotas import POPULATOR
 from coordination.scheduling.reasons import tally
 from coordination.scheduling.trust import GRANTED
 from coordination.scheduling.wall_time import bound_ms_of

@@ -30,7 +30,7 @@ from coordination.releases import LEVEL
 COMMANDS_VERSION = 1
 # Command or item -> its last fields, which this release has added. They are not written while a voter runs the previous
 # release. A new command must not be proposed until then.
-LATER: dict[str, tuple[str, ...]] = {}
+LATER: dict[str, tuple[str, ...]] = {"DeleteFiles": ("consumers",)}
 # Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
 SETUP_FAILED = "setup_failed"  # the job's `setup` command failed, which is not the node's fault
@@ -553,8 +553,7 @@ class Prune:
 
 @dataclass(frozen=True, slots=True)
 class MarkJobs:
-    """Pins or unpins jobs and arrays, or records a fetch or a deletion warning (`kept_jobs`). The result is the ids
-    that exist."""
+    """Pins or unpins jobs and arrays, or records a fetch (`kept_jobs`). The result is the ids that exist."""
 
     at_ms: int
     ids: tuple[str, ...]
@@ -740,6 +739,7 @@ class Withdraw:
 class DeleteFiles:
     """Deletes the outputs, snapshots and checkpoints of finished jobs, and notes `reason` in their records. With `logs`
     also their stored logs. With `inputs` also their working directories and inputs, so that they cannot be retried.
+    `consumers` are the numbers of completed jobs and arrays, which give up the deleted trees among their inputs.
 
     Unfinished jobs are skipped, and so are pinned ones unless `force` is set. The id of an array does not include its
     members. The result is a `deleted_files.Deleted`."""
@@ -750,6 +750,7 @@ class DeleteFiles:
     logs: bool = False
     inputs: bool = False
     force: bool = False
+    consumers: tuple[int, ...] = ()
 
 
 class AccessChange(NamedTuple):

@@ -184,7 +184,7 @@ CREATE TABLE metrics (seq INTEGER NOT NULL, attempt INTEGER NOT NULL, body BLOB 
 -- Jobs and arrays that are pinned, and when their outputs were fetched. An array's pin covers its members.
 CREATE TABLE kept_jobs (
     seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER,
-    warned_ms INTEGER                          -- since when an alert has warned of their deletion
+    warned_ms INTEGER                          -- only for release 0.6.0 (coordination/migrations/journal_entries)
 );
 CREATE INDEX kept_jobs_warned ON kept_jobs (seq) WHERE warned_ms IS NOT NULL;
 

@@ -1772,7 +1772,8 @@ class QueueState:
 
     def _on_mark_jobs(self, index: int, command: c.MarkJobs) -> list[str]:
         self._flush()
-        return kept_jobs.mark(self._run, command, self.now_ms)
+        change = kept_jobs.CHANGES.get(command.mark) or journal_entries.WARNING_MARKS[command.mark]
+        return kept_jobs.mark(self._run, command.ids, change, self.now_ms)
 
     def _on_forget_workers(self, index: int, command: c.ForgetWorkers) -> int:
         self._flush()  # what follows deletes the counts of workers

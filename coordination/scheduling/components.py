@@ -147,7 +147,9 @@ class _Decision:
         if not job.missing:
             return True
         verdict = self.verdict
-        if not _is_within(self._planner.quotas.limits(job.user), _all_needs(job)):
+        if held := self._planner.holds.get(job.user):
+            verdict.waits[job.id] = pending.reason(pending.OVER_QUOTA, f"waits for space, because {held}")
+        elif not _is_within(self._planner.quotas.limits(job.user), _all_needs(job)):
             verdict.waits[job.id] = _QUOTA_TOO_SMALL
         elif not self._fits_when_idle(job):
             verdict.unplaceable.append(job)

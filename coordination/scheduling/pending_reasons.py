@@ -19,6 +19,7 @@ from coordination.scheduling.architectures import MIX_AFTER_MS, Architectures
 from coordination.scheduling.fit import Need, Offer, PlannedNode, need_of, without_hints
 from coordination.scheduling.gangs import GangWait
 from coordination.scheduling.planner import SPARED_AFTER, Planner
+from coordination.scheduling.quotas import account_of
 from coordination.scheduling.reasons import Miss, Unmet, unmet
 from coordination.scheduling.running_usage import NEVER
 from coordination.scheduling.wall_time import bound_ms_of, may_run
@@ -91,6 +92,8 @@ class PendingReasons(NamedTuple):
             return self._no_route(need, wait)
         if missing > 0:
             return self._never_fits(need, when_idle)
+        if held := self.planner.holds.get(account_of(record.get("user") or "", record["kind"])):
+            return pending.reason(pending.OVER_QUOTA, f"waits for space, because {held}")
         if over_quota := self.planner.quotas.why(record.get("user") or "", need):
             return pending.reason(pending.OVER_QUOTA, over_quota)
         found, fitting = None, at_present.total - at_present.failed

@@ -34,7 +34,7 @@ If an index overlooks a job that fits, `safety_net` detects that, and the job is
 from __future__ import annotations
 
 import heapq
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -47,7 +47,7 @@ from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Offer, PlannedNode
 from coordination.scheduling.gangs import Gangs
 from coordination.scheduling.own_nodes import CLAIM_GAP_MS, ClosedNodes, OwnNodes
-from coordination.scheduling.quotas import NO_LIMITS, Quotas, Records
+from coordination.scheduling.quotas import NO_LIMITS, Quotas, Records, account_of
 from coordination.scheduling.ranks import by_rank
 from coordination.scheduling.reservations import Reservation, Reservations
 from coordination.scheduling.running_usage import NEVER, RunningAttempt, RunningUsage, StartedAttempt
@@ -241,6 +241,7 @@ class Planner:
         self._first_user: str | None = None
         self._has_users = False  # whether there has been a second user; until then their usage cannot affect the order
         self.quotas = Quotas()
+        self.holds: Mapping[str, str] = {}  # why an account starts no jobs (`coordination.space.holds`)
         self._quota_freed = False  # whether some user may start more than in the last round
         self._order: list[str] = []  # groups sorted by usage, as of the last thorough round
         self._moved: dict[str, None] = {}  # groups whose use has changed since, or that are new
@@ -394,13 +395,24 @@ class Planner:
         self.quotas, self._quota_freed = Quotas(records, self.usage), True
         self._drop_over_quota()
 
+    def set_holds(self, holds: Mapping[str, str]) -> None:
+        """Replaces all holds. A held account is treated as if its quota were used up."""
+        self.holds, self._quota_freed = holds, True
+        self._drop_over_quota()
+
+    @property
+    def has_limits(self) -> bool:
+        return bool(self.quotas.records or self.holds)
+
     def is_over_quota(self, lane: Lane) -> bool:
-        """Whether the lane's next job would exceed its user's quota."""
+        """Whether the lane's next job would exceed its user's quota, or is held."""
+        if self.holds and account_of(lane.user, lane.kind) in self.holds:
+            return True
         return bool(self.quotas.records) and not self.quotas.allows(lane.user, lane.need)
 
     def jobs_over_quota(self) -> int:
-        """The number of pending jobs that their quotas hold back."""
-        return sum(lane.undecided for lane in self.lanes.values() if self.is_over_quota(lane)) if self.quotas else 0
+        """The number of pending jobs that quotas and holds keep from starting."""
+        return sum(lane.undecided for lane in self.lanes.values() if self.is_over_quota(lane)) if self.has_limits else 0
 
     def _drop_over_quota(self) -> None:
         for number in [number for number in self.reservations if self.is_over_quota(self.lanes[number])]:
@@ -494,7 +506,7 @@ class Planner:
         this.may_preempt = thorough and not any(r.preempts for r in self.reservations.values())
         for number in self._fresh:
             self._note_waiting(self.lanes[number], now)
-        if thorough and self.quotas:
+        if thorough and self.has_limits:
             self._restart_waits(now)
         turns: list[LaneTurn] = []
         if lanes is None:
@@ -678,7 +690,7 @@ class Planner:
             self._add_next_lane(turns, shelf, (key[2], key[4]), this)
 
     def _decide(self, lane: Lane, head: Head, key: Key, kind: TurnKind, turns: list[LaneTurn], this: _Round) -> None:
-        if self.quotas.records and self.is_over_quota(lane):
+        if self.is_over_quota(lane):
             return
         members = self._find(lane, head, kind, this)
         if members is not None and self._reserve_for_earlier(lane, key, members, this):

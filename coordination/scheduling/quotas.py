@@ -18,6 +18,7 @@ from coordination.scheduling.shelves import ALL, Ask
 KIND = "quota"
 DEFAULT = "*"  # the name of the record that supplies the limits which a user's own record does not set
 UNLIMITED = "unlimited"  # as a limit: the default does not apply
+POPULATOR = "populator"  # the user of its jobs
 
 _UNITS = {"gpus": "GPU", "cpus": "CPU", "jobs": "running job"}
 
@@ -58,6 +59,12 @@ class HeldResources:
     @property
     def amounts(self) -> Amounts:
         return Amounts(self.gpus, self.cpus, len(self.members) * WHOLE)
+
+
+def account_of(user: str, kind: str) -> str:
+    """Whom the results of a job count against when the disks are full. The populator's kinds are unrelated, so each
+    has its own account. A loop or a schedule is a user of its own."""
+    return f"kind {kind}" if user == POPULATOR else user
 
 
 def usage_by_user(attempts: Iterable[RunningAttempt]) -> dict[str, HeldResources]:

@@ -2,6 +2,7 @@
 
 - `amounts` describes a disk, and a node's file store on it.
 - `node_plan` chooses what a node deletes by itself: folders, caches, and files that no job or name needs.
-- `fleet_plan` chooses which results the leader deletes when that is not enough, and which get their day of warning.
-- `forecast` estimates the growth. It chooses the moment of a warning, and never what is deleted.
+- `fleet_plan` chooses which fetched results the leader deletes when that is not enough.
+- `holds` chooses whose new jobs must wait when that is not enough either.
+- `forecast` estimates the growth, for an alert.
 """

@@ -28,7 +28,7 @@ from p2p.system.tasks import wait_for_event
 log = logging.getLogger(__name__)
 
 LEADER_ONLY = frozenset(
-    {"secret", "secret_key", "invite", "pool", "machine", "past_machine", "machine_counter", DEFINITION}
+    {"secret", "secret_key", "invite", "pool", "machine", "past_machine", "machine_counter", "space", DEFINITION}
 )
 FILE = "access.json"
 REQUEST_SECONDS = 2.0

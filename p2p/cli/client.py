@@ -41,13 +41,11 @@ _LISTINGS = {
     "/daemons": "nodes daemons",
     "/users": "cluster users",
 }
-_FULL = "wait a moment and try again; p2pctl jobs stats shows how full the queue is"
 _HINTS = {
     401: "run the `p2pctl login` line from your admin, or name a token's file with --token-file or "
     "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE; if the cluster has no token, run this as the node's own user",
-    429: _FULL,
+    429: "wait a moment and try again; p2pctl jobs stats shows how full the queue is",
     503: "check the nodes with p2pctl status; if there is no leader, follow docs/runbooks/P2P_LEADER_FAILOVER.md",
-    507: _FULL,
 }
 _FORBIDDEN = {  # by the field that a 403 names
     "Host": "use the node's address, or a name it knows, in --url",

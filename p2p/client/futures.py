@@ -25,6 +25,7 @@ from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
 from p2p.client.protocol import JobClient
 from p2p.client.run_calls import NOT_KEPT
+from p2p.client.unread_values import UnreadValues
 
 T = TypeVar("T")
 Record = dict[str, Any]
@@ -53,10 +54,17 @@ class Call(Future[T]):
     def __init__(self, client: JobClient, job: str = "") -> None:
         super().__init__()
         self._client, self.job = client, job
+        self.unread: UnreadValues | None = None
         self.add_done_callback(_notify_if_cancelled)
 
     def __await__(self) -> Generator[Any, None, T]:
         return asyncio.wrap_future(self).__await__()
+
+    def result(self, timeout: float | None = None) -> T:
+        value = super().result(timeout)
+        if (unread := self.unread) is not None:
+            unread.note_read(self)
+        return value
 
     def running(self) -> bool:
         """Whether the call's job has started and the call has no outcome yet. Queries the cluster."""
@@ -125,6 +133,8 @@ class Job(Call[T]):
 
     def ended(self, record: AnyRecord) -> bool:
         """Receives the record of the finished job."""
+        if self._is_call:
+            self.unread = UnreadValues.of(record, [self], self._client.connection)
         if self._cancels and record["state"] == "cancelled":
             super().cancel()
         elif self._is_call and record["array"] is None:
@@ -224,9 +234,11 @@ def settle(calls: list[Call[Any]], record: AnyRecord, client: JobClient) -> None
         for call in calls:
             call.fail(error)
         return
+    unread = UnreadValues.of(record, calls, client.connection)
     calls.reverse()
     for outcome in outcomes:
         find = partial(value_in_job, outcome, record, as_pool=calls[-1].as_pool)
+        calls[-1].unread = unread
         calls.pop().settle(find)
 
 

@@ -198,11 +198,11 @@ class NodeFiles:
         self.space.keeper.make_room(size)
 
     async def free_bytes(self) -> int | None:
-        """How many more bytes of files this node can take; None if that is not known."""
+        """How many more bytes of files this node offers to take; None if that is not known."""
 
         def measure() -> int:
             self.store.check_folders()  # this runs every few seconds, and nothing can be stored without them
-            return self.space.keeper.free_bytes()
+            return self.space.keeper.offered_bytes()
 
         return await self.run(measure)
 
@@ -495,7 +495,7 @@ class NodeFiles:
         """Stores the trees that another node has pushed: ``{"has", "free_bytes"}``. Raises Refused (503)."""
 
         def store() -> tuple[bundles.Unpacked, int | None]:
-            return bundles.unpack(self.store, bundle, None, self.make_room), self.space.keeper.free_bytes()
+            return bundles.unpack(self.store, bundle, None, self.make_room), self.space.keeper.offered_bytes()
 
         wait_seconds = self._pace.charge(len(bundle), POLL_SECONDS)
         if wait_seconds > POLL_SECONDS:

@@ -20,7 +20,8 @@ log = logging.getLogger(__name__)
 
 
 class Repairs:
-    """A `Carrier` for the leader `node`. `counted` returns the nodes that count as copies of a tree."""
+    """A `Carrier` for the leader `node`. `counted` returns the nodes that count as copies of a tree.
+    `is_reserved` returns whether the rest of a node's room is kept for new results."""
 
     def __init__(
         self,
@@ -29,7 +30,9 @@ class Repairs:
         record: FileHolders,
         counted: Callable[[str], Set[str]],
         stats: MutableMapping[str, int],
+        is_reserved: Callable[[str], bool],
     ) -> None:
+        self._is_reserved = is_reserved
         self._files, self._node, self._record, self._counted, self._stats = files, node, record, counted, stats
         self.fleet = StorageNodes({})
 
@@ -40,9 +43,12 @@ class Repairs:
         return self._record.count(node), node
 
     async def send(self, root: str, node: str, alternatives: Alternatives) -> CopyResult:
-        failure = await (
-            self._take(root) if node == self._node else self._files.give(root, node, priority=Priority.REPAIR)
-        )
+        if self._is_reserved(node):
+            failure = "the rest of its room is reserved for the kinds that have `keep`"
+        elif node == self._node:
+            failure = await self._take(root)
+        else:
+            failure = await self._files.give(root, node, priority=Priority.REPAIR)
         if failure:
             log.warning("%s did not accept a copy of the files %s: %s", node, root[:12], failure)
             self._stats["copies_refused"] += 1
@@ -51,7 +57,7 @@ class Repairs:
         return CopyResult(node, failure)
 
     async def send_bundle(self, roots: Sequence[str], node: str) -> Set[str]:
-        taken = await self._files.give_bundle(roots, node)
+        taken = set() if self._is_reserved(node) else await self._files.give_bundle(roots, node)
         self._note_copies(taken, node)
         return taken
 

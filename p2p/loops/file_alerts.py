@@ -19,7 +19,6 @@ from coordination.alert_catalogue import (
     FILES_IN_ONE_PLACE,
     FILES_LOST,
     FILES_OVER_SHARE,
-    OUTPUTS_EXPIRING,
     SNAPSHOTS_FAILING,
     SPACE_RUNNING_OUT,
 )
@@ -38,7 +37,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.system import disk_space
 
-EXPIRY_SECONDS = 20.0
+EXPIRY_SECONDS = 20.0  # unless space is short
 INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
 PATIENCE_SECONDS = 300.0  # how long a shortage of copies or disk space may last without an alert
 UNPROTECTED_SECONDS = 30.0  # a worker has retried a failed snapshot a few times within this time
@@ -104,18 +103,16 @@ class FileAlertsLoop(Loop):
     async def _expire(self) -> None:
         if self._expiry is None or not self._dispatcher.leads:
             return
-        self._expiry.report_deletions(self._alerts)
-        if self._monotonic() - self._expired_at < max(EXPIRY_SECONDS, self._expiry.pause_seconds()):
+        if is_urgent := self._expiry.is_urgent:
+            self.interval_seconds = LOSS_SECONDS
+        if self._monotonic() - self._expired_at < max(0 if is_urgent else EXPIRY_SECONDS, self._expiry.pause_seconds()):
             return
         self._expired_at = self._monotonic()
         knows_space = self._expiry.knows_space(self._alive())
         message = await self._expiry.run(self._alive())
-        if not self._dispatcher.leads:
-            return
-        found = {OUTPUTS_EXPIRING.name: message, SPACE_RUNNING_OUT.name: self._expiry.shortage}
-        breaches, now_ms = {name: text for name, text in found.items() if text}, self._dispatcher.now_ms()
-        if knows_space or SPACE_RUNNING_OUT.name not in self._alerts.names(SPACE_RUNNING_OUT.source):
-            self._alerts.reconcile(OUTPUTS_EXPIRING.source, breaches, now_ms)
+        if self._dispatcher.leads and (knows_space or not self._alerts.names(SPACE_RUNNING_OUT.source)):
+            breaches = {SPACE_RUNNING_OUT.name: message} if message else {}
+            self._alerts.reconcile(SPACE_RUNNING_OUT.source, breaches, self._dispatcher.now_ms())
 
     def _look_at_snapshots(self) -> bool:
         """Returns whether the snapshots of a job fail, or the alert about that is still active."""

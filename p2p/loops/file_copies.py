@@ -18,9 +18,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
 
+from coordination.leader import space_holds
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
@@ -111,8 +113,13 @@ class FileCopiesLoop(Loop):
         """Discards the state of an earlier term."""
         self._holders: FileHolders = self._dispatcher.files
         self._nodes = NodesForCopies({}, set(), set(), set(), set(), set())
-        self._repairs = repairs = Repairs(self._files, self._node, self._holders, self._counted, self.stats)
-        self._snapshot_repairs = Repairs(self._files, self._node, self._holders, self._holders_across_sites, self.stats)
+        is_reserved = partial(space_holds.is_reserved, self._dispatcher)
+        self._repairs = repairs = Repairs(
+            self._files, self._node, self._holders, self._counted, self.stats, is_reserved
+        )
+        self._snapshot_repairs = Repairs(
+            self._files, self._node, self._holders, self._holders_across_sites, self.stats, is_reserved
+        )
         self._urgent = CopyQueue(repairs, URGENT, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
         self._spreading = CopyQueue(repairs, SPREADING, send_bundle=repairs.send_bundle, monotonic=self._monotonic)
         crossing = CopyQueue(self._snapshot_repairs, CROSSING, monotonic=self._monotonic)

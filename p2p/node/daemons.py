@@ -155,7 +155,7 @@ def _add_token_watch(node: NodeParts) -> None:
 
 def _add_file_loops(node: NodeParts) -> None:
     settings, name, files, dispatcher = node.settings, node.settings.node_id, node.files, node.dispatcher
-    expiry = FileExpiry(dispatcher, settings.queue, settings.files.copies)
+    expiry = FileExpiry(dispatcher, settings.files.copies)
     node.add_daemon(DaemonType.FILE_REPORT, FileReportLoop(files, node.leadership, name))
     node.add_daemon(DaemonType.FILE_KEEPER, FileKeeperLoop(files))
     node.add_daemon(DaemonType.FILE_COPIES, FileCopiesLoop(files, dispatcher, node.cluster, name))

@@ -25,12 +25,12 @@ class Fault(NamedTuple):
 
 FAULTS: dict[str, Fault] = {
     # A fleet without an operator
-    "the day of warning starts when the disks are full": Fault(
-        "abe1f6e7",
+    "an unfetched result is deleted for space": Fault(
+        "e0f9b338",
         "coordination/space/fleet_plan.py",
-        "WARNING_DAYS = 2 ",
-        "WARNING_DAYS = 0 ",
-        "tests/unit/coordination/space/test_fleet_plan.py::test_steady_fleet_never_stops_on_disks_that_hold_a_week",
+        "deletable = [result for result in results if result.may_go]",
+        "deletable = list(results)",
+        "tests/unit/coordination/leader/test_retention.py::test_only_fetched_results_are_deleted_for_space",
     ),
     "the snapshot of a job that has just finished stays": Fault(
         "f89db2c7",
@@ -519,13 +519,12 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/p2p/cluster/test_new_tunnels.py::test_new_node_is_reached_through_the_anchors_that_it_will_choose",
     ),
-    "the count limit deletes unfetched results without a day's warning": Fault(
+    "the count limit deletes unfetched results": Fault(
         "bf719ab8",
         "coordination/leader/retention.py",
-        "has_files if count is None else needs_warning",
+        "has_files if count is None else _has_unfetched",
         "has_files if count is None else lambda job: False",
-        "tests/unit/coordination/leader/test_retention.py::"
-        "test_burst_of_jobs_does_not_delete_unfetched_outputs_before_a_day_of_warning",
+        "tests/unit/coordination/leader/test_retention.py::test_count_limit_spares_unfetched_results",
     ),
     "an untrusted node's snapshot is resumed unconfined": Fault(
         "48073c29",
@@ -2202,13 +2201,6 @@ FAULTS: dict[str, Fault] = {
         "self._resized.clear()\n        self._forget_old_changes()",
         "self._resized.clear()",
         "tests/unit/coordination/queue/test_pending_lanes.py::test_empty_lanes_are_forgotten_although_nobody_asks_for_the_changes",
-    ),
-    "an outage withdraws the day of warning": Fault(
-        "b7c39721",
-        "coordination/leader/file_expiry.py",
-        " or self._awaits_node()",
-        "",
-        "tests/unit/coordination/leader/test_retention.py::test_warning_continues_while_the_node_that_needs_space_is_away",
     ),
     "a job without outputs starts over": Fault(
         "3596551b",

@@ -67,7 +67,7 @@ class FileHolders:
         self.site_copies: Mapping[str, Sequence[tuple[str, ...]]] | None = None  # `SiteCopies` by job, once known
         self.is_surveyed = False
         self.has_second_copies = False  # the settings ask for them, and enough nodes are alive
-        self._on_missing = on_missing  # called when `missing` has changed
+        self._on_missing = on_missing  # called when `missing` has changed, or a node lacks space
         self.archived: Set[str] = frozenset()  # see `p2p.loops.archive`
         self.awaits_archive = False  # there is an archive, and this leader has not read it yet
 
@@ -80,6 +80,8 @@ class FileHolders:
             self.free_bytes[report.node] = report.free_bytes
         if report.space is not None:
             self.space[report.node] = report.space
+            for hook in self._on_missing if report.space.lacking else ():
+                hook()
         if report.whole:
             self._unconfirmed[report.node] = self._by_node.setdefault(report.node, set()).copy()
         self._gain(report.node, report.gained)

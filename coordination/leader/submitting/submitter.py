@@ -11,7 +11,7 @@ from typing import Any
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs import series
 from coordination.jobs.values.indexes import parse
-from coordination.leader import ended_services, quota_rules, trust_rules
+from coordination.leader import ended_services, quota_rules, space_holds, trust_rules
 from coordination.leader.core import LeaderCore
 from coordination.leader.proposals import MOST_ITEMS, TOGETHER
 from coordination.leader.submitting import components, image_tags, named_files
@@ -96,7 +96,10 @@ class Submitter:
             exits = ended_services.ExitingServices.of(leader)
             submission.steps.warnings += await leader.ask(partial(ended_services.warnings, jobs, exits))
         reuse = CacheLookups(leader, jobs, submission.with_cache, key) if submission.with_cache else None
-        result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest)
+        jobs = await reuse.remaining() if reuse else jobs
+        if by == "user":  # recurring jobs wait in the queue instead
+            space_holds.check_jobs(leader.rounds.planner.holds, jobs)
+        result = await self._create(jobs, lists, key, digest)
         for describe in leader.hooks.describe_notify if submission.notify else ():
             result = {**result, **describe(submission.notify)}
         if warnings := [*submission.warnings, *submission.steps.warnings, *about_images]:

@@ -5,6 +5,7 @@ Only the queue's references are deleted here. The nodes delete a tree once nothi
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -22,6 +23,10 @@ _FIND = "SELECT seq, finished_ms FROM jobs WHERE id = ?1 UNION ALL SELECT seq, f
 _NOTE = (
     "INSERT INTO deleted_files VALUES (?,?,?,?,?) "
     "ON CONFLICT (seq) DO UPDATE SET logs = max(logs, excluded.logs), inputs = max(inputs, excluded.inputs)"
+)
+_RELEASE = (
+    "DELETE FROM needed_files WHERE seq = ?1 AND root IN (SELECT value FROM json_each(?2)) AND 'completed' IN "
+    "(SELECT state FROM jobs WHERE seq = ?1 UNION ALL SELECT state FROM arrays WHERE seq = ?1)"
 )
 
 
@@ -48,6 +53,8 @@ def delete(run: Callable[..., Any], arrays: ArrayTable, command: c.DeleteFiles, 
             inputs = command.inputs and bool(run("SELECT 1 FROM needed_files WHERE seq = ?", (seq,)).fetchall())
             roots |= _forget(run, seq, command)
             run(_NOTE, (seq, now_ms, command.reason, int(command.logs), int(inputs)))
+    for consumer in command.consumers:
+        run(_RELEASE, (consumer, json.dumps(sorted(roots))))
     return Deleted(ids, skipped, sorted(roots))
 
 

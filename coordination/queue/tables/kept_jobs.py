@@ -1,4 +1,4 @@
-"""What protects finished jobs from deletion: results, pins, and the warning about unfetched outputs.
+"""What protects finished jobs from deletion: pins, and results that nobody has fetched.
 
 The leader decides what is deleted (`coordination.leader.retention`). Here are its reads and the table ``kept_jobs``.
 """
@@ -11,12 +11,10 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.records import RetentionFields
 from coordination.jobs.states import FINISHED
-from coordination.queue import commands as c
 from coordination.queue.dependencies import HELD
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 
-PIN, UNPIN, FETCHED, WARN, UNWARN = "pin", "unpin", "fetched", "warn", "unwarn"
-WARNING_MS = 86_400_000
+PIN, UNPIN, FETCHED = "pin", "unpin", "fetched"
 
 # Conditions on the job `j`. The id of a member is ARRAY.INDEX. A job whose files another job awaits counts as pinned.
 _ITS_ARRAY = "(SELECT a.seq FROM arrays a WHERE a.id = substr(j.id, 1, instr(j.id, '.') - 1))"
@@ -25,21 +23,16 @@ IS_PINNED = (
     f"OR EXISTS (SELECT 1 FROM deps WHERE dep IN ({HELD} + j.seq, {HELD} + {_ITS_ARRAY})))"
 )
 _FIND = "SELECT seq FROM jobs WHERE id = ?1 UNION ALL SELECT seq FROM arrays WHERE id = ?1"
-_CHANGES = {
-    PIN: "pinned = 1, warned_ms = NULL",
-    UNPIN: "pinned = 0",
-    FETCHED: "fetched_ms = :now, warned_ms = NULL",
-    WARN: "warned_ms = :now",
-    UNWARN: "warned_ms = NULL",
-}
+# Only release 0.6.0 reads ``warned_ms``.
+CHANGES = {PIN: "pinned = 1, warned_ms = NULL", UNPIN: "pinned = 0", FETCHED: "fetched_ms = :now, warned_ms = NULL"}
 _RESULTS = (
     "SELECT root FROM outputs WHERE seq = j.seq UNION ALL SELECT root FROM snapshot_trees s WHERE s.seq = j.seq "
     "AND (s.is_result OR j.state <> 'completed') AND s.n = (SELECT max(n) FROM snapshots WHERE seq = j.seq)"
 )
-# A fetch or a warning from before a retry does not apply to the new results.
+# A fetch from before a retry does not apply to the new results.
 _COLUMNS = (
     f"j.finished_ms, j.seq, j.id, EXISTS ({_RESULTS}), {IS_PINNED}, coalesce(k.fetched_ms >= j.finished_ms, 0), "  # noqa: S608
-    "CASE WHEN k.warned_ms >= j.finished_ms THEN k.warned_ms END, (SELECT at_ms FROM deleted_files WHERE seq = j.seq)"
+    "(SELECT at_ms FROM deleted_files WHERE seq = j.seq)"
 )
 _KEPT = "LEFT JOIN kept_jobs k ON k.seq = j.seq"
 _OLDEST = (
@@ -47,27 +40,18 @@ _OLDEST = (
     "WHERE state = ? AND state IN ('completed', 'failed', 'cancelled') AND (finished_ms, j.seq) > (?, ?) "
     "AND finished_ms < ? ORDER BY finished_ms, j.seq LIMIT ?"
 )
-_NEWEST = " UNION ALL ".join(
-    "SELECT finished_ms, seq FROM jobs INDEXED BY jobs_done "  # noqa: S608 - constants
-    f"WHERE state = '{state.value}' AND state IN ('completed', 'failed', 'cancelled')"
-    for state in FINISHED
-)
 _WITH_FILES = (
     "SELECT seq FROM outputs WHERE seq > ?1 UNION SELECT seq FROM snapshot_trees WHERE seq > ?1 ORDER BY seq LIMIT ?2"
 )
-_WARNED = "SELECT seq FROM kept_jobs WHERE warned_ms IS NOT NULL AND seq > ?1 ORDER BY seq LIMIT ?2"
-# A tree that also has a name or is an input would stay if the job gave it up.
 _SIZES = (
-    "SELECT root, max(size), max(files) FROM ("  # noqa: S608 - constants
+    "SELECT root, max(size), max(files), EXISTS (SELECT 1 FROM files WHERE root = o.root) FROM ("  # noqa: S608 - constants
     "SELECT root, size, files FROM outputs WHERE seq = ?1 UNION ALL "
     f"SELECT t.root, t.size, 1 FROM {EARLIER_TREES} WHERE t.seq = ?1 UNION ALL "
     "SELECT t.value ->> 'root', t.value ->> 'size', t.value ->> 'files' "
     "FROM snapshots s, json_each(CAST(s.body AS TEXT)) t "
     "WHERE s.seq = ?1 AND t.type = 'object' AND t.value ->> 'root' IN (SELECT root FROM snapshot_trees r "
     "WHERE r.seq = ?1 AND (r.is_result OR (SELECT state FROM jobs WHERE seq = ?1) <> 'completed') "
-    "AND r.n = (SELECT max(n) FROM snapshots WHERE seq = ?1))) o "
-    "WHERE NOT EXISTS (SELECT 1 FROM files WHERE root = o.root) "
-    "AND NOT EXISTS (SELECT 1 FROM needed_files WHERE root = o.root) GROUP BY root"
+    "AND r.n = (SELECT max(n) FROM snapshots WHERE seq = ?1))) o GROUP BY root"
 )
 
 
@@ -80,28 +64,21 @@ class FinishedJob(NamedTuple):
     has_results: bool  # outputs, final checkpoints or a snapshot
     is_pinned: bool
     is_fetched: bool
-    warned_ms: int | None
     deleted_ms: int | None  # when its files were deleted
 
     @property
     def has_unfetched(self) -> bool:
         return self.has_results and not self.is_fetched
 
-    def needs_warning(self, now_ms: int) -> bool:
-        """Whether it has results that were neither fetched nor named by an alert for long enough."""
-        is_warned = self.warned_ms is not None and now_ms - self.warned_ms >= WARNING_MS
-        return self.has_unfetched and not is_warned
 
-
-def mark(run: Callable[..., Any], command: c.MarkJobs, now_ms: int) -> list[str]:
-    """Applies the command, and returns the ids that exist. `run` executes a statement."""
+def mark(run: Callable[..., Any], ids: Sequence[str], change: str, now_ms: int) -> list[str]:
+    """Applies one of `CHANGES`, and returns the ids that exist. `run` executes a statement."""
     found = []
-    for id in command.ids:
+    for id in ids:
         for (seq,) in run(_FIND, (id,)).fetchall():
             found.append(id)
             run("INSERT OR IGNORE INTO kept_jobs (seq) VALUES (?)", (seq,))
-            change = f"UPDATE kept_jobs SET {_CHANGES[command.mark]} WHERE seq = :seq"  # noqa: S608 - constants
-            run(change, {"seq": seq, "now": now_ms})
+            run(f"UPDATE kept_jobs SET {change} WHERE seq = :seq", {"seq": seq, "now": now_ms})  # noqa: S608 - constants
     return found
 
 
@@ -123,35 +100,20 @@ class RetentionReads:
         """Those of these jobs that have finished."""
         return self._jobs("j.id IN (SELECT value FROM json_each(?))", (json.dumps(list(ids)),))
 
-    def absent(self, ids: Sequence[str]) -> list[str]:
-        """Those of these jobs that have no record."""
-        query = "SELECT e.value FROM json_each(?) e WHERE NOT EXISTS (SELECT 1 FROM jobs j WHERE j.id = e.value)"
-        return [id for (id,) in self._run(query, (json.dumps(list(ids)),))]
-
-    def behind_newest(self, count: int) -> tuple[int, int] | None:
-        """The finish time and number of the job after which `count` others have finished, if there is one."""
-        rows = self._run(f"{_NEWEST} ORDER BY 1 DESC, 2 DESC LIMIT 1 OFFSET ?", (count,)).fetchall()
-        return (rows[0][0], rows[0][1]) if rows else None
-
     def oldest(self, after: tuple[int, int], before_ms: int, limit: int) -> list[FinishedJob]:
         """The oldest jobs that finished before `before_ms`, starting behind `after` (a finish time and a number)."""
         rows = [row for state in FINISHED for row in self._run(_OLDEST, (state.value, *after, before_ms, limit))]
         return [FinishedJob(*row) for row in sorted(rows)[:limit]]
 
     def with_results(self, after: int, limit: int) -> tuple[list[FinishedJob], int | None]:
-        """A page of the unpinned jobs with results, and the `after` of the next page if there may be one."""
+        """A page of the jobs with results, and the `after` of the next page if there may be one."""
         seqs = [seq for (seq,) in self._run(_WITH_FILES, (after, limit))]
         jobs = self._jobs(f"j.seq IN ({_WITH_FILES})", (after, limit))
-        return [job for job in jobs if job.has_results and not job.is_pinned], seqs[-1] if len(seqs) == limit else None
+        return [job for job in jobs if job.has_results], seqs[-1] if len(seqs) == limit else None
 
-    def warned(self, after: int, limit: int) -> tuple[list[FinishedJob], int | None]:
-        """As `with_results`, for the jobs with a warning."""
-        seqs = [seq for (seq,) in self._run(_WARNED, (after, limit))]
-        return self._jobs(f"j.seq IN ({_WARNED})", (after, limit)), seqs[-1] if len(seqs) == limit else None
-
-    def sizes(self, seq: int) -> dict[str, tuple[int, int]]:
-        """The trees that deleting a job's results may free, with their bytes and numbers of files."""
-        return {root: (size, files) for root, size, files in self._run(_SIZES, (seq,))}
+    def sizes(self, seq: int) -> list[tuple[str, int, int, bool]]:
+        """The trees of a job's results, each with its bytes, its number of files and whether it also has a name."""
+        return list(self._run(_SIZES, (seq,)))
 
     def pinned_failures(self, before_ms: int) -> int:
         """How many pinned jobs failed before this time."""
@@ -159,19 +121,16 @@ class RetentionReads:
         return int(self._run(query, (before_ms,)).fetchall()[0][0])
 
     def fields(self, id: str) -> RetentionFields:
-        """Those of ``pinned``, ``fetched_at`` and ``files_expire_at`` that apply to a job or an array."""
+        """Those of ``pinned`` and ``fetched_at`` that apply to a job or an array."""
         found: RetentionFields = {}
         query = (
-            "SELECT k.pinned, CASE WHEN k.fetched_ms >= j.finished_ms THEN k.fetched_ms END, "
-            "CASE WHEN k.warned_ms >= j.finished_ms THEN k.warned_ms END FROM jobs j JOIN kept_jobs k USING (seq) "
-            "WHERE j.id = ? UNION ALL SELECT k.pinned, NULL, NULL FROM arrays a JOIN kept_jobs k USING (seq) "
-            "WHERE a.id = ?"
+            "SELECT k.pinned, CASE WHEN k.fetched_ms >= j.finished_ms THEN k.fetched_ms END "
+            "FROM jobs j JOIN kept_jobs k USING (seq) WHERE j.id = ? "
+            "UNION ALL SELECT k.pinned, NULL FROM arrays a JOIN kept_jobs k USING (seq) WHERE a.id = ?"
         )
-        for pinned, fetched_ms, warned_ms in self._run(query, (id, id.partition(".")[0])).fetchall():
+        for pinned, fetched_ms in self._run(query, (id, id.partition(".")[0])).fetchall():
             if pinned:
                 found["pinned"] = True
             if fetched_ms is not None:
                 found["fetched_at"] = fetched_ms / 1000
-            if warned_ms is not None:
-                found["files_expire_at"] = (warned_ms + WARNING_MS) / 1000
         return found

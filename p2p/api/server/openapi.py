@@ -79,7 +79,7 @@ PROBLEMS = {
     502: "the node with the data gave no usable response",
     503: "temporarily unavailable; nothing was done",
     504: "the outcome is unknown; retry with the same Idempotency-Key",
-    507: "the leader's disk is nearly full",
+    507: "the disks are nearly full",
 }
 RETRY_AFTER = Header("Retry-After", "seconds", {"type": "integer", "minimum": 0})
 PROBLEM_HEADERS = {

@@ -248,10 +248,8 @@ def job(record: AnyRecord, now: float, trouble: str = "", numbered: Callable[[st
         lines.append(_fact("pinned", "never deleted automatically (p2pctl jobs keep --undo removes the pin)"))
     elif (expires := record.get("files_expire_at")) and "files_deleted" not in record:
         when = time.strftime("%Y-%m-%d %H:%M", time.localtime(expires))
-        lines.append(_fact("warning", f"{_unfetched(record)} and may be deleted from {when}; see p2pctl jobs keep"))
-    if (limit := record.get("files_expire_after_jobs")) is not None:
-        when = f"after a day's warning, once {limit:,} newer jobs have finished (queue.keep_finished)"
-        lines.append(_fact("warning", f"{_unfetched(record)} and will be deleted {when}; see p2pctl jobs keep"))
+        why = f"{_unfetched(record)} and will be deleted at {when} (queue.keep_finished_hours)"
+        lines.append(_fact("warning", f"{why}; see p2pctl jobs keep"))
     if trouble:
         lines.append(_fact("but", trouble))
     if step := next_step(record):

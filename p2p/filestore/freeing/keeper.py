@@ -34,8 +34,9 @@ from itertools import chain
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.scheduling.space import offered_bytes
 from coordination.space import node_plan
-from coordination.space.amounts import NOTHING, Space, StoreSpace, store_space, total
+from coordination.space.amounts import LOW_SHARE, NOTHING, Space, StoreSpace, store_space, total
 from coordination.space.node_plan import DeletionStep
 from p2p.filestore.freeing.snapshot_space import SnapshotSpace
 from p2p.filestore.storing.loans import LARGE_BYTES
@@ -253,6 +254,11 @@ class SpaceKeeper:
     def free_bytes(self) -> int:
         """How many more bytes fit without deleting anything."""
         return max(self._room(self.for_jobs), 0)
+
+    def offered_bytes(self) -> int:
+        """The part of `free_bytes` that is offered for copies and prefetches."""
+        free = self.free_bytes()
+        return offered_bytes(free, (self._store.used_bytes + free) * LOW_SHARE)
 
     def report(self) -> StoreSpace:
         """What the leader needs to know to delete results. A learned quota may be wrong, so it does not count. Raises

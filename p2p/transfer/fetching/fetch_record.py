@@ -1,4 +1,4 @@
-"""Decides what a download tells the leader. The files of a job that counts as fetched may be deleted without a warning.
+"""Decides what a download tells the leader. The files of a job that counts as fetched may be deleted for space.
 
 A job's results are its outputs and its checkpoints. One download gets one of these parts, and covers the other only if
 that is empty or has no other content.

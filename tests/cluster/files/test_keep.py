@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from collections.abc import Callable
 from pathlib import Path
@@ -48,14 +49,32 @@ def test_job_with_checkpoints_counts_as_fetched_only_with_them(running_node: Nod
     assert fetched() == [both, other, copied]
 
 
-def test_job_mentions_an_explicit_count_limit(start_node: Callable[..., NodeProcess], tmp_path: Path) -> None:
-    node = start_node("--no-populate", queue={"keep_finished": 7})
+def test_job_mentions_explicit_limits(start_node: Callable[..., NodeProcess], tmp_path: Path) -> None:
+    node = start_node("--no-populate", queue={"keep_finished": 7, "keep_finished_hours": 48})
     job = p2pctl("submit", *WRITE, via=node).id
     p2pctl("wait", job, via=node)
-    wait_until(lambda: "once 7 newer jobs have finished" in p2pctl("job", job, via=node).out)
+    wait_until(lambda: "keep_finished_hours" in p2pctl("job", job, via=node).out)
     p2pctl("fetch", job, tmp_path / "out", via=node)
-    assert "newer jobs" not in p2pctl("job", job, via=node).out
+    assert "keep_finished_hours" not in p2pctl("job", job, via=node).out
     assert "queue.keep_finished" in p2pctl("job", "0" * len(job), via=node).err
+
+
+def test_call_counts_as_fetched_once_its_value_is_read(running_node: NodeProcess) -> None:
+    def large(leaves_model: bool) -> bytes:
+        if leaves_model:
+            Path(os.environ["P2P_OUTPUT_DIR"], "model").write_text("weights")
+        return os.urandom(100_000)
+
+    def is_fetched(job: str) -> bool:
+        return "fetched_at" in p2pctl("job", job, "--json", via=running_node).json
+
+    client = Client(running_node.url, working_dir=None)
+    unread, with_model, read = (client.submit(large, leaves_model) for leaves_model in (False, True, False))
+    mapped = client.map(large, [False])
+    client.wait([unread, with_model, read])
+    with_model.result(), read.result(), mapped.result()
+    wait_until(lambda: is_fetched(read.id) and is_fetched(mapped.calls[0].job))
+    assert not is_fetched(unread.id) and not is_fetched(with_model.id)
 
 
 def test_files_drop_frees_space_unless_the_content_is_needed(running_node: NodeProcess, tmp_path: Path) -> None:

@@ -10,8 +10,9 @@ It joins the real leader and queue of `tests.simulation.learning` with the disks
     keeper.py      what a node deletes by itself, with the real node_plan
     faults.py      outages, lost machines, new leaders, steps of the clock and broken deploys
     deploys.py     applies a definition with a new folder
+    hoarder.py     a user who fills the disks
     progress.py    checks that work resumes, and that an alert names undone work
-    results.py     checks that no file is lost, and that a result has its day of warning
+    results.py     checks that the fleet has room, and that no file or unfetched result is lost
     growth.py      checks that nothing grows with age
     history.py     checks that the fleet's history is exact and bounded
     bugs.py        faults that are put into the product and must be detected

@@ -13,7 +13,6 @@ from tests.simulation.learning.bugs import planted
 from tests.simulation.learning.scenario import HOUR
 from tests.simulation.world import Violation
 from tests.simulation.year.bugs import BUGS
-from tests.simulation.year.fleet import disk_for
 from tests.simulation.year.simulation import Month, Plan, Simulation
 
 COLUMNS = (
@@ -22,7 +21,7 @@ COLUMNS = (
     "failures",
     "leaders",
     "alerts",
-    "expired",
+    "rejected",
     "files, GB",
     "inodes",
     "queue, MB",
@@ -35,11 +34,6 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="seed (default: 0)")
     parser.add_argument("--months", type=int, default=12, help="duration (default: 12)")
-    parser.add_argument(
-        "--plain",
-        choices=["bytes", "inodes"],
-        help="run the fleet without `keep`, on disks that have this resource for a week",
-    )
     parser.add_argument("--bug", choices=list(BUGS), default="", help="bug to inject (default: none)")
     parser.add_argument("--history", type=Path, help="file for the response of GET /history, written after each month")
     parser.add_argument("--show", action="store_true", help="print the transcript")
@@ -55,7 +49,7 @@ def main() -> int:
             seen["attempt failed"],
             leaders,
             seen["alert"],
-            seen["result deleted"],
+            seen["submission rejected"],
         )
         files = (f"{sizes.bytes / GB:.1f}", f"{sizes.inodes:,.0f}")
         megabytes = (f"{size / MB:.2f}" for size in (sizes.database, simulation.history_bytes, sizes.memory))
@@ -63,10 +57,7 @@ def main() -> int:
         if asked.history:
             asked.history.write_text(json.dumps(simulation.history))
 
-    plan = Plan(asked.seed, asked.months)
-    if asked.plain:
-        plan = plan._replace(has_keep=False, capacity=disk_for(7, asked.plain))
-    simulation = Simulation(plan, story if asked.show else None, print_month)
+    simulation = Simulation(Plan(asked.seed, asked.months), story if asked.show else None, print_month)
     _print_row(*COLUMNS)
     try:
         with planted(asked.bug, BUGS):

@@ -9,9 +9,8 @@ from coordination.leader.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.monitoring import recurring_work
 from coordination.queue import pruning
-from coordination.queue.tables.kept_jobs import FinishedJob
 from coordination.queue.versions import keeping
-from coordination.space import fleet_plan, node_plan
+from coordination.space import fleet_plan, holds, node_plan
 from tests.simulation.learning.bugs import Bug, trims_only_jobs
 from tests.simulation.learning.scenario import HOUR
 
@@ -30,10 +29,6 @@ async def needs_nothing(self, roots):
     return set()
 
 
-def warns_when_full(self):
-    return fleet_plan.NOTHING
-
-
 BUGS = {
     "loop_stays_paused": Bug(iterations, "repeat_in", lambda *_: None, "^not resumed: league"),
     "keeps_due_time": Bug(due_times, "corrected", lambda cron, zone, due_ms, *_, **__: due_ms, "^not resumed: nightly"),
@@ -42,9 +37,9 @@ BUGS = {
     "watches_no_schedule": Bug(recurring_work, "_of_schedules", lambda _: (), "^no alert: nightly"),
     "clears_no_alert": Bug(AlertBook, "_may_clear", lambda *_: False, "^alert not cleared"),
     "needs_nothing": Bug(FileQueries, "needed", needs_nothing, "^files lost"),
-    # With plain outputs:
-    "warns_when_full": Bug(fleet_plan._Growth, "shortfall", warns_when_full, "^stopped for space"),
-    "needs_no_warning": Bug(FinishedJob, "needs_warning", lambda *_: False, "^no warning"),
+    # Beside a user who fills the disks:
+    "holds_nobody": Bug(holds, "choose", lambda *_, **__: {}, "^stopped for space"),
+    "deletes_unfetched": Bug(fleet_plan.JobResultTrees, "may_go", True, "^unfetched result deleted"),
     # After some months:
     "trims_only_jobs": Bug(keeping, "surplus", trims_only_jobs, "^growth"),
     "keeps_all_folders": Bug(node_plan, "recent_folders", lambda folders, *_, **__: folders, "^growth: inodes"),

@@ -22,8 +22,8 @@ FOLDER_BYTES, FOLDER_FILES = 20 * MB, 200
 
 
 class Deploys:
-    def __init__(self, leaders: Leaders, disks: Disks, progress: Progress, *, has_keep: bool) -> None:
-        self._leaders, self._disks, self._progress, self._has_keep = leaders, disks, progress, has_keep
+    def __init__(self, leaders: Leaders, disks: Disks, progress: Progress) -> None:
+        self._leaders, self._disks, self._progress = leaders, disks, progress
         self._broken: dict[str, list[Work]] = {}  # by the root of the folder
 
     def breaks(self, job: Mapping[str, Any]) -> bool:
@@ -38,7 +38,7 @@ class Deploys:
         folder = Tree(root_of(FOLDER, revision), DEFINITION, FOLDER_BYTES, files=FOLDER_FILES)
         self._broken[folder.root] = list(broken)
         self._progress.on_deploy()
-        text = fleet.jobs_file(revision, has_keep=self._has_keep)
+        text = fleet.jobs_file(revision)
         kinds = Kinds.parse(text).with_folders({FOLDER: {"working_dir": folder.root}})
         while True:
             with suppress(*TRANSIENT_ERRORS):

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from config.settings import QueueSettings
 from coordination.scheduling.copies import CopyNeed, Gap
+from coordination.scheduling.space import offered_bytes
 from coordination.space import amounts
 from coordination.space.amounts import Space
 from coordination.space.node_plan import Folder
@@ -46,6 +47,12 @@ class Disk(copies.Node):
     @property
     def used(self) -> Space:
         return self.stored + FOLDER * len(self.folders)
+
+    @property
+    def free_bytes(self) -> int:
+        """For files, as a real node reports it."""
+        free = max(self.room().bytes, 0)
+        return offered_bytes(free, (self.stored.bytes + free) * amounts.LOW_SHARE)
 
     def measure(self) -> amounts.Disk:
         total = Space(self.capacity_bytes, self.capacity_inodes)

@@ -55,7 +55,7 @@ class Faults:
 
     def all(self) -> dict[str, Fault]:
         downstream = [*TRAINING, *GAUNTLET]
-        faults = {
+        return {
             "short outages": Fault(9 * HOUR, self._short_outages),
             "long outage": Fault(26 * HOUR, self._long_outage),
             "power cut of all machines": Fault(8 * HOUR, self._power_cut),
@@ -64,11 +64,9 @@ class Faults:
             "clock ahead": Fault(6 * HOUR, partial(self._step_clock, 3 * DAY)),
             "clock behind": Fault(6 * HOUR, partial(self._step_clock, -3 * DAY)),
             "broken players": Fault(DAY, partial(self._deploy_broken, SELFPLAY, downstream)),
+            "broken training": Fault(DAY, partial(self._deploy_broken, TRAINING, GAUNTLET)),
+            "broken size, loop and schedule": Fault(4.5 * DAY, self._deploy_with_overlooked_schedule),
         }
-        if LOOPED in self._progress.declared:
-            faults["broken training"] = Fault(DAY, partial(self._deploy_broken, TRAINING, GAUNTLET))
-            faults["broken size, loop and schedule"] = Fault(4.5 * DAY, self._deploy_with_overlooked_schedule)
-        return faults
 
     # -- machines ------------------------------------------------------------------------------------------------------
 

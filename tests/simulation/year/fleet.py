@@ -1,4 +1,4 @@
-"""The jobs.yaml of the simulated fleets, and the work that it declares."""
+"""The jobs.yaml of the simulated fleet, and the work that it declares."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from coordination.space.amounts import Space, of_tree
-from tests.simulation.copies.views import SETTINGS
+from coordination.space.amounts import Space
 from tests.simulation.copies.world import GB, MB
 from tests.simulation.learning.definitions import FOLDER, Definition
 from tests.simulation.learning.scenario import DAY, HOUR
@@ -15,6 +14,7 @@ from tests.simulation.learning.scenario import DAY, HOUR
 MACHINES, GPUS = 5, 5
 TIME_ZONE, NIGHTLY_CRON = "Europe/Berlin", "30 2 * * *"  # spring skips this time, and autumn repeats it
 NIGHTLY, LOOP = "nightly", "league"
+HOARDED = "experiment"  # the kind that the user of `hoarder` submits
 BROKEN = "ImportError: broken"  # the error of a broken deploy
 
 
@@ -32,6 +32,7 @@ PROGRAMS = {
     "report": Program(HOUR, 10 * MB, 10),
     "match": Program(3 * HOUR, 10 * MB, 10),
     "summary": Program(HOUR, 10 * MB, 2),
+    HOARDED: Program(2 * HOUR, 2 * GB, 2),
 }
 # The self-play guide's file, with smaller counts.
 GUIDE = Definition(players=30, window="last100", after=5, keeps=(100, 5, 5))
@@ -62,8 +63,7 @@ SCHEDULED = Work(NIGHTLY, "report", None, 31 * HOUR, alert_seconds=52 * HOUR)
 LOOPED = Work(LOOP, "summary", None, DAY, alert_seconds=DAY)
 
 
-def declared_work(*, has_keep: bool) -> list[Work]:
-    return [*SELFPLAY, *TRAINING, *GAUNTLET, SCHEDULED, LOOPED] if has_keep else SELFPLAY
+DECLARED = [*SELFPLAY, *TRAINING, *GAUNTLET, SCHEDULED, LOOPED]
 
 
 def work_of(job: Mapping[str, Any], declared: list[Work]) -> Work | None:
@@ -72,26 +72,17 @@ def work_of(job: Mapping[str, Any], declared: list[Work]) -> Work | None:
     return next((work for work in declared if work.kind == job["kind"] and work.size in (None, size)), None)
 
 
-LARGE_DISK = Space(100 * GB, 1_000_000)
+LARGE_DISK = Space(400 * GB, 1_000_000)
 
 
-def disk_for(days: float, resource: str) -> Space:
-    """A disk with which the fleet can store the players' outputs of so many days, in "bytes" or in "inodes"."""
-    seconds, size_bytes, files = PROGRAMS["selfplay"]
-    stored = of_tree(size_bytes, files) * (SETTINGS.copies * GPUS * days * DAY / seconds)
-    if resource == "bytes":
-        return Space(int(stored.bytes / SETTINGS.disk_share), LARGE_DISK.inodes)
-    return Space(LARGE_DISK.bytes, int(stored.inodes / 0.9))  # a node reserves a tenth
-
-
-def jobs_file(revision: int, *, has_keep: bool) -> str:
-    return json.dumps(_learning_fleet(revision) if has_keep else _plain_fleet(revision))
+def jobs_file(revision: int) -> str:
+    return json.dumps(_learning_fleet(revision))
 
 
 def _learning_fleet(revision: int) -> dict[str, Any]:
     kinds = {name: kind.as_yaml(revision) for name, kind in GUIDE.kinds.items()}
     other = {"working_dir": FOLDER, "params": {"size": 9}, "outputs": ["out"], "keep": 5}
-    kinds |= {name: other | {"command": [f"./{name}", "{size}"]} for name in ("report", "match", "summary")}
+    kinds |= {name: other | {"command": [f"./{name}", "{size}"]} for name in ("report", "match", "summary", HOARDED)}
     kinds["report"] |= {"inputs": {"best": "best-9@latest"}, "publish": "report"}
     for name, kind in kinds.items():
         kind |= {"requires": {"gpus": 1}, "priority": 50 if name == "selfplay" else 60}
@@ -101,10 +92,3 @@ def _learning_fleet(revision: int) -> dict[str, Any]:
         "schedules": {NIGHTLY: {"cron": NIGHTLY_CRON, "timezone": TIME_ZONE, "job": {"kind": "report"}}},
         "loops": {LOOP: {"jobs": iteration, "on_failure": "retry"}},
     }
-
-
-def _plain_fleet(revision: int) -> dict[str, Any]:
-    """Its outputs have no name and no `keep`, and nobody fetches them. `apply` accepts that only with a `total`."""
-    players = GUIDE.kinds["selfplay"].as_yaml(revision) | {"requires": {"gpus": 1}}
-    players["populate"] |= {"total": 1_000_000_000}
-    return {"kinds": {"selfplay": {key: players[key] for key in players if key not in ("inputs", "publish", "keep")}}}

@@ -75,7 +75,7 @@ class Machine(machines.Machine):
             self._reports,
             tuple(gained),
             tuple(changed - gained),
-            free_bytes=max(disk.room().bytes, 0),
+            free_bytes=disk.free_bytes,
             space=self._keeper.take_measurement(),
         )
         if not leader.files.report(report):
@@ -119,7 +119,7 @@ class Machine(machines.Machine):
             self.disk.folders.add(Folder(leader.now_ms() / 1000, str(key), failed=not done.ok))
             if refusal is None:
                 self._progress.on_result(job, done, is_current=self._deploys.is_current(job))
-                self._results.on_result(done)
+                self._results.on_result(job, done)
             await leader.reports.keep_logs(self.name, logs, [c.AttemptLog(*key, 0, LOG_BYTES, leader.now_ms(), True)])
 
     def _with_outputs(self, job: Mapping[str, Any], done: c.AttemptDone) -> c.AttemptDone:

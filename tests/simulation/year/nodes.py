@@ -8,10 +8,11 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from config.settings import QueueSettings, Settings
+from config.settings import Settings
 from coordination.alerts import AlertBook
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.events import Event, EventBus
+from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.operations import Operations
@@ -23,6 +24,7 @@ from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.history.recorder import FleetHistoryLoop
 from p2p.monitoring.history.troubles import CurrentTroubles, NodeAlerts
 from tests.simulation.copies.views import SETTINGS
+from tests.simulation.copies.world import MB
 from tests.simulation.learning import leaders
 from tests.simulation.learning.journal import Journal
 from tests.simulation.learning.world import World
@@ -43,7 +45,7 @@ class Node(leaders.Node):
     def __init__(self, disks: Disks, settings: Settings, followers: Followers, world: World, journal: Journal) -> None:
         super().__init__(world, journal)
         self._disks, self._journal, self._followers = disks, journal, followers
-        dispatcher, clock, peers = self.dispatcher, world.loop.time, _Peers(disks, settings.data_dir)
+        dispatcher, clock, peers = self.dispatcher, world.loop.time, _Peers(disks, settings.data_dir, self.dispatcher)
         self.alerts = alerts = AlertBook(EventBus(), calm_seconds=settings.alerts.calm_seconds, monotonic=clock)
         self._stats = stats = QueueStats(lambda: journal.state.pending_total, world.loop.now_ms)
         self._unsubscribe = journal.bus.subscribe(self._on_events, joined=True)
@@ -53,7 +55,7 @@ class Node(leaders.Node):
         self.applier = operations.applier
         dispatcher.members = lambda: list(disks.nodes)
         dispatcher.hooks.trimmed.append(self._discard)
-        expiry = FileExpiry(dispatcher, QueueSettings(), SETTINGS.copies)
+        expiry = FileExpiry(dispatcher, SETTINGS.copies)
         file_alerts = FileAlertsLoop(peers, dispatcher, alerts, node=NAME, expiry=expiry, monotonic=clock)
         file_alerts._alive = lambda: set(peers.others()) or {NAME}  # or the leader would count as an endless disk
         troubles = CurrentTroubles(
@@ -106,7 +108,8 @@ class _Peers:
     settings = SETTINGS
     network = SimpleNamespace(links_of=lambda node: SimpleNamespace(download_rate=None))
 
-    def __init__(self, disks: Disks, folder: Path) -> None:
+    def __init__(self, disks: Disks, folder: Path, leader: Dispatcher) -> None:
+        self._leader = leader
         self._disks, self.store = disks, SimpleNamespace(folder=folder, used_bytes=0)
 
     def members(self) -> list[Member]:
@@ -128,10 +131,19 @@ class _Peers:
         return {disk.name for disk in self._disks.existing()[: leaders.VOTERS]}
 
     async def give(self, root: str, node: str, priority: object) -> str:
-        return "" if self._disks.fetch(root, self._disks.nodes[node]) else "it has no room, or cannot reach a holder"
+        return "" if self._fetch(root, node) else "it has no room, or cannot reach a holder"
 
     async def give_bundle(self, roots: Sequence[str], node: str) -> set[str]:
-        return {root for root in roots if self._disks.fetch(root, self._disks.nodes[node])}
+        small = (root for root in roots if root in self._disks.trees and self._disks.trees[root].size_bytes <= MB)
+        return {root for root in small if self._fetch(root, node)}
+
+    def _fetch(self, root: str, node: str) -> bool:
+        """A real node reports its room while copies arrive."""
+        disk, space = self._disks.nodes[node], self._leader.files.space
+        before, has_tree = disk.stored, self._disks.fetch(root, disk)
+        if node in space:
+            space[node] = space[node]._replace(room=space[node].room - (disk.stored - before))
+        return has_tree
 
 
 async def _no_alerts() -> NodeAlerts:

@@ -1,65 +1,40 @@
-"""The checks that the fleet has space, that no needed file is lost, and that an unfetched result has its warning.
-
-They measure the day of warning in true time, whatever the nodes' clocks show.
-"""
+"""The checks that the fleet has space, and that no needed file or unfetched result is lost."""
 
 from __future__ import annotations
 
-import math
-from collections.abc import Collection
+from collections.abc import Mapping
 from typing import Any
 
-from coordination.alert_catalogue import OUTPUTS_EXPIRING
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
-from coordination.queue.tables.kept_jobs import UNWARN, WARN
 from coordination.reads.reader import QueueReader
 from coordination.space.amounts import of_tree
 from tests.simulation.copies.views import SETTINGS
-from tests.simulation.learning.scenario import DAY, HOUR
+from tests.simulation.learning.scenario import HOUR
 from tests.simulation.learning.world import World
 from tests.simulation.world import Violation
 from tests.simulation.year.disks import Disks
-from tests.simulation.year.fleet import PROGRAMS
+from tests.simulation.year.fleet import HOARDED, PROGRAMS
 
 OUTPUTS = of_tree(PROGRAMS["selfplay"].size_bytes, PROGRAMS["selfplay"].files)
 FULL_SECONDS = 2 * HOUR  # the nodes measure and the leader deletes within four of their iterations
 
 
 class Results:
-    """Nobody fetches a result, so only a warning or a `keep` allows to delete one."""
+    """Nobody fetches a result, so only a `keep` allows to delete one."""
 
-    def __init__(self, world: World, disks: Disks, *, has_keep: bool) -> None:
-        self._world, self._disks, self._has_keep = world, disks, has_keep
+    def __init__(self, world: World, disks: Disks) -> None:
+        self._world, self._disks = world, disks
         self._roots: dict[str, str] = {}  # by job, of the results that must exist
-        self._warned_at: dict[str, float] = {}
-        self._no_alert_at = self._had_room_at = 0.0
+        self._had_room_at = 0.0
 
-    def on_result(self, done: c.AttemptDone) -> None:
-        if done.outputs is not None and not self._has_keep:
+    def on_result(self, job: Mapping[str, Any], done: c.AttemptDone) -> None:
+        if done.outputs is not None and job["kind"] == HOARDED:
             self._roots[done.id] = Outputs.unpacked(done.outputs).root
 
-    def on_alerts(self, names: Collection[str]) -> None:
-        if OUTPUTS_EXPIRING.name not in names:
-            self._no_alert_at = self._world.now
-
-    def on_entry(self, command: c.Command, result: Any, _events: object) -> None:
-        if isinstance(command, c.MarkJobs):
-            for job in command.ids:
-                if command.mark == WARN:
-                    self._warned_at.setdefault(job, self._world.now)
-                elif command.mark == UNWARN:
-                    self._warned_at.pop(job, None)
-        elif isinstance(command, c.DeleteFiles):
-            for job in result.ids:
-                self._check_warning(job)
-
-    def _check_warning(self, job: str) -> None:
-        self._world.note("result deleted", job)
-        self._roots.pop(job, None)
-        seconds = max(self._world.now - max(self._warned_at.pop(job, math.inf), self._no_alert_at), 0)
-        if seconds < DAY - HOUR:  # the alerts are only sampled
-            raise Violation("no warning", f"the result of {job} was deleted after a warning of {seconds / HOUR:.0f} h")
+    def on_entry(self, command: c.Command, *_: object) -> None:
+        if isinstance(command, c.DeleteFiles):
+            raise Violation("unfetched result deleted", ", ".join(command.ids))
 
     def check_space(self) -> None:
         """The repairs after an outage may fill the disks until the leader has reacted."""

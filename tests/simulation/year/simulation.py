@@ -31,6 +31,7 @@ from tests.simulation.year.deploys import Deploys
 from tests.simulation.year.disks import Disks
 from tests.simulation.year.faults import START, Faults
 from tests.simulation.year.growth import Sizes
+from tests.simulation.year.hoarder import hoard
 from tests.simulation.year.nodes import NAME, Followers, Node
 from tests.simulation.year.progress import Progress
 from tests.simulation.year.results import Results
@@ -45,7 +46,7 @@ class Plan(NamedTuple):
     seed: int = 0
     months: int = 12
     month_days: float = 30.5
-    has_keep: bool = True
+    has_hoarder: bool = True
     capacity: Space = fleet.LARGE_DISK  # of each disk
     faults: tuple[str, ...] | None = None  # those of each month; None: all
 
@@ -64,9 +65,9 @@ class Simulation:
         self.world = world = World(scenario._replace(**timing), story)
         world.has_faults, world.loop.offset_ms = False, round(START.timestamp() * 1000)
         self.disks = Disks(plan.seed, world.loop)
-        self.progress = Progress(world, fleet.declared_work(has_keep=plan.has_keep))
+        self.progress = Progress(world, fleet.DECLARED)
         self.months: list[Month] = []
-        self._results = Results(world, self.disks, has_keep=plan.has_keep)
+        self._results = Results(world, self.disks)
         self._history_check = history.HistoryCheck()
         self.history: History | None = None  # the response for a year, as of the last month
         self.history_bytes = 0
@@ -87,7 +88,7 @@ class Simulation:
     async def _main(self, settings: Settings) -> None:
         world, plan, journal = self.world, self._plan, self.journal
         self.leaders = leaders = Leaders(world, journal, partial(Node, self.disks, settings, Followers()))
-        deploys = Deploys(leaders, self.disks, self.progress, has_keep=plan.has_keep)
+        deploys = Deploys(leaders, self.disks, self.progress)
         faults = Faults(world, journal, leaders, self.disks, deploys, self.progress, self._results, plan.capacity)
         journal.observers += [self.progress.on_entry, self._results.on_entry, self._history_check.on_entry]
         for _ in range(fleet.MACHINES):
@@ -95,11 +96,13 @@ class Simulation:
         for part in (leaders.run(), self._watch(), self._measure(), faults.miss_the_repeated_hour()):
             world.spawn(part)
         await deploys.apply()
+        if plan.has_hoarder:
+            world.spawn(hoard(world, leaders))
         for month in range(plan.months):
             # A new leader would hide what grows in memory, so the last one serves for half of the run.
             faults.changes_leaders = month < plan.months / 2
             await self._run_month(faults)
-        if plan.has_keep and plan.months > 2:
+        if plan.months > 2:
             growth.compare_memory(self.months[1].memory, self.months[-1].memory)
             growth.compare(self.months[1].sizes, self.months[-1].sizes)
 
@@ -127,7 +130,6 @@ class Simulation:
             with suppress(Refused):
                 alerts = {alert["alert"]: alert["message"] for alert in self.leaders.current().alerts.standing()}
                 self.progress.on_alerts(alerts)
-                self._results.on_alerts(alerts)
             self.progress.check()
             self._results.check_space()
 
@@ -147,6 +149,8 @@ def _scaled_limits() -> Iterator[None]:
     """The machines report rarely here, and so few jobs would take months to fill buffers of their real size."""
     with (
         patch.object(file_expiry, "REPORT_SECONDS", 3 * TICK_SECONDS),
+        # While a user is held, the survey of all results would otherwise take a third of the time.
+        patch.multiple(file_expiry, URGENT_PAUSE_MS_PER_JOB=20_000, HOUR_MS=4 * HOUR * 1000),
         patch.object(queue_stats, "MINUTES", 60),
         patch.object(EventBus, "OTHERS", 20),
         patch.object(pending_lanes, "REMEMBERED_LANES", 32),

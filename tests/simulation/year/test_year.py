@@ -8,18 +8,17 @@ from coordination.space.amounts import Space
 from tests.simulation.learning.bugs import planted
 from tests.simulation.world import Violation
 from tests.simulation.year.bugs import BUGS
-from tests.simulation.year.fleet import disk_for
 from tests.simulation.year.simulation import Plan, Simulation
 
 LONG = pytest.mark.campaign("year")
-DAYS = Plan(months=1, month_days=8, faults=("broken size, loop and schedule", "lost machine", "clock ahead"))
-PLAIN_DAYS = Plan(months=1, month_days=5, has_keep=False, capacity=disk_for(4, "inodes"), faults=("new leaders",))
+ALONE = Plan(months=1, has_hoarder=False)
+DAYS = ALONE._replace(month_days=8, faults=("broken size, loop and schedule", "lost machine", "clock ahead"))
+FULL_DAYS = Plan(months=1, month_days=6, faults=("lost machine",))
 # The slowest planted leak adds 8 % in ten days. The fastest would fill smaller disks before the months are compared.
-WEEKS = Plan(months=4, month_days=10, capacity=Space(1 << 40, 10_000_000), faults=("short outages",))
+WEEKS = ALONE._replace(months=4, month_days=10, capacity=Space(1 << 40, 10_000_000), faults=("short outages",))
 PLANS = {
-    "keeps_due_time": Plan(months=1, month_days=4, faults=("clock ahead",)),
-    "warns_when_full": PLAIN_DAYS,
-    "needs_no_warning": PLAIN_DAYS._replace(capacity=disk_for(1, "inodes")),
+    "keeps_due_time": ALONE._replace(month_days=4, faults=("clock ahead",)),
+    **dict.fromkeys(("holds_nobody", "deletes_unfetched"), FULL_DAYS),
     **{name: WEEKS for name, bug in BUGS.items() if bug.violation.startswith("^growth")},
 }
 
@@ -36,21 +35,15 @@ def test_work_resumes_after_faults_and_undone_work_has_an_alert():
 
 
 @pytest.mark.system
-def test_plain_outputs_are_deleted_after_their_warning_before_the_disks_fill():
-    ((_, seen, _),) = Simulation(PLAIN_DAYS).run()
-    assert seen["result deleted"]
+def test_fleet_with_keep_continues_beside_a_user_who_fills_the_disks():
+    ((_, seen, _),) = Simulation(FULL_DAYS).run()
+    assert seen["submission rejected"] and seen["alert space_running_out"]
 
 
 @LONG
-def test_fleet_with_keep_runs_for_a_year_and_nothing_grows():
-    assert len(Simulation(Plan()).run()) == 12
-
-
-@LONG
-@pytest.mark.parametrize(("resource", "months"), [("bytes", 12), ("inodes", 2)])
-def test_fleet_without_keep_never_stops_on_disks_that_hold_a_week(resource, months):
-    found = Simulation(Plan(months=months, has_keep=False, capacity=disk_for(7, resource))).run()
-    assert all(month.seen["result deleted"] for month in found)
+def test_fleet_with_keep_runs_for_a_year_beside_full_disks_and_nothing_grows():
+    months = Simulation(Plan()).run()
+    assert len(months) == 12 and all(month.seen["submission rejected"] for month in months)
 
 
 @LONG

@@ -312,6 +312,15 @@ def test_malformed_alerts_from_the_leader_are_ignored(book: AlertBook) -> None:
     assert [alert["alert"] for alert in book.standing()] == ["a"]
 
 
+def test_alert_that_only_an_earlier_release_clears_is_not_restored() -> None:
+    book = AlertBook(EventBus())
+    book.restore(
+        [{"alert": "outputs_deleted", "severity": "warning", "message": "…", "source": "pruning", "since": 1}], 9
+    )
+    book.on_leadership_gained(10)
+    assert book.standing() == []
+
+
 def test_alerts_are_restored_after_a_restart(told: list[Event]) -> None:
     before = AlertBook(EventBus())
     before.reconcile("disk", {"disk_low": "…"}, 1_000)

@@ -57,7 +57,7 @@ async def keep(request: web.Request, body: KeepBody) -> Json[MarkedJobs]:
 @routes.post("/retention/fetched", Policy(MEMBER))
 @operation("recordFetch", body=FetchedBody, example=EXAMPLE, problems=(409,))
 async def fetched(request: web.Request, body: FetchedBody) -> Json[MarkedJobs]:
-    """Records that the results of jobs were fetched. They are then deleted first, and without a warning. A member's
+    """Records that the results of jobs were fetched. They may then be deleted when space is needed. A member's
     fetch of another user's job is not recorded, because the owner may still need the results."""
     retention = context(request).dispatcher.retention
     others = await ownership.jobs_of_others(context(request), body.ids)

@@ -13,8 +13,10 @@ import pytest
 from config.settings import HealthSettings
 from coordination.errors import InvalidInput
 from coordination.health import QueueHealthInputs, judge
-from coordination.leader import quota_rules
+from coordination.jobs.lane import LaneKey, lane_text
+from coordination.leader import quota_rules, space_holds
 from coordination.queue import commands as c
+from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling.virtual_cluster import box
@@ -69,6 +71,26 @@ async def test_quota_holds_for_an_immediate_claim_and_under_the_next_leader(team
     assert team.dispatcher.rounds.planner.jobs_over_quota() == 1
     team.set_quota("ann", gpus=2)
     assert await team.given(claim) == [second]
+
+
+async def test_queued_jobs_of_a_held_user_wait_while_others_start(team: Team) -> None:
+    (held,) = await team.send("ann", {})
+    await space_holds.replace(team.dispatcher, {"ann": "the disks are full"})
+    (other,) = await team.send("bob", {})
+    assert await team.given(team.claim(box("a"))) == [other]
+    claim = team.claim(box("b"))
+    await team.parked(1)
+    assert team.dispatcher.waiting.diagnose(team.record(held)).says == "waits for space, because the disks are full"
+    await space_holds.replace(team.dispatcher, {})
+    assert await team.given(claim) == [held]
+
+
+async def test_hold_on_a_kind_of_the_populator_spares_its_other_kinds(team: Team) -> None:
+    await space_holds.replace(team.dispatcher, {"kind games": "the disks are full"})
+    lanes = {kind: lane_text({}, LaneKey(kind=kind, user="populator")) for kind in ("games", "training")}
+    jobs = tuple(new_job(kind, kind=kind, requires=lane) for kind, lane in lanes.items())
+    team.apply(c.Submit(team.clock.now, jobs, "", ""))
+    assert await team.given(team.claim(box("a"))) == ["training"]
 
 
 async def test_next_member_of_an_array_starts_when_one_is_cancelled(team: Team) -> None:

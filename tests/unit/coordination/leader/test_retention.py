@@ -1,14 +1,14 @@
-"""Retention: which finished jobs and files the leader deletes, and when it warns first."""
+"""Retention: which finished jobs and files the leader deletes, and whose jobs it holds when the disks are full."""
 
 from __future__ import annotations
 
+import json
 from unittest.mock import Mock
 
 import pytest
 
 from config.settings import QueueSettings
-from coordination.alerts import AlertBook
-from coordination.events import EventBus
+from coordination.errors import Refused
 from coordination.leader import file_expiry, retention
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.files.holders import FilesReport
@@ -17,16 +17,17 @@ from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.kept_jobs import FETCHED, PIN, UNPIN
 from coordination.queue.tables.snapshots import Snapshot
-from coordination.space.amounts import Space, StoreSpace, store_space
+from coordination.space.amounts import Space, store_space
 from tests.unit.coordination.drive import DAY, new_job
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 
 
 class Leader(LocalLeader):
-    def run(self, id, size=0, *, ok=True, snapshot=False):
+    def run(self, id, size=0, *, ok=True, snapshot=False, user=""):
         """Runs a job that leaves `size` bytes on the node ``n``."""
         if "." not in id:
-            self.apply(c.Submit(self.clock.now, (new_job(id, max_attempts=1),), "", ""))
+            spec = json.dumps({"command": ["true"], "user": user}).encode()
+            self.apply(c.Submit(self.clock.now, (new_job(id, max_attempts=1, spec=spec),), "", ""))
         seq = self.reader.job(id)["number"]
         tree = Outputs(f"{seq:064x}", size, 1)
         self.apply(c.Claim(self.clock.now, "n", (c.Pick(seq, None),)))
@@ -46,10 +47,13 @@ class Leader(LocalLeader):
         return [id for id in ids if "files_deleted" in self.reader.job(id)]
 
     def lack(self, size):
-        roots = tuple(f"{seq:064x}" for seq in range(10))
-        self.dispatcher.files.report(
-            FilesReport("n", "life", 1, roots, whole=True, space=StoreSpace(lacking=Space(size)))
-        )
+        """The node has room for 1,000 bytes, and wants 100 of them free."""
+        roots, space = tuple(f"{seq:064x}" for seq in range(10)), store_space(Space(900 + size), Space(100 - size, 999))
+        self.dispatcher.files.report(FilesReport("n", "life", 1, roots, whole=True, space=space))
+
+    async def post(self, user, **job):
+        bodies = [{"command": ["true"], **job}]
+        return (await self.dispatcher.submitter.submit(bodies, batch=False, key="", digest="", user=user))["ids"][0]
 
     async def mark(self, mark, *ids):
         return await self.dispatcher.retention.mark(ids, mark)
@@ -57,8 +61,8 @@ class Leader(LocalLeader):
     async def prune(self, **limits):
         return await self.dispatcher.retention.prune(QueueSettings(**limits))
 
-    async def expire(self, alive=("n",), **limits):
-        return await FileExpiry(self.dispatcher, QueueSettings(**limits), 1).run(alive)
+    async def expire(self, alive=("n",)):
+        return await FileExpiry(self.dispatcher, 1).run(alive)
 
 
 @pytest.fixture
@@ -114,124 +118,90 @@ async def test_purge_skips_pinned_jobs(leader):
     assert leader.reader.retention.pinned_failures(leader.clock.now) == 1
 
 
-async def test_explicit_age_limit_warns_for_a_day_about_unfetched_outputs(leader):
-    for id in ("seen", "unseen"):
-        leader.run(id, 5)
-    await leader.mark(FETCHED, "seen")
-    leader.clock.advance(5 * DAY)
-    assert await leader.prune(keep_finished_hours=48) == 1
-    assert "is 48: unseen." in await leader.expire(keep_finished_hours=48)
-    leader.clock.advance(DAY - 1)
+async def test_explicit_age_limit_deletes_unfetched_results_at_the_time_in_their_record(leader):
+    leader.run("unseen", 5)
     assert await leader.prune(keep_finished_hours=48) == 0
-    leader.clock.advance(1)
-    assert await leader.prune(keep_finished_hours=48) == 1
-    assert await leader.expire(keep_finished_hours=48) is None
-
-
-async def test_pressure_deletes_fetched_outputs_first_and_others_after_a_warning(leader):
-    ids = ("pinned", "old", "newer", "seen")
-    for id in ids:
-        leader.run(id, 100, ok=id != "old", snapshot=id == "old")
-    await leader.mark(PIN, "pinned")
-    await leader.mark(FETCHED, "seen", "pinned")
-    leader.lack(150)
-    assert await leader.expire(alive=("n", "roomy")) is None
-    assert leader.deleted(*ids) == []
-    for _ in range(2):
-        assert "on n: old." in await leader.expire()
-        assert leader.deleted(*ids) == ["seen"]
-    leader.clock.advance(15 * DAY)
-    assert await leader.expire() is None
-    await leader.prune()
-    assert leader.known(*ids) == ["pinned", "old", "newer"]
-    assert leader.deleted("pinned", "old", "newer") == ["old"]
-
-
-async def test_warning_starts_again_after_the_pressure_has_ended(leader):
-    leader.run("model", 100)
-    leader.lack(50)
-    await leader.expire()
-    assert "files_expire_at" in leader.reader.retention.fields("model")
-    leader.lack(0)
-    assert await leader.expire() is None
+    record = await leader.operations().job("unseen")
+    assert record["files_expire_at"] == record["finished_at"] + 48 * 3600
     leader.clock.advance(2 * DAY)
-    leader.lack(50)
-    assert "model" in await leader.expire()
-    assert leader.deleted("model") == []
+    assert await leader.prune(keep_finished_hours=48) == 1
 
 
-@pytest.mark.parametrize(("room", "resource"), [(Space(3_000, 1 << 40), "space"), (Space(1 << 40, 60), "inodes")])
-async def test_early_warning_keeps_its_day_through_a_gap_in_the_reports(leader, monkeypatch, room, resource):
-    ids = [f"game{number}" for number in range(10)]
-    for id in ids:
-        leader.run(id, 100)
-    space, stored = leader.dispatcher.files.space, Space(1_000, 20)
-    leader.dispatcher.files.report(FilesReport("n", "life", 1, tuple(f"{seq:064x}" for seq in range(11)), whole=True))
-    space["n"] = store_space(stored, room)
-    monkeypatch.setattr(file_expiry, "REPORT_SECONDS", 660)
-    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
-    message = await expiry.run(["n"])
-    assert resource in message and "will be used up in about 30 s" in message and "set keep" in message
-    assert "will be used up" in expiry.shortage
-
-    leader.clock.advance(DAY - 2)
-    space["n"] = store_space(stored, Space(room.bytes, 0) if resource == "inodes" else Space(0, room.inodes))
-    await expiry.run(["n"])
-    assert leader.deleted(*ids) == []
-    assert "jobs may fail or wait" in expiry.shortage
-    full = space.pop("n")  # the node restarts
-    leader.clock.advance(1)
-    assert "game0" in await expiry.run(["n"])
-    space["n"], freed = full, []
-    leader.dispatcher.hooks.trimmed.append(lambda trimmed: freed.extend(trimmed.roots))
-    leader.clock.advance(1)
-    await FileExpiry(leader.dispatcher, QueueSettings(), 1).run(["n"])
-    assert leader.deleted(*ids) == ["game0"]
-    assert freed == [f"{leader.reader.job('game0')['number']:064x}"]
-
-
-async def test_explicit_count_limit_warns_about_unfetched_outputs_and_reports_their_deletion(leader, caplog):
-    for id in ("unseen", "seen", "pinned"):
-        leader.run(id, 5)
-    await leader.mark(FETCHED, "seen")
-    await leader.mark(PIN, "pinned")
-    leader.run("recent", 5)
-    assert await leader.expire(keep_finished=5) is None
-    leader.run("a")
-    assert "(queue.keep_finished): unseen." in await leader.expire(keep_finished=5)
-    assert await leader.prune(keep_finished=5) == 0
-    for id in "bc":
-        leader.run(id)
-    leader.clock.advance(DAY)
-    assert await leader.prune(keep_finished=5) == 2, "the warning began before the limit was reached"
-    assert "never fetched: unseen" in caplog.text
-
-    alerts = AlertBook(EventBus())
-    expiry = FileExpiry(leader.dispatcher, QueueSettings(keep_finished=5), 1)
-    expiry.report_deletions(alerts)
-    leader.clock.advance(DAY - 1)
-    expiry.report_deletions(alerts)
-    [alert] = alerts.standing()
-    assert alert["alert"] == "outputs_deleted" and "1 job" in alert["message"] and ": unseen." in alert["message"]
-    leader.clock.advance(1)
-    expiry.report_deletions(alerts)
-    assert alerts.standing() == []
-
-
-async def test_burst_of_jobs_does_not_delete_unfetched_outputs_before_a_day_of_warning(leader):
+async def test_count_limit_spares_unfetched_results(leader):
     for id, size in {"unseen": 5, "seen": 5, "a": 0, "b": 0, "c": 0}.items():
         leader.run(id, size)
     await leader.mark(FETCHED, "seen")
+    leader.clock.advance(10 * DAY)
     await leader.prune(keep_finished=2)
     assert leader.known("unseen", "seen", *"abc") == ["unseen", "b", "c"]
-    assert ": unseen." in await leader.expire(keep_finished=2)
-    assert "files_expire_at" in leader.reader.retention.fields("unseen")
-    leader.clock.advance(DAY - 1)
-    assert ": unseen." in await leader.expire(keep_finished=2)
-    assert await leader.prune(keep_finished=2) == 0
-    leader.clock.advance(1)
-    await leader.prune(keep_finished=2)
-    assert leader.known("unseen", *"bc") == ["b", "c"]
+
+
+async def test_only_fetched_results_are_deleted_for_space(leader):
+    ids = ("pinned", "crashed", "unseen", "seen")
+    for id in ids:
+        leader.run(id, 50, ok=id != "crashed", snapshot=id == "crashed")
+    await leader.mark(PIN, "pinned")
+    await leader.mark(FETCHED, "seen", "pinned")
+    await leader.mark("warn", "unseen")  # as a leader of 0.6.0 does
+    leader.lack(200)
+    await leader.expire(alive=("n", "roomy"))
+    assert leader.deleted(*ids) == []
+    freed = []
+    leader.dispatcher.hooks.trimmed.append(lambda trimmed: freed.extend(trimmed.roots))
+    for _ in range(3):
+        await leader.expire()
+        assert leader.deleted(*ids) == ["seen"]
+        leader.clock.advance(2 * DAY)
+    assert freed == [f"{leader.reader.job('seen')['number']:064x}"]
+
+
+async def test_warnings_of_an_earlier_release_replay_as_before(leader):
+    leader.run("model", 5)
+    for mark, warned_ms in (("warn", leader.clock.now), ("unwarn", None), ("warn", leader.clock.now), (PIN, None)):
+        assert await leader.mark(mark, "model") == ["model"]
+        assert leader.reader.query("SELECT warned_ms FROM kept_jobs", ()) == [(warned_ms,)]
+
+
+async def test_largest_user_is_rejected_with_a_remedy_until_there_is_room(leader):
+    for id, size, user in (("small", 100, "ann"), ("large", 500, "ann"), ("thesis", 320, "bob")):
+        leader.run(id, size, user=user)
+    leader.lack(20)
+    assert "no new jobs start for ann" in await leader.expire()
+    remedy = r"ann take 600 B. The largest are large \(500 B\), small \(100 B\).*: p2pctl jobs rm large small$"
+    with pytest.raises(Refused, match=remedy) as refused:
+        await leader.post("ann")
+    assert refused.value.status == 507
+    await leader.post("bob")
+    await leader.mark(FETCHED, "small")
+    await leader.expire()
+    await leader.post("ann")
+
+
+async def test_remedy_names_a_finished_array_and_no_pinned_job(leader):
+    leader.apply(c.Submit(leader.clock.now, (new_job("done", array="1-2"), new_job("open", array="1-2")), "", ""))
+    for id, size in {"done.1": 100, "done.2": 100, "open.1": 150, "pinned": 600}.items():
+        leader.run(id, size)
+    await leader.mark(PIN, "pinned")
+    leader.lack(50)
+    await leader.expire()
+    with pytest.raises(Refused, match=r"p2pctl jobs rm done open.1$"):
+        await leader.post(None)
+
+
+async def test_hold_outlasts_an_outage_and_a_change_of_leader(leader):
+    leader.run("model", 950, user="ann")
+    leader.lack(50)
+    await leader.expire()
+    leader.dispatcher.files.away = {"n"}  # it is back, which the survey of copies has yet to notice
+    await leader.expire()
+    await leader.dispatcher.begin_term()
+    await leader.expire()
+    with pytest.raises(Refused):
+        await leader.post("ann")
+    leader.lack(0)
+    await leader.expire()
+    await leader.dispatcher.begin_term()
+    await leader.post("ann")
 
 
 async def test_fetch_of_one_part_before_a_retry_does_not_count(leader):
@@ -283,7 +253,7 @@ async def test_pruning_reaches_the_end_of_a_history_that_takes_over_an_hour(lead
 @pytest.mark.parametrize(
     "periodic",
     [
-        lambda leader: leader.expire(keep_finished_hours=720),
+        lambda leader: leader.expire(),
         lambda leader: leader.dispatcher.ask(lambda reader: reader.files.live_trees()),
         lambda leader: leader.dispatcher.ask(lambda reader: reader.files.wanted_page("", 2)),
     ],
@@ -302,94 +272,10 @@ async def test_periodic_reads_do_not_grow_with_finished_jobs(leader, periodic):
     assert 0 < await steps_after(range(12)) == await steps_after(range(12, 48))
 
 
-async def test_warning_about_space_is_withdrawn_without_a_pause(leader):
-    leader.run("model", 5)
-    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
-    leader.lack(5)
-    assert await expiry.run(["n"])
-    leader.lack(0)
-    assert expiry.pause_seconds() == 0
-    assert await expiry.run(["n"]) is None
-
-
-@pytest.mark.parametrize("limits", [{}, {"keep_finished_hours": 1}], ids=["space", "age"])
-async def test_clock_that_steps_forward_does_not_shorten_a_warning(leader, limits):
-    leader.run("model", 100)
-    leader.lack(0 if limits else 50)
-
-    async def is_kept():
-        await leader.expire(**limits)
-        await leader.prune(**limits)
-        return bool(leader.known("model")) and not leader.deleted("model")
-
-    assert await is_kept()
-    leader.clock.now += 2 * DAY
-    assert await is_kept()
-    leader.clock.advance(DAY - 1)
-    assert await is_kept()
-    leader.clock.advance(1)
-    assert not await is_kept()
-
-
-async def test_warning_from_a_clock_that_was_ahead_starts_again(leader):
-    leader.run("model", 100)
-    leader.lack(50)
-    leader.clock.now += 400 * DAY
-    await leader.expire()
-    leader.clock.now -= 400 * DAY
-    await leader.expire()
-    leader.clock.advance(DAY - 1)
-    await leader.expire()
-    assert leader.deleted("model") == []
-    leader.clock.advance(1)
-    await leader.expire()
-    assert leader.deleted("model") == ["model"]
-
-
-async def test_one_calm_run_after_a_long_pause_withdraws_no_warning(leader, monkeypatch):
-    monkeypatch.setattr(file_expiry, "REPORT_SECONDS", 660)
-    leader.run("model", 100)
-    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
-    leader.lack(50)
-    assert await expiry.run(["n"])
-    leader.lack(0)
-    leader.clock.advance(retention.HOUR_MS)
-    assert await expiry.run(["n"])
-    leader.clock.advance(660_000)
-    assert await expiry.run(["n"]) is None
-
-
 async def test_state_of_a_loop_is_not_growth(leader):
     roots = tuple(f"{number:064x}" for number in range(5))
     for root in roots:
         leader.apply(c.PutFiles(leader.clock.now, "loops/main", root, 50, 1, "loop", (), 0, 5))
     space = store_space(Space(250), Space(750, 1 << 40))
     leader.dispatcher.files.report(FilesReport("n", "life", 1, roots, whole=True, space=space))
-    expiry = FileExpiry(leader.dispatcher, QueueSettings(), 1)
-    await expiry.run(["n"])
-    assert expiry.shortage is None
-
-
-@pytest.mark.parametrize("step", [3 * DAY, -3 * DAY], ids=["ahead", "behind"])
-async def test_clock_that_is_wrong_for_a_while_does_not_lengthen_a_warning(leader, step):
-    leader.run("model", 100)
-    leader.lack(50)
-    await leader.expire()
-    leader.clock.advance(DAY // 2)
-    for change in (step, -step):
-        leader.clock.now += change
-        await leader.expire()
-    assert leader.deleted("model") == []
-    leader.clock.advance(DAY // 2)
-    await leader.expire()
-    assert leader.deleted("model") == ["model"]
-
-
-async def test_warning_continues_while_the_node_that_needs_space_is_away(leader):
-    leader.run("model", 100)
-    leader.lack(50)
-    await leader.expire()
-    leader.dispatcher.files.away = {"n"}
-    assert "model" in await leader.expire(alive=["head"])
-    leader.dispatcher.files.forget("n")
-    assert await leader.expire(alive=["head"]) is None
+    assert await leader.expire() is None

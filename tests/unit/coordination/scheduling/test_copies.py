@@ -21,6 +21,7 @@ from coordination.scheduling.copies import (
     completion,
     keepers,
 )
+from coordination.scheduling.space import offered_bytes, shortage
 
 
 def fleet(voters="", **nodes):
@@ -129,3 +130,9 @@ def test_keepers_of_a_safe_tree_are_safe_and_stay_the_same_while_the_others_dele
 def test_completion(made, facts, expected):
     usual = {"copies": 2, "is_refused": False, "absent_for": [], "waited": 0, "since_no_leader": math.inf}
     assert completion(made, patience=30, **usual | facts) is expected
+
+
+def test_large_disk_ranks_as_short_in_its_last_share():
+    ranks = [shortage(offered_bytes(free_gb << 30, 100 << 30)) for free_gb in (500, 100, 90, 20)]
+    assert ranks[0] == ranks[1] == 0 < ranks[2] < ranks[3]
+    assert offered_bytes(5_000, 10_000) == 5_000

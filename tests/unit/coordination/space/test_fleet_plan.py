@@ -1,11 +1,11 @@
-"""Which results the space plan deletes, and when it starts their warning."""
+"""Which results the space plan deletes, what it forecasts, and whose jobs are held."""
 
 from __future__ import annotations
 
 import pytest
 
 from coordination.queue.tables.kept_jobs import FinishedJob
-from coordination.space import fleet_plan
+from coordination.space import fleet_plan, holds
 from coordination.space.amounts import UNLIMITED, Space, StoreSpace, store_space, total
 from coordination.space.fleet_plan import JobResultTrees, NamedVersion, TreeOnNodes, plan
 from coordination.space.forecast import DAY_MS, usable
@@ -15,86 +15,62 @@ SIZE = Space(1_000, 10)
 WEEK = 7 * 24
 
 
-def result(number, at_ms, keep=None):
-    job = FinishedJob(at_ms, number, f"job{number}", True, False, False, None, None)
-    return JobResultTrees(job, [TreeOnNodes(job.id, SIZE, ("a", "b"))], keep)
+def result(number, at_ms, keep=None, *, is_fetched=False, **fields):
+    job = FinishedJob(at_ms, number, f"job{number}", True, False, is_fetched, None)
+    return JobResultTrees(job, [TreeOnNodes(job.id, SIZE, ("a", "b"))], keep, **fields)
 
 
 def stores(stored, capacity):
     return dict.fromkeys("ab", store_space(stored, capacity - stored))
 
 
-class Fleet:
-    """Two nodes that both store every result. It carries out the plan every three hours."""
-
-    def __init__(self, capacity):
-        self.capacity, self.results, self.now, self.made = capacity, {}, 0, 0
-        self.rejected = self.deleted = 0
-
-    def stored(self):
-        return SIZE * len(self.results)
-
-    def run(self, hours, *, jobs_per_hour=1):
-        for _ in range(hours // 3):
-            self.now += 3 * HOUR_MS
-            for _ in range(3 * jobs_per_hour):
-                self.made += 1
-                if self.stored() + SIZE - self.capacity:
-                    self.rejected += 1
-                else:
-                    self.results[f"job{self.made}"] = result(self.made, self.now)
-            self.carry_out()
-
-    def carry_out(self):
-        results = list(self.results.values())
-        self.plan = plan(stores(self.stored(), self.capacity), results, [], copies=2, now_ms=self.now)
-        for deletion in self.plan.delete:
-            assert self.now - self.results.pop(deletion.job).job.warned_ms >= DAY_MS
-            self.deleted += 1
-        warned = {job.id for job in self.plan.warn}
-        for id, known in self.results.items():
-            warned_ms = (known.job.warned_ms or self.now) if id in warned else None
-            self.results[id] = known._replace(job=known.job._replace(warned_ms=warned_ms))
+def test_downloaded_results_are_deleted_before_consumed_ones():
+    results = [result(1, 1), result(2, 2, is_consumed=True), result(3, 3, is_fetched=True)]
+    found = plan(stores(SIZE * 100, SIZE * 100), results, [], copies=2, now_ms=DAY_MS)
+    assert [deletion.job for deletion in found.delete] == ["job3", "job2"]
 
 
 @pytest.mark.parametrize(
-    ("capacity", "resource"),
-    [(Space(SIZE.bytes * WEEK, UNLIMITED), "bytes"), (Space(UNLIMITED, SIZE.inodes * WEEK), "inodes")],
+    ("keep", "is_fetched", "is_alerted"),
+    [(None, False, True), (500, False, True), (50, False, False), (None, True, False)],
 )
-def test_steady_fleet_never_stops_on_disks_that_hold_a_week(capacity, resource):
-    fleet = Fleet(capacity)
-    fleet.run(3 * 24)
-    assert not fleet.plan.warn
-    fleet.run(6 * 24)
-    assert (fleet.plan.filling.resource, fleet.plan.running_out) == (resource, [])
-    fleet.run(3 * 24, jobs_per_hour=0)
-    fleet.run(3 * 24)
-    assert fleet.deleted and not fleet.rejected
-    assert len(fleet.results) >= 0.89 * WEEK, "the forecast deletes nothing"
-
-
-def test_burst_that_the_forecast_missed_deletes_nothing_before_its_day():
-    fleet = Fleet(SIZE * WEEK)
-    fleet.run(24)
-    fleet.run(3, jobs_per_hour=WEEK)
-    fleet.run(21)
-    assert (fleet.deleted, fleet.plan.full) == (0, ["a", "b"])
-    fleet.run(6)
-    assert fleet.deleted and not fleet.plan.full
-
-
-@pytest.mark.parametrize(("keep", "is_warned"), [(None, True), (50, False), (500, True)])
-def test_disks_that_fill_within_a_day_warn_immediately_unless_keep_fits(keep, is_warned):
-    results = [result(number, number * 2_000, keep) for number in range(10)]
+def test_results_are_forecast_unless_they_are_fetched_or_their_keep_fits(keep, is_fetched, is_alerted):
+    results = [result(number, number * 2_000, keep, is_fetched=is_fetched) for number in range(10)]
     found = plan(stores(SIZE * 10, SIZE * 100), results, [], copies=2, now_ms=20_000)
-    assert (len(found.warn), found.delete) == (10 * is_warned, [])
-    assert [round(forecast.days * 86_400) for forecast in found.running_out] == [180] * is_warned
+    assert [round(forecast.days * 86_400) for forecast in found.running_out] == [180] * is_alerted
+
+
+@pytest.mark.parametrize(
+    "capacity", [Space(SIZE.bytes * 100, UNLIMITED), Space(UNLIMITED, SIZE.inodes * 100)], ids=["bytes", "inodes"]
+)
+@pytest.mark.parametrize(
+    ("stored", "held"), [(90, []), (91, ["ann"]), (95, ["ann"]), (96, ["ann", "bob"]), (100, ["ann", "bob", "cy"])]
+)
+def test_larger_accounts_are_held_first(capacity, stored, held):
+    owners = ["cy"] + ["bob"] * 15 + ["ann"] * 20 + ["fleet"] * 50
+    results = [result(n, n, 50 if owner == "fleet" else None, account=owner) for n, owner in enumerate(owners)]
+    assert list(holds.choose(stores(SIZE * stored, capacity).values(), results, copies=2)) == held
+
+
+@pytest.mark.parametrize(("stored", "fetched", "held"), [(80, 0, []), (81, 0, ["ann"]), (85, 5, [])])
+def test_hold_starts_earlier_beside_work_with_keep(stored, fetched, held):
+    results = [result(n, n, is_fetched=n < fetched, account="ann") for n in range(stored)]
+    assert list(holds.choose(stores(SIZE * stored, SIZE * 100).values(), results, copies=2, has_keep=True)) == held
+
+
+def test_user_with_few_results_is_not_held_when_other_files_fill_the_disks():
+    assert holds.choose(stores(SIZE * 95, SIZE * 100).values(), [result(1, 1, account="ann")], copies=2) == {}
+
+
+def test_nobody_is_held_while_enough_nodes_have_room():
+    space = [*stores(SIZE * 100, SIZE * 100).values(), *stores(SIZE * 8, SIZE * 10).values()]
+    assert holds.choose(space, [result(n, n, account="ann") for n in range(100)], copies=2) == {}
 
 
 def test_a_few_large_results_are_not_a_trend():
     results = [result(number, number) for number in range(3)]
     found = plan(stores(SIZE * 3, SIZE * 20), results, [], copies=2, now_ms=1_000)
-    assert (found.warn, found.running_out) == ([], [])
+    assert found.running_out == []
 
 
 @pytest.mark.parametrize(("keep", "resources"), [(None, ["bytes", "versions"]), (100, [])])
@@ -110,7 +86,7 @@ def test_named_files_are_forecast_but_never_deleted(monkeypatch, keep, resources
 def test_node_that_has_not_reported_counts_as_having_room():
     results = [result(number, number) for number in range(100)]
     space = {**stores(SIZE * 100, SIZE * 100), "c": StoreSpace(), "d": StoreSpace()}
-    assert plan(space, results, [], copies=2, now_ms=1_000) == ([], [], [], [], None, [])
+    assert plan(space, results, [], copies=2, now_ms=1_000) == ([], [], [])
 
 
 def test_one_large_disk_cannot_hold_both_copies():
@@ -124,10 +100,10 @@ def test_one_large_upload_is_not_growth(share):
     found = plan(
         stores(dataset.size + SIZE, SIZE * 100), [result(1, 0)], [NamedVersion(0, dataset)], copies=2, now_ms=HOUR_MS
     )
-    assert (found.warn, found.running_out) == ([], [])
+    assert found.running_out == []
 
 
 def test_results_from_a_clock_that_was_ahead_are_not_a_burst():
     results = [result(hour, hour * HOUR_MS) for hour in range(48)]
-    found = plan(stores(SIZE * 48, SIZE * WEEK), results, [], copies=2, now_ms=24 * HOUR_MS)
-    assert (found.warn, found.running_out) == ([], [])
+    found = plan(stores(SIZE * 48, SIZE * 2 * WEEK), results, [], copies=2, now_ms=24 * HOUR_MS)
+    assert found.running_out == []

@@ -12,12 +12,14 @@ from unittest.mock import Mock, patch
 import pytest
 
 from coordination.errors import Refused
+from coordination.jobs.kinds import Kinds
 from coordination.leader import survey_scope
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.reports import all_missing, surplus_on
 from coordination.queue import commands as c
 from coordination.queue.tables import changed_roots
 from coordination.scheduling.copies import LOST_AFTER
+from coordination.space.amounts import Space, store_space
 from p2p.cluster.membership.link_report import LinkReport
 from p2p.cluster.membership.member import State
 from p2p.cluster.sites import sites_of
@@ -127,6 +129,17 @@ async def test_files_of_a_dead_node_are_copied_after_the_delay(replicator: Repli
     assert replicator.leader.dispatcher.files.holders(A) == {"n1"}, "but it is not a source meanwhile"
     replicator.cluster.gone_for = PATIENCE
     assert await replicator.turn() == [(A, "n3")]
+
+
+@pytest.mark.parametrize(("keep", "room", "is_repaired"), [(5, 9, False), (5, 10, True), (None, 9, True)])
+async def test_repairs_leave_the_last_tenth_to_kinds_with_keep(replicator: Replicator, keep, room, is_repaired) -> None:
+    leader = replicator.leader.dispatcher
+    leader.kinds = Kinds.parse(json.dumps({"kinds": {"games": {"command": ["true"], "keep": keep}}}))
+    replicator.name(A)
+    replicator.join("n1", A)
+    replicator.join("n2")
+    leader.files.space["n2"] = store_space(Space(100 - room), Space(room, 999))
+    assert await replicator.turn() == ([(A, "n2")] if is_repaired else [])
 
 
 async def test_small_trees_of_a_long_backlog_are_copied_in_bundles(replicator: Replicator) -> None:

@@ -17,10 +17,13 @@ from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput, Refused
 from coordination.job_warnings import OUTPUT_ABSENT
 from coordination.leader.auto_submit.schedules import Scheduler
+from coordination.leader.file_expiry import FileExpiry
+from coordination.leader.files.holders import FilesReport
 from coordination.queue import commands as c
 from coordination.queue import dependencies
 from coordination.queue.state_machine import QueueState
 from coordination.queue.tables.files import Outputs
+from coordination.space.amounts import Space, store_space
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -194,6 +197,38 @@ async def test_job_fails_if_the_outputs_were_deleted(leader: Leader) -> None:
     leader.apply(c.DeleteFiles(leader.clock.now, (source,), "requested by ada"))
     (job,) = await leader.post({"from": source})
     assert (await leader.settled(job))["error"].endswith("UTC: requested by ada")
+
+
+async def is_freed_for_space(leader: Leader, job: str) -> bool:
+    space = store_space(Space(100), Space(0, 999))
+    leader.dispatcher.files.report(FilesReport("w", "life", 1, (root_of(job),), whole=True, space=space))
+    await FileExpiry(leader.dispatcher, 1).run(["w"])
+    is_freed = not leader.reader.files.needed([root_of(job)])
+    assert is_freed == ("files_deleted" in leader.record(job))
+    return is_freed
+
+
+@pytest.mark.parametrize("array", [None, 1], ids=["job", "array"])
+async def test_step_counts_as_fetched_once_all_its_consumers_have_completed(leader: Leader, array: int | None) -> None:
+    step, first, second = await leader.post({}, {"from": "#0:data"}, {"from": "#0:data", "array": array})
+    leader.complete(step)
+    await leader.settled(first)
+    leader.complete(first)
+    assert not await is_freed_for_space(leader, step)
+    leader.complete(f"{second}.1" if array else second, ok=False)
+    assert not await is_freed_for_space(leader, step)
+    await leader.dispatcher.operator.retry(f"{second}.1" if array else second, key="")
+    leader.complete(f"{second}.1" if array else second)
+    assert await is_freed_for_space(leader, step)
+    assert not await is_freed_for_space(leader, first)
+
+
+async def test_best_run_does_not_count_as_fetched(leader: Leader) -> None:
+    sweep, report = await leader.post({"array": 1}, BEST)
+    leader.complete(f"{sweep}.1", val=1)
+    await leader.settled(report)
+    leader.complete(report)
+    assert not await is_freed_for_space(leader, f"{sweep}.1")
 
 
 @pytest.mark.parametrize("array", [None, 1], ids=["job", "array"])
