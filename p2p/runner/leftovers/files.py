@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -16,12 +17,13 @@ MOST_ENTRIES, MOST_IN_FOLDER = 50_000, 10_000  # of one scan, which starts with 
 END_BYTES = 256
 TICK_NS = 10**9  # the times of files are behind the clock by less than this
 _SKIPPED = ("__pycache__", "site-packages", "node_modules", ".git", ".cache")
+_BINARY = re.compile(rb"[\x00-\x06\x0e-\x1a]")  # bytes that no terminal's output has
 
 
 class Change(Enum):
-    CREATED = auto()
+    CREATED = auto()  # it has got its first content, or more that is not text
     REWRITTEN = auto()
-    APPENDED = auto()
+    APPENDED = auto()  # it has got more lines of text
 
 
 class _Version(NamedTuple):
@@ -56,11 +58,16 @@ class ChangedFiles:
         try:
             wait_for_writes(handle)  # an append sets the time before the size
             now = _version(os.fstat(handle))
-            self._known[path] = now._replace(end=_end(handle, now.size))
-            if before is None:
+            self._known[path] = now._replace(end=(end := _end(handle, now.size)))
+            if before is None or not before.size:
                 return Change.CREATED
-            has_grown = now.inode == before.inode and now.size > before.size
-            return Change.APPENDED if has_grown and _end(handle, before.size).endswith(before.end) else Change.REWRITTEN
+            if (
+                now.inode != before.inode
+                or now.size <= before.size
+                or not _end(handle, before.size).endswith(before.end)
+            ):
+                return Change.REWRITTEN
+            return Change.APPENDED if (b"\n" in end or b"\r" in end) and not _BINARY.search(end) else Change.CREATED
         finally:
             os.close(handle)
 

@@ -1,11 +1,13 @@
 """Observes a job's leftover processes, and says when to stop waiting for them. Blocks.
 
-A *task* is a leftover process with its descendants. It *works* if it keeps a core or a disk busy, or if it has created
-or rewritten a file. The wait lasts until no task has worked for `QUIET_SECONDS`, and at most until its limit.
+A *task* is a leftover process with its descendants. It *works* if it keeps a core, a disk or a connection busy, if it
+reads through a file, or if it has written to a file that is no log. The wait lasts until no task has worked for
+`QUIET_SECONDS`, and at most until its limit.
 """
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections import defaultdict, deque
@@ -15,7 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.runner.leftovers import record, timers
+from p2p.runner.leftovers import record, timers, transfers
 from p2p.runner.leftovers.files import Change, ChangedFiles
 from p2p.runner.leftovers.record import KilledWork
 from p2p.runner.linux import process_tree, processes
@@ -32,6 +34,7 @@ BUSY_SHARE = 0.6  # of the looks. Unlike its CPU time, this does not fall on an 
 BUSY_BYTES_PER_SECOND = 1 << 20
 RECENT_LOOKS, LAST_LOOKS = 8, 40  # that decide whether a task prolongs the wait, and whether it is killed while busy
 SETTLE_SECONDS = 2.0  # from the work of a task to its next sleep
+LOG_ENDINGS = (".log", ".out", ".err")  # of new files that do not prolong the wait
 
 
 class _Task:
@@ -42,6 +45,8 @@ class _Task:
         self.wrote_in = 0  # the number of the last look before which it may have written anything
         self._was_busy = deque[bool](maxlen=LAST_LOOKS)
         self._read, self._written = 0, 0
+        self._positions: dict[tuple[int, int], int] = {}
+        self._read_on_at = -math.inf  # when it last got further in a file
 
     def observe(self, members: list[Stat], look: int, now: float) -> None:
         counts = [_bytes_moved(member.pid) for member in members]
@@ -49,14 +54,26 @@ class _Task:
         if (written != self._written and look > 1) or None in counts:  # earlier writes precede the first scan
             self.wrote_in = look
         moved = read + written - self._read - self._written if self.members else 0
-        self._was_busy.append(moved > BUSY_BYTES_PER_SECOND * (now - self.looked_at) or any(map(_runs, members)))
+        is_busy = moved > BUSY_BYTES_PER_SECOND * (now - self.looked_at) or any(map(_runs, members))
+        self._was_busy.append(self._is_sending(members, now) or is_busy)
         if written != self._written or {stat.pid for stat in members} != {stat.pid for stat in self.members}:
             self.woke_at = now
-        if self.is_busy(RECENT_LOOKS):
-            self.worked_at = now
+        self.worked_at = now if self._is_busy(RECENT_LOOKS) else max(self.worked_at, self._read_on_at)
         self.members, self.looked_at, self._read, self._written = members, now, read, written
 
-    def is_busy(self, looks: int) -> bool:
+    def _is_sending(self, members: list[Stat], now: float) -> bool:
+        """Also notes whether it has got further in a file."""
+        found = [_transfers(member.pid) for member in members]
+        positions = {file: position for each in found for file, position in each.positions.items()}
+        if any(position > self._positions.get(file, position) for file, position in positions.items()):
+            self._read_on_at = now
+        self._positions = positions
+        return any(each.has_unsent_data for each in found)
+
+    def is_still_busy(self, now: float) -> bool:
+        return now - self._read_on_at < QUIET_SECONDS or (self._is_busy(LAST_LOOKS) and self.may_work(now))
+
+    def _is_busy(self, looks: int) -> bool:
         recent = list(islice(reversed(self._was_busy), looks))
         return sum(recent) >= BUSY_SHARE * len(recent)
 
@@ -140,7 +157,7 @@ class Leftovers:
             self._writes[path] = write
             for task in write.tasks:
                 task.worked_at = now
-        elif path in self._writes and self._writes[path].change is Change.CREATED:  # a new log
+        elif path.endswith(LOG_ENDINGS) and path in self._writes and self._writes[path].change is Change.CREATED:
             del self._writes[path]
 
     def _blamed(self) -> dict[_Task, list[_Write]]:
@@ -154,7 +171,7 @@ class Leftovers:
     def _conclude(self, now: float) -> None:
         blamed, work = self._blamed(), []
         for task in self._tasks.values():
-            is_busy = bool(task.members) and task.is_busy(LAST_LOOKS) and task.may_work(now)
+            is_busy = bool(task.members) and task.is_still_busy(now)
             if is_busy or task in blamed:
                 created, rewritten = (
                     [write.inode for write in blamed[task] if write.change is change][-record.MOST_FILES :]
@@ -174,7 +191,7 @@ def descendants_of(roots: Collection[int]) -> list[Stat]:
 
 
 def _families(found: list[Stat]) -> dict[Stat, list[Stat]]:
-    """The processes by their oldest ancestor. What a user has started with ``p2pctl exec`` is not the job's work."""
+    """The processes by their oldest ancestor. Those of ``p2pctl jobs exec`` are not the job's work."""
     by_pid, families = {stat.pid: stat for stat in found}, defaultdict[Stat, list[Stat]](list)
     for stat in found:
         root = stat
@@ -206,6 +223,11 @@ def _bytes_moved(pid: int) -> tuple[int, int] | None:
         return int(words[1]), int(words[3])
     except (OSError, IndexError):
         return None
+
+
+def _transfers(pid: int) -> transfers.Transfers:
+    with acting_as_owner(pid):
+        return transfers.of(pid)
 
 
 def _wakes_soon(process: Stat) -> bool:

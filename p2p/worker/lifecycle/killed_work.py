@@ -42,8 +42,9 @@ def _recorded(job: LocalJob) -> list[KilledWork]:
 
 
 def _is_bookkeeping(path: bytes) -> bool:
-    """A server may create such a file when it starts, and never write to it again."""
-    return (names.is_log(path) and names.is_monitoring(path)) or names.suffix(path) in (b"pid", b"lock")
+    """A server or a monitor that has only just started may create such a file."""
+    is_log = (names.is_log(path) and names.is_monitoring(path)) or names.is_about_machine(path)
+    return is_log or names.suffix(path) in (b"pid", b"lock")
 
 
 def _reason(work: KilledWork, doing: str) -> str:

@@ -48,6 +48,7 @@ _RESULT_WORDS = _set(
 _MONITORING_WORDS = _set(
     b"log stdout stderr debug history metric loss losses stat status heartbeat monitor progress timing mlflow"
 )
+_MACHINE_WORDS = _set(b"gpu cpu mem memory smi usage util utilization power vmstat iostat")
 _MONITORING_FOLDERS = _RECORD_FOLDERS | _set(b"log logs lightning_logs metrics mlruns")
 _SUMMARY_WORDS = _set(b"summary report verdict")
 _ROW_FORMATS = _set(b"csv tsv jsonl ndjson")
@@ -118,6 +119,11 @@ def is_monitoring(path: bytes) -> bool:
     if is_plain_log(path):
         return True
     return bool(words_in(name_of(path)) & _MONITORING_WORDS) and not is_weights(path)
+
+
+def is_about_machine(path: bytes) -> bool:
+    """Whether it is named like the samples of a system monitor."""
+    return bool(words_in(name_of(path)) & _MACHINE_WORDS) and not is_weights(path)
 
 
 def is_status(path: bytes) -> bool:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -32,8 +33,8 @@ class Scene:
             (self.job.outputs_folder / name).write_text("epoch 1\n")
         self.leftovers, self.shells = Leftovers(str(folder), 0.0, Mask(())), []
 
-    def shell(self, name="train"):
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    def shell(self, name="train", pass_fds=()):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0, "pass_fds": pass_fds}
         shell = self._stack.enter_context(subprocess.Popen(["sh", "-s", name], cwd=self.job.outputs_folder, **pipes))
         self._stack.callback(shell.kill)
         self.shells.append(shell)
@@ -71,13 +72,27 @@ def scene(tmp_path, monkeypatch):
         (["echo epoch 2 > model.pt"], "model.pt"),
         (["echo epoch 10 > model.pt", "echo epoch 100 > model.pt"], "model.pt"),
         (["echo epoch 22 > new; mv new model.pt"], "model.pt"),
+        (["echo 1 >> answers.csv", "echo 2 >> answers.csv"], "answers.csv"),
+        ([r"printf '\1\n' >> model.pt", r"printf '\2\n' >> model.pt"], "model.pt"),
         ([":"], None),
         (["echo 1 >> usage", "echo 2 >> usage"], None),
         (["echo 1 >> gpu", "echo 2 >> gpu"], None),
         (["echo started > server.log; echo $$ > server.pid"], None),
         (["echo 1 > ../scratch"], None),
     ],
-    ids=["creates", "rewrites", "rewrites longer", "replaces", "idle", "appends", "new log", "server", "not kept"],
+    ids=[
+        "creates",
+        "rewrites",
+        "rewrites longer",
+        "replaces",
+        "new table",
+        "binary",
+        "idle",
+        "appends",
+        "new log",
+        "server",
+        "not kept",
+    ],
 )
 def test_process_that_creates_or_rewrites_a_kept_file_fails_the_job(scene, lines, file):
     shell = scene.shell()
@@ -106,6 +121,25 @@ def test_process_that_computes_fails_the_job_without_a_retry(scene):
     result = result_of(SimpleNamespace(node="n", smallest_gpu_mb=lambda job: 0), REPORT, scene.job)
     assert (result.ok, result.retryable, result.cause) == (False, False, "incomplete_result")
     assert "still working" in result.error
+
+
+def test_process_that_slowly_reads_through_a_file_fails_the_job(scene):
+    (scene.job.folder / "rows").write_text("1\n2\n3\n")
+    shell = scene.shell()
+    for line in ("exec 3< ../rows", "read row <&3"):
+        scene.run(shell, line)
+    assert scene.verdict().startswith("'sh -s train' was still working")
+
+
+@pytest.mark.parametrize("is_sending", [True, False])
+def test_process_with_unsent_data_fails_the_job(scene, is_sending):
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as upload:
+        upload.setblocking(False)
+        with suppress(BlockingIOError):
+            while is_sending:
+                upload.send(bytes(1 << 20))
+        scene.shell(pass_fds=[upload.fileno()])
+        assert ("still working" in scene.verdict()) == is_sending
 
 
 def test_wait_lasts_while_a_process_that_has_saved_sleeps(scene, monkeypatch):
