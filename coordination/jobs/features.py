@@ -15,7 +15,7 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from coordination.jobs.fields import DECLARED, STORED, STORED_DEFAULTS
+from coordination.jobs.fields import DECLARED, DEFAULTS, STORED, STORED_DEFAULTS
 from coordination.jobs.values import choices
 from coordination.releases import LEVEL, PREVIOUS_LEVEL
 
@@ -63,7 +63,10 @@ _FOR_0_6_0 = (
     "own_restores", "publish_if", "resume_with", "routes", "shared_services", "snapshots", "stop_early", "trusted_only",
 )  # fmt: skip
 
-_OTHER_FIELDS = {key: STORED_DEFAULTS[key] for key, name in STORED.items() if not DECLARED[name].is_plain}
+# The values that need no feature. An external worker reports no hang, so it can run a job that would be resumed.
+_OTHER_FIELDS = {
+    key: (None, STORED_DEFAULTS[key], DEFAULTS[name]) for key, name in STORED.items() if not DECLARED[name].is_plain
+}
 _BY_FIELD = {
     "working_dir": "files",
     "inputs": "files",
@@ -99,7 +102,7 @@ def is_outdated(advertised: Collection[str]) -> bool:
 def needed_by(job: Mapping[str, Any]) -> frozenset[str]:
     """The features that a job needs. `job` holds its fields: as stored, as shown by the API, or as sent to a worker."""
     needed = of_command(job["command"]) if job.get("command") else set()
-    used = [key for key in job.keys() & _OTHER_FIELDS.keys() if job[key] not in (None, _OTHER_FIELDS[key])]
+    used = [key for key in job.keys() & _OTHER_FIELDS.keys() if job[key] not in _OTHER_FIELDS[key]]
     needed.update(_BY_FIELD.get(key, NODE) for key in used)
     needed.update(TRAITS[key] for key in used if key in TRAITS)
     requires, inputs = job.get("requires") or {}, job.get("inputs") or {}

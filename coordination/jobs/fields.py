@@ -12,6 +12,7 @@ from typing import Any, get_args, get_type_hints
 from coordination.jobs.declaration import FieldRoute, declarations
 from coordination.jobs.job import JobSpec
 from coordination.jobs.requirements import Requires
+from coordination.migrations.job_specs import OMITTED_VALUES
 
 DECLARED = declarations(JobSpec)
 KIND_DEFAULTS = {name: field.kind_default for name, field in DECLARED.items() if field.kind_default is not None}
@@ -25,16 +26,21 @@ NEW = frozenset(name for name, field in (DECLARED | _OF_REQUIRES).items() if fie
 
 # These use the names that the fields have in a spec.
 STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not FieldRoute.QUEUE}
-STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in STORED.items()}
+STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in STORED.items()} | OMITTED_VALUES
 _MUTABLE_DEFAULTS = {key: value for key, value in STORED_DEFAULTS.items() if isinstance(value, dict | list)}
 SENT = [key for key, name in STORED.items() if DECLARED[name].route is not FieldRoute.RECORD]
 ALWAYS_SENT = {key: DEFAULTS[name] for key, name in STORED.items() if DECLARED[name].route is FieldRoute.WORKER_ALWAYS}
 IN_ARRAY = [key for key, name in STORED.items() if DECLARED[name].in_array]
 
 
+def default_on_hang(values: Mapping[str, Any]) -> str:
+    """Waiting is the purpose of services and sessions, and a job without a folder has no snapshot."""
+    return "warn" if values["service"] or values["interactive"] or not values["folder"] else DEFAULTS["on_hang"]
+
+
 def to_store(values: Mapping[str, Any]) -> dict[str, Any]:
     """The part of a spec that holds these values, which are keyed by the names of `JobSpec`."""
-    return {key: values[name] for key, name in STORED.items() if values[name] != DEFAULTS[name]}
+    return {key: values[name] for key, name in STORED.items() if values[name] != STORED_DEFAULTS[key]}
 
 
 def with_defaults(spec: Mapping[str, Any], keys: Iterable[str] | None = None) -> dict[str, Any]:

@@ -184,7 +184,7 @@ class DeclaredFields(StrictModel, defer_build=True):
         "if a job with the same code, command, environment, inputs and dependencies has completed and still has its "
         "outputs, or is unfinished, its id is returned and no job is created",
         False,
-        route=FieldRoute.RECORD,
+        route=FieldRoute.WORKER,
         checked="there is no `unique_key`, no `cwd` on the node, no URL input, no input that is chosen at the "
         "start, no `publish_if`, and no `samples` without a `seed`",
     )

@@ -15,6 +15,7 @@ class SentFields:
     params: Mapping[str, str | bool | int | float]
     long_logs: bool
     piped_logs: bool
+    cache: bool
     env: Mapping[str, str]
     secrets: Mapping[str, str]
     trusted_only: bool
@@ -172,6 +173,7 @@ class ArrayFields(TypedDict):
 class ClaimedFields(TypedDict):
     long_logs: NotRequired[bool]
     piped_logs: NotRequired[bool]
+    cache: NotRequired[bool]
     env: dict[str, str]
     secrets: NotRequired[dict[str, str]]
     trusted_only: NotRequired[bool]

@@ -100,7 +100,9 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
     """The body that submits the same job again, with the same versions of its inputs. It has no owner, no earliest
     start and no field that has its default. An array member becomes an array with one member."""
     job, carried = stored.job, parsed(stored.job.spec)
-    values: dict[str, Any] = {name: carried.get(key, fields.DEFAULTS[name]) for key, name in fields.STORED.items()}
+    values: dict[str, Any] = {
+        name: carried.get(key, fields.STORED_DEFAULTS[key]) for key, name in fields.STORED.items()
+    }
     values |= carried.get(TEMPLATE, {}) | {
         "kind": job.kind,
         "group": job.group,
@@ -140,8 +142,7 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
         defaults |= dict.fromkeys(set(carried.get("given", ())) - kind.model_fields_set)
         if kind.command is not None and TEMPLATE not in carried and _has_command_of_kind(values, kinds):
             values["command"] = None
-    if values["service"] or values["interactive"]:
-        defaults["on_hang"] = "warn"
+    defaults["on_hang"] = fields.default_on_hang(values)
     if values["interactive"]:
         defaults |= {"max_attempts": 1, "preemptible": False, "idle_seconds": IDLE_SECONDS}
     if defaults["requires"]:  # a job's `requires` replaces that of its kind as a whole, so a change must start from it

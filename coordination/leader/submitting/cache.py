@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any
 
 from coordination.errors import Refused
-from coordination.job_warnings import OUTPUT_ABSENT, first_of
+from coordination.job_warnings import JobWarning, Trait, first_of, has
 from coordination.jobs import cache_keys
 from coordination.jobs.compound_fields import Source
 from coordination.jobs.records import Input
@@ -116,7 +116,11 @@ class CacheLookups:
         return earlier, bool(reader.holders([key]))
 
     async def _usable(self, earlier: CachedJob, job: c.NewJob, spec: StoredSpec) -> list[str] | None:
-        """Like `_adopt`, but first checks that the job's tag still names the image of `earlier`."""
+        """Like `_adopt`, but first checks that `earlier` is whole, and that the job's tag still names its image."""
+        record = await self._leader.ask(lambda reader: reader.job(earlier.id, history=False))
+        if record and record["state"] == "completed" and (dropped := _dropped(record["warning_details"])):
+            self._passed_over.append(f"{earlier.id} is not reused: {dropped}")
+            return None
         tag = await self._tags.status(earlier, spec)
         if tag.has_moved:
             self._passed_over.append(f"{earlier.id} is not reused, because {spec['image']} now names another image")
@@ -173,6 +177,15 @@ class CacheLookups:
             self._untrusted.update([command.root] * (origins.TAG in command.tags))
 
 
+def _dropped(warnings: Iterable[JobWarning]) -> str:
+    """A stored job may have completed although some of its results were dropped."""
+    return next((warning["message"] for warning in warnings if has(warning, Trait.DROPS_RESULTS)), "")
+
+
+def _spoils_publication(warning: JobWarning) -> bool:
+    return has(warning, Trait.PARTIAL_OUTPUTS) or bool(warning["fields"].get("links"))
+
+
 def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) -> c.PutFiles | None:
     """Raises Refused if the job cannot publish this name."""
     name, record = spec["publish"], reader.job(id, history=False)
@@ -182,7 +195,7 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
                 409, f"the same step is queued or running as {id}, without {name}; wait for it", field="publish"
             )
         return None
-    if warning := next(filter(OUTPUT_ABSENT.matches, record["warning_details"]), None):
+    if warning := next(filter(_spoils_publication, record["warning_details"]), None):
         raise Refused(409, f"the same step has run as {id}, and {warning['message']}", field="publish")
     left = next((tree for tree in passed_on(record).values() if tree["files"]), None)
     if left is None:

@@ -228,8 +228,8 @@ class Submission:
         elif spec.interactive:
             idle = IDLE_SECONDS if spec.idle_seconds is None else spec.idle_seconds
             values |= {"max_attempts": 1, "preemptible": bool(spec.preemptible), "idle_seconds": idle}
-        if (spec.service or spec.interactive) and "on_hang" not in spec.model_fields_set:  # waiting is their purpose
-            values["on_hang"] = "warn"
+        if "on_hang" not in spec.model_fields_set:
+            values["on_hang"] = fields.default_on_hang(values)
         values["env"] = {**self._env, **kind.env, **spec.env}
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
         self._warn(kinds.command_warnings(spec, name, grid.names if grid else ()))

@@ -70,7 +70,7 @@ def warnings(leader: LeaderWithWorkers) -> list[str]:
     ("fields", "doubt", "because"),
     [
         ({"on_hang": "warn"}, "", "it has --on-hang warn"),
-        ({}, "", "it has no snapshot to resume from"),
+        ({"on_hang": "resume"}, "", "it has no snapshot to resume from"),
         ({"on_hang": "restart", "max_attempts": 1}, "", "it has no attempt left"),
         ({"on_hang": "restart"}, "it waits for a timer", "it waits for a timer"),
     ],

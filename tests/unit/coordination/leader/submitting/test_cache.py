@@ -131,6 +131,13 @@ async def test_job_whose_outputs_are_gone_runs_again(leader: Leader, step: dict[
         assert response["created"] == [True]
 
 
+async def test_job_that_completed_without_some_of_its_outputs_is_not_reused(leader: Leader) -> None:
+    (partial,) = (await leader.send({}))["ids"]
+    leader.complete(partial, warning="left out of its outputs: model.pt")
+    again = await leader.send({})
+    assert again["created"] == [True] and "model.pt" in again["warnings"][0]
+
+
 async def test_only_the_failed_member_runs_again_with_the_new_limits(leader: Leader) -> None:
     grid, _ = await leader.half_failed(BEST)
     more = {"requires": {"memory_mb": 64}, "timeout_seconds": 5, "grace_seconds": 1, "priority": 9}

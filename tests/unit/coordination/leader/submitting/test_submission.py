@@ -52,6 +52,7 @@ def test_job_takes_its_defaults_from_its_kind() -> None:
     assert lane_key(job.requires) == LaneKey("default", "train", 60_000 + 99_000, True)
     carried = json.loads(job.spec)
     assert carried.pop("given") == ["max_attempts", "retry_backoff_seconds"]
+    assert carried.pop("on_hang") == "resume"
     assert carried == {"command": ["train", "hex"], "env": {"MODE": "kind", "KEEP": "1"}, "grace_seconds": 99.0}
 
 
@@ -79,8 +80,7 @@ def test_job_fields_override_the_kind() -> None:
     assert json.loads(job.spec) == {
         "command": ["train", "go"], "params": {"game": "go"}, "env": {"MODE": "job", "KEEP": "1"}, "cwd": "/data",
         "grace_seconds": 1.0, "fence": "strict", "signal": "group", "nodes": 2,
-            "own_limit": True,
-            "given": ["max_attempts", "retry_backoff_seconds"],
+        "own_limit": True, "on_hang": "resume", "given": ["max_attempts", "retry_backoff_seconds"],
     }  # fmt: skip
 
 
