@@ -73,7 +73,8 @@ SOME_OUTPUTS_DROPPED = _kind("some_outputs_dropped", "left out of its outputs: "
     "Some outputs were unreadable, or exceeded a limit.", _DROPS | _PARTIAL)
 OUTPUT_ABSENT = _kind("output_absent", "it did not write a declared output: ",
     "The declared `paths` were not written. Those that do not exist are `absent`.", _PARTIAL)
-FILES_NOT_KEPT = _kind("files_not_kept", "not kept from its working directory: ", "Files are not outputs.", _FILES)
+FILES_NOT_KEPT = _kind("files_not_kept", "not kept from its working directory: ",
+    "Files, or the targets of `links`, are not outputs.", _FILES)
 FEW_COPIES = _kind("few_copies", "its outputs lacked copies when it finished: ", "Only `nodes` had the outputs.")
 FEW_LOG_COPIES = _kind("few_log_copies", "its logs lacked copies when it finished: ", "The logs lack a second copy.")
 CHECKPOINT_DROPPED = _kind("checkpoint_dropped", "its checkpoint was not taken: ", "The last checkpoint is unusable.")
@@ -123,7 +124,7 @@ HUB_CACHE_MISS = _kind("hub_cache_miss", INPUTS.prefix, "`HF_HUB_CACHE` may have
 NEEDS_LOG_FILES = _kind("needs_log_files", ENVIRONMENT.prefix, "The program may need a file as its output.", _HINT)
 AFTER_PAUSE = _kind("after_pause", ENVIRONMENT.prefix, "A pause for a snapshot may have caused the failure.", _HINT)
 REPEATED = _kind("repeated", ENVIRONMENT.prefix, "After a failure, the job runs without pauses, or with log files.")
-FAILED_RESTORED = _kind("failed_restored", "", "The attempt failed before it had changed any of its restored files.")
+FAILED_RESTORED = _kind("failed_restored", "", "A restored attempt failed early. It `has_changed` logs at most.")
 STEP_FAILED = _kind("step_failed", "", "An internal error has occurred while the node examined the attempt.")
 MIXED_GANG = _kind("mixed_gang", ENVIRONMENT.prefix, "The nodes of a gang differ in architecture.")
 NOT_FINITE = _kind("not_finite", "", "A number in `result.json` or `checkpoint.json` was replaced with null.")

@@ -50,8 +50,9 @@ PAUSE = Repetition(
 AFRESH = Repetition(
     causes.STARTS_AFRESH,
     job_warnings.FAILED_RESTORED,
-    "A job without `--output` failed with its restored files within ten minutes, and had changed none but logs. The "
-    "program may expect a new folder, so one attempt starts from the upload. The snapshot is kept.",
+    "A job without `--output` failed with its restored files within ten minutes, and had changed none. Logs and "
+    "settings do not count at its first failure. The program may expect a new folder, so one attempt starts from the "
+    "upload. The job keeps its snapshot unless that attempt runs for ten minutes.",
     {"starts_afresh": True},
     lambda reason: reason == BY_HAND or reason.startswith((RETRY, RELEASED)),
 )

@@ -29,11 +29,13 @@ class FailureSigns(NamedTuple):
     import_error: str = ""  # the program's last line, if it reports a failed import
     bug: str = ""  # the program's last exception, such as TypeError, if it suggests a mistake in the code
     suspected: tuple[str, ...] = ()  # the causes of the `REPETITIONS` that may help
+    has_written_logs: bool = False  # and nothing else, after a restore
 
 
 def signs_of(done: c.AttemptDone) -> FailureSigns:
     details = done.details or _plain_details(done)
     unparsed = next(filter(job_warnings.UNPARSED_UUID.matches, details["warnings"]), None)
+    restored = next(filter(job_warnings.FAILED_RESTORED.matches, details["warnings"]), None)
     line = details.get("last_line", "")
     bug = _BUG.match(line)
     return FailureSigns(
@@ -43,6 +45,7 @@ def signs_of(done: c.AttemptDone) -> FailureSigns:
         import_error=line[:MAX_IMPORT_ERROR_CHARS] if _IMPORT.match(line) else "",
         bug=bug[0] if bug else "",
         suspected=tuple(known.cause for known in REPETITIONS if any(map(known.warning.matches, details["warnings"]))),
+        has_written_logs=bool(restored and restored["fields"].get("has_changed")),
     )
 
 

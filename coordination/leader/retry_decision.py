@@ -344,6 +344,8 @@ class AttemptFailure(NamedTuple):
         """Its user did not ask for the restore, so no limit on retries applies. Another snapshot is tried first."""
         if AFRESH.cause not in self.signs.suspected or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
             return False
+        if self.signs.has_written_logs and any(key_of(retry.cause) == "exit" for retry in self.job.retries):
+            return False  # it has failed before, so it probably fails wherever it starts
         tries_other_snapshot = self.falls_back and self.has_attempt_left and not self.is_listed
         return self.has_failed_before_saving and not (self.may_have_advanced or tries_other_snapshot)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -36,6 +36,7 @@ from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import job_folders
 from p2p.worker.hooks import Denied, WorkerHooks
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
+from p2p.worker.snapshots.names import precedes_checkpoints
 from p2p.worker.snapshots.storing.files import ChangedSinceListing
 from p2p.worker.snapshots.taken import Final, summary
 
@@ -229,8 +230,8 @@ class AttemptFiles:
             elif final.is_passed_over and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
                 warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
-            if final.is_as_restored and report.reason == "exit" and not ran_to_end(report):
-                warnings.append(job_warnings.FAILED_RESTORED("it failed before it had changed any restored file"))
+            if report.reason == "exit" and not ran_to_end(report):
+                warnings += _about_failure_after_restore(final.changed_after_restore)
         owes_outputs = report.reason not in UNSPENT
         if not _result_has_outputs(job, report, final):
             return StoredFiles(owes_outputs=owes_outputs, warnings=warnings)
@@ -258,6 +259,15 @@ class AttemptFiles:
 def _create_links(job: LocalJob) -> None:
     may_exist = bool(job.spec.setup)  # which may have put something else in a link's place
     job.act(partial(outside_links.create, may_exist=may_exist), job.work, job.spec.links)
+
+
+def _about_failure_after_restore(changed: Sequence[bytes] | None) -> list[JobWarning]:
+    """Programs write their logs and settings before they find that a folder exists."""
+    if changed is None or not all(map(precedes_checkpoints, changed)):
+        return []
+    return [
+        job_warnings.FAILED_RESTORED("it failed before it had added to its restored work", has_changed=bool(changed))
+    ]
 
 
 def _too_few_copies(copies: TreeCopies) -> JobWarning:

@@ -132,14 +132,14 @@ def list_quietly(location: bytes) -> Iterator[dict[bytes, os.DirEntry[str]]]:
         os.close(handle)
 
 
-def write_stamps(path: str, changes: Mapping[bytes, tuple[int, int]], *, has_others: bool = False) -> None:
-    """Notes the `Stamp.last_change` of files. Returns once a write would give any of them a later ctime, and with
-    `has_others` any other file too. Raises OSError."""
+def write_stamps(path: str, changes: Mapping[bytes, tuple[int, ...]], *, has_others: bool = False) -> None:
+    """Notes a row for each file, which starts with its `Stamp.last_change`. Returns once a write would give any of them
+    a later ctime, and with `has_others` any other file too. Raises OSError."""
     with open(path, "wb", io.DEFAULT_BUFFER_SIZE) as manifest:  # noqa: PTH123 - slow
         manifest.write(msgpack.packb(changes))
         manifest.flush()
         handle = manifest.fileno()
-        newest_ns = os.fstat(handle).st_ctime_ns if has_others else max((at for _, at in changes.values()), default=0)
+        newest_ns = os.fstat(handle).st_ctime_ns if has_others else max((row[1] for row in changes.values()), default=0)
         for waits in range(MAX_TICK_WAITS):
             if os.fstat(handle).st_ctime_ns > newest_ns:
                 return

@@ -18,7 +18,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_layout import FOLLOW
 from p2p.worker.folders.folder_scan import read_manifest
 from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots import uploaded_project
 from p2p.worker.snapshots.places import DECLARED, Listing
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring.continuing import gets_own_files
@@ -78,7 +78,7 @@ def uploaded_in(job: LocalJob, folder: str, uploaded: Collection[Entry], listing
     start = os.fsencode(os.path.relpath(job.cwd / folder, job.work)) + b"/"
     top = top_of(folder)
     entries = {top + entry.path.removeprefix(start): entry for entry in uploaded if entry.path.startswith(start)}
-    if gets_own_files(job) and (manifest := project_manifest.of(job)) is not None:
+    if gets_own_files(job) and (manifest := uploaded_project.of(job)) is not None:
         volume = AttemptVolume(job)
         for path in entries.keys() & listing.keys():
             mtime_ns = volume.time_of(os.fsencode(job.work) + b"/" + entries[path].path, listing[path])

@@ -8,11 +8,12 @@ for being a link to the newest checkpoint. `result_tree` puts that target in the
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
 
 from p2p.worker.attempt.local_job import LocalJob
+from p2p.worker.snapshots import uploaded_project
 
 MOST_HOPS = 40  # as in Linux
 
@@ -22,6 +23,7 @@ class LinkTargets(NamedTuple):
 
     first: bytes
     last: bytes  # differs if `first` is a link too
+    via: Sequence[bytes]  # the other links on the way
 
 
 class JobLinks:
@@ -49,19 +51,34 @@ class JobLinks:
 
     def targets(self, link: bytes) -> LinkTargets:
         """Raises OSError if there is no link at this location."""
-        first = last = self._hop(link)
+        via: list[bytes] = []
+        first = last = self._hop(link, via)
         for _ in range(MOST_HOPS):
             if not os.path.islink(last):
                 break
-            last = self._hop(last)
-        return LinkTargets(first, last)
+            via.append(last)
+            last = self._hop(last, via)
+        return LinkTargets(first, last, via)
 
-    def _hop(self, link: bytes) -> bytes:
+    def _hop(self, link: bytes, via: list[bytes]) -> bytes:
         target = os.readlink(link)
         if seen := next((path for path in self._seen_at if is_below(target, [path])), None):
             target = self._seen_at[seen] + target[len(seen) :]
-        parent, name = os.path.split(os.path.join(os.path.dirname(link), target))
-        return os.path.normpath(os.path.join(os.path.realpath(parent), name))
+        above = target
+        while (above := os.path.dirname(above)).strip(b"/"):
+            if os.path.islink(folder := os.path.join(os.path.dirname(link), above)):
+                via.append(_located(folder))
+        return _located(os.path.join(os.path.dirname(link), target))
+
+    def user_has(self, location: bytes) -> bool:
+        """Whether it is as ``p2pctl run`` has uploaded it, so that a link to it works in the user's project too."""
+        uploaded_ns = self._uploaded_times.get(location.removeprefix(self._work + b"/"))
+        return uploaded_ns is not None and os.path.lexists(location) and os.lstat(location).st_mtime_ns == uploaded_ns
+
+    @cached_property
+    def _uploaded_times(self) -> Mapping[bytes, int]:
+        manifest = None if self._job.spec.publish else uploaded_project.of(self._job)
+        return {} if manifest is None else manifest.times
 
     def is_input(self, location: bytes) -> bool:
         return is_below(location, self._inputs)
@@ -77,6 +94,12 @@ class JobLinks:
 def is_below(location: bytes, tops: Iterable[bytes]) -> bool:
     """Whether it is one of the `tops`, or inside one."""
     return any(location == top or location.startswith(top + b"/") for top in tops)
+
+
+def _located(path: bytes) -> bytes:
+    """Resolves the links above the path, but not the path itself."""
+    parent, name = os.path.split(path.rstrip(b"/") or b"/")
+    return os.path.normpath(os.path.join(os.path.realpath(parent), name))
 
 
 def _real(path: os.PathLike[str]) -> bytes:

@@ -67,11 +67,11 @@ class SnapshotPlace(NamedTuple):
 
 class ListedLink(NamedTuple):
     """The `LinkTargets` as paths of a listing. `last` is None if it is not to be stored in the link's place. The link
-    `is_dead` if it is then of no use on another machine."""
+    `leads_up` if its target is a directory that contains it."""
 
     first: bytes | None
     last: bytes | None
-    is_dead: bool
+    leads_up: bool
 
 
 class SnapshotPlaces:
@@ -146,25 +146,23 @@ class SnapshotPlaces:
         links = [path for path, stamp in listing.items() if stamp.is_link]
         for link in links:
             with suppress(OSError):  # it was replaced meanwhile, or has no target
-                location = self._links.targets(self.locate(link)).last
-                path = self._listed(location, listing)
-                is_new = path is not None and path.startswith(LINKED) and path not in listing and path not in found
-                if path and is_new and is_wanted(location) and self._may_follow(link, location):
-                    added = {path: Stamp.of(os.lstat(location))}
-                    if added[path].is_directory:
-                        added |= list_place(SnapshotPlace(path, Path(os.fsdecode(location))))
-                    links += (inner for inner, stamp in added.items() if stamp.is_link and inner not in found)
-                    found |= added
+                targets = self._links.targets(self.locate(link))
+                wanted = [*targets.via, *[targets.last] * self._may_follow(link, targets.last, listing)]
+                for location in filter(is_wanted, wanted):
+                    path = self._listed(location, listing)
+                    if path is not None and path.startswith(LINKED) and path not in listing and path not in found:
+                        added = _list_target(path, location)
+                        links += (inner for inner, stamp in added.items() if stamp.is_link and inner not in found)
+                        found |= added
         return found
 
     def listed_link(self, link: bytes, listing: Listing) -> ListedLink:
         """Raises OSError. Call it on the job's behalf."""
-        first, last = self._links.targets(location := self.locate(link))
-        end = self._listed(last, listing) if self._may_follow(link, last) else None
+        first, last, _ = self._links.targets(location := self.locate(link))
+        end = self._listed(last, listing) if self._may_follow(link, last, listing) else None
         if self.job.spec.project and end and end.startswith(ABOVE):  # its manifest has the link
             end = None
-        has_target = os.path.lexists(last) or self._links.is_input(last)  # the node does not see into an overlay
-        return ListedLink(self._listed(first, listing), end, has_target and not _is_above(last, location))
+        return ListedLink(self._listed(first, listing), end, leads_up=_is_above(last, location))
 
     def _listed(self, location: bytes, listing: Listing) -> bytes | None:
         """The path of a location in the listing, or else the one that it would have among the `LINKED` files."""
@@ -175,12 +173,17 @@ class SnapshotPlaces:
         folder = self._links.folder
         return LINKED + location[len(folder) :] if location.startswith(folder + b"/") else None
 
-    def _may_follow(self, link: bytes, target: bytes) -> bool:
-        """A job that keeps its whole directory may link to a data set or an environment that it was given."""
-        place = self.of(link)
-        if place is not None and place.is_project and self._links.is_in_work(target) and os.path.isdir(target):  # noqa: PTH112 - bytes
+    def _may_follow(self, link: bytes, target: bytes, listing: Listing) -> bool:
+        """An environment works only where it was built. A job that keeps its whole directory links to the directories
+        of its inputs in order to read them."""
+        if _is_above(target, self.locate(link)) or self._links.user_has(target):
             return False
-        return not _is_above(target, self.locate(link))
+        if not os.path.isdir(target):  # noqa: PTH112 - bytes
+            return True
+        if any(os.path.lexists(target + b"/" + mark) for mark in _OF_ENVIRONMENT):
+            return False
+        is_whole = (place := self.of(link)) is not None and place.is_project and self._links.is_in_work(target)
+        return not is_whole or not (self._listed(target, listing) or LINKED).startswith(LINKED)
 
     def list_of(self, places: Iterable[SnapshotPlace]) -> Listing:
         """Call it on the job's behalf."""
@@ -262,6 +265,11 @@ class OneFolder(SnapshotPlaces):
     def __init__(self, job: LocalJob, path: str) -> None:
         super().__init__(job)
         self.all = self.declared = [_declared(job, path, self._others)]
+
+
+def _list_target(path: bytes, location: bytes) -> Listing:
+    stamp = Stamp.of(os.lstat(location))
+    return {path: stamp} | (list_place(SnapshotPlace(path, Path(os.fsdecode(location)))) if stamp.is_directory else {})
 
 
 def _is_above(folder: bytes, location: bytes) -> bool:

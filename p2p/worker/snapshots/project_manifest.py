@@ -18,19 +18,19 @@ from pathlib import Path
 from p2p.transfer.fetching.layout import parents
 from p2p.transfer.project_manifest import ABOVE, USUAL_UMASK, ProjectManifest
 from p2p.transfer.sending.scan import scan
-from p2p.transfer.tree import MAX_BYTES, BadTree, Tree
+from p2p.transfer.tree import Tree
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.file_times import WantedFileTimes
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.reports.small_files import opened, write_new
-from p2p.worker.snapshots import statuses
+from p2p.worker.reports.small_files import write_new
+from p2p.worker.snapshots import statuses, uploaded_project
 from p2p.worker.snapshots.names import REPOSITORIES
 from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlaces, keeps_project
+from p2p.worker.snapshots.uploaded_project import FILE
 from p2p.worker.snapshots.volume import AttemptVolume, GivenAttributes, Spellings
 
-FILE = "project.manifest"  # in the attempt's folder: that of the upload
-LINKED = "project.linked"  # likewise: the store may have linked the files, which makes them read-only
+LINKED = "project.linked"  # in the attempt's folder: the store may have linked the files, which makes them read-only
 _REPLACED = (FileNotFoundError, NotADirectoryError)  # by the job's setup or sources
 ORDER_SECONDS = 1.0  # every run may wait this long, so it is less than for a restore
 COARSEST_NS = 2_000_000_000  # a file system may round a time down by this much
@@ -40,7 +40,7 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
     """Gives the unpacked `tree` its times and modes. Call it on the job's behalf. Raises BadTree."""
     top, manifest, entries = os.fsencode(job.work) + b"/", ProjectManifest.unpacked(raw), tree.by_path()
     times = manifest.times
-    if manifest.only_times:
+    if manifest.only_times or job.spec.keeps_written:
         _set_times(top, {path: times[path] for path in entries.keys() & times.keys() - {b""}}, ())
         return
     modes = _given_modes(job, manifest)
@@ -56,7 +56,7 @@ def apply(job: LocalJob, tree: Tree, raw: bytes) -> None:
 
 
 def settle(spec: ClaimedSpec, folder: str) -> None:
-    """Once its files have their times, a job whose manifest has `only_times` is like one without a project."""
+    """Once its files have their times, a job that is not to describe its changes is like one without a project."""
     if not os.path.lexists(f"{folder}/{FILE}"):
         spec.project = None
 
@@ -78,23 +78,13 @@ def _given_modes(job: LocalJob, uploaded: ProjectManifest) -> dict[bytes, int]:
     return {} if job.spec.image else {path: mode & 0o777 | stat.S_IRWXU for path, mode in uploaded.folder_modes.items()}
 
 
-def of(job: LocalJob) -> ProjectManifest | None:
-    """The manifest of the job's upload, if it has one. Its submitter and the job itself control the content."""
-    if job.spec.project:
-        with suppress(OSError, BadTree), opened(job.folder / FILE) as handle:
-            if handle is not None:
-                with os.fdopen(handle, "rb", closefd=False) as file:
-                    return ProjectManifest.unpacked(file.read(MAX_BYTES))
-    return None
-
-
 def describe(
     places: SnapshotPlaces, listing: Listing, outside_links: Collection[bytes], volume: AttemptVolume
 ) -> ProjectManifest | None:
     """What the job has done so far. The `volume` has corrected the listing. `outside_links` lead out of their place.
     Call it on the job's behalf."""
     job = places.job
-    if (uploaded := of(job)) is None:
+    if (uploaded := uploaded_project.of(job)) is None:
         return None
     start = from_top(job, job.cwd)
     if unreturned := places.unreturned(listing):

@@ -53,9 +53,14 @@ class ResultTrees:
         paths = (path for path in self._listing if path.startswith(start) and path not in without)
         return {top + path[len(start) :]: path for path in paths}
 
-    def build(self, layout: Layout) -> ResultTree:
-        """Raises BadTree."""
+    def build(self, layout: Layout, given: Collection[bytes] = ()) -> ResultTree:
+        """The tree has only a part of the directories that contain any of the `given` paths. Raises BadTree."""
+        if not layout:
+            return EMPTY
         placed = _places_of(layout) if self._links else {}
+        lacking = (path for path in given if placed and self._listing[path].is_file and self._listing[path].size)
+        for folder in folders_above(lacking):
+            placed.pop(folder, None)
         entries: dict[bytes, Entry] = {}
         times, dead, stored = {}, set(), set()
         waiting: list[tuple[bytes, bytes, tuple[bytes, ...]]] = [
@@ -75,7 +80,7 @@ class ResultTrees:
                         raise BadTree(f"its links lead to more than {MAX_ENTRIES:,} files")
                     stored.add(listed)
                     continue
-                elif link.is_dead or entry is None:
+                elif entry is None or not link.leads_up:
                     dead.add(listed)
                 if entry is not None:
                     stored.add(listed)

@@ -11,7 +11,6 @@ from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.storing.additions import TreeAddition
 from p2p.filestore.storing.loans import LARGE_BYTES
 from p2p.filestore.storing.store import Store
-from p2p.transfer.times import NO_TIMES, Times
 from p2p.transfer.tree import Entry, Tree
 from p2p.worker.snapshots.activity import Period
 from p2p.worker.snapshots.places import SnapshotPlace
@@ -39,7 +38,7 @@ class Final(NamedTuple):
 
     taken: Taken | None
     result: ResultTree  # its outputs
-    checkpoints: Tree
+    in_checkpoint_dir: ResultTree
     interruption: str
     skipped: list[str]
     left_out: list[str]
@@ -50,15 +49,19 @@ class Final(NamedTuple):
     declared: Sequence[SnapshotPlace] = ()
     # The `outputs`, if they are not in the store yet; see `SnapshotWatcher.finish`.
     deferred: TreeAddition | None = None
-    checkpoint_times: Times = NO_TIMES
     in_work: ResultTree = EMPTY  # this and the next: the parts of `result`
     in_output_dir: ResultTree = EMPTY
     present: Sequence[bytes] = ()  # the paths of the listing that have any content
-    is_as_restored: bool = False  # its working directory was restored by default, and it has changed only logs
+    linked: Sequence[bytes] = ()  # the paths of the listing that links have added
+    changed_after_restore: Sequence[bytes] | None = None  # None unless its working directory was restored by default
 
     @property
     def outputs(self) -> Tree:
         return self.result.tree
+
+    @property
+    def checkpoints(self) -> Tree:
+        return self.in_checkpoint_dir.tree
 
 
 def large_objects(entries: Iterable[Entry], store: Store) -> dict[str, int]:

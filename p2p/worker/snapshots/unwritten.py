@@ -15,7 +15,7 @@ from pathlib import Path
 
 from p2p.transfer.project_manifest import ABOVE
 from p2p.worker.folders import caches
-from p2p.worker.folders.folder_scan import read_manifest, write_stamps
+from p2p.worker.folders.folder_scan import Stamp, read_manifest, write_stamps
 from p2p.worker.snapshots.names import name_of, parent_of
 from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlaces, within
 from p2p.worker.snapshots.project_manifest import from_top
@@ -33,11 +33,11 @@ class UnwrittenFiles:
         """Call it just before the job starts. `still_given` is None unless the working directory was restored. Raises
         OSError."""
         paths = listing.keys() if still_given is None else listing.keys() & still_given
-        self._given = {path: listing[path].last_change for path in paths if path.startswith(IN_WORK)}
+        self._given = {path: _version(listing[path]) for path in paths if path.startswith(IN_WORK)}
         self._job.act(write_stamps, f"{self._job.directory}/{FILE}", self._given)
 
     @cached_property
-    def _given(self) -> dict[bytes, tuple[int, int]]:
+    def _given(self) -> dict[bytes, tuple[int, ...]]:
         """If the job has deleted the manifest, all files count as written."""
         found = self._job.act(read_manifest, self._job.folder / FILE, sys.maxsize)
         return found if isinstance(found, dict) else {}
@@ -45,7 +45,7 @@ class UnwrittenFiles:
     def given(self, listing: Listing) -> set[bytes]:
         """The paths that the job was given, except for the files that it has changed."""
         stamps = ((path, listing[path]) for path in self._given.keys() & listing.keys())
-        return {path for path, stamp in stamps if stamp.is_directory or stamp.last_change == self._given[path]}
+        return {path for path, stamp in stamps if stamp.is_directory or _version(stamp) == self._given[path]}
 
     def among(self, listing: Listing) -> set[bytes]:
         """The paths that are no outputs: the `given` ones, caches, installed packages and core dumps."""
@@ -58,3 +58,8 @@ class UnwrittenFiles:
 
     def _is_core_dump(self, path: bytes) -> bool:
         return self._job.act(caches.is_core_dump, Path(fsdecode(self._places.locate(path))))
+
+
+def _version(stamp: Stamp) -> tuple[int, ...]:
+    """Renaming a folder changes no ctime inside it, and files that were copied together have equal ones."""
+    return *stamp.last_change, stamp.inode

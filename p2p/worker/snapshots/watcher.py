@@ -6,7 +6,7 @@ import math
 import threading
 from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
-from time import monotonic
+from time import monotonic, time
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
@@ -27,7 +27,7 @@ from p2p.worker.snapshots.instant.tries import Instants
 from p2p.worker.snapshots.metrics import Metrics
 from p2p.worker.snapshots.new_work import SavedNewWork
 from p2p.worker.snapshots.pace import BUSY_SECONDS, BUSY_SHARE, IDLE_SECONDS, Budget, ScanPace
-from p2p.worker.snapshots.places import CHECKPOINTS, Listing, user_path
+from p2p.worker.snapshots.places import CHECKPOINTS, LINKED, Listing, user_path
 from p2p.worker.snapshots.project_manifest import note_linking
 from p2p.worker.snapshots.received import NOTHING, ReceivedPieces
 from p2p.worker.snapshots.restore import Contents
@@ -41,6 +41,7 @@ LOGS_SECONDS = 10.0  # the least interval between snapshots of logs and mapped f
 LOGS_SHARE = 0.03
 PAUSE_SHARE = 0.05
 ERROR_SECONDS = 10.0
+FRESH_SECONDS = 600.0  # until an attempt that has started afresh takes snapshots
 CHEAP_BYTES = 16 << 20  # of the changed files of a snapshot
 CHEAP_FILES = 5_000  # of all its files
 
@@ -227,14 +228,13 @@ class SnapshotWatcher:
         return activity.has_minor_changes and activity.looked >= self._logs.next_at
 
     def _spares_snapshot(self) -> bool:
-        """An attempt that has started afresh must do some work before it replaces the job's snapshot."""
-        return self._job.spec.starts_afresh and not self._in_gang and self._is_as_at_start()
+        """If an attempt that has started afresh fails soon too, the job's snapshot was not the cause, and must stay."""
+        is_young = time() - (self._job.started_ms or 0) / 1000 < FRESH_SECONDS
+        return self._job.spec.starts_afresh and is_young and not self._in_gang
 
-    def _is_as_at_start(self) -> bool:
-        """Whether the job has changed nothing but plain logs. Programs write those before they find an obstacle."""
+    def _changed_since_start(self) -> list[bytes]:
         before, now = self._activity.at_start, self._activity.listing
-        differing = {path for path, stamp in before.items() ^ now.items() if not stamp.is_directory}
-        return all(map(names.is_plain_log, differing))
+        return sorted({path for path, stamp in before.items() ^ now.items() if not stamp.is_directory})
 
     def _deadline_seconds(self) -> float:
         return timing.deadline_seconds(self._changed_bytes())
@@ -353,7 +353,7 @@ class SnapshotWatcher:
             state = _State() if ran_to_end else self._last_state(end, ending)
             damage = "" if ran_to_end else self._damage(end)
             returned = {} if end.is_preempted else self._returned()
-            is_unchanged = self._has_restored_work and self._is_as_at_start()
+            changed = self._changed_since_start() if self._has_restored_work else None
             is_needed = self._needs_last_snapshot(ending)
             with self.capture.of({}) as scratch, self.capture.of(self._to_read(is_needed) | returned) as files:
                 if (problem := self._add_last_received(files, scratch)) and ending != COMPLETED:
@@ -373,7 +373,7 @@ class SnapshotWatcher:
             return Final(
                 taken,
                 files.result,
-                files.checkpoints,
+                files.in_checkpoint_dir,
                 damage or (state.doubt.reason if state.doubt else ""),
                 *trees.not_kept(files),
                 trees.resumes(files.listing),
@@ -385,8 +385,8 @@ class SnapshotWatcher:
                 in_work=files.in_work,
                 in_output_dir=files.in_output_dir,
                 present=[path for path, stamp in files.listing.items() if stamp.size and not stamp.is_directory],
-                is_as_restored=is_unchanged,
-                checkpoint_times=files.times_below(CHECKPOINTS, files.checkpoints.entries),
+                changed_after_restore=changed,
+                linked=[path for path in (*files.listing, *files.returned) if path.startswith(LINKED)],
             )
 
     def _returned(self) -> Listing:

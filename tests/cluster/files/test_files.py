@@ -145,7 +145,7 @@ def test_outputs_of_a_failed_attempt_are_kept_separately(cluster: ClusterProcess
     assert p2pctl("fetch", bare, "bare", via=asked, cwd=tmp_path).out == "bare: 0 files, 0 B\n"
     assert (tmp_path / "bare/nothing in it").is_dir()
     none = job_of("true", via=asked, cwd=tmp_path)
-    p2pctl("fetch", none, via=asked, cwd=tmp_path).refused(REFUSED, "left no files", "--output", "$P2P_OUTPUT_DIR")
+    p2pctl("fetch", none, via=asked, cwd=tmp_path).refused(REFUSED, "wrote no files in its working directory")
 
 
 def test_each_member_of_a_gang_has_a_folder(cluster: ClusterProcesses, tmp_path: Path) -> None:

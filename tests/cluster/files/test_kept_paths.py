@@ -66,18 +66,46 @@ def test_job_that_needs_a_new_folder_is_tried_afresh_and_keeps_its_snapshot(jobs
     script = f'echo start >> run.log; mkdir out; echo "$P2P_ATTEMPT" > out/model; echo saved; {jobs.waits}'
     record = jobs.interrupted(script, "--max-attempts", 1)
     assert (record["state"], jobs.fetched(record)) == ("completed", {"out/model": "3", "run.log": "start"})
+    assert jobs.fetched(record, "--attempt", 1)["attempt-1/out/model"] == "1"
 
 
 def test_snapshot_is_restored_again_if_the_fresh_attempt_fails_too(jobs):
     script = f"""echo start >> run.log
-        case $P2P_ATTEMPT in 1) echo 5 > epoch; echo saved; {jobs.waits};; 2 | 3) exit 1;; *) cp epoch model;; esac"""
+        case $P2P_ATTEMPT in 1) echo 5 > epoch; echo saved; {jobs.waits};; 2) exit 1;; 3) echo 1 > epoch; exit 1;;
+        *) cp epoch model;; esac"""
     record = jobs.interrupted(script, "--retry-backoff", 0)
     assert (record["attempt"], jobs.fetched(record)["model"]) == (4, "5")
 
 
+def test_job_that_always_fails_gets_its_usual_attempts(jobs):
+    assert jobs.finished("mkdir -p logs; echo start > logs/run.log; exit 1", "--retry-backoff", 0)["attempt"] == 3
+
+
+def test_moved_folder_counts_as_written(jobs, project):
+    for name, text in (("best", "old"), ("candidate", "new")):
+        (project / name).mkdir()
+        (project / name / "model").write_text(text)
+    assert jobs.fetched(jobs.finished("rm -r best; mv candidate best")) == {"best/model": "new"}
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "echo 1 > base/config; ln -s base best",
+        "mkdir .cache; cp -r base .cache; ln -s .cache/base best",
+        'cp -r base .cache; mkdir "$P2P_CHECKPOINT_DIR/best"; ln -s "$PWD/.cache/model" "$P2P_CHECKPOINT_DIR/best"',
+    ],
+    ids=["uploaded", "cache", "checkpoints"],
+)
+def test_link_to_files_that_are_no_outputs_is_stored_as_those_files(jobs, project, script):
+    (project / "base").mkdir()
+    (project / "base/model").write_text("weights")
+    assert jobs.fetched(jobs.finished(script))["best/model"] == "weights"
+
+
 def test_target_of_a_link_beside_the_outputs_is_restored_with_the_link(jobs):
     script = f"""if [ -L out/best ]; then cp out/best/model out/resumed; else mkdir out step5; echo 5 > step5/model
-        ln -s ../step5 out/best; echo saved; {jobs.waits}; fi"""
+        ln -s . latest; ln -s ../latest/step5 out/best; echo saved; {jobs.waits}; fi"""
     assert jobs.fetched(jobs.interrupted(script, "--output", "out")) == {"out/best/model": "5", "out/resumed": "5"}
 
 
@@ -113,10 +141,15 @@ def test_link_to_an_input_is_published_as_that_file(jobs, project):
     assert jobs.downloaded("files", "get", "linked") == {"net/model": "given"}
 
 
-@pytest.mark.parametrize("target", ["/etc/passwd", "../nowhere"])
+@pytest.mark.parametrize("target", ["/etc/passwd", "../nowhere", "nowhere"])
 def test_other_link_fails_only_a_publication(jobs, target):
     script = f"mkdir net; echo 1 > net/config; ln -s {target} net/model"
-    assert jobs.finished(script, "--output", "net")["state"] == "completed"
+    assert jobs.finished(script, "--output", "net", "--cache")["state"] == "completed"
+    flags = ["--working-dir", jobs.project, "--output", "net", "--cache", "--publish", "dead"]
+    assert (
+        "net/model"
+        in p2pctl("submit", *flags, "--", "sh", "-ec", script, via=jobs.node).err.partition("the same step has run")[2]
+    )
     record = jobs.finished(script, "--output", "net", "--publish", "dead")
     assert (record["state"], "'net/model' is a link" in record["failure"]) == ("failed", True)
 
@@ -149,6 +182,12 @@ def test_job_is_adopted_with_what_it_was_given(start_node, project):
     node.start()
     jobs.gate.touch()
     assert jobs.fetched(node.wait_for(job, "completed")) == {"before": "1", "after": "2"}
+
+
+def test_run_keeps_a_link_to_its_upload_and_brings_back_the_target_of_another(running_node, project):
+    script = "mkdir out; echo weights > last; ln -s ../last out/model; ln -s ../given.txt out/data"
+    p2pctl("run", "--cpus", 0.1, "--output", "out", "--", "sh", "-c", script, via=running_node, cwd=project)
+    assert ((project / "out/model").read_text(), (project / "out/data").is_symlink()) == ("weights\n", True)
 
 
 def test_run_fails_if_a_model_beside_the_project_does_not_come_back(running_node, project: Path):

@@ -49,7 +49,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import overlays
 from p2p.worker.hooks import WorkerHooks
-from p2p.worker.snapshots import project_manifest, volume
+from p2p.worker.snapshots import project_manifest, uploaded_project, volume
 from p2p.worker.snapshots.restore import read_object
 from p2p.worker.workspace import ignored_copies, input_notes, mount_rules
 from p2p.worker.workspace.input_notes import InputNotes
@@ -195,7 +195,7 @@ class WorkFolders:
         with store.using(root) as tree, placing(job, ""):
             job.act(unpack if tree.is_single_file else fill, tree, work, store.copy_object)
             self._set_times(job)
-            if job.spec.project and (job.folder / project_manifest.FILE).exists():
+            if job.spec.project and (job.folder / uploaded_project.FILE).exists():
                 job.act(volume.check_upload, job, tree)
 
     def _set_times(self, job: LocalJob) -> None:

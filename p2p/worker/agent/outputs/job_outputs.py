@@ -11,6 +11,7 @@ import re
 import stat
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
+from itertools import filterfalse
 from typing import NamedTuple
 
 from coordination import job_warnings
@@ -26,7 +27,9 @@ from p2p.transfer.tree import BadTree, tree_of
 from p2p.worker.agent.outputs import output_times
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
 from p2p.worker.attempt.local_job import LocalJob
-from p2p.worker.snapshots.places import DECLARED, OUTPUTS, SnapshotPlaces, user_path
+from p2p.worker.folders.folder_layout import WORK
+from p2p.worker.snapshots.names import is_plain_log
+from p2p.worker.snapshots.places import DECLARED, LINKED, OUTPUTS, SnapshotPlaces, plain_path, user_path
 from p2p.worker.snapshots.result_tree import EMPTY, ResultTree, merged, without_copies
 from p2p.worker.snapshots.taken import Final, summary
 
@@ -97,20 +100,20 @@ def _outputs_of(
     result = EMPTY if final is None else final.result
     contents: dict[str, Content] = dict(final.deferred.contents) if final and final.deferred else {}
     part = _part_to_pass_on(job, final) if final is not None and job.spec.keeps_written else None
-    warnings += _about_dropped(job, final, part or result) if final is not None else []
     if part is not None or (final is not None and _has_chosen_outputs(job, final)):
         owes_outputs = False
-        warnings += undeclared.left_behind(job, owes_outputs=False)
+        warnings += undeclared.left_behind(job, owes_outputs=False, stored=_linked_in_work(final))
     else:
         scanned, more = undeclared.collect(job, owes_outputs=owes_outputs)
         warnings += more
         if final is not None and final.taken is not None and may_fall_back(job):
-            result = merged(result, ResultTree(final.checkpoints, final.checkpoint_times), CHECKPOINT_DIR)
+            result = merged(result, final.in_checkpoint_dir, CHECKPOINT_DIR)
         if scanned is not None:
             result = merged(ResultTree(scanned.tree, _of_entries(scanned)), result, CHECKPOINT_DIR)
             contents.update(scanned.files)
         if result.tree.entries and (final is None or result.tree is not final.outputs):
             store.add(result.tree, contents, link=False)
+    warnings += _about_dropped(job, final, part or result) if final is not None else []
     text = output_times.text_of(result.tree, result.times, store)
     stored = StoredFiles(summary(result.tree), times=text, owes_outputs=owes_outputs, warnings=warnings)
     if part is None or part.tree.root == result.tree.root:
@@ -145,11 +148,21 @@ def _part_to_pass_on(job: LocalJob, final: Final) -> ResultTree | None:
 
 
 def _about_dropped(job: LocalJob, final: Final, passed_on: ResultTree) -> list[JobWarning]:
-    dropped = list(final.skipped)
-    if job.spec.publish is not None:
-        dropped += (f"{user_path(link)} is a link whose target is not stored" for link in sorted(passed_on.dead_links))
-    found = ((job_warnings.SOME_OUTPUTS_DROPPED, dropped), (job_warnings.FILES_NOT_KEPT, final.left_out))
-    return [kind(job_warnings.first_of(problems)) for kind, problems in found if problems]
+    """A link without its target spoils a publication, which a cached step may also get later. wandb links a log of the
+    host in every run."""
+    links = sorted(filterfalse(is_plain_log, passed_on.dead_links))
+    dead = [f"{user_path(link)} is a link whose target is not stored" for link in links]
+    warnings = []
+    if dropped := [*final.skipped, *(dead if job.spec.publish is not None else ())]:
+        warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(dropped)))
+    if left_out := final.left_out or (dead if job.spec.cache else []):
+        warnings.append(job_warnings.FILES_NOT_KEPT(job_warnings.first_of(left_out), links=[*map(plain_path, links)]))
+    return warnings
+
+
+def _linked_in_work(final: Final | None) -> set[bytes]:
+    start = LINKED + b"/" + os.fsencode(WORK) + b"/"
+    return {path.removeprefix(start) for path in final.linked} if final is not None else set()
 
 
 def _of_entries(scanned: Scanned) -> Times:

@@ -16,7 +16,7 @@ import shlex
 import socket
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -106,12 +106,16 @@ class UndeclaredFiles:
             scanned if scanned.tree.entries else None, [*warnings, *self._strays(job, owes_outputs)]
         )
 
-    def left_behind(self, job: LocalJob, *, owes_outputs: bool = True) -> list[JobWarning]:
-        """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
-        return job.act(self._left_behind, job, owes_outputs)
+    def left_behind(
+        self, job: LocalJob, *, owes_outputs: bool = True, stored: Container[bytes] = ()
+    ) -> list[JobWarning]:
+        """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept. Those
+        that are `stored` are the targets of links."""
+        return job.act(self._left_behind, job, owes_outputs, stored)
 
-    def _left_behind(self, job: LocalJob, owes_outputs: bool) -> list[JobWarning]:
-        base, found = _relative(job, [] if rest_is_scratch(job, owes_outputs=owes_outputs) else list(changes(job)))
+    def _left_behind(self, job: LocalJob, owes_outputs: bool, stored: Container[bytes] = ()) -> list[JobWarning]:
+        changed = () if rest_is_scratch(job, owes_outputs=owes_outputs) else changes(job)
+        base, found = _relative(job, [change for change in changed if change.path not in stored])
         if not _matters(found):
             return self._strays(job, owes_outputs)
         text = f"{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"

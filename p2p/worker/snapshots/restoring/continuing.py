@@ -16,7 +16,7 @@ from p2p.transfer.project_manifest import ABOVE, PATH, ProjectManifest
 from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots import manifest, omitted, project_manifest
+from p2p.worker.snapshots import manifest, omitted, project_manifest, uploaded_project
 from p2p.worker.snapshots.places import DECLARED, SnapshotPlaces, within
 from p2p.worker.snapshots.project_manifest import in_project
 from p2p.worker.snapshots.received import ReceivedPieces
@@ -33,7 +33,7 @@ class RunToContinue(NamedTuple):
 
 
 def earlier_of(job: LocalJob) -> RunToContinue | None:
-    uploaded = project_manifest.of(job) if job.spec.continues else None
+    uploaded = uploaded_project.of(job) if job.spec.continues else None
     if uploaded is None:
         return None
     index = str(job.spec.array["index"] if job.spec.array else 0)

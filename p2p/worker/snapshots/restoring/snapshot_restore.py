@@ -94,6 +94,10 @@ async def restore(
             warnings = [lost]
         if job.spec.continues:
             contents, warnings = await _continue(files, job, received, warnings)
+    if job.spec.starts_afresh:
+        warnings.append(
+            job_warnings.CHECKPOINT_LOST("because it had failed with its restored files", attempt=job.attempt)
+        )
     if job.spec.project and contents.directories:
         await files.run(job.act, _read_back, job, contents)
     if job.nodes > 1:

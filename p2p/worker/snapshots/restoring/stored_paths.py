@@ -22,7 +22,7 @@ from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders import folder_paths
 from p2p.worker.folders.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folders.folder_scan import open_quietly
-from p2p.worker.snapshots import names, project_manifest
+from p2p.worker.snapshots import names, uploaded_project
 from p2p.worker.snapshots.places import SnapshotPlaces, user_path
 from p2p.worker.snapshots.restore import Contents
 
@@ -49,7 +49,7 @@ def find(job: LocalJob, contents: Contents) -> StoredPaths:
     """Searches the restored files for the paths of earlier attempts, and the uploaded ones for those of other runs."""
     of_attempts = folder_paths.valid(map(os.fsencode, [*contents.own_paths, *contents.other_paths]))
     named = _named(job, of_attempts, _restored(job, contents))
-    manifest = project_manifest.of(job)
+    manifest = uploaded_project.of(job)
     if manifest is None:
         return StoredPaths(named, ())
     of_runs = folder_paths.valid(manifest.paths, MOST_RUNS)

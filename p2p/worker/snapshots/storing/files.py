@@ -16,7 +16,6 @@ from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.holes import copy_data
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, ProjectManifest
 from p2p.transfer.sending.scan import scan
-from p2p.transfer.times import Times
 from p2p.transfer.tree import Entry, Tree, tree_of
 from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import manifest, result_tree
@@ -38,7 +37,6 @@ from p2p.worker.snapshots.result_tree import ResultTree, ResultTrees, folders_ab
 from p2p.worker.snapshots.storing.before_linking import Unlinked
 from p2p.worker.snapshots.unwritten import UnwrittenFiles
 
-_EMPTY = tree_of(())
 WORK_DIR = b"working-dir"  # the folder for the files of that directory, if $P2P_OUTPUT_DIR has one of their paths
 UNREADABLE = "could not be read"
 
@@ -178,14 +176,6 @@ class SnapshotContents:
     def outputs(self) -> Tree:
         return self.result.tree
 
-    def times_below(self, prefix: bytes, entries: Iterable[Entry]) -> Times:
-        """The modification times of a result of `below`."""
-        times = {}
-        for entry in entries:
-            path = prefix + b"/" + entry.path
-            times[entry.path] = self._corrected(path, self.returned.get(path) or self.listing[path]).mtime_ns
-        return times
-
     @cached_property
     def in_output_dir(self) -> ResultTree:
         return self._trees.build(self._trees.layout(OUTPUTS))
@@ -195,7 +185,8 @@ class SnapshotContents:
         """If a job has written above its `start`, all paths are relative to the top of its working directory."""
         without = self.unreturned | self.unwritten
         above = {} if self.start is None else self._trees.layout(ABOVE, without)
-        return self._trees.build(above | self._trees.layout(DECLARED, without, (self.start or b"") if above else b""))
+        layout = above | self._trees.layout(DECLARED, without, (self.start or b"") if above else b"")
+        return self._trees.build(layout, self.given.given(self.listing) if self.given and self.links else ())
 
     @cached_property
     def _trees(self) -> ResultTrees:
@@ -215,9 +206,12 @@ class SnapshotContents:
         return project._replace(output_dir=sorted(others), links=links).packed()
 
     @cached_property
+    def in_checkpoint_dir(self) -> ResultTree:
+        return self._trees.build(self._trees.layout(CHECKPOINTS))
+
+    @property
     def checkpoints(self) -> Tree:
-        entries = self.below(CHECKPOINTS)
-        return tree_of(entries) if entries else _EMPTY
+        return self.in_checkpoint_dir.tree
 
     def whole(self, history: bytes = b"") -> Tree:
         """All places under their prefixes, the manifest, and the history of the job's metrics."""

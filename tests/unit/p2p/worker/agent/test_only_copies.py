@@ -43,12 +43,12 @@ def test_folder_with_files_that_were_not_kept_is_not_deleted_for_space(tmp_path,
     assert (JobFolders(folder.parent).disposable(()) == {}) is stays
 
 
-def test_such_a_folder_is_pruned_like_any_other(tmp_path):
+def test_such_a_folder_is_pruned_last(tmp_path):
     folder = ended(Node(tmp_path), COMPLETED, job_warnings.RESULT_DROPPED("it is not JSON"))
     (newer := folder.with_name("b.1")).mkdir()
     os.utime(newer, (2, 2))
     JobFolders(folder.parent).prune((), keep=1, hours=1e9, disk_share=1.0)
-    assert list(folder.parent.iterdir()) == [newer]
+    assert list(folder.parent.iterdir()) == [folder]
 
 
 async def test_job_fails_if_no_node_has_its_outputs(tmp_path):

@@ -13,7 +13,7 @@ from p2p.system import disk_space
 from p2p.system.tasks import cancel_all
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.worker.agent import job_files
-from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots import uploaded_project
 from p2p.worker.snapshots.job_snapshots import JobSnapshots
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.storing.capture import STAGING
@@ -97,7 +97,7 @@ def refuse_game(node, monkeypatch, code, times):
 async def test_small_outputs_are_stored_once_the_disk_has_room(node, monkeypatch, fields):
     refuse_game(node, monkeypatch, errno.ENOSPC, times=job_files.TRIES_WITHOUT_ROOM - 1)
     job = played(node, "a", **fields)
-    (job.folder / project_manifest.FILE).write_bytes(ProjectManifest({}).packed())
+    (job.folder / uploaded_project.FILE).write_bytes(ProjectManifest({}).packed())
     await node.end(job, exit_code=0)
     assert job.outcome.outputs, job.outcome
     assert node.store.verify(Outputs.unpacked(job.outcome.outputs).root)

@@ -11,7 +11,7 @@ from p2p.transfer.project_manifest import ProjectManifest
 from p2p.worker.agent.outputs.outside_files import OutsideFiles
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.folders import overlays
-from p2p.worker.snapshots import project_manifest
+from p2p.worker.snapshots import uploaded_project
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.restoring import same_path
 from tests.support.warning_texts import text_of
@@ -31,7 +31,7 @@ def continued(job, earlier, file="sub/tracker.txt"):
     (job.work / file).write_text(f"{earlier}/work/artifacts")
     paths = [*(f"/data/jobs/unnamed.{number}" for number in range(20)), earlier]
     manifest = ProjectManifest({}, [*map(os.fsencode, paths)], brought=[os.fsencode(file)])
-    (job.folder / project_manifest.FILE).write_bytes(manifest.packed())
+    (job.folder / uploaded_project.FILE).write_bytes(manifest.packed())
     return text_of(same_path.arrange(job, Contents(), is_alone=True))
 
 
