@@ -66,7 +66,7 @@ _OUTDATED_RUNNER = Miss(
     f"needs an upgraded runner, because those of {PREVIOUS_RELEASE} get no new jobs",
     0,
     "wait until the runner on {} has no job and is replaced, or run `p2pctl nodes drain NODE --deadline 0 --wait` and "
-    "then `p2pctl nodes undrain NODE`",
+    "then `p2pctl nodes undrain NODE`, which restarts its jobs",
 )
 
 

@@ -25,6 +25,8 @@ from p2p.cli.param_types import make_light
 from p2p.system import portable
 from p2p.system.errors import CliError, Usage
 
+_DELETING = {"purge-failed", "clean"}  # never suggested for another word, which may have meant something harmless
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommandLocation:
@@ -146,7 +148,7 @@ class _Lazy(typer.core.TyperGroup):
         """Suggests the most similar command, under whichever noun it is."""
         spellings = {name: place.spelling(name) for name, place in self.places.items() if name != self.noun}
         spellings |= {name: f"{self.noun} {name}" for name in self.commands}
-        near = difflib.get_close_matches(word, spellings, 1)
+        near = difflib.get_close_matches(word, spellings.keys() - (_DELETING - {word}), 1)
         return f"; did you mean {spellings[near[0]]!r}?" if near else ""
 
 

@@ -55,6 +55,7 @@ def _can_seek(handle: int) -> bool:
 
 
 def _next_data(handle: int, start: int, end: int) -> tuple[int, int] | None:
+    assert sys.platform == "linux"
     try:
         position = os.lseek(handle, 0, os.SEEK_CUR)
         first = os.lseek(handle, start, os.SEEK_DATA)

@@ -88,8 +88,8 @@ def logs(
     Without --follow, stdout is printed first, then stderr. With --follow, the command resumes after a lost connection
     or a node restart, and exits when the job finishes. Use `p2pctl wait` to get the job's exit code.
 
-    The exit code is 1 if the log is incomplete, as when the limit on logs has dropped its beginning. What is left is
-    printed all the same. Use --tail to ask for the end only.
+    The exit code is 1 if the log is incomplete, as when the limit on logs has dropped its beginning. The rest is
+    still printed. Use --tail to ask for the end only.
 
     For a multi-node job (gang), each line is prefixed with its rank. --rank or --node prints one rank's
     output unchanged. For an array, lines are prefixed with the index, and --follow prints each run's output when

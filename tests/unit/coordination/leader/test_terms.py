@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader import quota_rules, trust_rules
+from coordination.leader import quota_rules, space_holds, trust_rules
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, Lease, LeaseTable
 from coordination.leader.rounds import WorkerCapacity
@@ -162,7 +162,8 @@ async def test_cancelled_begin_term_leaves_the_dispatcher_closed(slow: SlowLeade
 async def test_attempt_that_finishes_during_begin_term_is_expired_once(slow: SlowLeader) -> None:
     """The attempt finishes after the rows are read but before they are loaded, which leaves a stale lease. It lapses
     like any other, and expiring it changes nothing in the queue."""
-    rows = slow.reader.held(), slow.reader.nodes(), quota_rules.stored(slow.reader), trust_rules.stored(slow.reader)
+    rules = (kind.stored(slow.reader) for kind in (quota_rules, space_holds, trust_rules))
+    rows = slow.reader.held(), slow.reader.nodes(), *rules
     slow.reading = Future()
     beginning = asyncio.create_task(slow.dispatcher.begin_term())
     await asyncio.sleep(0)

@@ -111,7 +111,8 @@ def test_the_latest_and_the_longest_attempts_are_kept_but_only_the_newest_are_re
 def test_earlier_snapshots_are_deleted_with_the_job(job, how):
     job.run(1, 1)
     job.end(ok=True)
-    assert set(job.reader.retention.sizes(1)) == job.wanted == {root(OUTPUTS, 1), root(CHECKPOINTS, 1)}
+    sized = {tree[0] for tree in job.reader.retention.sizes(1)}
+    assert sized == job.wanted == {root(OUTPUTS, 1), root(CHECKPOINTS, 1)}
     if how == "rm":
         assert root(OUTPUTS, 1) in job.apply(c.DeleteFiles(job.now, ("a",), "asked")).roots
         assert "its files were deleted" in job.fetch(1)

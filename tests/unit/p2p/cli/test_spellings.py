@@ -89,6 +89,12 @@ def test_wrong_command_line_is_explained(line: str, message: str) -> None:
     p2pctl(*line.split()).refused(USAGE, message)
 
 
+@pytest.mark.parametrize(("word", "deleting"), [("retry-failed", "purge-failed"), ("clear", "clean")])
+def test_similar_command_is_not_suggested_if_it_deletes(word: str, deleting: str) -> None:
+    assert deleting not in p2pctl(word).err
+    assert f"{deleting}'?" in p2pctl(deleting).err
+
+
 def test_messages_and_docs_name_each_command_with_its_noun() -> None:
     names = "|".join(name for name, place in COMMANDS.items() if place.under)
     bare = re.compile(rf"p2pctl(?: --json| --(?:url|context|timeout|token-file)[ =][^\s`]+)* (?:{names})(?![\w-])")
