@@ -17,6 +17,7 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -28,6 +29,7 @@ from hydra.core.utils import JobReturn, JobStatus, configure_log, run_job, setup
 from omegaconf import OmegaConf, open_dict, read_write
 
 from p2p.client.client import Client
+from p2p.client.fetching import IncompleteFetch
 
 log = logging.getLogger(__name__)
 cloudpickle.register_pickle_by_value(sys.modules[__name__])  # the job's Python needs Hydra, but not this project
@@ -69,9 +71,11 @@ class Sweep:
     def _collect(self, call: Any, config: Any) -> JobReturn:
         """Downloads the files of a finished run, and returns its result with local paths."""
         sweep_dir = str(config.hydra.sweep.dir)
+        error = call.exception()
         if not self._shared:
-            self._client.fetch(call.job, sweep_dir, overwrite=True)
-        if (error := call.exception()) is not None:
+            with nullcontext() if error is None else suppress(IncompleteFetch):  # the run's own error says more
+                self._client.fetch(call.job, sweep_dir, overwrite=True)
+        if error is not None:
             log.error("#%d failed (job %s): %r", config.hydra.job.num, call.job, error)
             return JobReturn(
                 overrides=list(config.hydra.overrides.task),
