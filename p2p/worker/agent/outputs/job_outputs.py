@@ -88,7 +88,7 @@ def _outputs_of(
     completed: bool,
     owes_outputs: bool,
 ) -> StoredFiles:
-    warnings = _unwritten(job, final) if completed and not job.spec.keeps_written else []
+    warnings = _unwritten(job, final) if completed else []
     if job.reach is not None and (denials := list(SnapshotPlaces(job).denials())):
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED(job_warnings.first_of(denials)))
     if not _can_read_outputs(job) and os.path.lexists(job.outputs_folder):
@@ -178,7 +178,8 @@ def _unwritten(job: LocalJob, final: Final | None) -> list[JobWarning]:
     unless the job was given it with some content, as when make had nothing to do."""
     if final is None:
         return []
-    places = [place for place in final.declared if not place.is_project and not any(map(place.holds, final.written))]
+    declared = () if job.spec.keeps_written else final.declared
+    places = [place for place in declared if not place.is_project and not any(map(place.holds, final.written))]
     prefixes = [place.prefix for place in places]
     followed = [DECLARED + b"/" + os.fsencode(path) for path in job.spec.followed]
     for top in followed if not job.rank else ():

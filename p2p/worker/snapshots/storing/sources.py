@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import shown
 from p2p.worker.folders.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, SnapshotPlaces
@@ -120,11 +121,12 @@ class Sources:
             place = self._places.of(path) if not stamp.is_file and path not in parents else None
             if place is None or (stamp.is_directory and path == place.prefix):
                 continue
-            scanned = scan(place.path, [path[len(place.prefix) + 1 :]], lenient=True) if path != place.prefix else None
-            if scanned is None or scanned.skipped:
-                self._files.skipped[path] = (
-                    scanned.skipped[0] if scanned else f"{_relative(path)} is not a regular file"
-                )
+            inside = path[len(place.prefix) + 1 :]
+            scanned = scan(place.path, [inside], lenient=True) if inside else None
+            if scanned is None:
+                self._files.skipped[path] = f"{_relative(path)} is not a regular file"
+            elif scanned.skipped:
+                self._files.skipped[path] = scanned.skipped[0].replace(shown(inside), _relative(path), 1)
             if not stamp.is_link:
                 continue
             if (target := self._target_of(path)) is None:
