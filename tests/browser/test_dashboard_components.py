@@ -10,16 +10,16 @@ from tests.support.nodes import NodeProcess
 
 def test_job_is_one_row_and_its_page_leads_to_each_component(node: NodeProcess, tab: Watched) -> None:
     jobs = [
-        {"name": "game", "component": {"name": "learner"}},
-        {"name": "game/players", "array": 3, "component": {"name": "players", "of": "#0"}},
+        {"name": "tug-of-war", "component": {"name": "learner"}},
+        {"name": "tug-of-war/players", "array": 3, "component": {"name": "players", "of": "#0"}},
     ]
     batch = {"jobs": [{"command": ["true"], "not_before": "+1h", **job} for job in jobs]}
     game, _ = node.request("POST", "/jobs", batch)[1]["ids"]
-    rows = tab.go("#/jobs").get_by_role("row").filter(has_text="game")
+    rows = tab.go("#/jobs").get_by_role("row").filter(has_text="tug-of-war")
     expect(rows).to_contain_text(["players: 3 waiting"])
     expect(rows).to_have_count(1)
 
-    entries = tab.go("#/").get_by_role("region", name="Waiting").get_by_role("listitem").filter(has_text="game")
+    entries = tab.go("#/").get_by_role("region", name="Waiting").get_by_role("listitem").filter(has_text="tug-of-war")
     expect(entries).to_contain_text(["players: 3 waiting"])
     expect(entries).to_have_count(1)
 
@@ -27,7 +27,7 @@ def test_job_is_one_row_and_its_page_leads_to_each_component(node: NodeProcess, 
     expect(card.locator(".pill")).to_have_text(["1 waiting", "3 waiting"])
     assert serious(tab.page) == []
     card.get_by_role("link", name="players", exact=True).click()
-    expect(tab.page.locator("h1")).to_have_text("game/players")
+    expect(tab.page.locator("h1")).to_have_text("tug-of-war/players")
     expect(turn_to(tab.page, "Details").get_by_role("region", name="Details")).to_contain_text(f"Part of{game}")
     node.request("POST", f"/jobs/{game}/cancel", {})
 

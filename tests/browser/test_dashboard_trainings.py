@@ -116,7 +116,7 @@ def test_no_list_shows_a_job_with_a_warning_as_green(tab: Watched, node: NodePro
         (f"#/compare?jobs={job},{array}", ".results tr"),
     ):
         pills = tab.go(where).locator(rows).filter(has_text="lone").locator(".pill.warn")
-        expect(pills).to_have_text(["completed · files missing"] * 2)
+        expect(pills).to_have_text(["completed · warning"] * 2)
 
 
 def test_first_screen_of_a_job_has_what_it_wrote_and_tabs_have_the_rest(

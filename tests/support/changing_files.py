@@ -15,9 +15,10 @@ def rewrite_after_reading(monkeypatch: pytest.MonkeyPatch, file: Path, times: in
     upload, versions = sender.upload, iter(range(1, times + 1))
     file.write_text(f"{file} 0")
 
-    def late(*arguments: Any) -> int:
-        if version := next(versions, None):
+    def late(link: Any, scanned: Any, *arguments: Any) -> int:
+        has_file = any(entry.size == file.stat().st_size for entry in scanned.tree.entries)  # not the manifest
+        if has_file and (version := next(versions, None)):
             file.write_text(f"{file} {version}")
-        return upload(*arguments)
+        return upload(link, scanned, *arguments)
 
     monkeypatch.setattr(sender, "upload", late)

@@ -99,7 +99,7 @@ def test_setup_inputs_and_outputs_belong_to_the_user(node: NodeProcess, tmp_path
     script = "echo b >> file; echo c >> data/file; cat who file data/file > $P2P_OUTPUT_DIR/all"
     flags = ("--setup", "id -un > who", "--input", "data", "--env", "P2P_INPUT_MODE=overlay")
     job = upload(node, tmp_path / "code", *flags, "--", "sh", "-ec", script)
-    assert outputs(node, job, tmp_path / "fetched") == {"all": f"{USER}\nab\nac\n"}, job["error"]
+    assert outputs(node, job, tmp_path / "fetched") == {"all": f"{USER}\nab\nac\n", "file": "ab\n"}, job["error"]
 
 
 @needs_root

@@ -99,7 +99,7 @@ def test_files_come_back_to_a_volume_that_rejects_chmod(disks, project):
 
 def test_output_dir_replaces_only_files_that_a_run_has_brought(disks, project, tmp_path):
     for text in ("1", "2"):
-        script = f"mkdir -p logs; cd $P2P_OUTPUT_DIR; printf {text} > README; printf {text} > model"
+        script = f"mkdir -p logs; echo {text} > logs/run; cd $P2P_OUTPUT_DIR; printf {text} | tee README > model"
         said = disks.run(project, script, "--output", "logs", "--continue")
         assert (project / "README").read_text() == "README"
         assert [path.read_text() for path in (project / "P2P_OUTPUT_DIR").iterdir()] == [text, text]

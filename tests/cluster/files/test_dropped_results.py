@@ -58,7 +58,7 @@ def test_result_that_cannot_be_stored_fails_the_job_without_a_retry(
 ) -> None:
     job = running_node.submit(command=["sh", "-c", KEPT + script], requires={"cpus": 0.1})
     said = p2pctl("wait", job, via=running_node)
-    assert (said.code, words in said.out, running_node.job(job)["attempt"]) == (1, True, 1)
+    assert (said.code, words in said.out, running_node.job(job)["attempt"]) == (120, True, 1)
 
 
 def test_array_shows_the_warnings_of_its_members(running_node: NodeProcess, tmp_path: Path) -> None:

@@ -30,9 +30,9 @@ class Jobs:
         return self.node.wait_for(self.submit(script, *flags), "completed", "failed")
 
     def interrupted(self, script, *flags):
-        """The first attempt is released once it has printed something. `waits` holds it until then."""
+        """The first attempt is released once it has printed "saved". `waits` holds it until then."""
         job = self.submit(script, *flags)
-        wait_until(lambda: self.node.request("GET", f"/jobs/{job}/logs")[1])
+        wait_until(lambda: "saved" in p2pctl("logs", job, via=self.node).out)
         assert p2pctl("jobs", "release", job, via=self.node).code == 0
         wait_until(lambda: self.node.job(job)["attempt"] > 1)
         self.gate.touch()
@@ -146,10 +146,8 @@ def test_other_link_fails_only_a_publication(jobs, target):
     script = f"mkdir net; echo 1 > net/config; ln -s {target} net/model"
     assert jobs.finished(script, "--output", "net", "--cache")["state"] == "completed"
     flags = ["--working-dir", jobs.project, "--output", "net", "--cache", "--publish", "dead"]
-    assert (
-        "net/model"
-        in p2pctl("submit", *flags, "--", "sh", "-ec", script, via=jobs.node).err.partition("the same step has run")[2]
-    )
+    refusal = p2pctl("submit", *flags, "--", "sh", "-ec", script, via=jobs.node).err
+    assert "net/model" in refusal.partition("the same step has run")[2]
     record = jobs.finished(script, "--output", "net", "--publish", "dead")
     assert (record["state"], "'net/model' is a link" in record["failure"]) == ("failed", True)
 

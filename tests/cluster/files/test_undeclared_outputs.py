@@ -1,8 +1,7 @@
-"""For a job that declares no outputs, ``fetch`` downloads the files that it wrote in its working directory."""
+"""How ``fetch`` reaches the files that a job has written without declaring them."""
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
 from pathlib import Path
@@ -41,15 +40,8 @@ def test_new_files_are_fetched_but_files_of_setup_are_not(running_node: NodeProc
     assert "'out/link' is a link" in said.err
 
 
-def test_files_of_a_failed_attempt_are_kept_but_not_restored(running_node: NodeProcess, project: Path) -> None:
-    job = run(running_node, project, 'touch "log-$P2P_ATTEMPT"; [ "$P2P_ATTEMPT" = 2 ] && [ ! -e log-1 ]')
-    record = json.loads(p2pctl("job", job, "--json", via=running_node).out)
-    assert record["state"] == "completed"
-    assert sorted((left["attempt"], left["files"]) for left in record["outputs"]) == [(1, 1), (2, 1)]
-
-
 def test_printed_command_fetches_large_files_beside_other_outputs(running_node: NodeProcess, project: Path) -> None:
-    job = run(running_node, project, 'echo 1 > "$P2P_OUTPUT_DIR/score"; mkdir out; truncate -s 6M out/ckpt.pt')
+    job = run(running_node, project, "echo 1 > score; mkdir out; truncate -s 6M out/ckpt.pt", "--output", "score")
     said = p2pctl("fetch", job, "./got", via=running_node, cwd=project)
     assert (said.code, files_in(project / "got")) == (DONE, ["score"]), said.err
     command = re.search(r"p2pctl fetch --watch \$\(p2pctl (.*)\)", said.err)

@@ -107,7 +107,7 @@ def test_folder_that_cannot_be_uploaded_is_rejected_with_the_reason(
     assert said.code != DONE
     assert "'data' is a link to '/mnt/data', so it cannot hold the output 'data/out'" in said.err
     (project / ".p2pignore").write_text("/data\n")
-    assert run(running_node, project, *flags, script="true").code == DONE
+    assert run(running_node, project, *flags, script="mkdir -p data; echo 1 > data/out").code == DONE
 
 
 def test_upload_of_more_than_a_gigabyte_needs_confirmation(running_node: NodeProcess, project: Path) -> None:

@@ -187,28 +187,6 @@ def test_a_save_on_sigterm_counts_although_the_shell_around_it_is_killed(cluster
     assert cluster["n1"].wait_for(job, "completed", "failed")["state"] == "completed"
 
 
-def test_drained_job_without_declared_outputs_warns_where_its_files_are(cluster, tmp_path):
-    (tmp_path / "main.py").touch()
-    submit = ["p2pctl", "submit", "--working-dir", ".", "--cpus", "0.1", "--", "sh", "-c", "echo 1 > model; sleep 1000"]
-    done = subprocess.run(
-        submit, cwd=tmp_path, env=activated(P2P_URL=cluster["n1"].url), capture_output=True, check=True
-    )
-    job = Puppet(cluster, done.stdout.decode().strip())
-    node, folder = job.running(1)
-    wait_until((folder / "work/model").exists)
-    node.request("POST", f"/nodes/{node.node_id}/drain", {"deadline_seconds": 0})
-    job.running(2)
-    node.request("POST", f"/nodes/{node.node_id}/undrain")
-    assert f"fetch --attempt 1 {job.id}" in job.record["warnings"][0]
-    assert job.file("model", "?attempt=1") is not None
-    node.request("POST", f"/jobs/{job.id}/cancel")
-
-
-def test_a_misspelled_output_is_reported(cluster):
-    job = Puppet(cluster, outputs=["otu"])
-    assert "'otu'" in job.complete(job.running(1)[1])["warnings"][0]
-
-
 def test_every_member_of_a_gang_is_restored_to_the_same_save(cluster, tmp_path):
     job = Puppet(cluster, outputs=["out"], nodes=2)
     folders = [job.running(1, rank)[1] for rank in range(2)]

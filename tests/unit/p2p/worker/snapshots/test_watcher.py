@@ -358,7 +358,7 @@ def test_whole_directory_as_output_excludes_inputs_links_and_caches(tmp_path):
         job.write(f"../{name}", b"x")
     (job.job.work / "sets").symlink_to("/usr")
     final = job.end(COMPLETED)
-    assert ([entry.path for entry in final.outputs.entries], final.outside_links) == ([b"model.pt", b"out"], [])
+    assert ([entry.path for entry in final.outputs.entries], final.left_out) == ([b"model.pt", b"out"], [])
 
 
 # -- the restore -------------------------------------------------------------------------------------------------------
