@@ -55,7 +55,8 @@ def _can_seek(handle: int) -> bool:
 
 
 def _next_data(handle: int, start: int, end: int) -> tuple[int, int] | None:
-    assert sys.platform == "linux"
+    if sys.platform != "linux":
+        return start, end
     try:
         position = os.lseek(handle, 0, os.SEEK_CUR)
         first = os.lseek(handle, start, os.SEEK_DATA)
