@@ -28,7 +28,7 @@ from p2p.transfer.sending.choose import Chosen
 from p2p.transfer.sending.remembered import RememberedFolder, usual_place
 from p2p.transfer.sending.renaming import Renaming
 from p2p.transfer.sending.scan import Scanned, merged, scan
-from p2p.transfer.sending.upload import Changed, Replication, await_copies, upload
+from p2p.transfer.sending.upload import Changed, Replication, await_copies, new_bytes, upload
 from p2p.transfer.sending.working_dir import WorkingDir
 from p2p.transfer.tree import Tree
 
@@ -79,13 +79,24 @@ class Sender:
         self._warn_all(chosen.notes)
         summarize(f"{directory.top.resolve()}: {_summary(chosen)}")
         self._warn_all(directory.notices())
-        if chosen.size > LARGE_BYTES:
+        if chosen.size > LARGE_BYTES and directory.on_cluster is None:
             confirm(chosen.size)
         paths = directory.paths
         sender = self if directory.renaming is None else replace(self, revise=directory.renaming.apply)
         manifest = _ManifestUpload(directory, self.send_manifest)
+        unconfirmed = directory.on_cluster if chosen.size > LARGE_BYTES else None
+
+        def on_read(scanned: Scanned) -> None:
+            nonlocal unconfirmed
+            if unconfirmed is not None:
+                with closing(Link(self.address())) as link:
+                    size, unconfirmed = new_bytes(link, scanned, unconfirmed()), None
+                if size > LARGE_BYTES:
+                    confirm(size)
+            manifest.start(scanned)
+
         with _as_folder({} if directory.is_archived else scm_version.added_files(directory.top, set(paths))) as added:
-            sent = sender.send(directory.top, paths, added=added, on_read=manifest.start)
+            sent = sender.send(directory.top, paths, added=added, on_read=on_read)
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root)
         if directory.project is not None:

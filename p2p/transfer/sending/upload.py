@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import dataclass
@@ -105,6 +105,18 @@ def upload(
     if replication is not None and answers and answers[-1].get("kept", {}).get("done"):
         replication.kept = answers[-1]["kept"]
     return sum(sent)
+
+
+def new_bytes(link: Link, folder: Scanned, elsewhere: Collection[bytes]) -> int:
+    """How much of a tree the node lacks, apart from the paths that are `elsewhere` in the cluster. Raises LinkBroken
+    or LinkRefused."""
+    offer = SparseOffer(folder.tree, lambda entry: _data_bytes(folder.files, entry))
+    while (answer := offer.post(link.post, "/trees")).get("copying"):
+        pass
+    parts = Parts(folder.tree)
+    known = {entry.object for entry in folder.tree.entries if entry.is_file and entry.path in elsewhere}
+    missing = parts.parse(answer["missing"]) if answer["missing"] else []
+    return offer.bytes_of(parts, [number for number in missing if parts[number].object not in known])
 
 
 def _data_bytes(files: Mapping[str, Path], entry: Entry) -> int:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -42,6 +42,8 @@ class WorkingDir:
         self.project: ProjectManifest | None = None  # if it is set, it is uploaded too, with the times of the files
         self.earlier_runs: Sequence[EarlierRun] = ()  # of a component that continues them
         self.renaming: Renaming | None = None
+        # The paths whose contents some node has. If this is set, only what the cluster lacks needs a confirmation.
+        self.on_cluster: Callable[[], Collection[bytes]] | None = None
 
     def withhold_credentials(self, token: str | None) -> None:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
