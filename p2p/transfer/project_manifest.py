@@ -50,6 +50,7 @@ class ProjectManifest(NamedTuple):
     ignores_chmod: bool = False  # of the node's file system
     ignores_case: bool = False  # likewise
     only_times: bool = False  # of an upload: no project waits for the job's changes, so it is not to describe them
+    copied: Sequence[bytes] = ()  # the outputs that started as the node's copies of the submitter's ignored files
 
     def packed(self) -> bytes:
         return bytes(msgpack.packb([VERSION, *self]))
@@ -63,7 +64,7 @@ class ProjectManifest(NamedTuple):
                 found = cls(*fields[: len(cls._fields)])
                 times, modes, links = found.times, found.folder_modes, found.links
                 _all_of(bytes, [*times, *found.paths, *modes, *found.brought, found.start, *found.deleted])
-                _all_of(bytes, [*links, *links.values(), *found.skipped, *found.output_dir])
+                _all_of(bytes, [*links, *links.values(), *found.skipped, *found.output_dir, *found.copied])
                 _all_of(int, [*times.values(), *modes.values(), found.umask, found.clock_ns])
                 for roots, edited in found.continued:
                     _all_of(bytes, edited)

@@ -29,6 +29,7 @@ from p2p.worker.snapshots.names import REPOSITORIES
 from p2p.worker.snapshots.places import DECLARED, Listing, SnapshotPlaces, keeps_project
 from p2p.worker.snapshots.uploaded_project import FILE
 from p2p.worker.snapshots.volume import AttemptVolume, GivenAttributes, Spellings
+from p2p.worker.workspace import ignored_copies
 
 LINKED = "project.linked"  # in the attempt's folder: the store may have linked the files, which makes them read-only
 _REPLACED = (FileNotFoundError, NotADirectoryError)  # by the job's setup or sources
@@ -119,6 +120,7 @@ def describe(
         clock_ns=max((stamp.ctime_ns for stamp in listing.values()), default=0),
         ignores_chmod=bool(volume.fixed_bits),
         ignores_case=volume.ignores_case,
+        copied=sorted(ignored_copies.manifest(job).keys() & times.keys()),
     )
 
 

@@ -1,4 +1,4 @@
-"""Starts a copy of a component where the same copy of an earlier run has stopped, for ``p2pctl run --continue``.
+"""Starts a copy of a component where the same copy of an earlier run has stopped, for ``p2pctl run``.
 
 It gets what a retry would have got, except for the paths that the user has changed since: the files that it wrote, and
 the state of the folders that it follows. The rest is as in the new upload. Blocks.
