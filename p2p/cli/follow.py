@@ -105,6 +105,9 @@ class WaitNotice:
             self._shown.add(words)
             self._say(f"{record['id']} is {record['state']}: {why}")
 
+    def before_output(self, record: AnyRecord) -> None:
+        """Called from a stream's thread before it writes output of the record's attempt."""
+
     def _component(self, row: ComponentRow) -> None:
         """Prints each reason why another component does not run, and each of its warnings, once."""
         texts = {warning: (f"warning: {row['name']}: {plain(warning)}", 0.0) for warning in row["warnings"]}
@@ -410,6 +413,7 @@ class JobOutput:
         self._notices: set[str] = set()  # about missing output, each shown once
         self.warnings = WarningNotice(say)
         self._silent_attempt: int | None = None  # whose node does not respond
+        self._notice = WaitNotice(say)
         self._first = 1  # the first attempt to copy, which is the latest one at the start
 
     def copy(self, patience: float | None = None) -> None:
@@ -455,9 +459,10 @@ class JobOutput:
             threading.Thread(target=self._stream, args=(source,), daemon=True, name=str(source))
             for source in self._sinks
         ]
+        self._notice = notice or WaitNotice(self._say)
         for thread in threads:
             thread.start()
-        self._watch(threads, notice or WaitNotice(self._say), strict=strict, until=until)
+        self._watch(threads, self._notice, strict=strict, until=until)
         if is_past(until) and not outcome.is_over(self._record):
             return self._record
         # A cancelled job keeps running during its grace period, and may print nothing while it saves.
@@ -595,6 +600,8 @@ class JobOutput:
                 self._silent_attempt = None
                 if not log.cut_off:  # the node itself has responded, so its next silence is news
                     self._notices.discard(silence_notice)
+                if (record := self._record).get("attempt") == attempt:
+                    self._notice.before_output(record)
                 self._write(source, chunk)
                 self._contact.answered()  # the time that a slow reader took is not the node's
         except CoordinationError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import threading
 import time
 from collections.abc import Callable
 from functools import partial
@@ -97,21 +98,30 @@ class _Steps(follow.WaitNotice):
         super().__init__(say)
         self._on_record = on_record
         self._seen: set[tuple[int, str]] = set()
+        self._lock = threading.Lock()
         self._worker, self._queued_at = "", time.monotonic()
 
     def update(self, record: AnyRecord) -> None:
         super().update(record)
         attempt, worker = record["attempt"], record.get("worker") or ""
         if record["state"] == "claimed" and time.monotonic() - self._queued_at > PREPARING_SECONDS:
-            self._once(attempt, f"{worker} is preparing the job's files and packages")
+            if (attempt, "") not in self._seen:
+                self._once(attempt, f"{worker} is preparing the job's files and packages")
         elif record["state"] in ("waiting", "pending"):
             self._queued_at = time.monotonic()
-        elif record["state"] == "running" and (attempt, "") not in self._seen:
-            self._seen.add((attempt, ""))
-            has_moved = self._worker not in ("", worker)
-            self._say(f"moved from {self._worker} to {worker}" if has_moved else f"running on {worker}")
-            self._worker = worker
+        elif record["state"] == "running":
+            self.before_output(record)
         self._on_record(record)
+
+    def before_output(self, record: AnyRecord) -> None:
+        """A program's first lines can arrive before the queue knows that it runs."""
+        step, worker = (record["attempt"], ""), record.get("worker") or ""
+        with self._lock:
+            if record["state"] in ("claimed", "running") and step not in self._seen:
+                self._seen.add(step)
+                has_moved = self._worker not in ("", worker)
+                self._say(f"moved from {self._worker} to {worker}" if has_moved else f"running on {worker}")
+                self._worker = worker
 
     def _prepares(self, record: AnyRecord, seconds: float) -> None:
         if seconds > PHASES_SECONDS and (phase := self._new_phase(record)):

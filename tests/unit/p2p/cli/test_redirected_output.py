@@ -156,3 +156,20 @@ def test_progress_bar_is_whole_in_json_and_is_shown_by_its_last_frame() -> None:
     with scripted(lambda _: log({"offset": "0", "attempt": "1"}, b"\r 0%\r 90%\x1b[A\r")) as node:
         line = last_lines(CliClient([node.url]), "j", print)["stderr"]
     assert (line, last_frame(line)) == ("0%\r 90%\x1b[A", "90%")
+
+
+def test_node_is_named_before_output_that_arrives_while_the_job_is_still_claimed(monkeypatch) -> None:
+    record: Any = {"id": "j", "number": 7, "state": "claimed", "attempt": 1, "worker": "n1", "started_at": 1}
+    lines: list[str | bytes] = []
+    monkeypatch.setattr(streams, "is_redirected", lambda: False)
+    monkeypatch.setattr(streams, "sinks_of", lambda record: {follow.JobLogStream("stdout"): lines.append})
+
+    def respond(request: Request) -> bytes:
+        query = dict(parse_qsl(urlsplit(request.path).query))
+        if "stream" in query:
+            return log({"offset": "0", **query}, b"first line")
+        return reply(**record | {"state": "completed" if b"first line" in lines else "claimed"})
+
+    with scripted(respond) as node:
+        streams.follow_job(CliClient([node.url]), record, lines.append, None, quiet=False, p2pctl="p2pctl")
+    assert lines.index("running on n1") < lines.index(b"first line")
