@@ -215,7 +215,8 @@ class PendingReasons(NamedTuple):
         part = self.planner.shares.part_of(record["group"], self.now_ms)
         share = f"group {record['group']} has {part:.0%} of recent usage" if part is not None else ""
         user, own = record.get("user"), ""
-        if user and (part := self.planner.shares.part_of_user(record["group"], user, self.now_ms)) is not None:
+        part = self.planner.shares.part_of_user(record["group"], user, self.now_ms) if user else None
+        if part is not None and (ahead or round(part, 2) < 1):  # otherwise no other user competes
             own = f"{user} has {part:.0%} of the group's recent usage, and at equal priority users with less go first"
         return "; ".join(filter(None, [line, share, own]))
 
