@@ -6,7 +6,7 @@ import hashlib
 import json
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -17,6 +17,7 @@ from p2p.cli import state_folder
 
 MOST_RESULTS, MOST_FORMER = 1_000, 10_000
 FOLDER = -1  # as the size of a folder, which counts only while it is empty
+_AFRESH = "-afresh"  # the suffix of an empty file beside that of a start
 
 
 class Brought(NamedTuple):
@@ -80,6 +81,15 @@ class ProjectLedger:
         brought = self.files.get(path) or self.changed.get(path)
         return brought if brought is not None and self.is_unchanged(path) else None
 
+    def created_folders(self, paths: Iterable[str]) -> set[str]:
+        """The folders above these `files` that their jobs have created."""
+        found = set()
+        for path in paths:
+            above = path
+            while len(above := above.rpartition("/")[0]) > len(self.files[path].folder):
+                found.add(above)
+        return found
+
     def note(self, path: str, brought: Brought) -> None:
         """Lists a path as it is now. Raises OSError."""
         status = os.lstat(f"{self.top}/{path}")
@@ -132,10 +142,19 @@ def _load(file: Path) -> dict[str, Any]:
     return {}
 
 
-def note_start(job: str, top: Path) -> None:
-    """Lets ``--attach`` find the project from any folder. The time of the file records the submission."""
+def note_start(job: str, top: Path, time_ns: int | None = None, *, is_afresh: bool = False) -> None:
+    """Lets ``--attach`` find the project from any folder. The time of the file records when the upload began."""
     _start_file(job).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if is_afresh:
+        _start_file(job + _AFRESH).touch()
     _start_file(job).write_bytes(os.fsencode(top))
+    if time_ns is not None:
+        os.utime(_start_file(job), ns=(time_ns, time_ns))
+
+
+def started_afresh(job: str, top: Path) -> bool:
+    """Whether the job was submitted in this project with ``--no-continue``."""
+    return _start_file(job + _AFRESH).exists() and started_in(job) == top
 
 
 def started_in(job: str) -> Path | None:
@@ -146,7 +165,7 @@ def started_in(job: str) -> Path | None:
 
 
 def started_ns(job: str, top: Path) -> int | None:
-    """When the job was submitted, by the clock that stamps files here. None unless that was in this project."""
+    """When the job was submitted, by this machine's clock. None unless that was in this project."""
     with suppress(OSError):
         if started_in(job) == top:
             return _start_file(job).stat().st_mtime_ns
@@ -155,6 +174,7 @@ def started_ns(job: str, top: Path) -> int | None:
 
 def forget_start(job: str) -> None:
     _start_file(job).unlink(missing_ok=True)
+    _start_file(job + _AFRESH).unlink(missing_ok=True)
 
 
 def _start_file(job: str) -> Path:

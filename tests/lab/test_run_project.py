@@ -29,6 +29,6 @@ def test_run_from_a_subfolder_equals_the_shell(lab, project, kind):
     project.write({f"run/{path}": text for path, text in FILES.items()})
     project.run("cd run; git init -q; touch -d 2001-01-01 data/kept; cp -a . ../shell")
     options = {"plain": "", "gang": "--nodes 2"}[kind] if kind != "image" else f"--image {images.publish_busybox(lab)}"
-    project.run(f"cd run/src; p2pctl run --gpus 0 --continue {options} -- sh work.sh")
+    project.run(f"cd run/src; p2pctl run --gpus 0 {options} -- sh work.sh")
     project.run("cd shell/src; sh work.sh" + ("; RANK=1 sh -c 'echo other > ../of-rank-1'" if kind == "gang" else ""))
     assert project.run(f"cd run; {LISTING}") == project.run(f"cd shell; {LISTING}")

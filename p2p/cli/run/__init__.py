@@ -3,10 +3,10 @@
 `command` is the command itself, and `start` submits its job. For that, `project` finds the folder, `packages` finds its
 environment file, `defaults` fills in the flags, and `local_paths` redirects the paths in the arguments.
 `missing_settings` names the ignored files and the `code_variables` that the job lacks. `opening` prints those of these
-decisions that have changed.
+decisions that the user needs.
 
-`earlier_runs` decides which results of earlier runs are uploaded, and `earlier_copies` finds those that components
-have left on the cluster.
+`brought_files` adds the results of earlier runs to the upload, `afresh` finds those that ``--no-continue`` withholds,
+and `earlier_copies` finds those that components have left on the cluster.
 
 After the submission, `grid` follows an array, and
 `bring_back` has the `job_changes` applied by `merge`, which lists them in `p2p.cli.ledger`. `early_download` fetches

@@ -24,8 +24,7 @@ from p2p.cli.client import CliClient
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.ledger import ProjectLedger, started_ns
-from p2p.cli.run import earlier_runs
+from p2p.cli.ledger import ProjectLedger, started_afresh, started_ns
 from p2p.cli.run.job_changes import ProjectChanges, start_of
 from p2p.cli.run.merge import Merge, Shortcut
 from p2p.cli.run.merging import moved_versions
@@ -38,7 +37,8 @@ from p2p.transfer.fetching.landing import STAGING, Landed, WantedTrees
 from p2p.transfer.fetching.results import AttemptChoice, AttemptDownload, conflicts, deletion, left_by
 from p2p.transfer.fetching.selection import PathSelection
 from p2p.transfer.fetching.staging import Begin, locked
-from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.sending.choose import OWN, folders_above
+from p2p.transfer.sending.omitted import as_line
 from p2p.transfer.tree import Entry
 
 WEIGHTS_SUFFIXES = (".safetensors", ".gguf", ".onnx", ".ckpt", ".keras")  # not .pt, which optimizers use too
@@ -66,6 +66,7 @@ class ProjectDestination:
             self._start = ""
         self.own_folder = top / self._start / RUNS / self._number
         self.has_brought = False
+        self._not_given: list[str] = []
 
     def bring(self, record: AnyRecord) -> None:
         """Brings back the files of a job or of a member. Raises CliError."""
@@ -77,12 +78,14 @@ class ProjectDestination:
             if self._job.get("output_paths") and not is_member and (staging := self._ledger.top / STAGING).exists():
                 with _local_errors(), self._ledger.updated(), suppress(BlockingIOError), locked(self._ledger.top):
                     shutil.rmtree(staging, ignore_errors=True)  # see `stage`; it stays if another fetch is using it
-            if not is_member and not record.get("stopping_on"):
+            is_news = self._is_verbose or left is not None or record.get("files_deleted")
+            if is_news and not is_member and not record.get("stopping_on"):
                 self._say(_why_nothing(record, left, self._number))
             return
         with _local_errors(), self._ledger.updated():
             changes, merged = self._merge(record, left)
             self.has_brought |= bool(merged.arrived)
+            self._not_given = merged.not_given
             for line in self._warnings(changes) if is_member else self._report(record, left, changes, merged):
                 self._say(line)
         if merged.failed:
@@ -91,6 +94,18 @@ class ProjectDestination:
         if final := final_result(record, left, PathSelection(), with_project=True):
             for body in request_bodies([final], self._client.address):
                 self._client.connection.notify("/retention/fetched", body)  # or else they count as never fetched
+
+    def conflict(self, p2pctl: str) -> str | None:
+        """The error for a job that has written files of which it lacked the user's versions."""
+        if not self._not_given:
+            return None
+        line = as_line(self._not_given[0])
+        return (
+            f"error: the job did not get your {self._named(self._not_given)}, and wrote its own, so both are kept. "
+            f"If the program needs yours, add {line} to {OWN} and run it again. "
+            f"To take the job's, move yours away or add {line.removeprefix('!')} instead, "
+            f"and use: {p2pctl} run --attach {self._number}"
+        )
 
     def stage(self, expected: AnyRecord, address: Address, begin: Begin, shortcuts: Iterable[Shortcut]) -> None:
         """Downloads what `bring` would need for this record, and merges nothing. Raises as `Merge.download` does."""
@@ -104,7 +119,9 @@ class ProjectDestination:
         folder, command = posixpath.join(self._number, index).rstrip("/"), shlex.join(self._job["command"])
         result, submitted_ns = f"{left.job} {left.attempt}", round(record["created_at"] * 1e9)
         started = started_ns(record["id"], self._ledger.top)
-        return RunToMerge(result, self._number, command, submitted_ns, self._start, folder, bool(index), started)
+        run = RunToMerge(result, self._number, command, submitted_ns, self._start, folder, bool(index), started)
+        is_afresh = started_afresh(record["id"], self._ledger.top)
+        return run._replace(is_afresh=is_afresh, has_components=bool(self._job.get("component")))
 
     def _merge(self, record: AnyRecord, left: AttemptDownload) -> tuple[ProjectChanges, Merged]:
         run = self._run_of(record, left)
@@ -137,8 +154,10 @@ class ProjectDestination:
     ) -> Iterator[str]:
         yield from self._arrivals(changes, merged)
         yield from self._deletions(changes, merged)
-        if not any((merged.arrived, merged.kept, merged.deleted, merged.not_deleted, merged.touched, merged.failed)):
-            yield "no files came back: the job changed nothing in " + _kept_part(record, changes)
+        if self._is_verbose and not (merged.arrived or merged.kept or merged.failed):
+            yield "no files came back"
+        if self._is_verbose and merged.outdating:
+            yield f"your changes to {self._named(merged.outdating)} during the job now count as newer than its files"
         if merged.not_moved:
             causes = ", ".join(sorted(set(merged.not_moved.values())))
             named = self._named(merged.not_moved)
@@ -146,7 +165,6 @@ class ProjectDestination:
         for folder, paths in _by_folder(merged.kept, folder_of).items():
             yield f"kept your {self._named(paths)}; the job's version is in {self._shown(folder)}"
         yield from self._moves(changes, merged)
-        yield from self._other_runs(changes, merged, has_completed=record["state"] == "completed")
         if changes.skipped:
             skipped = self._named(f"{path}/" for path in changes.skipped)
             yield f"repositories and tagged caches stay on the node: {skipped} (--output PATH keeps one)"
@@ -161,17 +179,22 @@ class ProjectDestination:
 
     def _moves(self, changes: ProjectChanges, merged: Merged) -> Iterator[str]:
         for folder, paths in _by_folder(merged.moved_untouched, _first_folder).items():
-            why = "because the job has written its own version (yours was not uploaded)"
+            why = "because the job has written its own files (yours was not uploaded)"
             yield f"moved your {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
         if self._is_verbose:
             for folder, paths in _by_folder(merged.moved_uploads, _first_folder).items():
                 why = "because the job has changed or deleted it"
                 yield f"moved the uploaded {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
-        for folder, paths in _by_folder(merged.moved, _first_folder).items():
-            why = "because this job had not seen that version (--continue gives a job the files of earlier runs)"
+        by_folder = _by_folder(merged.moved, _first_folder)
+        if len(by_folder) > 1 and not self._is_verbose:
+            by_folder = {"": list(merged.moved)}
+        for folder, paths in by_folder.items():
+            why = "so that two runs' files do not mix"
             if not changes.is_complete and changes.uploaded.keys() >= set(paths):
                 why = "to make room for this job's files"
             yield f"moved the previous {self._named(paths)} to {shown(self._ledger.earlier / folder)}, {why}"
+        if merged.emptied and self._is_verbose:
+            yield f"removed the empty folders of earlier runs: {self._named(merged.emptied)}"
         if newest := [*merged.moved.values(), *merged.moved_uploads.values(), *merged.moved_untouched.values()]:
             yield from moved_versions.trim(self._ledger, newest, self._stored_by, self._named)
 
@@ -180,28 +203,22 @@ class ProjectDestination:
         folders = {_first_folder(merged.moved_uploads[path]) for path in paths if path in merged.moved_uploads}
         return " and ".join(shown(self._ledger.earlier / folder) for folder in sorted(folders))
 
-    def _other_runs(self, changes: ProjectChanges, merged: Merged, *, has_completed: bool) -> Iterator[str]:
-        withheld = earlier_runs.withheld(self._ledger, self._job["command"], changes.uploaded, self._number)
-        if not has_completed and (withheld := [*withheld, *(merged.moved.keys() - changes.uploaded.keys())]):
-            yield f"the job was not given {self._named(withheld)} of an earlier run; if it needs them, add --continue"
-        elif withheld:
-            withheld = withheld if self._is_verbose else _by_outermost(withheld, changes)
-            yield f"still here from an earlier run, and not given to this job (see --continue): {self._named(withheld)}"
-
     def _arrivals(self, changes: ProjectChanges, merged: Merged) -> Iterator[str]:
         if merged.arrived:
             known = changes.uploaded | {path: new.entry for path, new in changes.written.items()}
             entries = {path: known[path] for path in merged.arrived}
             times = {path: new.mtime_ns or 0 for path, new in changes.written.items()}
             paths = most_wanted_first({path: entry.size for path, entry in entries.items()}, times)
-            files = sum(not stat.S_ISDIR(entry.mode) for entry in entries.values())
+            files = [path for path in paths if not stat.S_ISDIR(entries[path].mode)]
             size = size_of(sum(entry.size for entry in entries.values()))
-            what = f"{files_of(files)}, {size}" if files else "only empty folders"
-            yield f"brought back {what}: {self._named(paths, is_sorted=True)}"
+            if files:
+                yield f"brought back {files_of(len(files))}, {size}: {self._named(files, is_sorted=True)}"
+            if len(files) < len(paths) and (self._is_verbose or not files):
+                yield f"brought back empty folders: {self._named(set(paths).difference(files))}"
         if merged.replaced:
             undo = self._copies(merged.replaced, merged) or f"p2pctl fetch --code {self._number} DIR"
             yield f"the job changed {self._named(merged.replaced)} (for the old version: {undo})"
-        if merged.touched and (self._is_verbose or not merged.arrived):
+        if merged.touched and self._is_verbose:
             yield f"the job changed the time or permissions of {self._named(merged.touched)}"
 
     def _deletions(self, changes: ProjectChanges, merged: Merged) -> Iterator[str]:
@@ -212,7 +229,8 @@ class ProjectDestination:
 
         if merged.deleted:
             undo = _undo(set(merged.deleted), self._number, self._ledger.top)
-            copies = self._copies(merged.deleted, merged)
+            are_results = not self._is_verbose and self._ledger.former.keys() >= set(merged.deleted)
+            copies = "" if are_results else self._copies(merged.deleted, merged)
             kept = f", and kept a copy in {copies}" if copies else ""
             yield f"deleted {named(merged.deleted)}, as the job did{kept} (to undo: {undo})"
         if merged.not_deleted:
@@ -296,17 +314,6 @@ def _why_nothing(record: AnyRecord, left: AttemptDownload | None, number: str) -
         return "no files came back: the job left none"
     stored = f"; p2pctl fetch {number} downloads those that were stored" if left else ""
     return f"no files came back: the job has no outputs (--output PATH){stored}"
-
-
-def _kept_part(record: AnyRecord, changes: ProjectChanges) -> str:
-    outputs = record.get("output_paths") or []
-    return "the project" if "." in outputs and (changes.is_described or not changes.start) else first_of(outputs)
-
-
-def _by_outermost(paths: Iterable[str], changes: ProjectChanges) -> list[str]:
-    """A folder stands for its contents if the job has neither got nor written anything in it."""
-    used = changes.folders | changes.uploaded_folders
-    return list({min((f"{up}/" for up in folders_above([path]) - used), key=len, default=path) for path in paths})
 
 
 def _by_folder(places: Mapping[str, str], run_folder: Callable[[str], str]) -> dict[str, list[str]]:

@@ -77,10 +77,10 @@ Continue = Annotated[
     bool | None,
     flag(
         "--continue/--no-continue",
-        "Whether a program gets its own earlier files, as in a shell (default: P2P_CONTINUE, or no with a warning).",
+        "Whether a program gets its own earlier files, as in a shell (default: P2P_CONTINUE, or yes except in a grid).",
     ),
 ]
-Verbose = Annotated[bool, flag("--verbose -v", "Print every decision, and not only those that have changed.")]
+Verbose = Annotated[bool, flag("--verbose -v", "Print every decision, and complete lists of files.")]
 
 
 def _with_own_help(parameter: inspect.Parameter) -> inspect.Parameter:
@@ -109,9 +109,10 @@ def run(
     exit code is the program's. Ctrl-C leaves the job running. Without a cluster, a node is started on this machine.
     If no node responds, the command waits on a terminal, and otherwise exits with 3.
 
-    A project's first run prints each decision with the option that changes it, and later runs print what has changed.
-    --working-dir, --environment and --output accept `none`. Files that you edit during the job stay. As in a
-    shell, NAME=VALUE before the command sets a variable.
+    The job gets the files of earlier runs. With --no-continue, the program starts without its own, which move aside
+    when the new ones come back. Files that you edit during the job stay. -v prints each decision with the option that
+    changes it. --working-dir, --environment and --output accept `none`. As in a shell, NAME=VALUE before the command
+    sets a variable.
     """
     within = time_of("within", options["within"])
     if attach is not None:
@@ -192,8 +193,9 @@ def _attach(
             record, closing_lines, code = followed.record, followed.closing_lines, followed.exit_code
             if outcome.is_over(record):
                 _name_other_files(call, record, short)
-                for line in show_timeline.losses(record.get("timeline")) if record["state"] == "completed" else ():
-                    say(line)
+                if opening.verbose and record["state"] == "completed":
+                    for line in show_timeline.losses(record.get("timeline")):
+                        say(line)
     except KeyboardInterrupt:
         raise WaitInterrupted(f"detached from job {short}", _how_to_attach(call, short)) from None
     except CliError as error:
@@ -207,7 +209,10 @@ def _attach(
     if outcome.is_over(record):
         for line in warnings_of(top, id.partition(".")[0]):
             say(line)
-        if not record.get("stopping_on"):
+        if conflict := into.conflict(_p2pctl(call)):  # the next --attach needs the record of the start
+            say(conflict)
+            code = code or 1
+        elif not record.get("stopping_on"):
             ledger.forget_start(id)
         if not code and (stranded := files_not_back(record)):
             say(f"the job has completed, but these files did not come back: {first_of(stranded)}")

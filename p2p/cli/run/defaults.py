@@ -18,6 +18,7 @@ from p2p.cli.submit.local_files import LocalFiles
 from p2p.system.errors import CommandFailed
 
 OFF = "none"
+HOSTS_PACKAGES = "no environment file found, so the host's packages are used (--environment FILE)"
 # The program's own exit codes. A program that is missing on a host has none, and is tried once on each host.
 OWN_FAILURES = f"{OWN_EXIT_CODES},127"
 # When a gang loses a host, its other members exit with 1.
@@ -31,8 +32,10 @@ def of_any_job(
     flags: Flags, client: CliClient, *, uploads: bool, is_first: bool = True, is_component: bool = False
 ) -> list[str | None]:
     """The defaults that do not depend on the project's files. A component after the first gets a GPU only on request,
-    and the usual retries, because one failure of one copy would otherwise end the job."""
+    and the usual retries, because one failure of one copy would otherwise end the job. The first line is about
+    the GPU, and the others are the same for every project."""
     lines = [resources(flags, client, is_component=is_component) if is_first else None]
+    lines += [cpus(flags) if is_first else None]
     lines += [gpu_names(flags), retries(flags) if is_first else None, hangs(flags), routes(flags)]
     return [*lines, image(flags, uploads=uploads)]
 
@@ -52,7 +55,7 @@ def environment(flags: Flags, command: Sequence[str], top: Path, start: Path) ->
     if choice is None and command[0] in ("poetry", "pixi"):
         return None
     if choice is None:
-        return "no environment file found, so the host's packages are used (--environment FILE)"
+        return HOSTS_PACKAGES
     flags["environment"] = choice.path
     more = f"; for more, add --environment {choice.path} --setup '{choice.for_more}'" * bool(choice.for_more)
     return f"{choice.line} (--environment FILE, or {OFF}){more}"
@@ -76,18 +79,16 @@ def outputs(flags: Flags, where: str) -> str | None:
 def resources(flags: Flags, client: CliClient, *, is_component: bool = False) -> str | None:
     """A program that finds no GPU trains on the CPU without an error, so a job gets one if the cluster has any.
     Copies of a component get none, because clients would take the GPU that their server needs."""
-    if flags["kind"]:
+    if flags["kind"] or flags["gpus"] is not None or not _wants_gpu(flags, client):
         return None
-    chosen = []
-    if flags["gpus"] is None and _wants_gpu(flags, client):
-        if is_component and flags["array"] and not _describes_gpu(flags):
-            chosen.append("only components with `gpus` get a GPU")
-        else:
-            flags["gpus"] = 1
-            chosen.append("1 GPU (--gpus N, or 0)")
-    if flags["cpus"] is None:
-        chosen.append("1 CPU reserved, and all usable (--cpus N)")
-    return "; ".join(chosen)
+    if is_component and flags["array"] and not _describes_gpu(flags):
+        return "only components with `gpus` get a GPU"
+    flags["gpus"] = 1
+    return "1 GPU (--gpus N, or 0)"
+
+
+def cpus(flags: Flags) -> str | None:
+    return "1 CPU reserved, and all usable (--cpus N)" if flags["cpus"] is None and not flags["kind"] else None
 
 
 def routes(flags: Flags) -> str | None:

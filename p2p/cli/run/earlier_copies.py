@@ -49,6 +49,10 @@ class EarlierCopies:
         jobs = {brought.job for path, brought in files.items() if os.path.lexists(self.top / path)}
         return next((run for run in reversed(ledger.with_components.items()) if run[0] in jobs), None)
 
+    @property
+    def has_results(self) -> bool:
+        return bool(ProjectLedger(self.top).files)
+
     def of(self, name: str) -> list[EarlierRun]:
         """A copy that has left nothing in that run continues from where it did then."""
         first = self._record(self.run[1]) if self.run else None

@@ -104,6 +104,7 @@ class ProjectChanges:
         self.umasks = {USUAL_UMASK, *(manifest.umask for manifest in manifests)}
         self.attempt_folders = [os.fsdecode(path) for manifest in manifests[:1] for path in manifest.paths]
         self.skipped = {as_text(path) for manifest in manifests for path in manifest.skipped}
+        self.copied = {as_text(path) for manifest in manifests for path in manifest.copied}
         self.conflicts: list[RankConflict] = []  # between the members of a gang
         self.warnings = _about_volumes(manifests)
         self.written: dict[str, WrittenEntry] = {}

@@ -7,6 +7,7 @@ be repeated.
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import time
 from collections.abc import Collection, Iterable
@@ -15,6 +16,7 @@ from pathlib import Path
 
 from coordination.http.link import Address
 from p2p.cli.ledger import ProjectLedger
+from p2p.cli.run import afresh
 from p2p.cli.run.job_changes import ProjectChanges, WrittenEntry
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.merging.apply import Downloaded, MergeApplier, Merged
@@ -73,7 +75,11 @@ class Merge:
     def _observe(self) -> Observation:
         if self._run.is_apart:
             return Observation(time.time_ns())
-        return ProjectObserver(self._changes, self._ledger, self._local, self._run.started_ns).observe()
+        run, own = self._run, set[str]()
+        if run.is_afresh:
+            own = afresh.own_files(self._ledger, shlex.split(run.command), has_components=run.has_components)
+            own = {path for path in own if self._ledger.files[path].job != run.number}
+        return ProjectObserver(self._changes, self._ledger, self._local, run.started_ns, own).observe()
 
     def _plan(self, seen: Observation, databases: Collection[str]) -> MergePlan:
         if self._run.is_apart:

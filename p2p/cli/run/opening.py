@@ -1,8 +1,8 @@
 """The lines that ``run`` prints before the job starts.
 
-People stop reading lines that are the same each time. A project's first run therefore prints all of them, and a later
-one only those that the run before it did not have. The problems among them are repeated if the job fails. A
-warning that the result may be wrong is printed each time, and again at the end.
+People stop reading lines that are the same each time. What holds for every project is therefore printed only with
+``-v``, and a decision about this project only if the run before did not have it. The problems among them are repeated
+if the job fails. A warning that the result may be wrong is printed each time, and again at the end.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ class Opening:
 
     def __init__(self, top: Path, *, verbose: bool = False) -> None:
         self._file = memory_of(top) / "opening.json"
-        self.is_first_run = not self._file.exists()
         self._keys: set[str] = set()
         self._problems: list[str] = []
         self._top = top
@@ -38,19 +37,22 @@ class Opening:
         self._say = cache(say)  # the components of a job have most lines in common
         self._last_keys: set[str] = set()
         self._last_problems: dict[str, list[str]] = {}  # by job
-        self.verbose, self.is_complete = verbose, True
+        self.verbose = verbose
         with suppress(OSError, ValueError, LookupError, TypeError):
             last = json.loads(self._file.read_bytes())
             self._last_keys, self._last_problems = set(last["keys"]), dict(last["problems"])
-            self.is_complete = verbose
 
-    def detail(self, line: str) -> None:
-        """For a line whose changes are no news, such as the size of the upload."""
-        if self.is_complete:
+    def detail(self, line: str | None) -> None:
+        """For a line that is no news, such as a default or the size of the upload."""
+        if line and self.verbose:
             self._say(line)
 
+    def notice(self, line: str) -> None:
+        """For a line that every run prints."""
+        self._say(line)
+
     def decision(self, line: str | None, key: str | None = None) -> None:
-        if line and (self.is_new(key or _AMOUNT.sub("", line)) or self.is_complete):
+        if line and (self.is_new(key or _AMOUNT.sub("", line)) or self.verbose):
             self._say(line)
 
     def problem(self, line: str | None, key: str | None = None) -> None:

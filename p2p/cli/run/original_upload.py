@@ -9,8 +9,9 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from coordination.job_warnings import first_of
 from p2p.cli.ledger import ProjectLedger
-from p2p.cli.run import earlier_runs
+from p2p.cli.run import afresh
 from p2p.cli.run.original_names import Originals, SkippedLink
+from p2p.cli.run.own_rules import OwnRules
 from p2p.transfer.fetching.local_names import as_bytes
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.sending.renaming import Renaming
@@ -88,16 +89,16 @@ def _links(
     """The links whose targets are among the uploaded `paths`. A program that starts afresh does not get its own."""
     sent = set(paths.values())
     commands = {brought.command for brought in ledger.files.values()}
-    same = {earlier for earlier in commands if earlier_runs.is_same_program(shlex.split(earlier), command)}
+    same = {earlier for earlier in commands if afresh.is_same_program(shlex.split(earlier), command)}
     own = {paths[path] for path, brought in ledger.files.items() if path in paths and brought.command in same}
     own |= folders_above(own)
-    wanted = earlier_runs.not_excluded(ledger)
+    rules = OwnRules(ledger.top)
     links = {}
     for path, link in originals.links.items():
         target = _resolved(path, originals.links)
         is_free = path not in sent and folders_above([path]).isdisjoint(originals.links)
-        is_given = continues or target in own or not earlier_runs.is_same_program(link.command, command)
-        if target in sent and is_free and is_given and wanted.has(as_bytes(path)):
+        is_given = continues or target in own or not afresh.is_same_program(link.command, command)
+        if target in sent and is_free and is_given and not rules.leave_out(path):
             links[path] = link
     return links
 

@@ -168,17 +168,17 @@ class RedirectedOutput:
                 f"to print one of those: {self._logs_command(record, unread[-1])}"
             )
         started = [attempt for attempt in sorted(earlier) if not ended_before_start(record, attempt)]
-        if cut := [attempt for attempt in started if not all(map(_is_whole, earlier[attempt]))]:
-            lines.append(f"warning: standard output may lack the end of what {_attempts(cut)} printed")
+        cut = [attempt for attempt in started if not all(map(_is_whole, earlier[attempt]))]
+        faults = [f"may lack the end of what {_attempts(cut)} printed"] if cut else []
         printed = sorted(attempt for attempt, found in earlier.items() if any(log.read_bytes for log in found))
         if self._replay is not None and self._replay.has_dropped:
             del printed[:1]  # a later attempt has printed the same
         if printed:
-            lines.append(
-                f"warning: standard output has the output of {_attempts([*printed, last])}, so lines may be repeated; "
+            faults.append(
+                f"has the output of {_attempts([*printed, last])}, so lines may be repeated; "
                 f"to print only the last attempt's: {self._logs_command(record, last)}"
             )
-        return lines
+        return [*lines, f"warning: standard output {', and '.join(faults)}"] if faults else lines
 
     def _logs_command(self, record: AnyRecord, attempt: int) -> str:
         member = " --rank 0" if record.get("nodes", 1) > 1 else ""

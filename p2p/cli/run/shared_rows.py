@@ -23,7 +23,7 @@ from coordination.jobs.values.start_paths import START
 from p2p.cli import job_specs, state_folder, transfers
 from p2p.cli.client import CliClient
 from p2p.cli.ledger import memory_of
-from p2p.cli.run.earlier_runs import is_same_program
+from p2p.cli.run.afresh import is_same_program
 from p2p.cli.run.job_changes import ProjectChanges, start_of
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.results import AttemptChoice, left_by

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import posixpath
-import re
 import sys
-from collections.abc import Callable, Iterator, Sequence
+import time
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -23,7 +24,7 @@ from p2p.cli.call import Invocation, JsonObject
 from p2p.cli.client import CliClient
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output.terminal import say
-from p2p.cli.run import defaults, earlier_runs, missing_settings, project, shared_rows, streams
+from p2p.cli.run import afresh, brought_files, defaults, missing_settings, project, shared_rows, streams
 from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
@@ -37,15 +38,14 @@ from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 from p2p.transfer.sending.earlier_run import EarlierRun
 from p2p.transfer.sending.omitted import UNKNOWN
+from p2p.transfer.sending.sender import LARGE_BYTES
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
 
 Options = dict[str, Any]
-Revise = Callable[..., Iterator[str]]  # `earlier_runs.revise`, with the choices of one component
 CONNECTIONS = 5  # the most concurrent requests: three listings, a manifest and the check of redirected output
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
-_JOBS_AND_FILES = re.compile(r"s? ?[\d:].*")  # the end of a line about earlier runs, which differs each time
 
 
 class Started(NamedTuple):
@@ -60,16 +60,15 @@ def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, pri
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
     all_options, about_file = _with_project_file(options)
-    is_fresh = options["continue"] is False  # only the flag, and not the key in the project file
-    job, *others = (_Job(part, is_fresh=is_fresh) for part in all_options)  # rejects options before a node is started
+    job, *others = map(_Job, all_options)  # rejects options before a node is started
     top, options = job.top, job.options
     opening = Opening(top, verbose=verbose)
     for note in about_file:
         opening.decision(note)
     client = local_node.connect(call, CONNECTIONS)
     earlier = EarlierCopies(client, top)
-    followed = earlier_runs.FollowedFolders([path for part in (job, *others) for path in part.follows], job.follows)
-    body, *bodies = (part.body(client, opening, p2pctl, earlier, followed) for part in (job, *others))
+    continuation, began_ns = _Continuation.of(job), time.time_ns()
+    body, *bodies = (part.body(client, opening, p2pctl, earlier, continuation) for part in (job, *others))
     if not options["stdin"] and portable.has_input(sys.stdin):
         say("the program does not get this command's standard input (--stdin passes it)")
     streams.request_long_logs(body)
@@ -77,31 +76,48 @@ def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, pri
         streams.request_pipes(body)
     key = options["idempotency_key"] or new_key()
     _, response = submitting.submit_one(client, body, job.flags, key, *bodies, warn=opening.problem)
-    say(f"this is job {short_id(as_record(response))}{_about_job(opening, body, options)}")
-    ledger.note_start(response["id"], top)
+    name = f", named {body['name']}" if "name" in body else ""
+    say(f"this is job {short_id(as_record(response))}{name}")
+    ledger.note_start(response["id"], top, began_ns, is_afresh=job.uploads and not continuation.continues)
     opening.save(response["id"])
     return Started(client, top, response, opening)
+
+
+@dataclass
+class _Continuation:
+    """How a job treats the files of earlier runs. All its components treat them alike."""
+
+    continues: bool
+    is_chosen: bool
+    has_components: bool
+    own: set[str] | None = None  # see `afresh.own_files`; it is set by the first component
+
+    @classmethod
+    def of(cls, job: _Job) -> _Continuation:
+        """The runs of a grid would all resume from one checkpoint. The copies of a component are no grid."""
+        options = job.options
+        is_grid = options["grid"] or options["grid_file"] or (options["array"] and not job.component)
+        is_chosen = job.continues is not None
+        return cls(bool(job.continues) if is_chosen else not is_grid, is_chosen, bool(job.component))
 
 
 class _Job:
     """The job, or one of its components. Raises Usage."""
 
-    def __init__(self, options: Options, *, is_fresh: bool) -> None:
-        self._is_fresh = is_fresh
-        self._continues = earlier_runs.choice(options.pop("continue"))
-        self._component = options.pop("component", None)
-        self.follows: list[str] = list((self._component or {}).get("follow", ()))
+    def __init__(self, options: Options) -> None:
+        self.continues = afresh.choice(options.pop("continue"))
+        self.component = options.pop("component", None)
         self.options = options = _with_assignments(options)
         self.flags = flags = submitting.flags_of(options)
         words, given = options["command"], flags["working-dir"]
         self._is_docker = bool(flags["image"] and follows_docker(flags["image-mode"] or DOCKER))
         if not (words[0] if words else options["kind"] or self._is_docker):
-            if self._component and "of" in self._component:
-                raise Usage(f"{project_file.NAME}: the component {self._component['name']} has no command")
+            if self.component and "of" in self.component:
+                raise Usage(f"{project_file.NAME}: the component {self.component['name']} has no command")
             raise Usage("there is no command to run", "p2pctl run -- python train.py")
         _under_engine(words, options)
-        self._uploads = given != defaults.OFF and not options["no_folder"]
-        if not self._uploads:
+        self.uploads = given != defaults.OFF and not options["no_folder"]
+        if not self.uploads:
             self.top = project.current_folder()
         else:
             self.top = project.around_here() if given is None else working_folder.find(given).resolve()
@@ -112,38 +128,33 @@ class _Job:
         opening: Opening,
         p2pctl: str,
         earlier: EarlierCopies,
-        followed: earlier_runs.FollowedFolders,
+        continuation: _Continuation,
     ) -> JsonObject:
         """Fills in the defaults, and uploads the project."""
-        flags, options, role = self.flags, self.options, {"component": self._component} if self._component else {}
+        flags, options, role = self.flags, self.options, {"component": self.component} if self.component else {}
         submitting.resolve(client, flags, options)
         flags["name"] = self.top.name if flags["name"] is None else flags["name"] or None
         is_first = not is_other_component(role)
-        lines = defaults.of_any_job(flags, client, uploads=self._uploads, is_first=is_first, is_component=bool(role))
-        for line in lines:
-            opening.decision(line)
+        about_gpu, *policy = defaults.of_any_job(
+            flags, client, uploads=self.uploads, is_first=is_first, is_component=bool(role)
+        )
+        opening.decision(about_gpu)
+        for line in policy:
+            opening.detail(line)
         opening.problem(missing_settings.about_entry_point(options["command"]))
-        continues = bool(self._continues and self._component)
-        if self._uploads:
-            runs = earlier.of(self._component["name"]) if continues and self.top == earlier.top else []
+        continues = bool(continuation.continues and self.component)
+        if self.uploads:
+            runs = earlier.of(self.component["name"]) if continues and self.top == earlier.top else []
             upload = _Upload(client, opening, self.top, flags, options)
-            revise = partial(earlier_runs.revise, is_fresh=self._is_fresh, followed=followed, is_first=is_first)
-            body = upload.body(p2pctl, runs, revise, continues=self._continues)
+            body = upload.body(p2pctl, runs, continuation)
         else:
             body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
-        if self._component:
-            body["component"] = self._component | body.get("component", {})
+        if self.component:
+            body["component"] = self.component | body.get("component", {})
         has_files_on_cluster = not is_first or "array" in body
-        if continues and has_files_on_cluster and not opening.is_first_run:
+        if continues and has_files_on_cluster and (earlier.run or (continuation.is_chosen and earlier.has_results)):
             say(earlier.describe(body["component"]))
         return body
-
-
-def _about_job(opening: Opening, body: JsonObject, options: Options) -> str:
-    name = f", named {body['name']}" if "name" in body else ""
-    if not opening.is_complete:
-        return f"{name} (-v shows every decision)"
-    return f"{name} (--name)" if name and options["name"] is None else name
 
 
 def _with_project_file(options: Options) -> tuple[list[Options], list[str]]:
@@ -188,7 +199,7 @@ def _without_upload(opening: Opening, flags: Options, options: Options, *, keeps
     if flags["environment"] == defaults.OFF:
         flags["environment"] = None
     if keeps_outputs or flags["output"]:
-        opening.decision(defaults.outputs(flags, "in its working directory"))
+        opening.detail(defaults.outputs(flags, "in its working directory"))
     git_state.add_to([body := submitting.job_of(flags, _under_engine(options["command"], options))])
     return body
 
@@ -209,15 +220,20 @@ class _Upload:
                 flags["cwd"] = real.relative_to(top).as_posix()
                 self._place = "" if real == top else flags["cwd"]
 
-    def body(self, p2pctl: str, runs: Sequence[EarlierRun], revise: Revise, *, continues: bool | None) -> JsonObject:
+    def body(self, p2pctl: str, runs: Sequence[EarlierRun], continuation: _Continuation) -> JsonObject:
         """Uploads the project, and returns the body of the job."""
         opening, top, flags, options = self._opening, self._top, self._flags, self._options
-        opening.decision(defaults.environment(flags, options["command"], top, top / self._place))
-        opening.decision(defaults.outputs(flags, "in its working directory" if flags["image"] else "in the project"))
+        packages = defaults.environment(flags, options["command"], top, top / self._place)
+        (opening.detail if packages == defaults.HOSTS_PACKAGES else opening.decision)(packages)
+        opening.detail(defaults.outputs(flags, "in its working directory" if flags["image"] else "in the project"))
         if flags["working-dir"] is None:
-            opening.decision("uploading the project (--working-dir DIR, or none; .p2pignore leaves files out)")
+            opening.detail("uploading the project (--working-dir DIR, or none; .p2pignore leaves files out)")
+
+        def summarize(line: str) -> None:
+            (opening.decision if working.chosen.size > LARGE_BYTES else opening.detail)(line)
+
         with working_folder.flag_in_errors():
-            working = WorkingFolder(top, summarize=opening.detail, warn=opening.problem)
+            working = WorkingFolder(top, summarize=summarize, warn=opening.problem)
         brought = ledger.ProjectLedger(top)
         paths = LocalPaths(
             working,
@@ -232,29 +248,45 @@ class _Upload:
             is_on_a_node=cache(self._is_on_a_node),
         )
         command = _under_engine(self._redirect(paths), options)
-        for line in revise(working.chosen, brought, command, self._place, continues=continues, verbose=opening.verbose):
-            if line.startswith(earlier_runs.WARNING):
-                opening.warning(line)
-            else:
-                opening.decision(line, _JOBS_AND_FILES.sub("", line))
-        working.project = earlier_runs.manifest(working.chosen, brought)
-        restore_originals(working, command, f"{self._place} {flags}", opening.decision, continues=bool(continues))
+        continues, resumes = continuation.continues, self._add_brought_files(working, brought, command, continuation)
+        restore_originals(working, command, f"{self._place} {flags}", opening.decision, continues=continues)
         working.earlier_runs = runs
-        if continues and flags["resume-with"]:
+        if flags["resume-with"] and (resumes or (continues and continuation.is_chosen)):
             opening.decision(
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
             )
         self._name_what_is_missing(working, paths, command, p2pctl)
         self._request_ignored_files(paths, command, brought)
-        is_grid = options["grid"] or options["grid_file"] or options["array"]
-        if is_grid and continues and (resumed := earlier_runs.about_grid(working.chosen, brought, command)):
-            opening.warning(resumed)
-        if is_grid and not continues:
+        if (options["grid"] or options["grid_file"] or options["array"]) and not continues:
             for path in shared_rows.created_by(top, command):
                 working.leave_out(top / path, UNKNOWN)
                 opening.problem(f"the runs start without the lines of earlier grids in {path} (see --continue)")
         upload = partial(submitting.with_folder, no_cwd=options["no_cwd"], yes=options["yes"], working=working)
         return upload(self._client, flags, command, str(top))
+
+    def _add_brought_files(
+        self, working: WorkingFolder, brought: ledger.ProjectLedger, command: list[str], continuation: _Continuation
+    ) -> bool:
+        """Returns whether the program continues from files of its own."""
+        is_first = continuation.own is None
+        if continuation.own is None:
+            continuation.own = afresh.own_files(brought, command, has_components=continuation.has_components)
+        unwanted = () if continuation.continues else continuation.own
+        sent, withheld = brought_files.revise(
+            working.chosen, brought, command, self._place, unwanted, is_first=is_first
+        )
+        working.project = brought_files.manifest(working.chosen, brought)
+        working.on_cluster = partial(brought_files.on_cluster, brought, working.chosen)
+        resumes = continuation.continues and not continuation.own.isdisjoint(sent)
+        listed = partial(brought_files.listed, brought, verbose=self._opening.verbose)
+        if withheld and is_first:
+            self._opening.notice(f"starting afresh, without {listed(withheld)} (--continue uploads them)")
+        if sent and is_first:
+            line = (
+                f"continuing from {listed(sent)} (--no-continue starts afresh)" if resumes else f"using {listed(sent)}"
+            )
+            self._opening.notice(line)
+        return resumes
 
     def _inputs(self) -> list[str]:
         """Where the job's inputs are placed, as paths from the top."""

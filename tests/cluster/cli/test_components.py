@@ -195,7 +195,7 @@ def test_run_brings_back_what_the_first_copies_save_when_their_server_has_failed
     assert [file.read_text() for file in sorted(project.glob("*/*/*/games"))] == ["0\n", "1\n"]
 
 
-def test_games_of_an_earlier_run_reach_no_component_unless_it_is_continued(running_node, tmp_path) -> None:
+def test_games_of_an_earlier_run_reach_no_component_that_starts_afresh(running_node, tmp_path) -> None:
     p2pctl, project = in_folder(running_node, tmp_path), tmp_path / "project"
     (project / "games").mkdir()
     (project / "games/seed").write_text("the user's")
@@ -213,10 +213,10 @@ def test_games_of_an_earlier_run_reach_no_component_unless_it_is_continued(runni
         return (tmp_path / "had").read_text().split(), ran.out.split()
 
     assert games("a") == (["seed"], ["a", "seed"])
-    assert games("b") == (["seed"], ["b", "seed"])
-    assert games("c", "--continue") == (["a", "b", "seed"], ["a", "b", "c", "seed"])
+    assert games("b", "--no-continue") == (["seed"], ["b", "seed"])
+    assert games("c") == (["b", "seed"], ["b", "c", "seed"])
     submitted = p2pctl("submit", "--file", "p2p.yaml", "--env", "GAME=d", "--wait")
-    assert "its followers get them again: games/a, games/b, games/c. " in submitted.err
+    assert "its followers get them again: games/b, games/c. " in submitted.err
 
 
 @pytest.mark.campaign("variants")

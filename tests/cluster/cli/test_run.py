@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import psutil
 import pytest
 
 from coordination.http import target
+from p2p.transfer.sending import sender
 from tests.support.cli import UNREACHABLE, USAGE, Said, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, node_offering
@@ -85,13 +87,28 @@ def test_time_limit_ends_a_run_and_rerun_says_how_to_get_its_files(node: NodePro
     assert "p2pctl run --attach " in p2pctl("rerun", job["id"], via=node).err
 
 
-def test_only_other_programs_get_the_files_of_an_earlier_run(node: NodeProcess, project: Path) -> None:
+def test_second_run_continues_unless_it_starts_afresh(node: NodeProcess, project: Path) -> None:
     assert run(node, project, "sh", "train.sh", "a").out == "a\n"
     again = run(node, project, "sh", "train.sh", "b")
-    assert again.out == "b\n" and "--continue" in again.err
-    assert run(node, project, "cat", "out/last/model").out == "b\n"
-    assert run(node, project, "--continue", "sh", "train.sh", "c").out == "b\nc\n"
-    assert (project / "out/last/model").read_text() == "b\nc\n"
+    assert again.out == "a\nb\n" and again.err.count("continuing from the files of job") == 1
+    run(node, project, "sh", "-c", "echo rows > out/data")
+    assert run(node, project, "--gpus", 0, "--grid", "n=g", "sh", "train.sh", "{n}").code == 0
+    assert [path.read_text() for path in project.glob("p2p-runs/*/*/out/last/model")] == ["g\n"]
+    (project / "train.sh").write_text("ls -R out; echo c > out/model")
+    assert run(node, project, "--no-continue", "sh", "train.sh").out == "out:\ndata\n"
+    assert sorted(path.name for path in (project / "out").iterdir()) == ["data", "model"]
+
+
+def test_only_files_that_the_cluster_lacks_need_a_confirmation(
+    node: NodeProcess, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sender, "LARGE_BYTES", 1_000)
+    (project / "data").write_bytes(os.urandom(2_000))
+    refused = run(node, project, "true")
+    assert refused.code == USAGE and "--yes" in refused.err
+    assert run(node, project, "--yes", "sh", "-c", "mkdir out; head -c 2000 /dev/urandom > out/model").code == 0
+    (project / "data").rename(project / "renamed")
+    assert run(node, project, "test", "-s", "out/model").code == 0
 
 
 def test_continue_says_that_resume_with_ignores_uploaded_checkpoints(node: NodeProcess, project: Path) -> None:

@@ -42,27 +42,28 @@ def opening(said) -> list[str]:
 
 
 def test_later_runs_print_only_what_has_changed(run, project: Path) -> None:
-    (project / "p2p.yaml").write_text("continue: false\n")
     (project / "local.json").write_text("{}")
     first = run("sh", "train.sh", SEED="hidden")
     assert "local.json" in first.err and "--env SEED" in first.err and "hidden" not in first.err
     (project / "larger").write_text("x" * 5_000)
-    assert len(opening(run("sh", "train.sh", SEED="4"))) <= 1  # about the files of the first run
-    assert opening(run("sh", "train.sh", SEED="5")) == []
+    (line,) = opening(run("sh", "train.sh", SEED="5"))
+    assert "continuing from" in line
     (project / "more.json").write_text("{}")
-    (line,) = opening(failed := run("sh", "train.sh", 1, SEED="5"))
+    _, line = opening(failed := run("sh", "train.sh", 1, SEED="5"))
     assert "more.json, local.json" in line
     assert "--env SEED" in failed.err.partition(" failed")[2]
     assert len(opening(run("-v", "-d", "sh", "train.sh", SEED="5"))) >= len(opening(first))
 
 
-def test_withheld_files_get_a_warning_at_both_ends_until_the_user_has_chosen(run, project: Path) -> None:
+def test_ordinary_run_prints_only_its_job_and_its_files(run, project: Path) -> None:
+    lines = [line for line in run("sh", "train.sh").err.splitlines() if not re.search("running on|preparing", line)]
+    assert len(lines) == 3 and "brought back 1 file" in lines[-1], lines
+    assert "came back" not in run("true").err
+
+
+def test_flag_outranks_the_project_file_which_outranks_the_variable(run, project: Path) -> None:
     (project / "count.sh").write_text("echo x >> runs; wc -l < runs")
-    assert "--no-continue" not in run("sh", "count.sh").err
-    for _ in range(2):
-        said = run("sh", "count.sh")
-        warning = said.err.splitlines()[-1]
-        assert warning in opening(said) and re.search("warning.*runs.*--continue.*--no-continue", warning)
+    run("sh", "count.sh")
 
     def count(*flags: str, variable: str) -> int:
         said = run(*flags, "sh", "count.sh", P2P_CONTINUE=variable)
@@ -81,16 +82,14 @@ def test_program_never_gets_or_lacks_its_earlier_files_unnoticed(run, project: P
     assert run("--no-continue", "sh", "list.sh", "--init", "out/base").out == "base\n"
     for _ in range(2):
         grid = run("-d", "--continue", "--grid", "a=1", "sh", "list.sh", "{a}")
-        assert re.search("each run starts with .*out/checkpoint.*--no-continue", grid.err)
+        assert re.search("continuing from .*out/checkpoint.*--no-continue", grid.err)
     (project / "out/checkpoint").write_text("from a local run")
-    assert re.search("warning.*out/checkpoint", run("-d", "sh", "list.sh").err)
+    assert re.search("without.*out/checkpoint", run("-d", "--no-continue", "sh", "list.sh").err)
 
 
-def test_variable_before_the_command_is_passed_and_the_project_file_continues(run, project: Path) -> None:
-    (project / "p2p.yaml").write_text("continue: true\n")
+def test_variable_before_the_command_is_passed(run) -> None:
     said = run("--", "SEED=3", "sh", "train.sh", SEED="1")
     assert said.out == "seed 3\n" and "--env SEED" not in said.err, said.err
-    assert run("sh", "-c", "cat out/*; true train.sh").out == "seed 3\n"
 
 
 def test_absolute_paths_lead_to_the_copy_even_after_a_change_of_directory(run, project: Path) -> None:

@@ -80,22 +80,18 @@ def test_runs_of_a_grid_overwrite_their_own_copies(project: Project, name: str) 
     assert sorted(int(path.read_text()) for path in project.top.glob(f"p2p-runs/*/*/{name}")) == [1, 2, 3, 4]
 
 
-def test_second_run_does_not_find_the_first_ones_checkpoint(project: Project) -> None:
+def test_fresh_run_does_not_find_the_first_ones_checkpoint(project: Project) -> None:
     for number in range(10):
         project.write(f"out/note-{number}", "the user's")
     project.write("train.sh", 'mkdir -p out; test ! -e "$1/out/model" && touch "$1/out/model"')
     for _ in range(2):
-        project.p2pctl("run", "--", "sh", "train.sh", project.top)
+        project.p2pctl("run", "--no-continue", "--", "sh", "train.sh", project.top)
 
 
-def test_single_runs_append_to_one_file_after_the_advised_change(project: Project) -> None:
-    """Without ``--continue``, a program does not get its earlier files, whatever their path."""
-    results = project.top / "results.csv"
-    project.p2pctl("run", "--", "sh", "add.sh", 1, results)
-    project.p2pctl("run", "--continue", "--", "sh", "add.sh", 2, results)
+def test_single_runs_append_to_one_file(project: Project) -> None:
+    for number in (1, 2):
+        project.p2pctl("run", "--", "sh", "add.sh", number, project.top / "results.csv")
     assert project.lines("results.csv") == ["row 1", "row 2"]
-    warning = project.p2pctl("run", "--", "sh", "add.sh", 3, results).err.splitlines()[-1]
-    assert "results.csv" in warning and "--continue" in warning
 
 
 def test_collected_table_has_one_header(project: Project) -> None:

@@ -100,7 +100,7 @@ def test_files_come_back_to_a_volume_that_rejects_chmod(disks, project):
 def test_output_dir_replaces_only_files_that_a_run_has_brought(disks, project, tmp_path):
     for text in ("1", "2"):
         script = f"mkdir -p logs; echo {text} > logs/run; cd $P2P_OUTPUT_DIR; printf {text} | tee README > model"
-        said = disks.run(project, script, "--output", "logs", "--continue")
+        said = disks.run(project, script, "--output", "logs")
         assert (project / "README").read_text() == "README"
         assert [path.read_text() for path in (project / "P2P_OUTPUT_DIR").iterdir()] == [text, text]
     number = said.err.partition("this is job ")[2].partition(",")[0]
@@ -133,7 +133,7 @@ def test_renamed_results_and_skipped_links_continue_under_their_original_names(d
         old=$(cat last/step); new=$((old + 1)); echo $new $(cat a A)
         mkdir -p at:$new; echo $new > at:$new/step; rm -rf at:$old; ln -sfn at:$new last
         echo a >> a; echo A >> A""")
-    outputs = [disks.run(project, "sh train.sh", "--continue").out for _ in range(3)]
+    outputs = [disks.run(project, "sh train.sh").out for _ in range(3)]
     assert outputs == ["1\n", "2 a A\n", "3 a a A A\n"]
     assert {path.name for path in project.glob("[aAl]*")} == {"A", "a~2", "at%3A3"}
     assert disks.run(project, "cat at%3A3/step").out == "3\n"

@@ -114,6 +114,6 @@ def test_cluster_is_inspected(laptop: Laptop) -> None:
 
 
 def test_run_brings_back_its_files_and_continues(laptop: Laptop) -> None:
-    run = ["run", "--continue", "--cpus", "0.1", "--", "sh", "-c", "echo step >> steps"]
+    run = ["run", "--cpus", "0.1", "--", "sh", "-c", "echo step >> steps"]
     laptop.p2pctl(run, run)
     assert (laptop.folder / "steps").read_text() == "step\nstep\n"

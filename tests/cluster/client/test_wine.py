@@ -73,7 +73,7 @@ def test_first_job_of_the_readme_runs_and_continues(laptop: Laptop) -> None:
     assert "epoch 10:" in laptop.p2pctl("run", *arguments.split()).out
     first_model = (example / "out/model.npz").read_bytes()
 
-    said = laptop.p2pctl("run", "--continue", *arguments.split(), "--epochs", 12)
+    said = laptop.p2pctl("run", *arguments.split(), "--epochs", 12)
     assert "resuming after epoch 10" in said.out
     rows = (example / "out/metrics.csv").read_text().splitlines()[1:]
     assert [int(row.split(",")[0]) for row in rows] == list(range(1, 13))
@@ -83,7 +83,7 @@ def test_first_job_of_the_readme_runs_and_continues(laptop: Laptop) -> None:
 def test_checkpoint_with_a_forbidden_name_continues(laptop: Laptop) -> None:
     laptop.write("train.sh", "echo step >> ckpt-12:30")
     for _ in range(2):
-        laptop.p2pctl("run", "--continue", "--", "sh", "train.sh")
+        laptop.p2pctl("run", "--", "sh", "train.sh")
     assert {path.name: path.read_text() for path in laptop.project.glob("ckpt*")} == {"ckpt-12%3A30": "step\nstep\n"}
 
 

@@ -115,7 +115,7 @@ def node_after_a_checkpoint(export: str, here: Path, running: Future[str]) -> st
         job = json.loads(run(f"{export}; .venv/bin/p2pctl job last --json", here))
         assert not running.done(), running.result()
         files = (job["snapshot"] or {}).get("files", 0)
-        return job["worker"] if job["number"] == 2 and files >= 5 else None  # with the three uploaded files
+        return job["worker"] if job["number"] == 2 and files >= 4 else None  # with the two uploaded files
 
     return wait_until(node, every=1)
 

@@ -53,7 +53,7 @@ def finished(node: NodeProcess, command: list[str], **fields: object) -> tuple[d
 
 
 def test_run_gives_indexes(node: NodeProcess, tmp_path: Path) -> None:
-    said = p2pctl("run", "--json", "--working-dir", "none", *FLAGS, *PROGRAM, via=node, cwd=tmp_path)
+    said = p2pctl("run", "-v", "--json", "--working-dir", "none", *FLAGS, *PROGRAM, via=node, cwd=tmp_path)
     (job,) = json.loads(said.out)["jobs"]
     assert (job["state"], job["attempt"], job["warnings"]) == ("completed", 1, [])
     assert p2pctl("logs", job["id"], via=node).out == OWN and "--cuda-devices uuid" in said.err

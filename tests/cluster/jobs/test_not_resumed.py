@@ -93,7 +93,9 @@ def test_new_job_resumes_with_the_suggested_option(running_node: NodeProcess, tm
     command = ["--", sys.executable, "-c", TIMESTAMPED]
     first = run(running_node, tmp_path / "first", top, *command)
     second = run(running_node, tmp_path / "second", top, *shlex.split(advice.resume_with(first.err)), *command)
-    warnings = [line for line in second.err.splitlines() if "warning" in line and "standard output has" not in line]
+    warnings = [
+        line for line in second.err.splitlines() if "warning" in line and "warning: standard output" not in line
+    ]
     assert "resumed from 2" in second.out and not warnings, second.err
 
 

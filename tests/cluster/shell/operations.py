@@ -61,7 +61,7 @@ def _entry(path):
 def is_program_data(path):
     """Whether operations may touch this path, which is relative to the top."""
     parts = path.split("/")
-    return parts[0] not in (CODE, ".git", ".gitignore", "..") and RUNS not in parts
+    return parts[0] not in (CODE, ".git", ".gitignore", ".p2pignore", "..") and RUNS not in parts
 
 
 def tick():

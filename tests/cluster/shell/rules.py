@@ -83,6 +83,7 @@ class Messages:
 
     def __init__(self, text: str, start: str = ".") -> None:
         self._text, self._start = re.sub("the largest: .*", "", text), start
+        self.is_empty = not text
 
     def names(self, path: str) -> bool:
         """Whether it has the path, a path below it, or a folder above it with a final slash."""
@@ -118,12 +119,24 @@ def nothing_is_lost(here: State, after: State, output: str) -> Iterator[str]:
             yield f"{path!a} had {entry.content!a}, which is now lost"
 
 
-def untouched_is_replaced(shown: State, left: State, after: State, untouched: Collection[str]) -> Iterator[str]:
-    """`untouched` are the files and links that have not changed since the submission, ignored or not."""
+def untouched_is_replaced(
+    shown: State, left: State, after: State, untouched: Collection[str], error: Messages
+) -> Iterator[str]:
+    """`untouched` are the files and links that have not changed since the submission, ignored or not. One that the
+    job did not get may stay, if the `error` names it."""
     for path in untouched:
         is_written = path in left and left[path].kind != FOLDER and path in differing(shown, left)
+        is_written = is_written and (path in shown or not error.names(path))
         if is_written and (path not in after or _content(after[path]) != _content(left[path])):
             yield f"{path!a} was untouched, and has {version(after, path)!a} instead of {left[path].content!a}"
+
+
+def users_files_stay(shown: State, here: State, after: State, results: Collection[str]) -> Iterator[str]:
+    """A file that the job did not get stays, unless it is among the `results` of jobs."""
+    for path in here.keys() - shown.keys() - set(results):
+        is_users = here[path].kind != FOLDER and not is_apart(path)
+        if is_users and (path not in after or _content(after[path]) != _content(here[path])):
+            yield f"{path!a} was not given, and went from {version(here, path)!a} to {version(after, path)!a}"
 
 
 def edits_stay(shown: State, here: State, after: State, edited: Collection[str]) -> Iterator[str]:
@@ -169,11 +182,14 @@ def changes_are_named(here: State, after: State, messages: Messages) -> Iterator
             yield f"{path!a} changed from {version(here, path)!a} to {version(after, path)!a}, and is not named"
 
 
-def is_merged(shown: State, left: State, here: State, after: State, messages: Messages) -> Iterator[str]:
+def is_merged(
+    shown: State, left: State, here: State, after: State, messages: Messages, earlier: Collection[str]
+) -> Iterator[str]:
     """`left` is what the program makes of `shown` in a shell. The project was `here` when the files came back.
 
     The job's change to a path must arrive, unless others have changed it too. Then the
-    difference must be named, and the job's content must be somewhere in the project.
+    difference must be named, and the job's content must be somewhere in the project. The `earlier` results
+    may go if the job did not get them.
     """
     by_job, by_others = changed(shown, left), changed(shown, here)
     kept = set(map(_content, after.values()))
@@ -184,6 +200,8 @@ def is_merged(shown: State, left: State, here: State, after: State, messages: Me
             continue
         if any(is_below(path, folder) for folder in not_replaced) and after.get(path) == here.get(path):
             continue  # the folder is kept whole, and is judged itself
+        if path in earlier and not any(path in state for state in (shown, left, after)):
+            continue
         if not _affected(path, by_job, shown, left):
             if path in changed(here, after) and not _is_needed(path, after):
                 yield f"{path!a} was not touched by the job, but went from {here.get(path)!a} to {after.get(path)!a}"

@@ -10,6 +10,7 @@ import json
 import math
 import os
 import posixpath
+import re
 import shlex
 import shutil
 import sys
@@ -43,7 +44,7 @@ def host(request: pytest.FixtureRequest) -> Host:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_continue_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Path, host: Host, seed: int) -> None:
+def test_run_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Path, host: Host, seed: int) -> None:
     """Parties that act at the same time keep to different parts of the project, so the shell can run them in turn.
     A local trial only saves the model, because a job would not get its other ignored files."""
     user = User(node, home, host, seed, twin=home / "shell")
@@ -57,9 +58,9 @@ def test_continue_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Pa
             user.run_locally(programs[0].as_trial(1))
         expected = [in_shell(command_of(program), twin / program.start) for program in programs]
         if len(areas) == 1:
-            outcomes = [user.run(programs[0], "--continue")]
+            outcomes = [user.run(programs[0])]
         else:
-            jobs = [user.wait(user.detach(program, "--continue")) for program in programs]
+            jobs = [user.wait(user.detach(program)) for program in programs]
             if edits_meanwhile:
                 user.edit(draw.edits(user.top, 4, areas[-1], adds_ignored=False))
             with ThreadPoolExecutor() as pool:
@@ -75,7 +76,7 @@ def test_continue_leaves_the_same_project_as_a_shell(node: NodeProcess, home: Pa
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_content_is_lost_and_every_difference_is_named(node: NodeProcess, home: Path, host: Host, seed: int) -> None:
-    """Jobs mostly start afresh, and collide with each other, with local runs and with the user. The shell gets the
+    """Jobs continue or start afresh, and collide with each other, with local runs and with the user. The shell gets the
     files that the job got, so a difference is either a withheld file or a decision about the files that come back."""
     user = User(node, home, host, seed)
     draw = user.draw
@@ -89,7 +90,7 @@ def test_no_content_is_lost_and_every_difference_is_named(node: NodeProcess, hom
         programs += map(user.write_program, others)
         submitted = shutil.copytree(user.top, home / "submitted", symlinks=True)
         at_submission = change_times(user.top)
-        options = ["--continue"] if draw.random.random() < 0.2 else []
+        options = [] if draw.random.random() < 0.5 else ["--no-continue"]
         jobs = [user.detach(program, *options) for program in programs]
         replays = {job.id: Replay(user.wait(job), user.output_of(job), submitted) for job in jobs}
         user.check(rules.unequal("before its files came back, the ctime of", at_submission, change_times(user.top)))
@@ -112,17 +113,20 @@ def test_no_content_is_lost_and_every_difference_is_named(node: NodeProcess, hom
             given, shown, left, here, after = user.comparable(replay.given, replay.shown, replay.left, here, after)
             messages = Messages(outcome.err, job.program.start)
             all_messages = Messages(job.messages + outcome.err, job.program.start)
+            not_given = Messages("".join(re.findall("error: the job did not get .*", outcome.err)), job.program.start)
             user.check(
                 rules.same_versions(given, shown),
                 rules.unequal("the uploaded time of", *map(exact_times, (given, shown))),
-                same_outcome(replay.outcome, outcome),
+                same_outcome(replay.outcome._replace(code=replay.outcome.code or int(not not_given.is_empty)), outcome),
                 rules.withheld_is_named(survey(submitted), shown, all_messages),
                 rules.nothing_is_lost(here, after, outcome.err),
-                rules.untouched_is_replaced(shown, left, after, untouched),
+                rules.untouched_is_replaced(shown, left, after, untouched, not_given),
+                rules.users_files_stay(shown, here, after, user.results),
                 rules.edits_stay(shown, here, after, edited),
                 rules.changes_are_named(here, after, messages),
-                rules.is_merged(shown, left, here, after, messages),
+                rules.is_merged(shown, left, here, after, messages, user.results if options else ()),
             )
+            user.results.update(rules.changed(shown, left))
         shutil.rmtree(submitted)
 
 
@@ -230,6 +234,7 @@ class User:
 
     def __init__(self, node: NodeProcess, home: Path, host: Host, seed: int, twin: Path | None = None) -> None:
         self._host = host
+        self.results: set[str] = set()  # the paths that jobs have changed
         self.rounds = ROUNDS if seed else ROUNDS_IN_CI
         seed = seed * len(Host) + host
         self.top, self.draw = home / "project", Generator(seed)
@@ -241,6 +246,9 @@ class User:
             operations.tick()
             (top / ".gitignore").write_text(IGNORE_RULES)
             operations.tick()
+            if twin:  # the job must get the model of a local trial, as the shell does
+                (top / ".p2pignore").write_text(f"!/{operations.MODELS}/\n")
+                operations.tick()
         self.edit(self.draw.first_files(self.top))
         if self._has_git:
             git_init(self.top)

@@ -36,10 +36,15 @@ def run(node: NodeProcess, top: Path, *words: str) -> Outcome:
     return outcome
 
 
-def test_next_program_gets_the_jobs_model_and_not_that_of_a_local_trial(node: NodeProcess, home: Path) -> None:
+def test_ignored_file_is_replaced_only_after_the_user_has_left_it_out(node: NodeProcess, home: Path) -> None:
     sh("echo out/ > .gitignore; mkdir out; echo trial > out/model", home)
     here = survey(home)
-    outcome = run(node, home, "sh", "-c", "mkdir -p out; echo real > out/model")
+    (home / "train.sh").write_text("d=ou; mkdir -p ${d}t; echo real > ${d}t/model")  # nothing names the file
+    refused = p2pctl(node, home, "run", "sh", "train.sh")
+    assert (refused.code, (home / "out/model").read_text()) == (1, "trial\n"), refused.err
+    assert "add /out/model instead" in refused.err
+    sh("echo /out/model > .p2pignore", home)
+    outcome = run(node, home, "--attach", "last")
     assert (home / "out/model").read_text() == "real\n"
     assert not list(rules.nothing_is_lost(here, survey(home), outcome.err))
     assert run(node, home, "cat", "out/model").out == "real\n"
@@ -77,7 +82,7 @@ def test_ignored_file_keeps_its_folder_when_the_job_renames_that(node: NodeProce
 @CAMPAIGN
 def test_changed_and_added_files_in_a_folder_of_results_survive(node: NodeProcess, home: Path) -> None:
     """DVC's issues 2802 and 2803."""
-    command = ["sh", "-c", "rm -rf out; mkdir out; echo job > out/foo"]
+    command = ["--no-continue", "sh", "-c", "rm -rf out; mkdir out; echo job > out/foo"]
     sh("echo out/ > .gitignore", home)
     run(node, home, *command)
     sh("echo changed > out/foo; echo added > out/bar", home)

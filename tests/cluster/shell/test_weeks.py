@@ -196,21 +196,22 @@ def shell(week: Week, program: str, tmp_path_factory: Folders) -> list[Evening]:
     return evenings
 
 
-def test_week_with_continue_leaves_the_same_project(
+def test_week_leaves_the_same_project(
     node: NodeProcess, home: Path, week: Week, program: str, shell: list[Evening]
 ) -> None:
     top = home / "project"
-    evenings = live(week, program, top, lambda command: p2pctl(node, top, "run", "--continue", "--", *command))
+    evenings = live(week, program, top, lambda command: p2pctl(node, top, "run", "--", *command))
     for expected, evening in zip(shell, evenings, strict=True):
         check(evening, same_evening(expected, evening))
 
 
-def test_week_without_continue_loses_nothing_and_names_every_difference(
+def test_week_of_fresh_starts_loses_nothing_and_names_every_difference(
     node: NodeProcess, home: Path, week: Week, program: str, shell: list[Evening]
 ) -> None:
-    """The projects are the same until a file is withheld."""
+    """Each training that needs no earlier one starts afresh. The projects are the same until a file is withheld."""
     top, written, is_like_shell = home / "project", [], True
-    evenings = live(week, program, top, lambda command: p2pctl(node, top, "run", "-v", "--", *command))
+    flags = ("--no-continue" if day.result and day.continues is None else "--continue" for day in week.days)
+    evenings = live(week, program, top, lambda command: p2pctl(node, top, "run", "-v", next(flags), "--", *command))
     for number, (day, expected, evening) in enumerate(zip(week.days, shell, evenings, strict=True)):
         assert p2pctl(node, home, "fetch", "--code", "last", f"upload-{number}").code == 0
         shown, messages = survey(home / f"upload-{number}"), Messages(evening.outcome.err)

@@ -54,6 +54,9 @@ class Merged:
     deleted: list[str] = field(default_factory=list)
     not_deleted: list[str] = field(default_factory=list)
     unseen: list[str] = field(default_factory=list)  # the user's files in folders that the job has created
+    not_given: list[str] = field(default_factory=list)  # see `MergePlan`
+    outdating: list[str] = field(default_factory=list)  # likewise
+    emptied: list[str] = field(default_factory=list)  # withheld folders that were removed
     failed: dict[str, str] = field(default_factory=dict)  # with the cause
     not_moved: dict[str, str] = field(default_factory=dict)  # likewise
     moved: dict[str, str] = field(default_factory=dict)  # versions of other runs
@@ -89,6 +92,7 @@ class MergeApplier:
     def apply(self, plan: MergePlan) -> Merged:
         """Raises OSError."""
         self._merged.not_deleted += plan.not_deleted
+        self._merged.not_given += sorted(plan.not_given)
         with self._unlocked():
             for step in plan.steps:
                 try:
@@ -103,6 +107,9 @@ class MergeApplier:
                 set_status(self._top / path, mode, mtime_ns)
                 if mode is not None and path in self._changes.uploaded_folders:
                     self._merged.touched.append(path)
+        for path, _, mtime_ns in plan.outdating:
+            set_status(self._top / path, None, mtime_ns)
+            self._merged.outdating.append(path)
         return self._merged
 
     @contextmanager
@@ -254,11 +261,12 @@ class MergeApplier:
         with suppress(OSError):  # it has something that the job was not given
             if self._local.is_folder(path):
                 (self._top / path).rmdir()
-        if self._local.status(path) is None:
+        if is_gone := self._local.status(path) is None:
             self._ledger.note_removal(path)
-            self._merged.deleted.append(path)
-        else:
-            self._merged.not_deleted.append(path)
+        if path in self._changes.uploaded_folders:
+            (self._merged.deleted if is_gone else self._merged.not_deleted).append(path)
+        elif is_gone:
+            self._merged.emptied.append(path)
 
     def _adopt(self, step: Adopt) -> None:
         if not (self._is_as_observed(step.path) or self._local.has(step.path, self._changes.written[step.path].entry)):

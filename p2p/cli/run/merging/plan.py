@@ -3,10 +3,11 @@
 | The version here is | The job has written the path | The job has deleted it |
 |---|---|---|
 | as uploaded | It moves aside, and is replaced. | It moves aside, if the outputs are complete. |
-| another run's, or untouched | It moves aside, and is replaced. | It stays. |
-| edited | It stays, and the job's version goes to the job's folder. | It stays. |
+| another run's, or left out by ``.p2pignore`` | It moves aside, and is replaced. | It stays. |
+| edited, or any other that was not uploaded | It stays, and the job's version goes to the job's folder. | It stays. |
 
-A database and its side files count as one version.
+A database and its side files count as one version. If the job has started afresh, the files that were withheld from it
+move aside too. Files that the user has edited during the job become newer than its results, as if it had run before.
 """
 
 from __future__ import annotations
@@ -80,6 +81,7 @@ class _Planner:
                 self._keep_or_delete_database(database)
         for path in sorted(self._to_delete - grouped, reverse=True):
             self._delete(path)
+        self._clear_withheld()
         self._forget_other_spellings()
         for database in filter(self._is_rewritten, groups):
             self._write_database(database)
@@ -87,6 +89,8 @@ class _Planner:
             self._write(path)
         self._complete_moved_runs()
         self._set_times()
+        for rank, path in enumerate(self._seen.edited_meanwhile):
+            self._plan.outdating.append(Touch(path, None, self._seen.now_ns + 1_000 * rank))
         return self._plan
 
     # -- single paths --------------------------------------------------------------------------------------------------
@@ -102,6 +106,20 @@ class _Planner:
             self._replace([OldFiles([path], PathOrigin.UPLOADED)], [])
         else:
             self._plan.not_deleted.append(path)
+
+    def _clear_withheld(self) -> None:
+        """Otherwise the next run would find a mixture of two trainings. Written paths are handled later."""
+        changes, seen = self._changes, self._seen
+        for main in sorted({main_file(path) if main_file(path) in self._databases else path for path in seen.withheld}):
+            paths = members(main) if main in self._databases else [main]
+            present = self._files_here(paths)
+            if present and not any(path in changes.written or path in changes.uploaded for path in paths):
+                old = self._as_one(present)
+                if old.origin is not PathOrigin.EDITED and not self._is_locked(main):
+                    self._replace([old], [])
+        for path in sorted((seen.withheld | seen.withheld_folders) - changes.written.keys() - changes.folders)[::-1]:
+            if path in self._here and self._here[path].is_folder:
+                self._plan.steps.append(RemoveFolder(path))
 
     def _write(self, path: str) -> None:
         source = self._changes.written[path]
@@ -134,6 +152,12 @@ class _Planner:
             self._replace(old, [self._new_file(path, source) for path, source in sources.items()])
         else:
             self._write_apart(sources)
+            if self._changes.from_output_dir.isdisjoint(sources):
+                in_the_way = self._with_data([path for files in old for path in files.paths])
+                self._plan.not_given.update(filter(self._was_not_given, in_the_way))
+
+    def _was_not_given(self, path: str) -> bool:
+        return self._here[path].origin is PathOrigin.EDITED and path not in self._changes.uploaded
 
     def _obstacles(self, paths: Collection[str]) -> list[OldFiles]:
         """The files above and below these paths."""

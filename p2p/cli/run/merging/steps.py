@@ -22,6 +22,8 @@ class RunToMerge(NamedTuple):
     folder: str
     is_apart: bool
     started_ns: int | None = None  # the same moment by this machine's clock, if it was recorded for this project
+    is_afresh: bool = False  # it was submitted with ``--no-continue``
+    has_components: bool = False
 
 
 class NewFile(NamedTuple):
@@ -89,6 +91,8 @@ class MergePlan:
     steps: list[Step] = field(default_factory=list)
     folders: list[Touch] = field(default_factory=list)  # after the steps, which change their times
     not_deleted: list[str] = field(default_factory=list)
+    not_given: set[str] = field(default_factory=set)  # the user's files that the job lacked, and that stay in its way
+    outdating: list[Touch] = field(default_factory=list)  # of the edits that must be newer than the job's files
 
     def downloads(self) -> dict[str, WrittenEntry]:
         writing = (step for step in self.steps if isinstance(step, Replace | WriteApart))

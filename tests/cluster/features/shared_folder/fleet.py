@@ -101,7 +101,7 @@ class FleetJob:
         self._p2pctl("run", "--attach", self._learner)
         for name in ("finish", "result"):
             self._project.forget(name)
-        self._submit("run", "--continue", "--detach")
+        self._submit("run", "--detach")
 
     def restart_nodes(self) -> None:
         for node in self._cluster.all:

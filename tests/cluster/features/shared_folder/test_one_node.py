@@ -142,7 +142,7 @@ def test_continued_run_has_each_earlier_game_once_and_receives_the_new_ones(runn
     first = p2pctl("run", via=running_node, cwd=tmp_path).json
     assert first["end"] == each_store(3)
 
-    continued = p2pctl("run", "--continue", via=running_node, cwd=tmp_path)
+    continued = p2pctl("run", via=running_node, cwd=tmp_path)
     assert "continuing players" in continued.err
     second = continued.json
     for store, earlier in each_store(3).items():
@@ -161,7 +161,7 @@ def test_continued_copies_have_their_own_files_and_the_users_changes(running_nod
     (tmp_path / "players.py").write_text(COUNTS_GAMES.replace("old rules", "new rules"))
     (tmp_path / "games/2").unlink()
     (tmp_path / "games/12").write_text("corrected")
-    games = p2pctl("run", "--continue", via=running_node, cwd=tmp_path).json
+    games = p2pctl("run", via=running_node, cwd=tmp_path).json
     assert games == {"12": "corrected"} | dict.fromkeys(["3", "4", "5", "13", "14", "15"], "new rules")
 
 

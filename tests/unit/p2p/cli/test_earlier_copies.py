@@ -1,4 +1,4 @@
-"""Which earlier runs a component continues, and what ``run --continue`` says about that."""
+"""Which earlier runs a component continues, and what ``run`` says about that."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from p2p.cli.ledger import ProjectLedger, note_start, started_ns
-from p2p.cli.run import earlier_runs
+from p2p.cli.run import afresh, brought_files
 from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.merge import Merge
 from p2p.cli.run.merging import apply, moved_versions
@@ -40,8 +40,9 @@ class Project:
             (self.top / path).write_bytes(content)
         return files
 
-    def submit(self):
+    def submit(self, left_out="*"):
         """Without this, a merge is like that of ``--attach`` on another machine."""
+        self.write({".p2pignore": left_out.encode()})
         tick()
         note_start("j", self.top)
 
@@ -53,10 +54,20 @@ class Project:
         """The versions that were moved aside are below ``moved/``."""
         tops = {"": self.top, "moved/": ProjectLedger(self.top).earlier}
         found = ((prefix, top, path) for prefix, top in tops.items() for path in top.rglob("*") if path.is_file())
-        found = (item for item in found if item[0] + item[2].name != "moved/.gitignore")
+        found = (item for item in found if item[0] + item[2].name not in ("moved/.gitignore", ".p2pignore"))
         return {f"{prefix}{path.relative_to(top)}": path.read_bytes() for prefix, top, path in found}
 
-    def bring(self, uploaded, *ranks, state="completed", raw=None, is_described=True, fields=None, **described):
+    def bring(
+        self,
+        uploaded,
+        *ranks,
+        state="completed",
+        raw=None,
+        is_described=True,
+        fields=None,
+        is_afresh=False,
+        **described,
+    ):
         """Merges the result of a new job, whose members have left these files."""
         self.jobs, fields = self.jobs + 1, fields or {}
         manifest = ProjectManifest(**{"times": {}, "is_complete": True} | described)
@@ -76,14 +87,15 @@ class Project:
         self.stored[number] += changes.uploaded.values()
         run = RunToMerge(fields.get("id", number), number, "python train.py", 0, changes.start, number, is_apart=False)
         with ledger.updated():
-            merge = Merge(changes, ledger, run._replace(started_ns=started_ns("j", self.top)))
+            merge = Merge(changes, ledger, run._replace(started_ns=started_ns("j", self.top), is_afresh=is_afresh))
             merge.download(self.node.address, lambda size: lambda done: None)
             self.between()
             return merge.apply()
 
     def upload(self, *arguments, continues=False):
         chosen, command = choose(self.top), ["python", "train.py", *arguments]
-        list(earlier_runs.revise(chosen, ProjectLedger(self.top), command, "", continues=continues))
+        ledger = ProjectLedger(self.top)
+        brought_files.revise(chosen, ledger, command, "", () if continues else afresh.own_files(ledger, command))
         return sorted(map(os.fsdecode, chosen.sizes))
 
 
@@ -183,7 +195,7 @@ def test_users_ignored_files_among_those_of_a_run_are_named(project):
     assert project.bring({}, {"out/run/model": b"1"}).unseen == ["out/trial"]
     project.write({".p2pignore": b"!/out/raw/", "out/raw/data": b"sent"})
     chosen = choose(project.top)
-    list(earlier_runs.revise(chosen, ProjectLedger(project.top), ["eval"], "", continues=False))
+    brought_files.revise(chosen, ProjectLedger(project.top), ["eval"], "")
     assert [omitted.pattern for omitted in chosen.omitted] == ["out/trial"]
 
 
@@ -336,11 +348,11 @@ def test_result_that_was_edited_before_the_submission_is_replaced_and_named(proj
     assert project.files() == {"table": b"edit 2"} | before(2, edited)
 
 
-def test_naming_a_file_continues_its_run_but_naming_a_folder_of_the_users_does_not(project):
+def test_job_that_starts_afresh_gets_only_the_results_that_it_names(project):
     uploaded = project.write({"data/raw": b"0"})
     project.bring(uploaded, {**uploaded, "data/cache": b"1", "out/last": b"1", "out/best": b"1", "log": b"1"})
     assert project.upload("--data", "data") == ["data/cache", "data/raw"]
-    assert project.upload("--resume", "out/last") == ["data/cache", "data/raw", "log", "out/best", "out/last"]
+    assert project.upload("--resume", "out/last") == ["data/raw", "out/last"]
     project.write({"a": b"mine", "b": b"mine"})
     project.bring({}, {"a": b"2", "b": b"2"})
     assert project.upload("p2p-runs/2/a") == ["a", "b", "data/raw", "p2p-runs/2/a", "p2p-runs/2/b"]
@@ -349,7 +361,7 @@ def test_naming_a_file_continues_its_run_but_naming_a_folder_of_the_users_does_n
 @pytest.mark.parametrize("argument", ["{}", "--ckpt={}", "ckpt='{}'", "--set=ckpt={}", "ckpt=out/epoch\\=1.ckpt"])
 def test_checkpoint_is_recognized_with_equals_signs_in_its_name(project, argument):
     project.bring({}, {"out/epoch=1.ckpt": b"1", "log": b"1"})
-    assert project.upload(argument.format("out/epoch=1.ckpt")) == ["log", "out/epoch=1.ckpt"]
+    assert project.upload(argument.format("out/epoch=1.ckpt")) == ["out/epoch=1.ckpt"]
 
 
 def test_moved_versions_beyond_the_limit_are_deleted_only_if_the_cluster_has_them(project, monkeypatch):
@@ -376,6 +388,46 @@ def test_only_a_file_that_is_untouched_since_the_submission_is_replaced(project)
     assert ([*merged.kept], merged.moved_untouched) == ([*left][:3], {"trial": "before-1/trial"})
     assert project.files().items() >= {"trial": b"job", "moved/before-1/trial": b"mine"}.items()
     assert (project.top / "trial").stat().st_mode & 0o777 == 0o600
+
+
+def test_file_that_the_job_did_not_get_is_replaced_only_if_a_run_made_it_or_the_user_left_it_out(project):
+    project.bring({}, {"result": b"1"})
+    rules = {".gitignore": b"*.csv", "sub/.p2pignore": b"*.log\n!kept.log"}
+    local = dict.fromkeys(["a.csv", "out/a.csv", "result", "sub/a.log", "sub/kept.log"], b"mine")
+    project.write(rules | local | {"equal.csv": b"job"})
+    project.submit(left_out="out/")
+    merged = project.bring({}, dict.fromkeys([*local, "equal.csv"], b"job"))
+    assert merged.not_given == [*merged.kept] == ["a.csv", "sub/kept.log"]
+    assert [*merged.moved_untouched] == ["out/a.csv", "result", "sub/a.log"]
+    assert project.files().items() >= {"a.csv": b"mine", "p2p-runs/2/a.csv": b"job"}.items()
+
+
+def test_edit_of_an_uploaded_file_is_no_conflict(project):
+    project.write({"notes": b"mine"})
+    merged = project.bring({"notes": b"old"}, {"notes": b"job"})
+    assert ([*merged.kept], merged.not_given) == (["notes"], [])
+
+
+def test_withheld_files_move_aside_when_those_of_a_fresh_start_come_back(project):
+    first = {"out/1/model": b"old", "out/2/model": b"old", "out/a.db": DB, "out/a.db-wal": b"log"}
+    project.bring({}, first | {"base": b"named", "edited": b"old"})
+    project.submit(left_out="")
+    project.write(mine := {"edited": b"mine", "out/notes": b"mine"})
+    uploaded = {"base": b"named"}
+    assert not project.bring(uploaded, uploaded, is_afresh=True).moved
+    project.bring(uploaded, left := uploaded | {"out/1/model": b"new"}, is_afresh=True)
+    assert project.files() == left | mine | {f"moved/1/{path}": first[path] for path in first}
+    assert not (project.top / "out/2").exists()
+
+
+def test_file_that_is_edited_during_the_job_becomes_newer_than_its_results(project):
+    uploaded = project.write({"edited": b"old", "saved-again": b"old", "unchanged": b"old"})
+    project.submit()
+    tick()
+    project.write({"edited": b"new", "saved-again": b"old"})
+    tick()
+    project.bring(uploaded, uploaded | {"report": b"1"}, times={b"report": (written_ns := time.time_ns())})
+    assert [name for name in uploaded if (project.top / name).stat().st_mtime_ns > written_ns] == ["edited"]
 
 
 def test_untouched_repository_environment_and_link_to_a_disk_stay(project, tmp_path):

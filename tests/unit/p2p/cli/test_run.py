@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2p.cli.ledger import Brought, ProjectLedger
-from p2p.cli.run import defaults, earlier_runs
+from p2p.cli.run import afresh, brought_files, defaults
 from p2p.system.errors import Usage
 from p2p.transfer.sending.choose import choose
 
@@ -73,7 +73,8 @@ def test_lock_file_that_a_run_brought_back_is_uploaded(tmp_path: Path, monkeypat
     (lock := tmp_path / "uv.lock").write_text("1")
     ledger, chosen = ProjectLedger(tmp_path), choose(tmp_path)
     ledger.files["uv.lock"] = Brought(1, lock.stat().st_mtime_ns, "7", "uv run train.py", "")
-    assert not list(earlier_runs.revise(chosen, ledger, ["uv", "run", "train.py"], "", continues=False))
+    command = ["uv", "run", "train.py"]
+    assert brought_files.revise(chosen, ledger, command, "", afresh.own_files(ledger, command)) == ([], [])
     assert list(chosen.sizes) == [b"uv.lock"]
 
 
@@ -107,7 +108,7 @@ def test_project_of_pipenv_is_rejected_with_the_command_that_converts_it(tmp_pat
         ("python -m torch.distributed.run train.py", "python train.py", False),
     ],
 )
-def test_program_gets_its_earlier_files_only_by_naming_them(
+def test_program_that_starts_afresh_gets_its_earlier_files_only_by_naming_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: str, second: str, is_sent: bool
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
@@ -115,6 +116,5 @@ def test_program_gets_its_earlier_files_only_by_naming_them(
     model.write_text("1")
     ledger, chosen = ProjectLedger(tmp_path), choose(tmp_path)
     ledger.files["out/step-1/model"] = Brought(1, model.stat().st_mtime_ns, "7", first, "out")
-    (line,) = earlier_runs.revise(chosen, ledger, shlex.split(second), "", continues=False)
-    assert "job 7" in line
+    brought_files.revise(chosen, ledger, command := shlex.split(second), "", afresh.own_files(ledger, command))
     assert list(chosen.sizes) == [b"out/step-1/model" if is_sent else b"out"]

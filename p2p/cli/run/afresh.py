@@ -1,0 +1,79 @@
+"""What it means to start afresh, as ``--no-continue`` and grids do.
+
+The job lacks the files that earlier runs of its own program have brought back. It still gets those of other programs,
+such as prepared data. A job that continues, which is the default, gets both.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import shlex
+from collections.abc import Sequence
+from functools import cache
+from itertools import takewhile
+
+from coordination.jobs.values.environment_files import LOCKS
+from p2p.cli.ledger import ProjectLedger
+from p2p.system.errors import Usage
+
+VARIABLE = "P2P_CONTINUE"
+SEPARATORS = re.compile(r"""[\s;&|<>()'"]+""")
+_SCRIPT = re.compile(r"[^-=][^=]*\.(?:py|sh|bash|R|r|jl|js|lua|pl|rb|ipynb)")
+_LAUNCHER = re.compile(r"torch\.distributed\.(?:run|launch)|accelerate\.commands\.\w+|deepspeed[\w.]*|cProfile|pdb")
+_PLAIN = re.compile(r"[\w./-]*[A-Za-z][\w-]*")
+_ARGUMENT = re.compile(r"-.*|[\d.e-]+|.*[={].*|.*\.(?:ya?ml|json|toml)")
+
+
+def choice(given: bool | None) -> bool | None:
+    """Whether to continue: as `given` by the flags or p2p.yaml, or else by the variable. Raises Usage."""
+    text = os.environ.get(VARIABLE, "").strip().lower()
+    if given is not None or not text:
+        return given
+    if text in ("1", "true", "yes", "on"):
+        return True
+    if text in ("0", "false", "no", "off"):
+        return False
+    raise Usage(f"{VARIABLE}: {text[:40]!r} is neither true nor false")
+
+
+def own_files(ledger: ProjectLedger, command: Sequence[str], *, has_components: bool = False) -> set[str]:
+    """The paths in the ledger that earlier runs of this program have created. Components pass files to each other, so
+    they count as one program. A lock file of packages is no result."""
+    is_own = cache(lambda earlier: is_same_program(shlex.split(earlier), command))
+    return {
+        path
+        for path, brought in ledger.files.items()
+        if not (brought.is_apart or is_lock(path))
+        and (is_own(brought.command) or (has_components and brought.job in ledger.with_components))
+    }
+
+
+def is_lock(path: str) -> bool:
+    return posixpath.basename(path) in LOCKS.values()
+
+
+def is_same_program(command: Sequence[str], other: Sequence[str]) -> bool:
+    """A command that leaves the program to its image may run the same as any other."""
+    programs = {_program_of(command), _program_of(other)}
+    return len(programs) == 1 or "" in programs
+
+
+def _program_of(command: Sequence[str]) -> str:
+    """What stays the same when a program is run with other arguments: its script, its module, or else its name with
+    any subcommands. Empty if the command has only arguments."""
+    words = words_of(command)
+    for before, word in zip(["", *words], words, strict=False):
+        if (before == "-m" and not _LAUNCHER.fullmatch(word)) or _SCRIPT.fullmatch(word):
+            return posixpath.normpath(word).removesuffix(".py").replace("/", ".")
+    if not words or _ARGUMENT.fullmatch(words[0]):
+        return ""
+    if "-c" in command[:2]:
+        return shlex.join(command)
+    return " ".join([*words[:1], *takewhile(lambda word: word[0] != "-" and _PLAIN.fullmatch(word), words[1:])])
+
+
+def words_of(command: Sequence[str]) -> list[str]:
+    """Also those inside a line of shell."""
+    return [word for argument in command for word in SEPARATORS.split(argument) if word]
