@@ -71,7 +71,9 @@ def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
     return {
         rank: member._replace(
             saved_after_ms=0,
-            is_only_model=False,
+            was_restored=False,
+            has_changed=False,
+            has_advanced=False,
             has_project=False,
             doubt="",
             is_overdue=False,

@@ -23,6 +23,7 @@ PARTS = ("whole", "outputs", "checkpoints")
 FOLLOWED = "followed/"  # the start of the names of further parts
 MAX_DOUBT_CHARS = 300
 _ABOUT_FLAWS: dict[str, Any] = {"flaw": "", "is_unproven": False, "has_new_state": False}  # omitted at these defaults
+_ABOUT_PROGRESS = ("was_restored", "has_changed", "has_advanced")  # omitted if False
 # `Ranked.set_aside` of the snapshot that has the row `s`, in either table. NULL if that snapshot was never ranked.
 SET_ASIDE = "(SELECT CAST(body AS TEXT) ->> '$.marks[0]' FROM snapshots m WHERE m.seq = s.seq AND m.n = s.n LIMIT 1)"
 _UP_TO = "seq = ? AND n <= ? AND n NOT IN (SELECT value FROM json_each(?))"
@@ -37,7 +38,10 @@ class Snapshot(NamedTuple):
     moment (`metric_summary.packed`).
 
     `saved_after_ms` is how long the attempt had run when it wrote its newest checkpoint, or 0 if it has saved no new
-    work. `is_only_model` means that nothing shows the program to resume from this work, as with a model saved once.
+    work. That is a guess, which ranks snapshots and estimates the work at risk. Retries depend on three observations
+    instead: the attempt `was_restored` with files that an earlier one wrote, it `has_changed` a file, and it
+    `has_advanced` from such a file (`p2p.worker.snapshots.progress`).
+
     `has_project` means that `whole` also serves as the project tree (docs/internals/files.md). `followed` has
     a tree for each folder that other components follow (`p2p.worker.snapshots.followed`).
 
@@ -59,7 +63,6 @@ class Snapshot(NamedTuple):
     ending: str = RUNNING
     metrics: str = ""
     saved_after_ms: int = 0
-    is_only_model: bool = False
     has_project: bool = False
     followed: Mapping[str, Outputs] = {}
     doubt: str = ""
@@ -69,6 +72,9 @@ class Snapshot(NamedTuple):
     flaw: str = ""
     is_unproven: bool = False
     has_new_state: bool = False
+    was_restored: bool = False
+    has_changed: bool = False
+    has_advanced: bool = False
 
     @property
     def may_be_in_save(self) -> bool:
@@ -89,7 +95,9 @@ class Snapshot(NamedTuple):
         fields = {**self._asdict(), **{part: tree._asdict() for part, tree in self.trees.items()}}
         del fields["followed"]
         fields["doubt"], fields["flaw"] = self.doubt[:MAX_DOUBT_CHARS], self.flaw[:MAX_DOUBT_CHARS]
-        fields = {name: value for name, value in fields.items() if value or name not in _ABOUT_FLAWS}
+        fields = {
+            name: value for name, value in fields.items() if value or name not in (*_ABOUT_FLAWS, *_ABOUT_PROGRESS)
+        }
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -107,16 +115,19 @@ class Snapshot(NamedTuple):
         whole = Outputs.of(value.get("whole"))
         metrics = value["metrics"] if isinstance(value.get("metrics"), str) else ""
         after_ms = value.get("saved_after_ms")
-        work = max(after_ms, 0) if type(after_ms) is int else 0, bool(value.get("is_only_model"))
+        saved_ms = max(after_ms, 0) if type(after_ms) is int else 0
         resumes, has_project = bool(value.get("resumes")), bool(value.get("has_project"))
         followed = {key[len(FOLLOWED) :]: Outputs.of(value[key]) for key in value if key.startswith(FOLLOWED)}
         trees = whole, outputs or None, checkpoints or None
         doubt = _printable(value.get("doubt"))
         flags = bool(value.get("is_overdue")), bool(value.get("has_state", True)), bool(value.get("is_mixed"))
-        return cls(*trees, name, resumes, ending, metrics, *work, has_project, followed, doubt, *flags)._replace(
+        return cls(*trees, name, resumes, ending, metrics, saved_ms, has_project, followed, doubt, *flags)._replace(
             flaw=_printable(value.get("flaw")),
             is_unproven=bool(value.get("is_unproven")),
             has_new_state=bool(value.get("has_new_state")),
+            was_restored=bool(value.get("was_restored")),
+            has_changed=bool(value.get("has_changed")),
+            has_advanced=bool(value.get("has_advanced")),
         )
 
 
@@ -132,7 +143,6 @@ class Recorded(NamedTuple):
     members: dict[int, Snapshot]
     n: int = 0
     marks: object = None  # see `marks_of`
-    reports_work: bool = True  # whether the stored body has `Snapshot.saved_after_ms`
 
     @property
     def ranked(self) -> Ranked:
@@ -277,7 +287,7 @@ def recorded(run: Callable[..., Any], seq: int) -> list[Recorded]:
 def _of_rows(rows: list[_Row]) -> Recorded:
     first, members = rows[0], {row.rank: Snapshot.unpacked(row.body) for row in rows}
     stored = json.loads(first.body)
-    return Recorded(first.attempt, first.at_ms, members, first.n, stored.get("marks"), "saved_after_ms" in stored)
+    return Recorded(first.attempt, first.at_ms, members, first.n, stored.get("marks"))
 
 
 class SnapshotTable:

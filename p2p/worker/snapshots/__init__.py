@@ -12,7 +12,7 @@ Read `watcher` first, which takes the snapshots of one attempt:
 - It observes the files with `activity`, which uses `places`, `growth` and `writers`.
 - `instant` captures a real state, if necessary with `pausing`. `drafts` finds an earlier one.
 - `storing` puts that state into the store, and `trees` describes it for the queue.
-- `new_work` finds the saved work in it.
+- `new_work` (with `progress`) finds the saved work in it.
 
 Those modules block. `job_snapshots` schedules them, and `snapshot_copies` gets each snapshot to another node.
 `restoring` and `restore` bring a snapshot back, and `resume_check` observes whether the program uses it.

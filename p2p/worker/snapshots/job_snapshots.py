@@ -140,7 +140,7 @@ class JobSnapshots:
             activity, writers = await self._activity(places)
             capture = Capture(places, self._files.store, partial(self._make_room, job))
             own = None if self._files.room is None else OwnCopies(job, capture, self._files.room)
-            new_work = NewWork(job, activity, self._reads)
+            new_work = NewWork(job, activity, self._reads, capture.uploaded)
             watcher = SnapshotWatcher(
                 activity,
                 capture,

@@ -1,8 +1,8 @@
 """The classifier: what the name of a file suggests about it. Pure.
 
 These are guesses. The user's declarations (`SnapshotPlaces.is_for_resuming`) and the node's observations outrank them.
-A guess may choose a warning, keep a file, make a snapshot wait or grant a retry. It must never be the only reason to
-leave out a file, or to fail a job.
+A guess may choose a warning, keep a file, or make a snapshot wait. It must never be the only reason to leave out a
+file, and it never decides whether a job is retried.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 A file is a checkpoint if the user has declared it as one, or if it is named like one. Under any other name, it must
 behave like one: it is saved repeatedly, and an attempt that gets it reads it. Logs, metrics and status files count
-only after such a read. Retries, the work at risk and goodput all use this finding.
+only after such a read. This is a guess, which ranks snapshots and estimates the work at risk and goodput. Whether a job
+is retried depends only on the observations that are reported with it (`progress`).
 """
 
 from __future__ import annotations
@@ -11,9 +12,10 @@ import os
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
+from p2p.transfer.tree import Entry
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.folders.folder_scan import Stamp
-from p2p.worker.snapshots import names
+from p2p.worker.snapshots import names, progress
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.names import FileRole
 from p2p.worker.snapshots.restore import Contents
@@ -30,7 +32,9 @@ class SavedNewWork(NamedTuple):
     """The attempt's new work in a snapshot. The fields are those of `Snapshot`."""
 
     saved_after_ms: int = 0
-    is_only_model: bool = False
+    was_restored: bool = False
+    has_changed: bool = False
+    has_advanced: bool = False
 
 
 class _RestoredSeries(NamedTuple):
@@ -42,13 +46,17 @@ class NewWork:
     """Finds the work that one attempt has saved.
 
     After a restart of the node, only the times of the files show which are new. `events` must not be shared with the
-    resume check, which may watch the same files.
+    resume check, which may watch the same files. `uploaded` returns the entries of the job's working directory.
     """
 
-    def __init__(self, job: LocalJob, activity: FileActivity, events: FirstAccess) -> None:
-        self._job, self._activity, self._events = job, activity, events
+    def __init__(
+        self, job: LocalJob, activity: FileActivity, events: FirstAccess, uploaded: Callable[[], Collection[Entry]]
+    ) -> None:
+        self._job, self._activity, self._events, self._uploaded = job, activity, events, uploaded
+        self._at_start: dict[bytes, bytes] = {}  # the content of each restored file
+        self._inherited: dict[bytes, Entry] = {}  # the restored files that earlier attempts wrote
         self._restored: dict[bytes, set[bytes]] = {}  # contents, by `_kind`
-        self._watches: dict[bytes, int | None] = {}  # by path: the restored files that no name shows to be checkpoints
+        self._watches: dict[bytes, int | None] = {}  # of restored files, by path
         self._first: dict[bytes, bytes] = {}  # series -> the first content that was seen
         self._read_before_exit: set[bytes] | None = None
         self._results = ResultFiles(activity, Contents())
@@ -67,22 +75,31 @@ class NewWork:
             known = self._series.get(series) or _RestoredSeries(entry.path, contents.times.get(entry.path, 0))
             self._series[series] = known._replace(oldest=entry.path)
         self._results = ResultFiles(self._activity, contents)
-        paths = [entry.path for entry in files if names.role_of(entry.path) < FileRole.ARRAYS]
-        watched = [path for path in paths if not is_read_by_node(os.fsdecode(names.name_of(path)))][:MOST_WATCHED]
+        self._at_start = {entry.path: entry.content for entry in files}
+        uploaded = {entry.content for entry in self._uploaded()}
+        self._inherited = {entry.path: entry for entry in files if entry.content not in uploaded}
+        paths = [entry.path for entry in files if not is_read_by_node(os.fsdecode(names.name_of(entry.path)))]
+        watched = {
+            *[path for path in paths if path in self._inherited][:MOST_WATCHED],
+            *[path for path in paths if names.role_of(path) < FileRole.ARRAYS][:MOST_WATCHED],
+        }
         self._watches = self._job.act(lambda: {path: self._events.watch(places.locate(path)) for path in watched})
 
     def _may_count(self, path: bytes, unreturned: Collection[bytes]) -> bool:
         """A program that fails at its start may still fill a cache, or clone a repository."""
         return path not in unreturned or self._activity.places.is_for_resuming(path)
 
-    def _read_kinds(self) -> set[bytes]:
+    def _read_paths(self) -> set[bytes]:
         if self._read_before_exit is not None:
             return self._read_before_exit
         if not self._watches:
             return set()
         self._events.collect()
-        read = (path for path, watch in self._watches.items() if self._events.of(watch) is AccessKind.READ)
-        return set(map(_kind, read))
+        return {path for path, watch in self._watches.items() if self._events.of(watch) is AccessKind.READ}
+
+    def _read_kinds(self) -> set[bytes]:
+        """Of the restored files that no name shows to be checkpoints."""
+        return {_kind(path) for path in self._read_paths() if names.role_of(path) < FileRole.ARRAYS}
 
     def has_resumed(self) -> bool:
         """Whether the attempt has read a restored file of another name, and has saved its successor."""
@@ -92,17 +109,32 @@ class NewWork:
         """`without` are the paths that are unusable, and so are no work."""
         if self._job.started_ms is None:
             return SavedNewWork()
-        started_ns, read = self._job.started_ms * 1_000_000, self._read_kinds()
-        kept = (path for path in files.listing if path in files.entries and path not in without)
+        started_ns = self._job.started_ms * 1_000_000
+        kept = (path for path, stamp in files.listing.items() if not stamp.is_directory)
         kept = (path for path in kept if self._may_count(path, files.unreturned))
         written = [path for path in kept if self._is_written(path, files.listing[path], started_ns)]
+        usable = [path for path in written if path in files.entries and path not in without]
+        own = [path for path in written if self._may_count(path, files.unwritten)]
+        read = self._read_paths() & self._inherited.keys()
+        return SavedNewWork(
+            self._saved_after_ms(files, usable, started_ns),
+            was_restored=bool(self._inherited),
+            has_changed=bool(files.drafts) or any(self._differs(path, files) for path in own),
+            has_advanced=progress.has_advanced([files.entries[path] for path in usable], self._inherited, read),
+        )
+
+    def _differs(self, path: bytes, files: SnapshotContents) -> bool:
+        return path not in files.entries or files.entries[path].content != self._at_start.get(path)
+
+    def _saved_after_ms(self, files: SnapshotContents, written: list[bytes], started_ns: int) -> int:
+        read = self._read_kinds()
         self._results.note_written(files.entries[path] for path in written)
         changed = [path for path in written if self._has_new_content(path, files)]
         roles = {path: names.role_of(path) for path in changed if self._is_checkpoint(path, read)}
         results = [path for path in changed if self._is_result(path, files)]
         self._note_continued({*roles, *results}, read)
         if not (roles or results):
-            return SavedNewWork()
+            return 0
         # A state file may be rewritten far more often than the weights.
         best = max(roles.values(), default=FileRole.LOG)
         saved = [path for path, role in roles.items() if role == best]
@@ -110,7 +142,7 @@ class NewWork:
         if not is_for_resuming:  # otherwise, the program repeats whatever followed its checkpoint
             saved += results
         saved_ns = max(files.listing[path].mtime_ns for path in saved)
-        return SavedNewWork(max((saved_ns - started_ns) // 1_000_000, 1), is_only_model=not is_for_resuming)
+        return max((saved_ns - started_ns) // 1_000_000, 1)
 
     def _is_for_resuming(self, roles: dict[bytes, FileRole], files: SnapshotContents) -> bool:
         """Whether anything shows that another attempt would continue from these checkpoints."""
@@ -169,7 +201,7 @@ class NewWork:
 
     def close(self) -> None:
         """Later reads are the node's own, and do not count."""
-        self._read_before_exit = self._read_kinds()
+        self._read_before_exit = self._read_paths()
         for watch in self._watches.values():
             self._events.forget(watch)
 

@@ -71,7 +71,8 @@ class Attempt:
         """Start the node's side, or start it again as after a restart of the node."""
         clocks = dict.fromkeys(("clock", "wall_clock"), lambda: self.now)
         activity = FileActivity(self.places, self, started=self._start, borrowed={}, is_adopted=is_adopted, **clocks)
-        capture, self.new_work = Capture(self.places, self.store, lambda size: None), NewWork(self.job, activity, READS)
+        capture = Capture(self.places, self.store, lambda size: None)
+        self.new_work = NewWork(self.job, activity, READS, capture.uploaded)
         self.watcher = SnapshotWatcher(
             activity,
             capture,

@@ -15,7 +15,7 @@ from tests.unit.p2p.worker.snapshots.attempt import START, Attempt
 
 pytestmark = pytest.mark.system
 
-NO_WORK, ONLY_MODEL, WORK = (False, False), (True, True), (True, False)
+NO_WORK, WORK = False, True
 CHECKPOINTS = "../../checkpoints/"
 
 
@@ -28,7 +28,7 @@ def work_of(job):
     """The attempt crashes."""
     job.end()
     snapshot = job.snapshots[-1].snapshot
-    return bool(snapshot.saved_after_ms), snapshot.is_only_model
+    return bool(snapshot.saved_after_ms)
 
 
 def append(job, name):
@@ -60,9 +60,9 @@ def test_growing_log_is_no_work(job, name):
 
 
 @pytest.mark.parametrize("name", ["answers.jsonl", "scores.csv", "games.pgn", "games.parquet", "games.db-wal", "rows"])
-def test_appended_results_are_work_that_earns_no_retry_after_an_error(job, name):
+def test_appended_results_are_work(job, name):
     append(job, name)
-    assert work_of(job) == ONLY_MODEL
+    assert work_of(job) == WORK
     assert job.snapshots[-1].snapshot.saved_after_ms == (START + 40) * 1000 - job.job.started_ms
 
 
@@ -71,7 +71,7 @@ def test_results_that_no_attempt_reads_are_work_in_every_attempt(job, name):
     saved_at = 0
     for number in range(MAX_UNPROVEN_ATTEMPTS + 2):
         append(job, name.format(number))
-        assert work_of(job) == ONLY_MODEL
+        assert work_of(job) == WORK
         assert job.job.resumption.continues_from == saved_at
         saved_at = (job.out / name.format(number)).stat().st_mtime
         job = job.next_attempt()
@@ -169,11 +169,10 @@ def test_resume_with_declares_only_its_own_paths(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["model.pt", "wandb/run-1/files/model.pt"])
-@pytest.mark.parametrize(("saves", "expected"), [(1, ONLY_MODEL), (2, WORK)])
-def test_model_is_a_checkpoint_once_it_is_saved_again(job, name, saves, expected):
+def test_model_is_work(job, name):
     save(job, "status.json", b"1", b"2")
-    save(job, name, *[b"x", b"y"][:saves])
-    assert work_of(job) == expected
+    save(job, name, b"x")
+    assert work_of(job) == WORK
 
 
 @pytest.mark.parametrize("name", ["config.json", "results", "state.csv", "模型"])
