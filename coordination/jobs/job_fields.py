@@ -128,14 +128,14 @@ class DeclaredFields(StrictModel, defer_build=True):
         checked=_VALID_TIME,
     )
     max_attempts: Annotated[Whole, Field(ge=1, le=100)] | None = job_field(
-        "the job fails after this many failed attempts; unless it is set, an attempt that saves new work and then "
+        "the job fails after this many failed attempts; unless it is set, an attempt that changes files and then "
         "loses its machine or GPU starts the count again",
         route=FieldRoute.QUEUE,
         kind_default=3,
     )
     restart_crashes: bool = job_field(
-        "unless `max_attempts` is set, an attempt that crashes or hangs after saving new work does not count, and is "
-        "retried despite the range `1-125` in `no_retry_exit_codes`; `p2pctl run` sets it",
+        "the retry policy of `p2pctl run`, unless `max_attempts` is set: the program's own error is retried only with "
+        "`resume_with`, or after 30 s with changed files, and a crash does not count if the attempt had advanced",
         False,
         route=FieldRoute.RECORD,
         affects=Affects.RUN,

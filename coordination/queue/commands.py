@@ -30,7 +30,7 @@ from coordination.releases import LEVEL
 COMMANDS_VERSION = 1
 # Command or item -> its last fields, which this release has added. They are not written while a voter runs the previous
 # release. A new command must not be proposed until then.
-LATER: dict[str, tuple[str, ...]] = {"DeleteFiles": ("consumers",)}
+LATER: dict[str, tuple[str, ...]] = {"DeleteFiles": ("consumers",), "RetryMany": ("revives",)}
 # Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
 SETUP_FAILED = "setup_failed"  # the job's `setup` command failed, which is not the node's fault
@@ -92,6 +92,7 @@ class Details(TypedDict):
     warnings: list[JobWarning]  # in the order of the text
     last_line: NotRequired[str]  # that the failed program wrote
     summary: NotRequired[str]  # the worker's guess at the cause. The leader moves it into the error, for display
+    ran_ms: NotRequired[int]  # by the clock of its node. The leader does not journal it
     lacks_directory: NotRequired[bool]  # its process could not enter its working directory
     rule: NotRequired[str]  # that the leader has applied (`leader.retry_decision`)
 
@@ -584,10 +585,12 @@ class MarkNode:
 
 @dataclass(frozen=True, slots=True)
 class RetryMany:
-    """Requeues the failed jobs among these with a fresh set of attempts, and skips the others."""
+    """Requeues the failed jobs among these with a fresh set of attempts, and skips the others. With `revives`, it
+    instead requeues the jobs and arrays that a dependency has cancelled, unless one is still broken."""
 
     at_ms: int
     ids: tuple[str, ...]
+    revives: bool = False
 
 
 @dataclass(frozen=True, slots=True)

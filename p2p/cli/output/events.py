@@ -6,7 +6,7 @@ import json
 import time
 from collections import defaultdict
 
-from coordination.causes import in_words
+from coordination.causes import OWN_ERROR, in_words
 from coordination.http.endpoint import JsonObject
 from coordination.wording import last_line, plain, span
 
@@ -49,7 +49,7 @@ def sentence(body: JsonObject) -> str:
 
 
 def _why(body: JsonObject) -> str:
-    if body.get("cause") not in (None, "exit"):
+    if body.get("cause") not in (None, "exit") and not str(body["cause"]).startswith(OWN_ERROR):
         return in_words(body["cause"])
     return last_line(body.get("error") or "") or in_words(body.get("reason") or "")
 

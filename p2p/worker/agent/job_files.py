@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -36,7 +36,6 @@ from p2p.worker.attempt.records import Preparation
 from p2p.worker.folders import job_folders
 from p2p.worker.hooks import Denied, WorkerHooks
 from p2p.worker.snapshots.job_snapshots import STOPPED_FOR, JobSnapshots
-from p2p.worker.snapshots.names import precedes_checkpoints
 from p2p.worker.snapshots.storing.files import ChangedSinceListing
 from p2p.worker.snapshots.taken import Final, summary
 
@@ -231,7 +230,7 @@ class AttemptFiles:
                 warnings.append(job_warnings.SAVE_INTERRUPTED(final.interruption, attempt=job.attempt))
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0]["message"])
             if report.reason == "exit" and not ran_to_end(report):
-                warnings += _about_failure_after_restore(final.changed_after_restore)
+                warnings += _about_failure_after_restore(final)
         owes_outputs = report.reason not in UNSPENT
         if not _result_has_outputs(job, report, final):
             return StoredFiles(owes_outputs=owes_outputs, warnings=warnings)
@@ -261,9 +260,10 @@ def _create_links(job: LocalJob) -> None:
     job.act(partial(outside_links.create, may_exist=may_exist), job.work, job.spec.links)
 
 
-def _about_failure_after_restore(changed: Sequence[bytes] | None) -> list[JobWarning]:
+def _about_failure_after_restore(final: Final) -> list[JobWarning]:
     """Programs write their logs and settings before they find that a folder exists."""
-    if changed is None or not all(map(precedes_checkpoints, changed)):
+    changed, last = final.changed_after_restore, final.taken and final.taken.snapshot
+    if changed is None or (last is not None and last.has_advanced):
         return []
     return [
         job_warnings.FAILED_RESTORED("it failed before it had added to its restored work", has_changed=bool(changed))

@@ -109,6 +109,8 @@ def result_of(
         warnings = job.masked(warnings)
         error = error_text.joined([failure, *job_warnings.messages(warnings)])
         details = failure_signs.details_of(job.reportable(ending), warnings)
+        if not ok and report.started_ms and report.ended_ms:
+            details["ran_ms"] = report.ended_ms - report.started_ms
         if cause != INCOMPLETE and (summary := _summary(ending, job, report)):
             details["summary"] = job.reportable(_with_advice(summary, job, report, has_failed=has_failed) + disk)
     if outcome.has_folder:
