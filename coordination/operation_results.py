@@ -143,6 +143,7 @@ class Purged(TypedDict):
 
 class Retried(TypedDict):
     retried: Annotated[int, says("number of jobs retried")]
+    revived: NotRequired[Annotated[list[str], says("the steps that their failures had cancelled, now requeued")]]
     user: NotRequired[Annotated[str, says("for a member: the name to whose jobs the request was limited")]]
 
 

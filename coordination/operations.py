@@ -594,13 +594,15 @@ class Operations:
         return await self.job(id)
 
     async def retry(self, id: str, *, key: str = "") -> Found:
-        await self._dispatcher.operator.retry(id, key=key)
-        return await self.job(id)
+        return await self._with_revived(id, await self._dispatcher.operator.retry(id, key=key))
 
     async def rerun(self, id: str, *, key: str = "") -> Found:
         """Like `retry`, but also for a job that has completed."""
-        await self._dispatcher.operator.retry(id, key=key, completed=True)
-        return await self.job(id)
+        return await self._with_revived(id, await self._dispatcher.operator.retry(id, key=key, completed=True))
+
+    async def _with_revived(self, id: str, revived: list[str]) -> Found:
+        record = await self.job(id)
+        return cast(Found, {**record, "revived": revived}) if revived else record
 
     async def retry_failed(
         self,
@@ -615,7 +617,7 @@ class Operations:
         """Requeues failed jobs with a fresh set of attempts, newest first. They can be filtered by kind, group, array,
         user, or by having the same error as `error`."""
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
-        retried = await self._dispatcher.operator.retry_failed(
+        retried, revived = await self._dispatcher.operator.retry_failed(
             kind=await self._dispatcher.definitions.kind_of_jobs(check_text("kind", kind))
             if kind is not None
             else None,
@@ -626,7 +628,7 @@ class Operations:
             max_age_ms=int(hours * 3_600_000),
             limit=int(check_number("limit", limit, least=1, most=1e6)),
         )
-        return {"retried": retried}
+        return {"retried": retried, "revived": revived} if revived else {"retried": retried}
 
     async def schedules(self) -> results.Schedules:
         """All schedules by name, each with its next and its last run."""

@@ -146,7 +146,8 @@ class WorkQueue:
         return self._call("cancel", id=id, reason=reason)
 
     def retry_job(self, id: str) -> Answer:
-        """Starts a failed or cancelled job over; returns the job's record."""
+        """Starts a failed or cancelled job over, with the steps that were cancelled because of it. Returns the job's
+        record, which lists those steps under `revived`."""
         return self._call("retry", id=id)
 
 

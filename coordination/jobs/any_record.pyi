@@ -50,6 +50,7 @@ class AnyRecord(_Sources, total=False):
     no_retry_exit_codes: list[str]
     token: int
     gpus: list[str]
+    revived: list[str]
     resumed_with: list[str]
     unconfined_on: list[str]
     confined_because: str

@@ -334,6 +334,7 @@ class JobFields(RecordFields):
     slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
 
 
+_REVIVED = "only in the response to a retry: the steps that were cancelled because of the job, and are requeued"
 _DEFINITION_VERSION = "version of the applied jobs.yaml whose kind, loop or schedule it comes from, if any"
 
 
@@ -365,6 +366,7 @@ class _QueuedJob(TypedDict):
     no_retry_exit_codes: list[str]
     token: Annotated[int, says("fencing token for external storage; increases with every claim in the cluster")]
     gpus: Annotated[list[str], says("uuids")]
+    revived: NotRequired[Annotated[list[str], says(_REVIVED)]]
     resumed_with: NotRequired[
         Annotated[list[str], says("the arguments that `resume_with` added to the newest attempt, if it was restored")]
     ]
@@ -519,6 +521,7 @@ class ArraySummary(ArrayRow, GridFields):
 class ArrayRecord(ArraySummary):
     """An array. Each member is a separate job with the id `<id>.<index>`."""
 
+    revived: NotRequired[Annotated[list[str], says(_REVIVED)]]
     left: LeftByMembers
     notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
     pinned: NotRequired[Annotated[bool, says("only if the array is pinned against automatic deletion")]]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from coordination.access.callers import CALLER
+from coordination.access.callers import CALLER, Role
 from coordination.jobs.states import IN_PROGRESS, NOT_STARTED
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import lost_for_retry
@@ -17,6 +17,7 @@ from coordination.leader.proposals import entry_slices
 from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
+from coordination.reads.cancelled_steps import CancelledStep
 from coordination.reads.reader import QueueReader
 
 CLEAR_SLICE = 2_000
@@ -41,11 +42,33 @@ class OperatorCommands:
             await self._waiting.wake_due()
         return cancelled
 
-    async def retry(self, job_id: str, *, key: str, completed: bool = False) -> None:
-        """Without `completed`, a completed job is accepted only if its outputs are lost."""
+    async def retry(self, job_id: str, *, key: str, completed: bool = False) -> list[str]:
+        """Without `completed`, a completed job is accepted only if its outputs are lost. Returns the steps that are
+        revived with it."""
         lost, lacks_outputs = await lost_for_retry(self._leader, job_id)
         command = c.Retry(self._leader.now_ms(), job_id, key, lost=lost, rerun=lacks_outputs or completed)
         await self._leader.propose(command)
+        return await self._revive_after([job_id])
+
+    async def _revive_after(self, retried: list[str]) -> list[str]:
+        """Requeues the steps that were cancelled because of these jobs, and those after them. A step that has another
+        broken dependency waits for the retry of that one. A member revives only their own steps."""
+        leader, caller, revived = self._leader, CALLER.get(), list[str]()
+        if not retried:
+            return revived
+        # An array is unfinished again with any of its members.
+        mended = {*retried, *(id.partition(".")[0] for id in retried)}
+        after: int | None = await leader.ask(lambda reader: reader.first_number(retried))
+        while after is not None:
+            steps, after = await leader.ask(partial(_cancelled_steps, after))
+            ids = []
+            for step in steps:
+                if not mended.isdisjoint(step.needs) and (caller.role is Role.ADMIN or step.user == caller.name):
+                    mended |= {step.id, step.job}
+                    ids.append(step.id)
+            if ids:
+                revived += await leader.propose(c.RetryMany(leader.now_ms(), tuple(ids), revives=True))
+        return revived
 
     async def retry_failed(
         self,
@@ -57,19 +80,19 @@ class OperatorCommands:
         limit: int,
         error: str | None = None,
         user: str | None = None,
-    ) -> int:
-        """Retries the jobs that failed within `max_age_ms`, newest first and in slices, and returns their number. Jobs
-        with a broken dependency or a taken unique key are skipped."""
+    ) -> tuple[int, list[str]]:
+        """Retries the jobs that failed within `max_age_ms`, newest first and in slices. Returns their number, and the
+        steps that are revived with them. Jobs with a broken dependency or a taken unique key are skipped."""
         now = self._leader.now_ms()
-        since, total = max(now - max_age_ms, 0), 0
+        since, retried = max(now - max_age_ms, 0), list[str]()
         cursor: tuple[int, int] | None = (now, 1 << 62)
         failed = partial(QueueReader.failed, kind=kind, group=group, array=array, error=error, user=user)
-        while cursor is not None and total < limit:
+        while cursor is not None and len(retried) < limit:
             ids, cursor = await self._leader.ask(partial(failed, since_ms=since, until=cursor, limit=RETRY_SLICE))
             if ids:
-                command = c.RetryMany(self._leader.now_ms(), tuple(ids[: limit - total]))
-                total += len(await self._leader.propose(command))
-        return total
+                command = c.RetryMany(self._leader.now_ms(), tuple(ids[: limit - len(retried)]))
+                retried += await self._leader.propose(command)
+        return len(retried), await self._revive_after(retried)
 
     async def clear(self, *, include_running: bool, user: str | None = None) -> int:
         """Cancels all jobs that have not started, or all jobs with `include_running`. Later submissions are spared.
@@ -157,6 +180,10 @@ class OperatorCommands:
             silent = now - self._leader.last_heard_at(mark.node)
             if min(silent, now_ms - mark.since_ms) >= threshold_ms:
                 await self._maintenance.is_back(mark.node)
+
+
+def _cancelled_steps(after: int, reader: QueueReader) -> tuple[list[CancelledStep], int | None]:
+    return reader.cancelled_steps(after)
 
 
 def _owned(user: str, state: str, after: int, upto: int, reader: QueueReader) -> tuple[list[int], int | None]:

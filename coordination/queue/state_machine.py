@@ -32,11 +32,11 @@ from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobStat
 from coordination.jobs.values import services
 from coordination.migrations import journal_entries, queue_file
 from coordination.queue import commands as c
-from coordination.queue import origins, publishing, retry, traits
+from coordination.queue import origins, publishing, retry, specs, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.claimed import Claimed
-from coordination.queue.components import Change, Components
+from coordination.queue.components import Change, Components, spec_of
 from coordination.queue.database import QueueFile, fold_in, schema, statements
 from coordination.queue.dependencies import (
     DID_NOT_FAIL,
@@ -1654,6 +1654,8 @@ class QueueState:
 
     def _on_retry_many(self, index: int, command: c.RetryMany) -> list[str]:
         """Returns the retried jobs. Those that `Retry` would reject stay failed."""
+        if command.revives:
+            return [revived for id in command.ids if (revived := self._revive(index, id))]
         retried = []
         for id in command.ids:
             row = self._row(id)
@@ -1662,6 +1664,32 @@ class QueueState:
                 if not isinstance(answer, Refused):
                     retried.append(id)
         return retried
+
+    def _revive(self, index: int, id: str) -> str | None:
+        """Requeues a job or an array that a dependency has cancelled, and returns its id. A component has taken its
+        whole job with it, so that job is requeued."""
+        found = self._run("SELECT reason FROM jobs WHERE id = ? AND state = 'cancelled'", (id,)).fetchall()
+        found += self._run("SELECT reason FROM arrays WHERE id = ? AND state = 'cancelled'", (id,)).fetchall()
+        if not any(causes.broken_dependency_in(str(reason)) for (reason,) in found):
+            return None
+        if part := specs.parsed(spec_of(self._run, id)).get("component"):
+            id = part["job"]
+        elif array := self._arrays.by_id(id):
+            return id if self._revive_array(array) else None
+        return None if isinstance(self._on_retry(index, c.Retry(self.now_ms, id)), Refused) else id
+
+    def _revive_array(self, array: Array) -> bool:
+        """It has no members, because it creates them only after its dependencies."""
+        is_held = array.unique_key and self._run(self._q["unfinished_by_key"], (array.unique_key,)).fetchall()
+        if is_held or deleted_files.lacks_inputs(self._run, self._arrays, array.seq):
+            return False
+        spec = self._arrays.template(array).spec
+        broken, waits = self._deps.named(spec)
+        if broken is None:
+            self._components.reopen(array)
+            deleted_files.reset(self._run, self._arrays, array.seq)
+            array.blockers = self._deps.wait(array.seq, waits) + self.gates.close(array.seq, spec)
+        return broken is None
 
     def _on_retry_array(self, index: int, command: c.RetryArray) -> bool:
         members = retry.reopen_array(self._run, self._q, self._arrays, command)

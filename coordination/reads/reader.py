@@ -62,6 +62,7 @@ from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
 from coordination.reads import confinement, older_snapshots, resume_warnings
 from coordination.reads.cached import CachedReads
+from coordination.reads.cancelled_steps import cancelled_steps, first_number
 from coordination.reads.components import component_job, followed
 from coordination.reads.ended_jobs import EndedJobCursor, EndedJobs
 from coordination.reads.error_groups import FailedJob, Failure, error_key
@@ -185,6 +186,8 @@ class QueueReader:
         self.component_job = partial(component_job, self._execute)
         self.followed = partial(followed, self._execute)
         self.standings = partial(standings, self._execute)
+        self.first_number = partial(first_number, self._execute)
+        self.cancelled_steps = partial(cancelled_steps, self._execute)
         self.confinement = partial(attempt_notes.confinement, self._execute)
         self.stop_signal = partial(attempt_notes.stop_signal, self._execute)
         self.access = AccessReads(self._execute)

@@ -329,7 +329,7 @@ def retry(
     limit: queue.Limit = None,
 ) -> CommandResult:
     """Requeue failed or cancelled jobs with a full set of attempts. Also accepts a completed job whose outputs are
-    lost.
+    lost. The steps that were cancelled because of a job are requeued with it.
 
     A job continues from the last saved copy of its checkpoints and declared outputs (--output), if there is one.
     Otherwise it starts from the beginning. To run a job with other options or another command, use `p2pctl rerun`.
@@ -372,6 +372,8 @@ def _for_each(call: Invocation, ids: list[str], verb: str, body: JsonObject) -> 
     client = call.client()
     done: list[AnyRecord] = []
     for id in full_ids(client, ids, changes=True):
+        if any(id in record.get("revived", ()) for record in done):
+            continue
         try:
             done.append(as_record(client.post_once(f"{job_path(id)}/{verb}", body)))
         except CliError as error:
@@ -386,7 +388,8 @@ def _for_each(call: Invocation, ids: list[str], verb: str, body: JsonObject) -> 
         say("a retry uses the files that were uploaded at first; to include later edits, run or submit the job again")
     data: Any = {"jobs": done}
     numbered = numbering(client.get, *done)
-    return CommandResult(data, [plain(numbered(_state(record))) for record in done])
+    lines = (line for record in done for line in (_state(record), *queue.revived_lines(record)))
+    return CommandResult(data, [plain(numbered(line)) for line in lines])
 
 
 def _state(record: AnyRecord) -> str:

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Annotated
+from typing import Annotated, Any
 from urllib.parse import urlencode
 
 import typer
 
+from coordination.jobs.names import shortened_list
 from coordination.wording import count
 from p2p.cli import owner_options
 from p2p.cli.call import CommandResult, Invocation, JsonObject, command, flag, option
@@ -112,7 +114,14 @@ def retry_failed(
     wanted = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age, "limit": limit}
     body = {name: value for name, value in wanted.items() if value is not None}
     response = client.post("/work_queue/retry_failed", body | owner_options.as_fields(user, mine))
-    return CommandResult(response, [f"{count(response['retried'], 'job')}{_whose(response)} requeued"])
+    line = f"{count(response['retried'], 'job')}{_whose(response)} requeued"
+    return CommandResult(response, [line, *map(terminal.plain, revived_lines(response))])
+
+
+def revived_lines(response: Mapping[str, Any]) -> list[str]:
+    """Names the steps that a retry has revived."""
+    revived = response.get("revived")
+    return [f"requeued {count(len(revived), 'cancelled step')} too: {shortened_list(revived)}"] if revived else []
 
 
 def release_stuck(call: Invocation, threshold: float) -> CommandResult:

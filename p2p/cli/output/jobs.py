@@ -134,7 +134,7 @@ def next_step(record: AnyRecord) -> str:
     if fits_nowhere(record):
         return f"add a node that fits, or request less: p2pctl cancel {id}, then p2pctl rerun {id} with other options"
     if record["state"] == "cancelled" and (source := broken_dependency_in(record.get("reason") or "")):
-        return f"look at that step with p2pctl why {source}; once it is retried: p2pctl retry {id}"
+        return f"look at that step with p2pctl why {source}; a retry of the failed step requeues this one too"
     if record.get("counts", {}).get("running") and not record.get("next_step"):
         return f"see each run's progress with p2pctl jobs --array {id}"
     return record.get("next_step") or ""

@@ -603,3 +603,12 @@ def test_remote_job_is_followed_across_a_node_restart_and_a_leader_change(tmp_pa
         assert b"".join([*lines, rest]) == Counter.LINES, "each line once, in order"
         assert process.returncode == 6
         assert "end" in err.decode().splitlines()
+
+
+def test_retry_names_the_steps_that_it_revives(idle_node: NodeProcess) -> None:
+    first = idle_node.submit(command=["true"])
+    second = idle_node.submit(command=["true"], depends_on=[first])
+    p2pctl("cancel", first, via=idle_node)
+    said = p2pctl("retry", first, second, via=idle_node)
+    assert said.out == f"{first} is pending\nrequeued 1 cancelled step too: {second}\n", said.err
+    p2pctl("cancel", first, via=idle_node)

@@ -369,7 +369,8 @@ async def record(request: web.Request) -> Json[Found]:
     verbs={
         "cancel": "Cancels an unfinished job, or an array with all its runs.",
         "release": "Returns a job in progress to the queue, without counting the attempt.",
-        "retry": "Restarts a job that failed, was cancelled or lost its outputs, with a full set of attempts.",
+        "retry": "Restarts a job that failed, was cancelled or lost its outputs, with a full set of attempts. "
+        "The steps that were cancelled because of it are requeued too.",
         "rerun": "Restarts a finished job, even one that completed, with a full set of attempts.",
     },
 )

@@ -88,7 +88,7 @@ async def test_copy_that_keeps_failing_fails_the_job_which_keeps_its_files(clust
 
 @pytest.mark.parametrize("waiter", [0, 1])
 @pytest.mark.parametrize("is_broken_already", [False, True])
-async def test_broken_dependency_of_any_component_ends_the_job_until_both_are_retried(
+async def test_broken_dependency_of_any_component_ends_the_job_until_that_is_retried(
     cluster: Cluster, waiter: int, is_broken_already: bool
 ) -> None:
     cluster.add_node("gpu", gpus=1, cpus=8)
@@ -105,8 +105,7 @@ async def test_broken_dependency_of_any_component_ends_the_job_until_both_are_re
     assert cluster.states(*ids) == ["cancelled", "cancelled"]
     with pytest.raises(Refused, match="retry that first"):
         await cluster.dispatcher.operator.retry(ids[0], key="")
-    for id in (data, ids[0]):
-        await cluster.dispatcher.operator.retry(id, key="")
+    assert await cluster.dispatcher.operator.retry(data, key="") == [ids[0]]
     await cluster.run_for(15)
     assert cluster.record(ids[0])["attempt"] == 0
     await cluster.run_for(25)

@@ -42,7 +42,7 @@ def failed(leader: LocalLeader) -> list[str]:
 
 async def retry(leader: LocalLeader, **asked: Any) -> int:
     some = {"kind": None, "group": None, "array": None, "max_age_ms": 1 << 40, "limit": 1_000_000, **asked}
-    return await leader.dispatcher.operator.retry_failed(**some)
+    return (await leader.dispatcher.operator.retry_failed(**some))[0]
 
 
 async def test_all_failed_jobs_are_retried_in_slices(leader: LocalLeader, monkeypatch: pytest.MonkeyPatch) -> None:

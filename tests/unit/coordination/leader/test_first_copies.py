@@ -147,7 +147,7 @@ async def test_cancelled_server_ends_the_job_only_before_a_copy_has_started(clus
 
 
 @pytest.mark.parametrize("waiter", [0, 1])
-async def test_broken_dependency_ends_the_job_until_both_are_retried(cluster, waiter):
+async def test_broken_dependency_ends_the_job_until_that_is_retried(cluster, waiter):
     cluster.add_node("gpu", gpus=1, cpus=8)
     (data,) = await cluster.post({"command": ["run"]}, seconds=10)
     bodies = [CLIENTS, SERVER]
@@ -157,8 +157,7 @@ async def test_broken_dependency_ends_the_job_until_both_are_retried(cluster, wa
     assert cluster.states(job, server) == ["cancelled", "cancelled"]
     with pytest.raises(Refused, match="retry that first"):
         await cluster.dispatcher.operator.retry(job, key="")
-    for id in (data, job):
-        await cluster.dispatcher.operator.retry(id, key="")
+    assert await cluster.dispatcher.operator.retry(data, key="") == [job]
     await cluster.run_for(8)
     assert cluster.record(server)["attempt"] == 0
     await cluster.run_for(15)
