@@ -18,7 +18,7 @@ KILLED = frozenset({128 + signal.SIGKILL, 128 + signal.SIGTERM})  # by something
 
 
 class Repetition(NamedTuple):
-    cause: str  # also the code of its rule
+    cause: str
     warning: job_warnings.WarningKind
     description: str  # for docs/reference/retries.md
     fields: Mapping[str, bool]  # of `ClaimedSpec`, for the later attempts
@@ -28,31 +28,28 @@ class Repetition(NamedTuple):
 HUB_CACHE = Repetition(
     causes.HUB_CACHE_MISS,
     job_warnings.HUB_CACHE_MISS,
-    "The program did not find a file in the `HF_HUB_CACHE` that the node sets for `PATH=hf://` inputs. "
-    "The job is repeated once without that setting.",
+    "The program missed a file in the `HF_HUB_CACHE` of its `hf://` inputs. The variable is unset.",
     {"own_hub_cache": True},
-    lambda reason: reason in (BY_HAND, f"{RETRY}exit"),  # the program may need its inputs in that cache as well
+    # The program may need its inputs in that cache as well.
+    lambda reason: reason in (BY_HAND, f"{RETRY}exit") or reason.startswith(RETRY + causes.OWN_ERROR),
 )
 LOG_FILES = Repetition(
     causes.NEEDS_LOG_FILES,
     job_warnings.NEEDS_LOG_FILES,
-    "The output of `run` goes to a pipe, and the program called `fsync` or `seek` on it, which a pipe does not "
-    "support. Later attempts write to log files instead.",
+    "The program called `fsync` or `seek` on its output, which was a pipe. It gets log files.",
     {"piped_logs": False, "switched_to_log_files": True},
 )
 PAUSE = Repetition(
     causes.AFTER_PAUSE,
     job_warnings.AFTER_PAUSE,
-    f"The attempt failed or began to hang within {PAUSE_SECONDS:g} seconds of a pause for a snapshot, on any of its "
-    "nodes. Later attempts are not paused.",
+    f"It failed or hung within {PAUSE_SECONDS:g} seconds of a pause for a snapshot. It is not paused again.",
     {"may_be_paused": False},
 )
 AFRESH = Repetition(
     causes.STARTS_AFRESH,
     job_warnings.FAILED_RESTORED,
-    "A job without `--output` failed with its restored files within ten minutes, and had changed none. Logs and "
-    "settings do not count at its first failure. The program may expect a new folder, so one attempt starts from the "
-    "upload. The job keeps its snapshot unless that attempt runs for ten minutes.",
+    "A restored job without `--output` failed at its start, without advancing. One attempt starts from the "
+    "upload, and the snapshot is kept.",
     {"starts_afresh": True},
     lambda reason: reason == BY_HAND or reason.startswith((RETRY, RELEASED)),
 )

@@ -63,16 +63,22 @@ def reworded(warning: JobWarning, record: AnyRecord) -> JobWarning:
         message = message.replace(job_warnings.FILES_OUTSIDE.prefix, "some files were not stored: ", 1)
     elif job_warnings.LISTED_EXIT_CODE.matches(warning):
         message = job_warnings.NOT_RETRIED.prefix + _why_code_is_final(warning, record)
+    elif job_warnings.NOT_RETRIED.matches(warning) and warning["fields"].get("rule") == "own_error":
+        message = message.removesuffix(hint := f"; {_any_failure(record)}") + hint
     elif flag := _STORED_FLAGS.get(warning["code"]):
         message = message.replace(" ".join(flag), spelling_of(record).option(*flag), 1)
     return {**warning, "message": message}
 
 
+def _any_failure(record: AnyRecord) -> str:
+    return f"{spelling_of(record).option('--max-attempts', 'N')} retries any failure"
+
+
 def _why_code_is_final(warning: JobWarning, record: AnyRecord) -> str:
-    """``run`` lists exit codes itself, and sets `restart_crashes` with them."""
+    """``run`` of 0.6.0 listed exit codes itself, and set `restart_crashes` with them."""
     spelling = spelling_of(record)
     if warning["fields"].get("rule") == "own_error":
-        return f"the program itself failed; {spelling.option('--max-attempts', 'N')} retries any failure"
+        return f"the program itself failed; {_any_failure(record)}"
     if record.get("restart_crashes", True):
         return "this exit code is final"
     return f"{spelling.option('--no-retry-on')} lists its exit code"

@@ -12,7 +12,7 @@ IDLE_SECONDS = 3_600.0  # the default of `idle_seconds`
 RESERVED_ENV = re.compile(r"^(P2P_|CUDA_VISIBLE_DEVICES$|RINGRIFT_CLUSTER_AUTH_TOKEN)")
 INPUT_MODE = "P2P_INPUT_MODE"  # the one reserved variable that a job may set
 ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
-OWN_EXIT_CODES = "1-125"  # higher ones are those of shells and signals
+OWN_EXIT_CODES = "1-125"  # ``run`` of 0.6.0 listed these together with `restart_crashes`
 
 
 def least_bytes(value: Any, enough: int) -> int:

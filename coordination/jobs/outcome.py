@@ -146,9 +146,11 @@ def next_step_lines(record: AnyRecord) -> list[str]:
 
 
 def without_listed_exit_code(record: AnyRecord) -> AnyRecord:
-    """For a job whose `no_retry_exit_codes` its user has not set."""
+    """For ``run``, whose user expects the program's first error to be final, as in a shell."""
     failure, not_retried, warnings = _parts(record)
     others = [ending for ending in not_retried if not job_warnings.LISTED_EXIT_CODE.matches(ending)]
+    if record.get("attempt") == 1:
+        others = [ending for ending in others if ending["fields"].get("rule") != "own_error"]
     return {**record, "failure": failure, "not_retried": others, "warning_details": warnings}
 
 

@@ -35,7 +35,7 @@ async def with_rulings(
             continue
         failure = failure_of(leader, _with_pause_of_gang(leader, done), job)
         failure = failure._replace(is_lapse=are_lapses, need_down=down.get(done.id, ""))
-        if failure.missing:
+        if failure.lacks:
             failure = failure._replace(has_untried_node=await _has_untried_node(leader, failure))
         elif failure.is_unexplained and not failure.need_down:
             failure = await _with_fault_of_gang(leader, failure)
@@ -56,7 +56,7 @@ async def _needs_down(
 
 def failure_of(leader: LeaderCore, done: c.AttemptDone, job: JobStanding) -> AttemptFailure:
     if done.worker == job.worker and _has_changed(done.checkpoint, job.checkpoint):
-        job = job._replace(saved=SavedWork(1))
+        job = job._replace(saved=SavedWork(1), has_changed=True, has_advanced=True)
     was_alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
     return AttemptFailure(done, job.policy, job, leader.now_ms(), signs_of(done), was_alone)
 
@@ -71,7 +71,9 @@ def _journaled(failure: AttemptFailure, decision: RetryDecision) -> c.AttemptDon
     """The result, with those parts of the decision that the queue does not take from a ruling."""
     done, ruling = with_summary(failure.done)._replace(cause=decision.cause), decision.ruling
     if done.details is not None:
-        done = done._replace(details=done.details | {"rule": decision.rule})
+        details = done.details | {"rule": decision.rule}
+        details.pop("ran_ms", None)
+        done = done._replace(details=details)
     if failure.policy.is_service and ruling.is_last and failure.signal_code:
         done = done._replace(cause=f"{done.cause}: code {failure.signal_code}", is_final=True)
     return done
@@ -125,7 +127,7 @@ async def _lost_member(leader: LeaderCore, done: c.AttemptDone, job: JobStanding
     member counts as silent, or has made contact and reported its GPUs. The next attempt would have to wait for them
     anyway."""
     asked_at, limit_ms = leader.mono_ms(), leader.leases.lease_ms * SILENT_SHARE
-    waits = job.saved is not None and job.policy.renews and not job.policy.restarts_crashes
+    waits = job.policy.is_of_run or (job.has_changed and job.policy.renews)
     waits |= job.saved is None and (job.can_fall_back or job.is_fallback)  # so does the choice of the snapshot
     capacities = leader.rounds.capacities
     outdated = {worker: capacities.get(worker) for worker in others if _gpus_of(leader, done.id, worker)}

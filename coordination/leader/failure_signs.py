@@ -16,7 +16,6 @@ from coordination.repetitions import REPETITIONS
 MAX_IMPORT_ERROR_CHARS = 120
 MAX_SUMMARY_CHARS = 2_000
 _IMPORT = re.compile(r"(?:ModuleNotFoundError|ImportError): ")
-_BUG = re.compile(r"(?:Name|UnboundLocal|Attribute|Type|Key|Index|ZeroDivision|Syntax|Import|ModuleNotFound)Error\b")
 _NO_DIRECTORY = "cannot enter the directory"  # the runner reports a missing folder in these words
 
 
@@ -26,10 +25,10 @@ class FailureSigns(NamedTuple):
     cannot_parse_uuids: bool = False  # the program rejected the UUIDs in CUDA_VISIBLE_DEVICES
     node_lacks_indexes: bool = False  # its node cannot give it GPU indexes instead
     lacks_directory: bool = False  # its working directory does not exist on the node
-    import_error: str = ""  # the program's last line, if it reports a failed import
-    bug: str = ""  # the program's last exception, such as TypeError, if it suggests a mistake in the code
+    import_error: str = ""  # the program's last line, if it reports a failed import; only chooses a node or a snapshot
     suspected: tuple[str, ...] = ()  # the causes of the `REPETITIONS` that may help
-    has_written_logs: bool = False  # and nothing else, after a restore
+    has_written: bool = False  # to its files after a restore, without advancing from them
+    ran_ms: int | None = None  # until its process exited, if its node has reported that
 
 
 def signs_of(done: c.AttemptDone) -> FailureSigns:
@@ -37,15 +36,14 @@ def signs_of(done: c.AttemptDone) -> FailureSigns:
     unparsed = next(filter(job_warnings.UNPARSED_UUID.matches, details["warnings"]), None)
     restored = next(filter(job_warnings.FAILED_RESTORED.matches, details["warnings"]), None)
     line = details.get("last_line", "")
-    bug = _BUG.match(line)
     return FailureSigns(
         cannot_parse_uuids=unparsed is not None,
         node_lacks_indexes=unparsed is not None and bool(unparsed["fields"].get("node_lacks_indexes")),
         lacks_directory=details.get("lacks_directory", False),
         import_error=line[:MAX_IMPORT_ERROR_CHARS] if _IMPORT.match(line) else "",
-        bug=bug[0] if bug else "",
         suspected=tuple(known.cause for known in REPETITIONS if any(map(known.warning.matches, details["warnings"]))),
-        has_written_logs=bool(restored and restored["fields"].get("has_changed")),
+        has_written=bool(restored and restored["fields"].get("has_changed")),
+        ran_ms=details.get("ran_ms"),
     )
 
 
@@ -86,6 +84,8 @@ def _checked(reported: Any) -> c.Details | None:
     }
     if isinstance(summary := reported.get("summary"), str):
         known["summary"] = summary[:MAX_SUMMARY_CHARS]
+    if type(ran_ms := reported.get("ran_ms")) is int:
+        known["ran_ms"] = ran_ms
     return known
 
 

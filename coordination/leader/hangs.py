@@ -129,8 +129,8 @@ class Hangs:
 
 
 def _point(job: JobStanding, reports: list[HangReport]) -> str:
-    """Identifies how far an attempt has come. One that saved new work is at a point of its own, whatever it printed."""
-    position = f"attempt {job.attempt}" if job.saved else "".join(report.point for report in reports)
+    """Identifies how far an attempt has come. One that has advanced is at a point of its own, whatever it printed."""
+    position = f"attempt {job.attempt}" if job.has_advanced else "".join(report.point for report in reports)
     return f"{zlib.crc32(position.encode()):08x}"
 
 

@@ -2,6 +2,11 @@
 
 `decide` applies the first of the `RULES` that matches. It is asked about results, lost machines (`attempt_ends`) and
 hangs alike. The leader journals the decision as a `commands.Ruling`, so that voters of every version act alike.
+
+**Renaming a program's files or rewording its errors never changes whether it is retried.** The rules use how the
+attempt ended, how long it ran, and what it did to its files. They read an error only to undo a choice of our own, such
+as a pipe, a pause or a GPU. Guesses (`JobStanding.saved`, `FailureSigns.import_error`) choose only the delay, the node
+and the snapshot of the next attempt.
 """
 
 from __future__ import annotations
@@ -12,45 +17,48 @@ from enum import Enum
 from typing import NamedTuple
 
 from coordination.causes import (
+    BY_HAND,
     DISK_QUOTA,
-    FINAL_AFTER_PAUSE,
     GPU_FAILED,
     GPU_UUIDS,
     HOST_LOST,
     HUNG,
     MEMBER_LOST,
     NEED_DOWN,
+    OWN_ERROR,
     PORT_TAKEN,
     REPEATED,
     key_of,
+    marked_final,
 )
 from coordination.job_warnings import first_of
 from coordination.leader.failure_signs import FailureSigns
 from coordination.queue import commands as c
-from coordination.reads.saved_work import OWN_CODES, JobRetryChoices, JobStanding
+from coordination.reads.saved_work import JobRetryChoices, JobStanding
 from coordination.repetitions import AFRESH, HUB_CACHE, KILLED, LOG_FILES, PAUSE, Repetition, pause_can_cause
 
 MAX_CRASHES, CRASH_WINDOW_MS = 20, 3_600_000  # the history of a job holds about 30 attempts
 MAX_RENEWED_ATTEMPTS = 1_000  # later attempts always count
-MAX_DOUBTED_ATTEMPTS = 10  # later ones count if they seem to have started over, even after an interruption
+MAX_DOUBTED_ATTEMPTS = 10  # later ones that are soon interrupted count, unless they have advanced
+WORTH_A_RETRY_MS = 30_000  # an earlier error of the program goes straight to the user who waits for `run`
 LONG_MS = 600_000  # an attempt that ran this long may have saved its own state
 NOT_FOUND = 127  # the exit code that shells and the runner use
-NOT_RESUMED = "not_resumed"  # replaces the cause "exit", for which the queue would treat the exit code as final
+SIGNAL_CODES = range(128 + 1, 128 + 32)  # with which a shell reports that a signal has killed its command
 LOST = HOST_LOST | {MEMBER_LOST}
 MEMORY = frozenset({"memory_limit", "out_of_memory"})
 STOPPED_WORKING = frozenset({"exit", HUNG, "no_sign_of_life"})
 CRASHES = STOPPED_WORKING | MEMORY | {"cuda_oom", DISK_QUOTA}
 INTERRUPTIONS = LOST | c.UNSPENT | {GPU_FAILED}
+_SAME_TIME_LIMIT = "the same time limit would apply"
 _NODE_MAY_SUIT = STOPPED_WORKING | LOST | {GPU_FAILED, "timeout", "memory_limit"}
-_ADD_ONE_ATTEMPT = (LOG_FILES, PAUSE, AFRESH)  # `HUB_CACHE` renews the attempts instead
 
 
 class RetryOutcome(Enum):
-    FAILS = "The job fails."
-    COUNTS = "The job is retried if an attempt is left."
-    RENEWS = "The job is retried, and its attempts are renewed."
-    IS_FREE = "The job is retried, and the attempt does not count."
-    REPEATS = "The attempt is repeated once, and does not count."
+    FAILS = "Fails"
+    COUNTS = "Retried if an attempt is left"
+    RENEWS = "Retried, attempts renewed"
+    IS_FREE = "Retried, not counted"
+    REPEATS = "Repeated once, not counted"
 
 
 class Rule(NamedTuple):
@@ -59,7 +67,7 @@ class Rule(NamedTuple):
     description: str  # for docs/reference/retries.md
     applies: Callable[[AttemptFailure], object]
     ending: Callable[[AttemptFailure], str] = lambda failure: ""  # why the job is not tried again, for its error
-    cause: str = ""  # replaces the attempt's cause
+    cause: Callable[[AttemptFailure], str] = lambda failure: failure.detailed_cause  # for the job's history
 
 
 class RetryDecision(NamedTuple):
@@ -69,86 +77,46 @@ class RetryDecision(NamedTuple):
     ruling: c.Ruling  # whether the attempts are renewed, the backoff, and the nodes to avoid
 
 
-def _rule_of(repetition: Repetition) -> Rule:
-    cause = repetition.cause
-    return Rule(cause, RetryOutcome.REPEATS, repetition.description, lambda f: f.repetition is repetition, cause=cause)
-
-
 # fmt: off
 RULES = (
-    Rule("not_started", RetryOutcome.IS_FREE, "The machine or the GPU failed before the program started.",
-         lambda f: not f.has_started and (f.done.cause == GPU_FAILED or (f.is_lapse and not f.may_exceed_attempts))),
     Rule("not_retryable", RetryOutcome.FAILS,
-         "A retry cannot help, as when a secret is missing. This rule does not apply to services.",
-         lambda f: not (f.done.retryable or f.policy.is_service or f.done.cause in c.UNSPENT)),
-    Rule("port_taken", RetryOutcome.RENEWS, "Another program on the node uses a port that this component needs.",
-         lambda f: f.done.cause == PORT_TAKEN and f.job.attempt < MAX_RENEWED_ATTEMPTS),
-    Rule("need_down", RetryOutcome.RENEWS,
-         "This component failed while one that it `needs` was down, or after the job's first component had exited.",
-         lambda f: f.need_down and f.job.attempt < MAX_RENEWED_ATTEMPTS, cause=NEED_DOWN),
-    *map(_rule_of, _ADD_ONE_ATTEMPT),
-    Rule("listed_signal", RetryOutcome.FAILS,
-         "A signal killed the program, and `--no-retry-on` lists it. Signal N is listed as 128 + N, "
-         "and the time limit as 143.",
-         lambda f: f.signal_code in f.policy.listed_signals,
-         ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code)),
-    Rule("needs_indexes", RetryOutcome.COUNTS,
-         "The program cannot parse the GPU UUIDs in `CUDA_VISIBLE_DEVICES`. Later attempts get indexes instead.",
-         lambda f: f.needs_indexes, cause=GPU_UUIDS),
-    Rule("hub_cache_miss", RetryOutcome.RENEWS, HUB_CACHE.description,
-         lambda f: f.needs_own_hub_cache, cause=HUB_CACHE.cause),
-    Rule("listed_code", RetryOutcome.FAILS, "`--no-retry-on` lists the program's exit code.",
-         lambda f: f.is_listed and not f.is_own_error, cause="exit"),  # the only cause for which the queue reads codes
-    Rule("interactive", RetryOutcome.FAILS, "The job is an interactive session that had already started.",
-         lambda f: f.policy.is_interactive and f.has_started),
+         "A retry cannot help, as when a secret is missing, or an interactive job had started.",
+         lambda f: not f.is_retryable),
+    Rule("component", RetryOutcome.RENEWS, "A component's port was taken, or a component that it `needs` was down.",
+         lambda f: (f.done.cause == PORT_TAKEN or f.need_down) and f.job.attempt < MAX_RENEWED_ATTEMPTS,
+         cause=lambda f: NEED_DOWN if f.need_down else PORT_TAKEN),
+    Rule("repeated", RetryOutcome.REPEATS, "The node may have [caused the failure](#failures-that-the-node-may-cause).",
+         lambda f: f.repetition),
+    Rule("listed", RetryOutcome.FAILS,
+         "`--no-retry-on` lists the exit code. Signal N is 128 + N, and the time limit is 143.",
+         lambda f: f.is_signal_listed or (f.is_listed and not f.needs_indexes),
+         ending=lambda f: _why_signal_is_final(f.done.cause, f.signal_code) if f.is_signal_listed else "",
+         cause=lambda f: f.done.cause if f.is_signal_listed else "exit"),  # for which the queue reads the codes
     Rule("interrupted", RetryOutcome.RENEWS,
-         "The attempt saved new work, and then lost its machine or GPU, or was preempted.",
-         lambda f: f.may_renew and f.done.cause in INTERRUPTIONS),
-    Rule("preempted", RetryOutcome.IS_FREE, "The attempt was preempted, or its node was drained.",
-         lambda f: f.done.cause in c.UNSPENT),
-    Rule("replaced", RetryOutcome.RENEWS,
-         "A component other than the first lost its machine or GPU. The rule also covers any other failure of such a "
-         "component, if it has no `ports` and had run for ten minutes.",
-         lambda f: f.is_replaced),
-    Rule("memory_limit", RetryOutcome.FAILS,
-         "The attempt exceeded `--memory` in its first ten minutes, before it saved anything. "
-         "This rule does not apply to services.",
-         lambda f: f.done.cause == "memory_limit" and not (f.may_have_advanced or f.policy.is_service),
-         ending=lambda f: "the same limit would apply on any node"),
-    Rule("setup_failed", RetryOutcome.FAILS, "The job's setup has failed on two nodes.",
-         lambda f: f.done.cause == c.SETUP_FAILED and f.missing and len(f.tried_nodes) > 1,
-         ending=lambda f: f"it failed in the same way on two nodes: {first_of(f.tried_nodes)}"),
-    Rule("no_other_node", RetryOutcome.FAILS,
-         "The job has failed on every node that it fits, for lack of the same program, module or folder, or of memory.",
-         lambda f: f.missing and not f.has_untried_node, ending=lambda f: _no_other_node(f.tried_nodes)),
-    Rule("crash_loop", RetryOutcome.FAILS,
-         f"A job of `run` has crashed {MAX_CRASHES} times in an hour, although it saved new work each time.",
-         lambda f: f.has_crashed_after_work and f.recent_crashes + 1 >= MAX_CRASHES,
-         ending=lambda f: f"it crashed {MAX_CRASHES} times within an hour, although it saved a checkpoint each time"),
-    Rule("crashed", RetryOutcome.RENEWS, "A job of `run` saved new work, and then crashed or hung.",
-         lambda f: f.has_crashed_after_work),
-    Rule("disk_quota", RetryOutcome.COUNTS, "The node's disk quota was exceeded.",
-         lambda f: f.done.cause == DISK_QUOTA and not (f.is_own_error and f.signs.bug)),
-    Rule("not_resumed", RetryOutcome.COUNTS, "A job of `run` seems to have started over, and then saved and crashed.",
-         lambda f: f.is_own_error and f.job.started_over and f.job.saved and f.has_attempt_left and not f.would_recur,
-         cause=NOT_RESUMED),
-    Rule("fallback", RetryOutcome.COUNTS,
-         "A restored attempt failed within ten minutes, before it saved anything. "
-         "The next attempt tries the job's other snapshot, once.",
-         lambda f: f.falls_back and f.has_attempt_left),
-    Rule("own_error", RetryOutcome.FAILS, "The program of a job of `run` on one node exited with an error.",
-         lambda f: f.is_own_error, ending=lambda f: f.would_recur or _why_not_renewed(f)),
-    Rule("other", RetryOutcome.COUNTS, "The attempt failed in any other way. A service always has an attempt left.",
-         lambda f: True),
+         "The attempt changed files, and then lost its machine or GPU, or was preempted.",
+         lambda f: f.is_interrupted_at_work or f.is_replaced),
+    Rule("displaced", RetryOutcome.IS_FREE,
+         "The attempt was preempted or drained, or lost its machine or GPU before it started.",
+         lambda f: f.done.cause in c.UNSPENT or f.is_lost_before_start),
+    Rule("no_chance", RetryOutcome.FAILS, "Another attempt would [meet the same limit](#limits).",
+         lambda f: f.obstacle, ending=lambda f: f.obstacle, cause=lambda f: f.final_cause),
+    Rule("own_error", RetryOutcome.FAILS,
+         f"Under `run` without `--resume-with`, the program exited with an error within {WORTH_A_RETRY_MS // 1000} "
+         "seconds, or without changing files.",
+         lambda f: f.is_final_error, ending=lambda f: f.why_error_is_final,
+         cause=lambda f: f.final_cause),
+    Rule("advanced", RetryOutcome.RENEWS, "Under `run`, the attempt advanced, and then crashed or hung.",
+         lambda f: f.has_crashed_after_advancing),
+    Rule("other", RetryOutcome.COUNTS, "Any other failure. A service always has an attempt left.", lambda f: True),
 )
 # fmt: on
 
 
 def decide(failure: AttemptFailure) -> RetryDecision:
     rule = _first_rule(failure)
-    if rule.outcome is RetryOutcome.REPEATS:
-        return _repeat(failure, rule)
-    counts = rule.outcome is RetryOutcome.COUNTS
+    if (repetition := failure.repetition) is not None and rule.outcome is RetryOutcome.REPEATS:
+        return RetryDecision(rule.code, True, repetition.cause, _repeat(failure, repetition))
+    counts, cause = rule.outcome is RetryOutcome.COUNTS, rule.cause(failure)
     # The queue checks for an attempt that is left, because a returning worker may lower the count in the meantime.
     ruling = _placement(failure)._replace(
         renews=rule.outcome is RetryOutcome.RENEWS,
@@ -157,33 +125,29 @@ def decide(failure: AttemptFailure) -> RetryDecision:
         ending=_why_not_renewed(failure) if counts else rule.ending(failure),
         switches_snapshot=failure.falls_back or (failure.job.is_fallback and failure.has_failed_before_saving),
     )
-    is_retried = failure.has_attempt_left if counts else not ruling.is_last
-    return RetryDecision(rule.code, is_retried, rule.cause or failure.detailed_cause, ruling)
+    return RetryDecision(rule.code, failure.has_attempt_left if counts else not ruling.is_last, cause, ruling)
 
 
 def _first_rule(failure: AttemptFailure) -> Rule:
     return next(rule for rule in RULES if rule.applies(failure))
 
 
-def _repeat(failure: AttemptFailure, rule: Rule) -> RetryDecision:
+def _repeat(failure: AttemptFailure, repetition: Repetition) -> c.Ruling:
     """The job gets one more attempt than it would have got, from the same snapshot. It does not avoid the node, which
     may have the only copy of a cache."""
     done = failure.done
     otherwise = _first_rule(failure._replace(signs=failure.signs._replace(suspected=()))).outcome
     keeps_count = otherwise is not RetryOutcome.RENEWS
     ruling = c.Ruling(done.id, done.attempt, done.worker, True, at_once=True, spares=True, keeps_count=keeps_count)
-    if failure.repetition is AFRESH:  # the newest snapshot ranks first again
+    if repetition is AFRESH:  # the newest snapshot ranks first again
         ruling = ruling._replace(switches_snapshot=failure.job.is_fallback)
-    is_final = failure.repetition is PAUSE and otherwise is RetryOutcome.FAILS
-    return RetryDecision(rule.code, True, FINAL_AFTER_PAUSE if is_final else rule.cause, ruling)
+    return ruling
 
 
 def _placement(failure: AttemptFailure) -> c.Ruling:
     """When and where the next attempt may start. By default, it waits for its backoff and avoids the node."""
     done, has_saved = failure.done, failure.job.saved is not None
     ruling = c.Ruling(done.id, done.attempt, done.worker)
-    if failure.needs_own_hub_cache:  # which may be only on this node
-        return ruling._replace(at_once=True, spares=True)
     is_gpu, is_lost = done.cause == GPU_FAILED, done.cause in LOST
     gets_indexes = failure.needs_indexes and not failure.signs.node_lacks_indexes
     if failure.policy.is_service:
@@ -225,12 +189,52 @@ class AttemptFailure(NamedTuple):
         return 128 - code if code < 0 and self.done.cause in ("exit", DISK_QUOTA, *MEMORY) else None
 
     @property
+    def is_signal_listed(self) -> bool:
+        return self.signal_code in self.policy.listed_signals
+
+    @property
     def is_listed(self) -> bool:
-        return self.exit_code in self.policy.listed_codes or self.signal_code in self.policy.listed_signals
+        return self.exit_code in self.policy.listed_codes or self.is_signal_listed
+
+    @property
+    def is_retryable(self) -> bool:
+        if self.policy.is_interactive and self.has_started:
+            return False
+        return self.done.retryable or self.policy.is_service or self.done.cause in c.UNSPENT
 
     @property
     def is_own_error(self) -> bool:
-        return self.policy.waives_own_codes and self.exit_code in OWN_CODES
+        """Whether the program of a job of ``run`` has chosen to exit, and not because of its GPU or its disk quota."""
+        code = self.done.exit_code or 0
+        is_exit = self.done.cause == "exit" and code > 0 and code not in SIGNAL_CODES
+        return self.policy.is_of_run and is_exit and not self.needs_indexes
+
+    @property
+    def is_final_error(self) -> bool:
+        is_worth_a_retry = self.policy.has_resume_with or (self.ran_ms >= WORTH_A_RETRY_MS and self.job.has_changed)
+        return self.is_own_error and not (is_worth_a_retry or self.may_be_due_to_restore)
+
+    @property
+    def why_error_is_final(self) -> str:
+        if self.job.was_restored and not self.job.has_advanced:
+            return "the program failed with the files of an earlier attempt, which may include a stale lock"
+        if self.job.has_changed:
+            return f"the program itself failed within {WORTH_A_RETRY_MS // 1000} s"
+        return "the program itself failed, and had changed no files"
+
+    @property
+    def may_be_due_to_restore(self) -> bool:
+        """An interruption may have left files that the program cannot load. It would not have met them undisturbed."""
+        cause = self.job.previous_cause
+        was_interrupted = cause not in ("", BY_HAND) and not cause.startswith(OWN_ERROR)
+        return was_interrupted and self.job.was_restored and not self.may_have_advanced
+
+    @property
+    def ran_ms(self) -> int:
+        if self.signs.ran_ms is not None:
+            return self.signs.ran_ms
+        started_ms = self.done.started_ms or self.job.started_ms
+        return self.now_ms - started_ms if started_ms else 0
 
     @property
     def has_started(self) -> bool:
@@ -241,60 +245,55 @@ class AttemptFailure(NamedTuple):
         return self.policy.is_service or self.job.failures + 1 < self.policy.max_attempts
 
     @property
-    def may_exceed_attempts(self) -> bool:
+    def is_lost_before_start(self) -> bool:
         """A silent node may have started the job's last attempt without reporting it."""
-        return self.done.cause == "lease_lapsed" and not self.has_attempt_left
+        may_exceed_attempts = self.done.cause == "lease_lapsed" and not self.has_attempt_left
+        return not self.has_started and (self.done.cause == GPU_FAILED or (self.is_lapse and not may_exceed_attempts))
 
     @property
     def may_have_advanced(self) -> bool:
-        ran_ms = self.now_ms - self.done.started_ms if self.done.started_ms else 0
-        return ran_ms >= LONG_MS or self.job.is_work_unknown or self.has_saved
+        return self.job.has_advanced or self.ran_ms >= LONG_MS
 
     @property
-    def has_saved(self) -> bool:
-        return self.job.saved is not None or self.done.saved is not None
+    def has_failed_unexplained(self) -> bool:
+        """Whether the restored files may be the cause, because the program failed and nothing else explains that."""
+        is_killed = self.done.cause == "exit" and (self.signal_code or self.exit_code) in KILLED
+        is_explained = is_killed or self.exit_code == NOT_FOUND or self.needs_indexes or self.need_down or self.is_lapse
+        is_explained = is_explained or self.needs_own_hub_cache
+        return self.done.cause in STOPPED_WORKING and bool(self.done.started_ms) and not is_explained
 
     @property
     def has_failed_before_saving(self) -> bool:
-        """Whether the restored files may be the cause, because the program failed and nothing else explains that."""
-        is_killed = self.done.cause == "exit" and (self.signal_code or self.exit_code) in KILLED
-        is_lacking = self.signs.import_error or self.exit_code == NOT_FOUND
-        is_explained = is_killed or is_lacking or self.needs_indexes or self.need_down or self.is_lapse
-        is_explained = is_explained or self.needs_own_hub_cache
-        return (
-            self.done.cause in STOPPED_WORKING and bool(self.done.started_ms) and not (is_explained or self.has_saved)
-        )
+        return self.has_failed_unexplained and not self.signs.import_error and self.job.saved is None
 
     @property
     def falls_back(self) -> bool:
-        """The files of a long attempt may have work that was not recognized, which a fallback would discard."""
-        is_possible = self.job.can_fall_back and not self.job.is_fallback and not self.confirms_own_error
+        """The files of a long attempt may have work that was not recognized, which a fallback would discard. An error
+        that only confirms the previous one says nothing about the snapshot."""
+        is_confirmed = self.is_final_error and self.job.previous_cause != BY_HAND
+        is_possible = self.job.can_fall_back and not self.job.is_fallback and not is_confirmed
         return is_possible and self.has_failed_before_saving and not self.may_have_advanced
 
     @property
-    def confirms_own_error(self) -> bool:
-        """Whether the previous attempt's error was repeated only because of a pause, which was then not its cause."""
-        previous = (retry.cause for retry in self.job.retries if retry.attempt == self.job.attempt - 1)
-        return self.is_own_error and FINAL_AFTER_PAUSE in previous
+    def may_renew(self) -> bool:
+        return self.policy.renews and self.job.attempt < MAX_RENEWED_ATTEMPTS
 
     @property
-    def may_renew(self) -> bool:
-        """The resume check may be wrong, and its verdict alone must not fail a job that has only lost machines."""
-        is_excused = self.done.cause in INTERRUPTIONS and self.job.attempt <= MAX_DOUBTED_ATTEMPTS
-        work = self.job.saved if is_excused else self.job.new_work
-        return self.policy.renews and work is not None and self.job.attempt < MAX_RENEWED_ATTEMPTS
+    def is_interrupted_at_work(self) -> bool:
+        """A program that writes its log and then takes its machine down must not do that to the whole fleet."""
+        is_trusted = self.job.attempt <= MAX_DOUBTED_ATTEMPTS or self.may_have_advanced
+        return self.done.cause in INTERRUPTIONS and self.may_renew and self.job.has_changed and is_trusted
 
     @property
     def is_replaced(self) -> bool:
         """One of many copies must not end a job of weeks by three rare failures."""
-        ran_ms = self.now_ms - self.done.started_ms if self.done.started_ms else 0
-        is_rare = self.done.cause in INTERRUPTIONS or (ran_ms >= LONG_MS and not self.policy.has_ports)
-        return self.policy.is_replaceable and self.policy.renews and is_rare and self.job.attempt < MAX_RENEWED_ATTEMPTS
+        is_rare = self.done.cause in INTERRUPTIONS or (self.ran_ms >= LONG_MS and not self.policy.has_ports)
+        is_free = self.done.cause in c.UNSPENT or self.is_lost_before_start
+        return self.policy.is_replaceable and self.may_renew and is_rare and not is_free
 
     @property
-    def has_crashed_after_work(self) -> bool:
-        is_crash = self.done.cause in CRASHES and not self.missing
-        return is_crash and self.policy.restarts_crashes and self.may_renew and not self.would_recur
+    def has_crashed_after_advancing(self) -> bool:
+        return self.done.cause in CRASHES and self.policy.is_of_run and self.may_renew and self.job.has_advanced
 
     @property
     def recent_crashes(self) -> int:
@@ -302,13 +301,25 @@ class AttemptFailure(NamedTuple):
         return sum(retry.cause.partition(":")[0] in CRASHES for retry in recent)
 
     @property
-    def would_recur(self) -> str:
-        """Recognizes a script that fails in its last lines. Another attempt might train again and replace its model."""
-        if self.job.saved is None or self.exit_code not in OWN_CODES:
-            return ""
-        if self.signs.bug:
-            return f"the {self.signs.bug} would probably recur"
-        return "it wrote results, but no checkpoint to continue from" if self.job.saved.is_only_model else ""
+    def obstacle(self) -> str:
+        """Why another attempt would fail in the same way, or ""."""
+        cause = self.done.cause
+        if cause == "timeout" and self.policy.is_of_run and not self.is_lapse:
+            return _SAME_TIME_LIMIT
+        if cause == "memory_limit" and not (self.may_have_grown or self.policy.is_service):
+            return "the same limit would apply on any node"
+        if cause == c.SETUP_FAILED and self.lacks and len(self.tried_nodes) > 1:
+            return f"it failed in the same way on two nodes: {first_of(self.tried_nodes)}"
+        if self.lacks and not self.has_untried_node:
+            return _no_other_node(self.tried_nodes)
+        if self.has_crashed_after_advancing and self.recent_crashes + 1 >= MAX_CRASHES:
+            return f"it crashed {MAX_CRASHES} times within an hour, although it saved a checkpoint each time"
+        return ""
+
+    @property
+    def may_have_grown(self) -> bool:
+        """Whether it may have run out of memory through a leak, which a restart undoes."""
+        return self.job.has_changed or self.ran_ms >= LONG_MS
 
     @property
     def needs_indexes(self) -> bool:
@@ -318,25 +329,27 @@ class AttemptFailure(NamedTuple):
 
     @property
     def needs_own_hub_cache(self) -> bool:
-        """A second renewal must not erase the failure of the first repetition, or the job would never finish."""
+        """Later attempts get the variable again, so a second repetition needs a fresh set of attempts."""
         if self.done.cause != "exit" or HUB_CACHE.cause not in self.signs.suspected or self.policy.is_interactive:
             return False
-        if self.policy.max_attempts == 1 or (self.is_listed and not self.is_own_error):  # its user forbids a retry
+        if self.policy.max_attempts == 1 or self.is_listed:  # its user forbids a retry
             return False
         was_repeated = any(retry.cause == HUB_CACHE.cause for retry in self.job.retries)
         return not (was_repeated and self.job.failures) and self.job.attempt < MAX_RENEWED_ATTEMPTS
 
     @property
     def repetition(self) -> Repetition | None:
-        """The first of `_ADD_ONE_ATTEMPT` that may help, unless the user forbids a second run. The exit codes that
-        `run` and sbatch list stand for the program's own errors, which these are not."""
+        """The first that may help, unless the user forbids a second run. The exit codes that sbatch lists stand for
+        the program's own errors, which a pipe or a pause is not."""
         if self.may_need_new_folder:
             return AFRESH
-        is_listed_by_user = self.is_listed and not (self.is_own_error or self.policy.is_batch)
+        is_listed_by_user = self.is_listed and not self.policy.is_batch
         if self.policy.max_attempts == 1 or self.policy.is_interactive or is_listed_by_user:
             return None
-        if self.needs_indexes or self.needs_own_hub_cache or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
+        if self.needs_indexes or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
             return None
+        if self.needs_own_hub_cache:
+            return HUB_CACHE
         return next(filter(self._may_help, (LOG_FILES, PAUSE)), None)
 
     @property
@@ -344,25 +357,33 @@ class AttemptFailure(NamedTuple):
         """Its user did not ask for the restore, so no limit on retries applies. Another snapshot is tried first."""
         if AFRESH.cause not in self.signs.suspected or self.job.attempt >= MAX_RENEWED_ATTEMPTS:
             return False
-        if self.signs.has_written_logs and any(key_of(retry.cause) == "exit" for retry in self.job.retries):
+        if self.signs.has_written and any(key_of(retry.cause) == "exit" for retry in self.job.retries):
             return False  # it has failed before, so it probably fails wherever it starts
+        if self.signs.has_written and self.ran_ms >= WORTH_A_RETRY_MS:
+            return False  # it got past its start, and may have resumed
         tries_other_snapshot = self.falls_back and self.has_attempt_left and not self.is_listed
-        return self.has_failed_before_saving and not (self.may_have_advanced or tries_other_snapshot)
+        return self.has_failed_unexplained and not (self.may_have_advanced or tries_other_snapshot)
 
     def _may_help(self, repetition: Repetition) -> bool:
         was_tried = any(key_of(retry.cause) == repetition.cause for retry in self.job.retries)
         if repetition.cause not in self.signs.suspected or was_tried:
             return False
         if repetition is PAUSE:
-            return pause_can_cause(self.done.cause, self.done.exit_code) and not self.missing
+            return pause_can_cause(self.done.cause, self.done.exit_code) and not self.lacks
         return self.done.cause == "exit"
 
     @property
     def missing(self) -> str:
+        """Like `lacks`, but includes a module that the program's error names."""
+        is_ordinary = not (self.policy.is_service or self.policy.is_interactive or self.is_listed)
+        return self.lacks or (self.signs.import_error if is_ordinary and self.done.cause == "exit" else "")
+
+    @property
+    def lacks(self) -> str:
         """What the node lacked, or "". The text is stored and compared between attempts, so do not reword it."""
         if self.policy.is_service or self.policy.is_interactive or self.is_listed:
             return ""
-        if self.done.cause == "out_of_memory" and self.was_alone and not self.may_have_advanced:
+        if self.done.cause == "out_of_memory" and self.was_alone and not self.may_have_grown:
             return "more memory than the node has"
         if self.done.cause == "spawn_failed" and self.done.exit_code == NOT_FOUND:
             return "its program is not there"
@@ -370,13 +391,21 @@ class AttemptFailure(NamedTuple):
             return "its folder is not there"
         if self.done.cause == c.SETUP_FAILED:
             return "something that it needs is not there"
-        if self.done.cause == "exit" and self.signs.import_error:
-            return self.signs.import_error
-        return "a program or a library that it uses is not there" if self.exit_code == NOT_FOUND else ""
+        is_not_found = self.exit_code == NOT_FOUND and not self.is_own_error
+        return "a program or a library that it uses is not there" if is_not_found else ""
 
     @property
     def detailed_cause(self) -> str:
+        if self.needs_indexes:
+            return GPU_UUIDS
+        if self.is_own_error:  # the queue does not compare this cause with the codes that ``run`` of 0.6.0 has listed
+            return f"{OWN_ERROR}{self.done.exit_code}"
         return f"{self.done.cause}: {self.missing}" if self.missing else self.done.cause
+
+    @property
+    def final_cause(self) -> str:
+        """The marker keeps the program's own error from counting against its node."""
+        return marked_final(self.detailed_cause) if self.is_own_error else self.detailed_cause
 
     @property
     def tried_nodes(self) -> list[str]:
@@ -387,7 +416,7 @@ class AttemptFailure(NamedTuple):
     @property
     def is_unexplained(self) -> bool:
         """Whether the program stopped working for an unknown reason, such as a fault of another member of its gang."""
-        is_known = self.is_listed or self.missing or self.needs_indexes or self.needs_own_hub_cache
+        is_known = self.is_listed or self.lacks or self.needs_indexes or self.needs_own_hub_cache
         is_known = is_known or self.repetition is LOG_FILES
         return self.done.cause in STOPPED_WORKING and self.done.retryable and not is_known
 
@@ -398,15 +427,11 @@ def _why_not_renewed(failure: AttemptFailure) -> str:
         return ""
     if failure.job.attempt >= MAX_RENEWED_ATTEMPTS:
         return f"after {MAX_RENEWED_ATTEMPTS:,} attempts, a new checkpoint earns no further ones"
-    if failure.is_own_error and failure.job.started_over:
-        return "it started over instead of loading its checkpoint"
-    if failure.is_own_error:
-        return "it failed again before it saved a new checkpoint"
     return f"it has used up its {failure.policy.max_attempts} attempts, not counting those that saved their work"
 
 
 def _why_signal_is_final(cause: str, code: int | None) -> str:
-    return "the same time limit would apply" if cause == "timeout" else f"--no-retry-on lists its signal as {code}"
+    return _SAME_TIME_LIMIT if cause == "timeout" else f"--no-retry-on lists its signal as {code}"
 
 
 def _no_other_node(tried: list[str]) -> str:

@@ -1,7 +1,7 @@
-"""A job's retry policy, and whether its newest attempt has saved new work, for `coordination.leader.retry_decision`.
+"""A job's retry policy, and what its newest attempt has done, for `coordination.leader.retry_decision`.
 
-New work is a checkpoint that the attempt has written (`p2p.worker.snapshots.new_work`), in the snapshot that ranks
-first, or a changed ``checkpoint.json``.
+The node reports what it has observed (`p2p.worker.snapshots.progress`), and which files it takes for checkpoints
+(`p2p.worker.snapshots.new_work`). A changed ``checkpoint.json`` counts as both.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import NamedTuple
 
-from coordination.causes import BY_HAND, RETRY
+from coordination.causes import BY_HAND, GPU_UUIDS, RELEASED, REPEATED, RETRY, key_of
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.kinds import RETRY_FIELDS
-from coordination.jobs.limits import OWN_EXIT_CODES
 from coordination.jobs.values.kept_paths import is_call
+from coordination.migrations import run_policy
 from coordination.queue import traits
 from coordination.queue.rows import RunStatement
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.queue.tables import resume_checks, snapshot_ranking, snapshots
 
 _JOB = (
-    "SELECT seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, spec, "
+    "SELECT seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, spec, started_ms, "
     "coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)) FROM jobs j WHERE id = ?"
 )
 _RETRIED_SINCE = "SELECT 1 FROM history WHERE seq = ? AND attempt > ? AND reason = ?"
@@ -34,34 +34,32 @@ def _codes(spans: str) -> frozenset[int]:
     return frozenset(code for code in range(256) if is_exit_code_of(spans, code))
 
 
-OWN_CODES = _codes(OWN_EXIT_CODES)
-
-
 class JobRetryChoices(NamedTuple):
     """What a job's author, its kind or ``p2pctl run`` has chosen about retries."""
 
     max_attempts: int
     is_service: bool
     is_interactive: bool
-    renews: bool  # new work may start the count of attempts again
-    restarts_crashes: bool  # even if the attempt then crashed or hung
+    renews: bool  # progress may start the count of attempts again
+    is_of_run: bool  # it has `restart_crashes`, and no `max_attempts`
     skips_backoff: bool  # after new work, or a fault that was not the job's
     listed_codes: frozenset[int]  # exit codes that fail the job
-    waives_own_codes: bool  # `OWN_CODES` are among them, but not for an attempt that saved new work
     listed_signals: frozenset[int]  # signal N is 128 + N
     wants_indexes: bool | None  # for GPUs instead of UUIDs; None if nothing was chosen
     is_component: bool = False
     has_ports: bool = False  # it is a component that may restart others
     is_replaceable: bool = False  # it is a component, but not the first
     is_batch: bool = False  # it is a Slurm job, for which all exit codes are listed
+    has_resume_with: bool = False
 
 
 class SavedWork(NamedTuple):
-    """`after_ms` is how long the attempt had run when it saved. `roots` are the trees that the next attempt needs."""
+    """A guess, which may choose a delay, a node or a snapshot, but never whether the job is retried.
+
+    `after_ms` is how long the attempt had run when it saved. `roots` are the trees that the next attempt needs."""
 
     after_ms: int
     roots: tuple[str, ...] = ()
-    is_only_model: bool = False
 
 
 class RetriedAttempt(NamedTuple):
@@ -87,7 +85,11 @@ class JobStanding(NamedTuple):
     uncounted: tuple[RetriedAttempt, ...]  # those that renewed the attempts since the last manual retry
     started_over: bool  # despite its restored files
     saved: SavedWork | None
-    is_work_unknown: bool = False  # it has a snapshot from a worker that is too old to report saved work
+    was_restored: bool = False  # with files that an earlier attempt wrote
+    has_changed: bool = False  # any of its kept files
+    has_advanced: bool = False  # it has read restored work, and has saved the next version
+    started_ms: int = 0
+    previous_cause: str = ""  # what ended the previous attempt, or `BY_HAND`. Repetitions are skipped
     can_fall_back: bool = False  # it was restored, and there is something else to start from
     is_fallback: bool = False
 
@@ -105,13 +107,17 @@ def standings(run: RunStatement, ids: Iterable[str]) -> dict[str, JobStanding]:
 def _standing(run: RunStatement, id: str) -> JobStanding | None:
     if (row := run(_JOB, (id,)).fetchone()) is None:
         return None
-    seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, raw_spec, requires = row
+    seq, state, attempt, failures, max_attempts, no_retry, worker, checkpoint, raw_spec, started_ms, requires = row
     spec = parsed(raw_spec)
     check = resume_checks.of_attempt(run, id, attempt) if attempt > 1 else None
     kept = snapshots.recorded(run, seq)
     ranking = [snapshot.ranked for snapshot in kept]
     own_snapshots = [snapshot for snapshot in kept if snapshot.attempt == attempt and not snapshot.ranked.set_aside]
-    retries, uncounted = _retries(run, seq, spec.get("uncounted", [])) if attempt > 1 else ((), ())
+    history = run(_HISTORY, (seq,)).fetchall() if attempt > 1 else []
+    retries, uncounted = _retries(history, spec.get("uncounted", []))
+    has_reported = spec.get("checkpointed", {}).get("attempt") == attempt
+    own = [member for snapshot in kept if snapshot.attempt == attempt for member in snapshot.members.values()]
+    earlier = [member for snapshot in kept if snapshot.attempt < attempt for member in snapshot.members.values()]
     return JobStanding(
         _policy(spec, max_attempts, no_retry, requires),
         attempt,
@@ -124,10 +130,24 @@ def _standing(run: RunStatement, id: str) -> JobStanding | None:
         uncounted,
         started_over=check is not None and resume_checks.has_failed(check),
         saved=_saved(own_snapshots, attempt, spec),
-        is_work_unknown=any(snapshot.resumes and not snapshot.reports_work for snapshot in own_snapshots),
+        was_restored=any(map(_has_changed, earlier)) or any(member.was_restored for member in (*own, *earlier)),
+        has_changed=has_reported or any(map(_has_changed, own)),
+        has_advanced=has_reported or any(one.has_advanced for kept in own_snapshots for one in kept.members.values()),
+        started_ms=(started_ms or 0) if state == "running" else 0,
+        previous_cause=_previous_cause(reason for *_, reason in history),
         can_fall_back=_has_alternative(kept, attempt) and not _has_used_fallback(run, seq, spec, kept[0]),
         is_fallback=snapshot_ranking.is_falling_back(ranking),
     )
+
+
+def _has_changed(snapshot: snapshots.Snapshot) -> bool:
+    """A worker of 0.6.0 reports only saved work, which is always a change."""
+    return snapshot.has_changed or bool(snapshot.saved_after_ms)
+
+
+def _previous_cause(reasons: Iterable[str]) -> str:
+    ends = [reason for reason in reasons if reason == BY_HAND or reason.startswith((RETRY, RELEASED))]
+    return next((end.removeprefix(RETRY) for end in reversed(ends) if key_of(end) not in (*REPEATED, GPU_UUIDS)), "")
 
 
 def _has_alternative(kept: list[snapshots.Recorded], attempt: int) -> bool:
@@ -149,12 +169,12 @@ def _has_used_fallback(run: RunStatement, seq: int, spec: StoredSpec, first: sna
 
 
 def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -> JobRetryChoices:
-    """Decodes the stored fields. ``p2pctl run`` states its policy as `restart_crashes` together with
-    the range of a program's own exit codes. Only ranges that start above 128 match signals, so ``1-255`` does not."""
+    """Only ranges of exit codes that start above 128 match signals, so ``1-255`` does not."""
     given = spec.get("given", RETRY_FIELDS)
     renews = "max_attempts" not in given and not traits.is_service(max_attempts)
-    restarts_crashes = renews and bool(spec.get("restart_crashes"))
-    spans = no_retry.split(",") if no_retry else []
+    is_of_run = renews and bool(spec.get("restart_crashes"))
+    listed = run_policy.without_own_codes(no_retry) if is_of_run else no_retry
+    spans = listed.split(",") if listed else []
     # sbatch and the Python client list exit codes for errors that no retry could avoid, but indexes can.
     is_batch = "slurm" in json.loads(requires).get("features", ())
     is_wrapped = is_batch or is_call(spec.get("command", []))
@@ -164,16 +184,16 @@ def _policy(spec: StoredSpec, max_attempts: int, no_retry: str, requires: str) -
         is_service=traits.is_service(max_attempts),
         is_interactive=traits.is_interactive(requires),
         renews=renews,
-        restarts_crashes=restarts_crashes,
+        is_of_run=is_of_run,
         skips_backoff="retry_backoff_seconds" not in given,
-        listed_codes=_codes(no_retry),
-        waives_own_codes=restarts_crashes and OWN_EXIT_CODES in spans,
+        listed_codes=_codes(listed),
         listed_signals=_codes(",".join(span for span in spans if int(span.partition("-")[0]) > 128)),
         wants_indexes=spec["cuda_devices"] == "index" if spec.get("cuda_devices") else (is_wrapped or None),
         is_component=part is not None,
         has_ports=bool(part and part["ports"]),
         is_replaceable=bool(part and part["ids"][part["name"]] != part["job"]),
         is_batch=is_batch,
+        has_resume_with=bool(spec.get("resume_with")),
     )
 
 
@@ -185,17 +205,16 @@ def _saved(own_snapshots: list[snapshots.Recorded], attempt: int, spec: StoredSp
         saving = [member for member in newest.members.values() if member.saved_after_ms]
         if saving and newest.resumes:
             roots = tuple(member.whole.root for member in newest.members.values())
-            is_only_model = not found and all(member.is_only_model for member in saving)
-            found.append(SavedWork(max(member.saved_after_ms for member in saving), roots, is_only_model))
+            found.append(SavedWork(max(member.saved_after_ms for member in saving), roots))
     return max(found, default=None)
 
 
 def _retries(
-    run: RunStatement, seq: int, renewing: list[int]
+    history: Iterable[tuple[int, int, str | None, str]], renewing: list[int]
 ) -> tuple[tuple[RetriedAttempt, ...], tuple[RetriedAttempt, ...]]:
     """Returns `JobStanding.retries` and `JobStanding.uncounted`."""
     retries, uncounted = [], list[RetriedAttempt]()
-    for attempt, at_ms, worker, reason in run(_HISTORY, (seq,)).fetchall():
+    for attempt, at_ms, worker, reason in history:
         if reason == BY_HAND:
             uncounted.clear()
         elif reason.startswith(RETRY):

@@ -26,7 +26,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence, 
 from functools import cache
 from typing import NamedTuple
 
-from coordination.causes import RETRY
+from coordination.causes import OWN_ERROR, RETRY
 from coordination.reads.error_groups import error_key, without_numbers
 from coordination.reads.tries import AttemptRun, HistoryStep, TriedJob, WorkIdentity
 from coordination.scheduling.failing_nodes import JOBS
@@ -183,7 +183,7 @@ def _not_found(node: str, job: TriedJob) -> list[str]:
     """The programs and modules that the job did not find on the node (see `retry_decision`). Their absence may be
     intended, so such jobs do not count individually."""
     causes = (_cause(step) for step in _faults_on(node, job))
-    return [cause.partition(": ")[2] for cause in causes if ": " in cause]
+    return [cause.partition(": ")[2] for cause in causes if ": " in cause and not cause.startswith(OWN_ERROR)]
 
 
 def lacking(node: str, tried: Sequence[TriedJob], *, now_ms: int) -> str:

@@ -18,11 +18,6 @@ from p2p.cli.submit.local_files import LocalFiles
 from p2p.system.errors import CommandFailed
 
 OFF = "none"
-# The program's own exit codes. A program that is missing on a host has none, and is tried once on each host.
-OWN_FAILURES = f"{OWN_EXIT_CODES},127"
-# When a gang loses a host, its other members exit with 1.
-OWN_FAILURES_OF_GANG = "2,127"
-TIME_LIMIT = "143"  # also SIGTERM, except that of a host's shutdown, which counts as a drain
 _MANAGERS = ("uv", "uvx", "conda", "mamba", "micromamba")  # they provide the environment themselves
 Flags = dict[str, Any]
 
@@ -121,22 +116,14 @@ def _wants_gpu(flags: Flags, client: CliClient) -> bool:
 
 
 def retries(flags: Flags) -> str | None:
-    """`restart_crashes` overrides the range of a program's own codes, so it is not set if the user has listed that."""
+    """The leader takes the range of 0.6.0 beside `restart_crashes` for a default, and a user who lists it means it."""
     if any(flags[name] for name in ("max-attempts", "service", "interactive")):
         return None
-    if OWN_EXIT_CODES not in units.listed(flags["no-retry-on"] or []):
-        flags["restart-crashes"] = True
-    if flags["no-retry-on"] or flags["kind"]:
+    if OWN_EXIT_CODES in units.listed(flags["no-retry-on"] or []):
         return None
-    at_limit = [TIME_LIMIT] if flags["time-limit"] else []
-    if (flags["nodes"] or 1) > 1:
-        flags["no-retry-on"] = [OWN_FAILURES_OF_GANG, *at_limit]
-        return None
-    flags["no-retry-on"] = [OWN_FAILURES, *at_limit]
-    return (
-        "retried if its host is lost, or if the program fails after a new checkpoint"
-        f"{', but not at its time limit' if at_limit else ''} (--max-attempts N retries any failure)"
-    )
+    flags["restart-crashes"] = True
+    when = "" if flags["resume-with"] else " after 30 s with changed files"
+    return f"retried if its host is lost, or if the program fails{when} (--max-attempts N retries any failure)"
 
 
 def hangs(flags: Flags) -> str | None:

@@ -58,7 +58,8 @@ def test_failed_program_is_not_retried_and_its_files_come_back(node: NodeProcess
 
 def test_crashes_after_new_checkpoints_do_not_count(node: NodeProcess, project: Path) -> None:
     script = "echo x >> train.log; n=$(cat step.ckpt); echo $((n + 1)) > step.ckpt; test 0$n -ge 4"
-    said = run(node, project, "sh", "-c", script)
+    (project / "count.sh").write_text(script)
+    said = run(node, project, "--resume-with", "--from step.ckpt", "--", "sh", "count.sh")
     assert (said.code, (project / "step.ckpt").read_text()) == (0, "5\n"), said.err
     assert "its saved work is kept, and no attempt is used up" in said.err
 
@@ -68,7 +69,7 @@ def test_crash_is_resumed_under_any_name_and_a_draft_is_named(node: NodeProcess,
     script = f"""
         test -e {path} && exec cat {path}*
         mkdir -p out/resnet-new; echo 3 > {path}; echo half > {path}.tmp; exit 1"""
-    said = run(node, project, "sh", "-c", script)
+    said = run(node, project, "--max-attempts", 2, "--", "sh", "-c", script)
     assert (said.code, said.out) == (0, "3\n"), said.err
     assert f"'{path}.tmp'" in said.err
 

@@ -166,11 +166,11 @@ def test_job_is_not_retried_when_every_node_lacks_its_program_or_module(running_
     """The job is retried only until the leader is sure that it knows all nodes."""
     again = {"max_attempts": 100, "retry_backoff_seconds": 0.5}
     program = running_node.submit(command=["no-such-program"], **again)
-    module = running_node.submit(command=["python", "-c", "import no_such_module"], **again)
-    told = [running_node.wait_for(job, "failed") for job in (program, module)]
+    command = running_node.submit(command=["sh", "-c", "no-such-program"], **again)
+    told = [running_node.wait_for(job, "failed") for job in (program, command)]
     assert [job["reason"] for job in told] == [
         "spawn_failed: its program is not there",
-        "exit: ModuleNotFoundError: No module named 'no_such_module'",
+        "exit: a program or a library that it uses is not there",
     ]
     for job in told:
         assert job["failed_attempts"] < 100

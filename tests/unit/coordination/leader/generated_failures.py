@@ -61,9 +61,11 @@ def job_fields(rng: random.Random) -> dict[str, Any]:
         spec["given"] = ["max_attempts"] if kind == "interactive" else given
     if rng.random() < 0.2:
         spec["cuda_devices"] = rng.choice(["index", "uuid"])
+    if rng.random() < 0.2:
+        spec["resume_with"] = ["--resume"]
     features = {"service": ["services"], "interactive": ["interactive"], "sbatch": ["slurm"]}.get(kind, [])
     is_default_run = kind == "run" and rng.random() < 0.7
-    codes = ["1-125,127", "1-125,127,143"] if is_default_run else ["", "", "2,127", "3,137,139", "1-125", "1-255"]
+    codes = ["", "", "1-125,127,143"] if is_default_run else ["", "", "2,127", "3,137,139", "1-125", "1-255"]
     return {
         "spec": json.dumps(spec, separators=(",", ":")).encode(),
         "requires": json.dumps({"cpus": 1.0, "features": features}, separators=(",", ":")),
@@ -84,7 +86,7 @@ def _ending(rng: random.Random) -> Ending:
     cause, code, error = (rng.choice(LAPSES), None, "") if is_lapse else rng.choice(RESULTS)
     has_started = cause not in ("never_started", "setup_failed", "spawn_failed") and rng.random() < 0.85
     saves = rng.choice(SAVES) if has_started else "nothing"
-    ran_ms = rng.choice([1_000, 1_000, 700_000])
+    ran_ms = rng.choice([1_000, 1_000, 60_000, 700_000])
     ending = Ending(rng.choice(NODES), cause, code, error, is_lapse, has_started, saves, rng.random() < 0.15, ran_ms)
     may_suspect = has_started and not is_lapse and error in ("boom", "killed")
     return ending._replace(suspects=tuple(known for known in REPETITIONS if may_suspect and rng.random() < 0.2))
@@ -127,8 +129,8 @@ def _run(leader: LeaderWithWorkers, id: str, ending: Ending) -> int:
     leader.apply(c.Begin(started_ms, ending.node, (c.Began(id, attempt, started_ms, checkpoint),), dated=True))
     leader.clock.advance(ending.ran_ms)
     if ending.saves in ("logs", "checkpoint", "model"):
-        work = {"saved_after_ms": int(ending.saves != "logs"), "is_only_model": ending.saves == "model"}
-        packed = Snapshot(Outputs("a" * 64, 1, 1), resumes=True, **work).packed()
+        work = {"saved_after_ms": int(ending.saves != "logs"), "has_advanced": ending.saves == "checkpoint"}
+        packed = Snapshot(Outputs("a" * 64, 1, 1), resumes=True, has_changed=True, **work).packed()
         leader.apply(c.KeepSnapshots(leader.clock.now, (c.JobSnapshot(id, attempt, 0, (packed,)),)))
     if ending.starts_over:
         leader.apply(c.KeepResumeChecks(leader.clock.now, (c.ResumeCheck(id, attempt, False, "'a.pt'", "", 1, ""),)))

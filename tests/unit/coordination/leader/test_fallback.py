@@ -11,7 +11,7 @@ from coordination.leader.snapshots.offers import MIX_AFTER_MS, MIX_OVERDUE_MS, C
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import FAILED, SnapshotTable
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_rulings import RUN, Leader
+from tests.unit.coordination.leader.test_rulings import RESUMING_RUN, RUN, Leader
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, D
 from tests.unit.coordination.queue.test_snapshot_ranking import DOUBT, NO_STATE, OVERDUE, keeping, state
 
@@ -52,7 +52,7 @@ async def job(tmp_path):
 
 async def test_newest_state_ranks_first_again_if_the_fallback_fails_too(job):
     job.add(**RUN)
-    assert await job.attempt(state(A, 1), state(B, 2)) == ("pending", B)
+    assert await job.attempt(state(A, 1), state(B, 2), code=-9) == ("pending", B)
     assert await job.attempt(state(C, 0)) == ("pending", A)
     job.apply(keeping(job.clock.now, 2, state(B, 0, ending=FAILED)))  # late, as from a gang
     assert job.restores == [A, C]
@@ -62,7 +62,7 @@ async def test_newest_state_ranks_first_again_if_the_fallback_fails_too(job):
 
 
 async def test_bug_gets_one_fallback_until_a_manual_retry(job):
-    job.add(**RUN)
+    job.add(max_attempts=4)
     await job.attempt(state(A, 1), state(B, 2))
     await job.attempt()
     assert await job.attempt(state(C, 1)) == ("pending", C)
@@ -72,8 +72,8 @@ async def test_bug_gets_one_fallback_until_a_manual_retry(job):
 
 
 async def test_job_that_has_resumed_since_may_fall_back_again(job):
-    job.add(**RUN)
-    for saves in ([state(A, 1), state(B, 2)], [], [state(C, 1)], [state(D, 1)]):
+    job.add(**RESUMING_RUN)
+    for saves in ([state(A, 1), state(B, 2)], [], *([state(root, 1, has_advanced=True)] for root in (C, D))):
         await job.attempt(*saves)
     assert await job.attempt() == ("pending", C)
 
@@ -87,10 +87,10 @@ async def test_limit_of_the_user_holds_and_a_retry_gets_the_other_snapshot(job, 
     assert await job.attempt() == ("failed", A)
 
 
-@pytest.mark.parametrize(("fields", "expected"), [({}, ("failed", C)), (DOUBT, ("pending", None))])
+@pytest.mark.parametrize(("fields", "expected"), [({}, ("pending", C)), (DOUBT, ("pending", None))])
 async def test_only_a_doubtful_state_falls_back_to_the_upload(job, fields, expected):
     job.add(**RUN)
-    await job.attempt(state(A, 0, **NO_STATE), state(B, 1, **fields))
+    await job.attempt(state(A, 0, **NO_STATE), state(B, 1, **fields), code=-9)
     assert await job.attempt(state(C, 0)) == expected
 
 
@@ -107,16 +107,16 @@ async def test_other_failures_keep_the_snapshot(job):
 
 @pytest.mark.parametrize(
     ("snapshot", "expected"),
-    [(state(A, 0), "failed"), (state(A, 1), "pending"), (state(A, 0).replace(b'"saved_after_ms":0,', b""), "pending")],
-    ids=["only the upload", "saved work", "worker that reports no work"],
+    [(state(A, 0), "failed"), (state(A, 1), "pending"), (state(A, 0, has_changed=True), "pending")],
+    ids=["only the upload", "saved work", "any changed file"],
 )
-async def test_memory_limit_is_retried_only_after_saved_work(job, snapshot, expected):
+async def test_memory_limit_is_retried_only_after_a_change(job, snapshot, expected):
     job.add()
     assert await job.attempt(snapshot, cause="memory_limit", code=-9) == (expected, A)
 
 
 async def test_overdue_save_falls_back_to_the_undoubted_one_and_not_to_its_later_half(job):
-    job.add(**RUN)
+    job.add(**RESUMING_RUN)
     assert await job.attempt(state(A, 1), state(B, 2, **OVERDUE), state(C, 3, ending=FAILED, **DOUBT)) == ("pending", B)
     assert await job.attempt() == ("pending", A)
 

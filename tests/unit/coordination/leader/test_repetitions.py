@@ -15,7 +15,7 @@ from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from p2p.worker.attempt.job_spec import ClaimedSpec
 from tests.unit.coordination.leader.test_fallback import Training
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_rulings import RUN
+from tests.unit.coordination.leader.test_rulings import RESUMING_RUN, RUN
 from tests.unit.coordination.queue.test_files_of_jobs import A, B
 from tests.unit.coordination.queue.test_snapshot_ranking import keeping, state
 
@@ -59,10 +59,8 @@ async def test_failure_after_a_pause_adds_one_attempt_and_ends_the_pauses(job, c
 
 
 @pytest.mark.parametrize("others", [(), (LOG_FILES, PAUSE)], ids=["alone", "with other causes"])
-async def test_hub_cache_miss_renews_the_attempts_once(job, others):
+async def test_hub_cache_miss_adds_one_attempt(job, others):
     job.add(max_attempts=3)
-    await job.run()
-    await job.run()
     _, record = await job.run(HUB_CACHE, *others)
     assert (record["reason"], record["failed_attempts"]) == ("retry: hub_cache_miss", 0)
     assert (await job.run())[0].own_hub_cache
@@ -75,7 +73,7 @@ async def test_batch_script_is_not_repeated_for_a_hub_cache_miss(job):
 
 
 async def test_hub_cache_miss_keeps_the_node_and_the_snapshot(job):
-    job.add(**RUN)
+    job.add(**RESUMING_RUN)
     await job.run(saves=[state(A, 1), state(B, 2)])
     _, record = await job.run(HUB_CACHE)
     assert record["state"] == "pending" and not (record["placement_hints"] or {}).get("avoid")
@@ -110,13 +108,13 @@ async def test_kill_after_a_pause_is_not_repeated(job, cause, code):
 
 async def test_final_error_after_a_pause_gets_no_fallback_besides_its_repetition(job):
     job.add(**RUN)
-    _, record = await job.run(PAUSE, saves=[state(A, 1, is_only_model=True), state(B, 2, is_only_model=True)])
+    _, record = await job.run(PAUSE, saves=[state(A, 1), state(B, 2)])
     assert in_words(record["reason"]) == "it failed just after a pause for a snapshot, will retry"
-    assert (await job.run())[1]["state"] == "failed"
+    assert (await job.run())[1]["state"] == "failed" and job.restores[0] == B
 
 
 async def test_repetition_keeps_the_snapshot_and_its_fallback(job):
-    job.add(**RUN)
+    job.add(**RESUMING_RUN)
     await job.run(saves=[state(A, 1), state(B, 2)])
     await job.run(PAUSE)
     assert job.restores[0] == B

@@ -20,6 +20,7 @@ MODULE = "exit code 1: Traceback (most recent call last):\nModuleNotFoundError: 
 PROGRAM = "cannot run 'nvcc': no such program in PATH='/bin'"
 FOLDER = "cannot enter the directory '/data': No such file or directory"
 SHELL = "exit code 127: sh: 1: ffmpeg: not found"
+NOT_FOUND: dict[str, Any] = {"error": SHELL, "exit_code": 127}
 FULL = "killed by SIGKILL (the kernel's OOM killer)"
 LIMIT = "killed: used more than its memory limit of 100 MB"
 
@@ -54,13 +55,12 @@ async def fail(leader: LeaderWithWorkers, job: str, worker: str, **how: Any) -> 
 @pytest.mark.parametrize(
     ("how", "lacks"),
     [
-        ({"error": MODULE}, "exit: ModuleNotFoundError: No module named 'torch'"),
         ({"error": PROGRAM, "exit_code": 127, "cause": "spawn_failed"}, "spawn_failed: its program is not there"),
         ({"error": FOLDER, "exit_code": 126, "cause": "spawn_failed"}, "spawn_failed: its folder is not there"),
         ({"error": FULL, "exit_code": -9, "cause": "out_of_memory"}, "out_of_memory: more memory than the node has"),
         ({"error": SHELL, "exit_code": 127}, "exit: a program or a library that it uses is not there"),
     ],
-    ids=["module", "program", "folder", "memory", "command of a shell"],
+    ids=["program", "folder", "memory", "command of a shell"],
 )  # fmt: skip
 async def test_job_missing_a_node_resource_is_tried_once_on_each_node(
     leader: LeaderWithWorkers, how: dict[str, Any], lacks: str
@@ -88,16 +88,15 @@ async def test_a_setup_that_fails_is_tried_once_more_elsewhere(leader: LeaderWit
 
 async def test_job_fails_if_no_other_node_fits(leader: LeaderWithWorkers) -> None:
     leader.submit("a", requires='{"cpus":1.0,"node":"n2"}')
-    record = await fail(leader, "a", "n2", error=MODULE)
+    record = await fail(leader, "a", "n2", **NOT_FOUND)
     assert record["state"] == "failed"
     assert record["error"].endswith("(not tried again: it would fail again on n2, and no other node can run it now)")
 
 
-async def test_job_is_retried_if_the_missing_module_changes(leader: LeaderWithWorkers) -> None:
-    """The dependencies may be in the middle of being installed."""
-    for worker, module in (("n1", "a"), ("n2", "a"), ("n3", "b")):
-        record = await fail(leader, "a", worker, error=f"ModuleNotFoundError: No module named {module!r}")
-    assert record["state"] == "pending"
+async def test_missing_module_is_named_in_the_history_and_ends_no_retries(leader: LeaderWithWorkers) -> None:
+    for worker in ("n1", "n2", "n3"):
+        record = await fail(leader, "a", worker, error=MODULE)
+        assert record["reason"] == "retry: exit: ModuleNotFoundError: No module named 'torch'"
 
 
 async def test_job_is_retried_until_a_new_leader_knows_all_workers(tmp_path: Path) -> None:
@@ -107,11 +106,11 @@ async def test_job_is_retried_until_a_new_leader_knows_all_workers(tmp_path: Pat
         await leader.run(worker, f"before-{worker}", ok=True)
     await leader.dispatcher.begin_term()
     await add_workers(leader, "n1")
-    assert (await fail(leader, "a", "n1", error=MODULE))["state"] == "pending"
+    assert (await fail(leader, "a", "n1", **NOT_FOUND))["state"] == "pending"
     leader.clock.advance(GATHER_MS)
-    assert (await fail(leader, "b", "n1", error=MODULE))["state"] == "pending", "n2 has worked, and is not there yet"
+    assert (await fail(leader, "b", "n1", **NOT_FOUND))["state"] == "pending", "n2 has worked, and is not there yet"
     await add_workers(leader, "n2")
-    assert (await fail(leader, "b", "n2", error=MODULE))["state"] == "failed"
+    assert (await fail(leader, "b", "n2", **NOT_FOUND))["state"] == "failed"
     leader.close()
 
 

@@ -9,10 +9,11 @@ from typing import Any
 import pytest
 
 from config.settings import ROOT
-from coordination.causes import RELEASED, RETRY, key_of
+from coordination.causes import HUB_CACHE_MISS, RELEASED, RETRY, STARTS_AFRESH, key_of
 from coordination.leader import attempt_ends
 from coordination.leader.retry_decision import RULES, AttemptFailure, RetryDecision, RetryOutcome, decide
 from coordination.queue import commands as c
+from coordination.repetitions import REPETITIONS
 from tests.unit.coordination.leader.generated_failures import play
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -25,7 +26,9 @@ JOBS, COPIES = 400, 30
 
 def test_documented_rules_match_the_code() -> None:
     rows = "".join(f"| `{rule.code}` | {rule.description} | {rule.outcome.value} |\n" for rule in RULES)
-    table = f"| Rule | Condition | Decision |\n|---|---|---|\n{rows}"
+    table = f"| Rule | Condition | The job |\n|---|---|---|\n{rows}"
+    table += "\n## Failures that the node may cause\n\n| Reason | What happened, and what changes |\n|---|---|\n"
+    table += "".join(f"| `{known.cause}` | {known.description} |\n" for known in REPETITIONS)
     before, _, rest = PAGE.read_text(encoding="utf-8").partition(BEGIN)
     found, _, after = rest.partition(END)
     if os.environ.get("P2P_REGENERATE"):
@@ -64,10 +67,12 @@ async def test_queue_carries_out_every_decision(tmp_path: Path, monkeypatch: pyt
 
 
 def check_repetition(failure: AttemptFailure, decision: RetryDecision, context: str) -> None:
+    if decision.cause == STARTS_AFRESH:  # each restore may need it, whatever the user's limits
+        return
     assert failure.policy.max_attempts != 1 and not decision.ruling.switches_snapshot, context
-    assert not failure.is_listed or failure.is_own_error or failure.policy.is_batch, context
+    assert not failure.is_listed or failure.policy.is_batch, context
     earlier = [key_of(retry.cause) for retry in failure.job.retries]
-    assert decision.rule not in earlier, context
+    assert decision.cause not in earlier or (decision.cause == HUB_CACHE_MISS and not failure.job.failures), context
     ordinary = decide(failure._replace(signs=failure.signs._replace(suspected=())))
     assert decision.ruling.keeps_count != ordinary.ruling.renews, context
 

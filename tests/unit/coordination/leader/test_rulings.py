@@ -15,7 +15,7 @@ from coordination.job_warnings import HUB_CACHE_MISS, SAVE_INTERRUPTED, UNPARSED
 from coordination.jobs import outcome
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.retry_decision import MAX_CRASHES
+from coordination.leader.retry_decision import MAX_CRASHES, WORTH_A_RETRY_MS
 from coordination.leader.rounds import WorkerCapacity, for_worker
 from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
@@ -31,7 +31,9 @@ from tests.unit.coordination.leader.test_new_leader import LEASE
 HOUR = 3_600_000
 ROOT = "a" * 64
 KINDS = Kinds({"twice": Kind(max_attempts=2)}, {})
-RUN = {"restart_crashes": True, "no_retry_exit_codes": ["1-125", 127, 143]}
+RUN = {"restart_crashes": True}
+RESUMING_RUN = RUN | {"resume_with": ["--resume", "out/last.pt"], "outputs": ["out"], "cwd": "/project"}
+RUN_OF_0_6 = RUN | {"no_retry_exit_codes": ["1-125", 127, 143]}
 
 
 def job_of(**body: Any) -> c.NewJob:
@@ -59,8 +61,12 @@ class Leader(LeaderWithWorkers):
         packed = Snapshot(Outputs(ROOT, 1, 1), resumes=True, saved_after_ms=after_ms, **more).packed()
         self.apply(c.KeepSnapshots(self.clock.now, (c.JobSnapshot("a", self.attempts["a"], 0, (packed,)),)))
 
-    async def fail(self, cause: str = "exit", code: int | None = 1, error: str = "boom", warning: Any = None) -> Any:
-        done = c.AttemptDone("a", self.attempts["a"], "n1", False, None, error, code, True, 1, cause)
+    async def fail(
+        self, cause: str = "exit", code: int | None = 1, error: str = "boom", warning: Any = None, ran_ms: int = 60_000
+    ) -> Any:
+        done = c.AttemptDone(
+            "a", self.attempts["a"], "n1", False, None, error, code, True, self.clock.now - ran_ms, cause
+        )
         done = done.with_warning(warning) if warning else done
         assert await self.dispatcher.results.finish((done,)) == [None]
         await asyncio.sleep(0)
@@ -141,25 +147,70 @@ async def test_loss_after_new_work_renews_the_attempts(leader: Leader) -> None:
         (RUN, ("exit", -11), ("pending", 0)),
         (RUN, ("hung", -9), ("pending", 0)),
         (RUN, ("timeout", -15), ("failed", 1)),
-        (RUN, ("exit", 1, "exit code 1: Traceback\nNameError: name 'plt' is not defined"), ("failed", 1)),
+        (RUN, ("exit", 1, "exit code 1: Traceback\nNameError: name 'plt' is not defined"), ("pending", 0)),
+        (RUN_OF_0_6, ("exit", 1), ("pending", 0)),
+        (RUN_OF_0_6, ("timeout", -15), ("failed", 1)),
         ({**RUN, "no_retry_exit_codes": [3]}, ("exit", 3), ("failed", 1)),
     ],
 )
 async def test_failure_after_new_work(leader: Leader, body: dict[str, Any], ending: Any, expected: Any) -> None:
     leader.add(**body)
     await leader.start("n1")
-    leader.save()
+    leader.save(has_advanced=True)
     record = await leader.fail(*ending)
     assert (record["state"], record["failed_attempts"]) == expected
     assert "avoid" not in record["placement_hints"]
 
 
-@pytest.mark.parametrize("saved", [{"after_ms": 0}, {"is_only_model": True}], ids=["only logs", "only a model"])
-async def test_own_exit_code_is_final_without_a_checkpoint(leader: Leader, saved: dict[str, Any]) -> None:
+@pytest.mark.parametrize(
+    ("body", "code", "ran_ms", "has_changed", "attempts"),
+    [
+        *((RUN, code, 1, False, 1) for code in (1, 126, 127, 128, 200, 255)),
+        *((RUN, code, 1, False, 3) for code in (-9, -11, 137)),
+        *((body, 1, WORTH_A_RETRY_MS - 1, True, 1) for body in (RUN, RUN_OF_0_6)),
+        *((body, 1, WORTH_A_RETRY_MS, True, 3) for body in (RUN, RUN_OF_0_6)),
+        (RUN, 1, HOUR, False, 1),
+        (RESUMING_RUN, 1, 1, False, 3),
+        (RUN | {"max_attempts": 2}, 1, 1, False, 2),
+        (RUN | {"kind": "twice"}, 1, 1, False, 2),
+    ],
+)
+async def test_run_repeats_an_error_only_with_resume_with_or_after_long_work(
+    leader: Leader, body: dict[str, Any], code: int, ran_ms: int, has_changed: bool, attempts: int
+) -> None:
+    leader.add(**body, retry_backoff_seconds=0)
+    for attempt in range(1, attempts + 1):
+        await leader.start("n1")
+        leader.save(0, has_changed=has_changed)
+        record = await leader.fail(code=code, ran_ms=ran_ms)
+        assert (record["state"] == "failed") == (attempt == attempts)
+
+
+async def test_run_time_is_the_nodes_and_not_the_time_until_the_result_arrives(leader: Leader) -> None:
     leader.add(**RUN)
     await leader.start("n1")
-    leader.save(**saved)
-    assert (await leader.fail())["state"] == "failed"
+    leader.save()
+    done = c.AttemptDone("a", 1, "n1", False, None, "boom", 1, True, leader.clock.now - HOUR, "exit")
+    await leader.dispatcher.results.finish((done._replace(details={"warnings": [], "ran_ms": 5}),))
+    record = leader.reader.job("a")
+    assert [ending["fields"]["rule"] for ending in record["not_retried"]] == ["own_error"]
+    assert outcome.cause(record).endswith("failed within 30 s; --max-attempts N retries any failure)")
+    assert outcome.cause(outcome.without_listed_exit_code(record)) == "boom"
+
+
+@pytest.mark.parametrize(("has_files", "states"), [(True, ["pending", "failed"]), (False, ["failed"])])
+async def test_early_error_with_the_files_of_an_interrupted_attempt_is_repeated_once(
+    leader: Leader, has_files: bool, states: list[str]
+) -> None:
+    leader.add(**RUN, retry_backoff_seconds=0)
+    await leader.start("n1")
+    leader.save(0, has_changed=has_files)
+    await leader.fail("drained")
+    for state in states:
+        await leader.start("n1")
+        record = await leader.fail(ran_ms=1)
+        assert record["state"] == state
+    assert ("stale lock" in outcome.cause(outcome.without_listed_exit_code(record))) == has_files
 
 
 async def test_memory_kill_is_retried_after_a_checkpoint_json_that_a_heartbeat_delivered(leader: Leader) -> None:
@@ -171,36 +222,37 @@ async def test_memory_kill_is_retried_after_a_checkpoint_json_that_a_heartbeat_d
     assert leader.reader.job("a")["state"] == "pending"
 
 
-async def test_failed_resume_check_only_withholds_the_renewal(leader: Leader) -> None:
-    """The check chooses files by their names, so it may be wrong."""
+async def test_crash_renews_the_attempts_only_if_the_attempt_has_advanced(leader: Leader) -> None:
+    """The resume check chooses files by their names, so it decides nothing."""
     leader.add(**RUN)
-    for attempt, expected in enumerate([(0, "pending"), (1, "pending"), (2, "pending"), (3, "failed")], 1):
+    for attempt, (has_advanced, failures) in enumerate([(False, 1), (True, 0), (False, 1), (False, 2), (False, 3)], 1):
         await leader.start("n1")
-        leader.save()
+        leader.save(has_advanced=has_advanced)
         check = c.ResumeCheck("a", attempt, False, "'last.pt'", "", 1, "")
         leader.apply(c.KeepResumeChecks(leader.clock.now, (check,)))
         record = await leader.fail()
-        assert (record["failed_attempts"], record["state"]) == expected
-    assert record["error"].endswith("(not tried again: it started over instead of loading its checkpoint)")
+        assert (record["failed_attempts"], record["state"]) == (failures, "failed" if failures == 3 else "pending")
 
 
-async def test_job_that_seems_to_start_over_survives_a_limited_number_of_lost_machines(leader: Leader) -> None:
+@pytest.mark.parametrize(
+    ("has_advanced", "ran_ms", "last"), [(False, 1, [1, 2, 3]), (True, 1, [0]), (False, HOUR, [0])]
+)
+async def test_job_that_keeps_losing_machines_early_must_advance(
+    leader: Leader, has_advanced: bool, ran_ms: int, last: list[int]
+) -> None:
     leader.add()
-    for attempt, failures in enumerate([*[0] * 10, 1, 2, 3], 1):
+    for failures in [*[0] * 10, *last]:
         await leader.start("n1")
-        leader.save()
-        check = c.ResumeCheck("a", attempt, False, "'last.pt'", "", 1, "")
-        leader.apply(c.KeepResumeChecks(leader.clock.now, (check,)))
-        record = await leader.fail("machine_restarted", None)
+        leader.save(has_advanced=has_advanced)
+        record = await leader.fail("machine_restarted", None, ran_ms=ran_ms)
         assert record["failed_attempts"] == failures
-    assert record["state"] == "failed"
 
 
 async def test_job_that_saves_and_crashes_forever_fails_and_is_not_blamed_on_its_node(leader: Leader) -> None:
     leader.add(**RUN)
     for _ in range(MAX_CRASHES):
         await leader.start("n1")
-        leader.save()
+        leader.save(has_advanced=True)
         record = await leader.fail()
     assert record["state"] == "failed" and "it crashed 20 times within an hour" in record["error"]
     assert leader.dispatcher.maintenance._failing.failed_last("n1", 1) == []
@@ -222,6 +274,19 @@ async def test_gang_member_that_fails_before_the_loss_of_another_shows(
     leader.add(nodes=2)
     await leader.start("n1", "n2")
     leader.save()
+    assert await fail_before_the_other_responds(leader, responds) == expected
+
+
+@pytest.mark.parametrize(("responds", "reason"), [(False, "retry: member_lost"), (True, "exit: code 1 is not retried")])
+async def test_error_in_a_gang_of_run_is_final_unless_a_member_was_lost(
+    leader: Leader, responds: bool, reason: str
+) -> None:
+    leader.add(**RUN, nodes=2)
+    await leader.start("n1", "n2")
+    assert await fail_before_the_other_responds(leader, responds) == (reason, 1)
+
+
+async def fail_before_the_other_responds(leader: Leader, responds: bool) -> tuple[str, int]:
     leader.clock.advance(1)
     nudged = asyncio.Event()
     leader.dispatcher.rounds.nudge = lambda worker: nudged.set()
@@ -231,7 +296,7 @@ async def test_gang_member_that_fails_before_the_loss_of_another_shows(
     if responds:
         leader.dispatcher.note_contact("n2")
     record = await failing
-    assert (record["reason"], record["failed_attempts"]) == expected
+    return record["reason"], record["failed_attempts"]
 
 
 @pytest.mark.parametrize(("failed", "expected"), [("G1", ("retry: gpu_failed", 0)), ("G2", ("retry: exit", 1))])

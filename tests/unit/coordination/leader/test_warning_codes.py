@@ -137,7 +137,7 @@ async def test_record_names_the_rule_that_failed_the_job(leader: LeaderWithWorke
     done = result("a", "n1", "killed", DROPPED)._replace(cause="memory_limit", started_ms=leader.clock.now)
     record = await report(leader, done)
     (ending,) = record["not_retried"]
-    assert (ending["code"], ending["fields"]) == ("not_retried", {"rule": "memory_limit"})
+    assert (ending["code"], ending["fields"]) == ("not_retried", {"rule": "no_chance"})
     assert (outcome.cause(record), record["warning_details"]) == (f"killed ({ending['message']})", [DROPPED])
 
 

@@ -48,9 +48,7 @@ def test_signs_do_not_depend_on_the_error(tmp_path: Path) -> None:
     def signs(error: str, reason: str) -> FailureSigns:
         return signs_of(result(tmp_path, error=error, reason=reason)._replace(error="other words"))
 
-    assert signs("exit code 1: x\nImportError: y", "exit") == FailureSigns(
-        import_error="ImportError: y", bug="ImportError"
-    )
+    assert signs("exit code 1: x\nImportError: y", "exit") == FailureSigns(import_error="ImportError: y")
     assert signs("cannot enter the directory '/x': gone", "spawn_failed") == FailureSigns(lacks_directory=True)
 
 

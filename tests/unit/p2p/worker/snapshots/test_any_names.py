@@ -149,7 +149,7 @@ async def test_job_that_makes_progress_survives_five_lost_machines(tmp_path, lea
         await leader.start("n1")
         attempt.start(train(attempt, dice, paths, period))
         attempt.run(period * (dice.randint(least_saves, 3) + dice.uniform(0.7, 0.95)))
-        leader.save(attempt.snapshots[-1].snapshot.saved_after_ms)
+        leader.save(0, has_changed=attempt.snapshots[-1].snapshot.has_changed)
         assert (await leader.fail("machine_restarted", None))["state"] != "failed"
         assert attempt.step > steps[-1]
         steps.append(attempt.step)
