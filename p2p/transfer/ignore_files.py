@@ -3,6 +3,8 @@
 A ``.gitignore`` means exactly what it means to git. A ``.p2pignore`` also accepts what people often type and git would
 silently never match: CR line ends, indentation, a leading ``./`` and a comment after the pattern.
 
+In a ``.p2pignore``, ``$NAME`` and ``!$NAME`` also say whether ``p2pctl run`` passes a variable of the shell on.
+
 Git cannot read the lines that PowerShell writes or appends in UTF-16. They exclude files all the same, because a missed
 pattern could upload a secret.
 """
@@ -27,6 +29,7 @@ _NAMED = re.compile(r"\(\?P<\w+>")
 _COMMENT = re.compile(r"(?<!\\)(?:\s\s+#|\t#|\s#(?=\s|$)).*")
 _POSSIBLE_COMMENT = re.compile(r"(?<!\\)\s#.*")  # or a part of a name, such as "take #1"
 _WILDCARD = re.compile(r"[*?\[\\]")
+_VARIABLE = re.compile(r"!?\$([A-Za-z_]\w*)", re.ASCII)
 _DOT_SLASH = re.compile(r"^(!?)(?:\./)+")
 _MISTAKES = (
     (re.compile(r"!?(?:~|\.\.)/"), "matches nothing: patterns are relative to this file's folder and stay inside it"),
@@ -84,7 +87,7 @@ class IgnoreFile:
         return [
             _WILDCARD.split(line.text[1:].lstrip("/"))[0] if line.has_path else ""
             for line in self._lines
-            if not line.leaves_out
+            if not line.leaves_out and not _VARIABLE.fullmatch(line.text)
         ]
 
     def may_include_from(self, folder: str) -> bool:
@@ -113,7 +116,22 @@ class IgnoreFile:
     @property
     def unmatched(self) -> list[str]:
         """The ``!`` lines that have matched nothing so far."""
-        return [line.text for line in reversed(self._lines) if not line.leaves_out and line not in self._used]
+        lines = (line for line in reversed(self._lines) if not line.leaves_out and line not in self._used)
+        return [line.text for line in lines if not _VARIABLE.fullmatch(line.text)]
+
+    @property
+    def variables(self) -> dict[str, bool]:
+        """Whether each variable that a line names is passed on."""
+        lines = reversed(self._lines)
+        return {found[1]: not line.leaves_out for line in lines if (found := _VARIABLE.fullmatch(line.text))}
+
+    def sends_repository(self) -> bool | None:
+        """None unless a line names ``.git``. A wildcard such as ``!*`` never includes it."""
+        for line in self._lines:
+            if line.text.lstrip("!").strip("/") == ".git":
+                self._used.add(line)
+                return not line.leaves_out
+        return None
 
 
 def _as_meant(row: str) -> str:

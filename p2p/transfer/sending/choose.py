@@ -3,7 +3,8 @@
 - In a git checkout, including nested ones: tracked files, and untracked ones that are not ignored.
 - Elsewhere: everything that ``.gitignore`` files do not exclude.
 - ``.p2pignore`` files take precedence. They exclude more, or include with ``!``, even from an ignored folder.
-- Version control data, Python environments, caches and a node's data folder are never uploaded.
+- Version control data, Python environments, caches and a node's data folder are never chosen. ``!/.git/`` adds the
+  project's `p2p.transfer.sending.repository`.
 - `p2p.transfer.sending.working_dir` then removes credentials from this choice.
 - A folder that is not ignored is created even if none of its files are sent, because programs expect to write into it.
 
@@ -62,6 +63,7 @@ class Chosen:
     included: set[bytes] = field(default_factory=set)
     included_by_folder: set[bytes] = field(default_factory=set)
     times: dict[bytes, int] = field(default_factory=dict)
+    has_repository: bool = False
 
     @property
     def size(self) -> int:
@@ -269,6 +271,8 @@ class _Choice:
             if name in self._never_sent:
                 if name == ".venv":
                     self._add_environment(f"{path}{name}/")
+                elif path + name == ".git" and not self._is_archived and self._sends_repository():
+                    self._chosen.has_repository = True
                 elif not folder.is_ignored:
                     self._chosen.never_sent.append(path + name + "/" * is_folder)
                 continue
@@ -319,6 +323,9 @@ class _Choice:
             return Ignored(listed, judge.level and judge.level.rule(judge.before + path, name, is_folder=is_folder))
 
         self._ignored.add(listed, describe, category=OWN if own else "")
+
+    def _sends_repository(self) -> bool:
+        return any(file.sends_repository() for path, file in self._own if path == OWN)
 
     def _add_environment(self, path: str) -> None:
         self._ignored.add(path, partial(Ignored, path, ENVIRONMENT), category=ENVIRONMENT)

@@ -32,7 +32,7 @@ POINTER_START = b"version https://git-lfs.github.com/spec/"
 POINTER_BYTES = range(120, 400)  # the three required lines have about 130 bytes; extensions add a few more
 MAX_OPENED = 5_000  # files of that size
 _CACHES = NEVER_SENT | {"node_modules", ".cache", ".pixi", ".hypothesis"}
-_NOT_DATA = MARKS | {"raft.db"}  # a directory with one of these is an environment, a cache or a node's data
+NOT_DATA = MARKS | {"raft.db"}  # a directory with one of these is an environment, a cache or a node's data
 # What tools and editors leave behind, and the copies that ``p2pctl run`` keeps. No program reads its settings there.
 _LEFTOVERS = re.compile(
     r".*(\.py[co]|\.egg-info|\.sw[a-p]|~|\.log|[._]cache)|\.coverage.*|\.(idea|vscode|eggs)|htmlcov|Thumbs\.db|p2p-runs"
@@ -92,12 +92,7 @@ class UnsentFiles:
 
     @property
     def _unintended(self) -> list[Omitted]:
-        """Files that ``.p2pignore`` excludes are not listed, because the user chose that."""
-        return [
-            omitted
-            for omitted in self._chosen.omitted
-            if omitted.rule not in (ENVIRONMENT, STEP_OUTPUT) and not omitted.rule.partition(":")[0].endswith(OWN)
-        ]
+        return unintended(self._chosen)
 
     def others(self, *, with_leftovers: bool = False) -> list[str]:
         """The ignored patterns that are neither `large` nor caches, with files before folders. `with_leftovers` adds
@@ -121,7 +116,7 @@ class UnsentFiles:
         if not omitted.pattern.endswith("/"):
             return False
         names = set(_first_names(self._top / omitted.pattern, MAX_PEEKED))
-        return bool(names and names <= _CACHES) or not _NOT_DATA.isdisjoint(names)
+        return bool(names and names <= _CACHES) or not NOT_DATA.isdisjoint(names)
 
     def large(self) -> list[Large]:
         """The largest first."""
@@ -154,7 +149,7 @@ class UnsentFiles:
                     size, files = size + status.st_size, files + 1
                 elif stat.S_ISDIR(status.st_mode):
                     names = _first_names(self._top / path, MAX_ENTRIES)
-                    if _NOT_DATA.isdisjoint(names):
+                    if NOT_DATA.isdisjoint(names):
                         waiting += (f"{path}/{name}" for name in names)
         return Large(omitted.pattern, size, files, is_complete)
 
@@ -173,6 +168,20 @@ class UnsentFiles:
         is_partly_sent = prefix.endswith(b"/") and any(path.startswith(prefix) for path in self._chosen.sizes)
         amount = size_of(large.size) if large.size >= LARGE_BYTES else f"{large.files:,} files"
         return f"{'the rest of ' * is_partly_sent}{large.pattern} {'over ' * (not large.is_complete)}{amount}"
+
+
+def unintended(chosen: Chosen) -> list[Omitted]:
+    """The ignored paths without those that ``.p2pignore`` excludes, because the user chose that."""
+    return [
+        omitted
+        for omitted in chosen.omitted
+        if omitted.rule not in (ENVIRONMENT, STEP_OUTPUT) and not omitted.rule.partition(":")[0].endswith(OWN)
+    ]
+
+
+def is_of_a_tool(name: str) -> bool:
+    """Whether a file or folder is a cache, or something else that only a tool or an editor reads."""
+    return name in _CACHES or name == "wandb" or (_is_leftover(name) and not name.endswith(".log"))
 
 
 def _is_leftover(pattern: str) -> bool:

@@ -27,6 +27,7 @@ from p2p.transfer.sending import scm_version
 from p2p.transfer.sending.choose import Chosen
 from p2p.transfer.sending.remembered import RememberedFolder, usual_place
 from p2p.transfer.sending.renaming import Renaming
+from p2p.transfer.sending.repository import Repository
 from p2p.transfer.sending.scan import Scanned, merged, scan
 from p2p.transfer.sending.upload import Changed, Replication, await_copies, upload
 from p2p.transfer.sending.working_dir import WorkingDir
@@ -79,12 +80,13 @@ class Sender:
         self._warn_all(chosen.notes)
         summarize(f"{directory.top.resolve()}: {_summary(chosen)}")
         self._warn_all(directory.notices())
-        if chosen.size > LARGE_BYTES:
-            confirm(chosen.size)
+        repository = Repository(directory.top) if chosen.has_repository else None
+        if (size := chosen.size + (repository.size if repository else 0)) > LARGE_BYTES:
+            confirm(size)
         paths = directory.paths
         sender = self if directory.renaming is None else replace(self, revise=directory.renaming.apply)
         manifest = _ManifestUpload(directory, self.send_manifest)
-        with _as_folder({} if directory.is_archived else scm_version.added_files(directory.top, set(paths))) as added:
+        with _added(directory, repository) as added:
             sent = sender.send(directory.top, paths, added=added, on_read=manifest.start)
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root)
@@ -214,6 +216,14 @@ def _completed(manifest: ProjectManifest, top: Path, scanned: Scanned, renaming:
                 status = os.lstat(prefix + local.get(path, path))
                 times[path], modes[path] = status.st_mtime_ns, permissions(status.st_mode)
     return manifest._replace(times=times, folder_modes=modes, brought=[*map(renaming.in_tree, manifest.brought)])
+
+
+@contextmanager
+def _added(directory: WorkingDir, repository: Repository | None) -> Iterator[Scanned | None]:
+    """What an upload has beyond the chosen files."""
+    files = {} if directory.is_archived else scm_version.added_files(directory.top, set(directory.paths))
+    with _as_folder(files | (repository.generated_files() if repository else {})) as added:
+        yield repository.added_to(added) if repository and added else added
 
 
 @contextmanager
