@@ -34,6 +34,7 @@ from p2p.transfer.fetching.local_names import as_text
 from p2p.transfer.fetching.results import AttemptDownload, RankTree
 from p2p.transfer.fetching.staging import Staging
 from p2p.transfer.project_manifest import ABOVE, OUTPUT_DIR, USUAL_UMASK, ProjectManifest
+from p2p.transfer.sending import repository
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.tree import BadTree, Entry, Tree, check_entry, shown, tree_of
 
@@ -92,6 +93,9 @@ class ProjectChanges:
         self._record = record
         self._top = left.into
         self._given = self.uploaded_tree.by_path()
+        # The job's repository is a partial copy, so none of its changes may reach the user's.
+        self._is_apart = repository.is_inside if repository.NAME in self._given else lambda path: False
+        self._given = {path: entry for path, entry in self._given.items() if not self._is_apart(path)}
         manifests = [member.manifest for member in self._members.values() if member.manifest is not None]
         self.is_described = len(manifests) == len(self._members)
         self.is_complete = (
@@ -106,13 +110,16 @@ class ProjectChanges:
         self.skipped = {as_text(path) for manifest in manifests for path in manifest.skipped}
         self.conflicts: list[RankConflict] = []  # between the members of a gang
         self.warnings = _about_volumes(manifests)
+        if self._is_apart(repository.NAME) and ".git" in self.skipped:
+            self.skipped.remove(".git")
+            self.warnings.append("the job's changes to its copy of .git, such as commits, do not come back")
         self.written: dict[str, WrittenEntry] = {}
         self.from_output_dir: set[str] = set()
         self._gone = {path for manifest in manifests for path in manifest.deleted} & self._given.keys() - {b""}
         self.originals = Originals(left.into)
         self._names = self.originals.names_for(self._given, self._gone)
         stored = (entry for entry in self.uploaded_tree.entries if not self._is_recorded_link(entry))
-        self.uploaded = {self._local(entry.path): entry for entry in stored}
+        self.uploaded = {self._local(entry.path): entry for entry in stored if entry.path in self._given}
         self._has_sources = any(map(is_in_place, record.get("from") or ()))
         self._shift = _not_in_future(manifests)
         self._skipped_links: list[Entry] = []
@@ -240,7 +247,7 @@ class ProjectChanges:
         origins: dict[tuple[int, bytes], _Found] = {}
         for rank, files in found.items():
             for file in files:
-                if not self._differs(rank, file):
+                if self._is_apart(file.path) or not self._differs(rank, file):
                     continue
                 if portable.WINDOWS and file.entry.is_link:
                     self._skip_link(rank, file)
