@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import signal
+import stat
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -34,6 +36,14 @@ def has_input(stream: TextIO) -> bool:
     """Whether a pipe or file has bytes waiting. Reads none of them. Always false on Windows."""
     with suppress(OSError, ValueError):
         return not stream.isatty() and _has_bytes(stream.fileno())
+    return False
+
+
+def is_open_pipe(stream: TextIO) -> bool:
+    """Whether a pipe has no bytes yet, but still has a writer. Always false on Windows."""
+    with suppress(OSError, ValueError):
+        is_pipe = not WINDOWS and stat.S_ISFIFO(os.fstat(stream.fileno()).st_mode)
+        return is_pipe and not select.select([stream], [], [], 0)[0]
     return False
 
 
