@@ -25,6 +25,7 @@ from p2p.runner.confinement.policy import ConfinementPolicy
 from p2p.runner.environment import Environment
 from p2p.system import temporary
 from p2p.system.job_user import acting
+from p2p.worker.attempt import withheld_input
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.job_spec import ClaimedSpec, Gang, InputSpec, Shape
 from p2p.worker.attempt.local_job import LocalJob
@@ -255,6 +256,7 @@ def write_input_files(jobs: list[LocalJob]) -> None:
         spec = job.spec
         if spec.stdin is not None:
             _write_input(job, STDIN_FILE, spec.stdin)
+            withheld_input.watch(job)
         if spec.slurm is not None:
             _write_input(job, slurm_spec.FILE, json.dumps(spec.slurm), mode=0o600)
         if spec.checkpoint is not None:

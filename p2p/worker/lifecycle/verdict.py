@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from coordination.job_warnings import OUTPUT_ABSENT, OUTPUTS_DROPPED, RESULT_DROPPED, SOME_OUTPUTS_DROPPED, JobWarning
 from coordination.jobs.values import kept_paths
 from p2p.runner.client import AttemptReport
+from p2p.worker.attempt import withheld_input
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.lifecycle.killed_work import killed_work
 
@@ -22,6 +23,8 @@ def judge(job: LocalJob, report: AttemptReport, warnings: Sequence[JobWarning]) 
     problems = [warning["message"] for warning in warnings if _is_gap(job, warning)]
     if killed := killed_work(job, report):
         problems.insert(0, killed)
+    if unread := withheld_input.problem(job):
+        problems.insert(0, unread)
     return problems, [warning for warning in warnings if not _is_gap(job, warning)]
 
 
