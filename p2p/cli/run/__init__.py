@@ -2,7 +2,7 @@
 
 `command` is the command itself, and `start` submits its job. For that, `project` finds the folder, `packages` finds its
 environment file, `defaults` fills in the flags, and `local_paths` redirects the paths in the arguments.
-`missing_settings` names the ignored files and the `code_variables` that the job lacks. `opening` prints those of these
+`missing_settings` adds the variables and ignored files of the user's `shell`, or asks. `opening` prints those of these
 decisions that have changed.
 
 `earlier_runs` decides which results of earlier runs are uploaded, and `earlier_copies` finds those that components

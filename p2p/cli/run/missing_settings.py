@@ -1,30 +1,171 @@
-"""Names what a program may read in the user's shell, and does not get in a job: ignored files and variables."""
+"""Gives a job the variables and the ignored files that its program would read in the user's shell, or asks about them.
+`p2p.cli.run.shell` has the parts."""
 
 from __future__ import annotations
 
 import os
+import posixpath
 import re
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
 
-from config import secret_names
-from p2p.cli.ledger import memory_of
-from p2p.cli.run import code_variables
+from coordination.jobs.values.output_paths import contains
+from p2p.cli import units
+from p2p.cli.ledger import ProjectLedger
+from p2p.cli.run import defaults, shared_rows
 from p2p.cli.run.opening import Opening
+from p2p.cli.run.shell import ignored, mentions, question, scanning, variables
+from p2p.cli.run.shell.mentions import REPOSITORY, Mentions
+from p2p.cli.run.shell.question import Item
+from p2p.cli.submit import working_folder
 from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.system import portable
 from p2p.system.errors import Usage
 from p2p.transfer.sending.choose import OWN
 from p2p.transfer.sending.omitted import as_line
 
+Flags = dict[str, Any]
 MOST_NAMED = 10  # unless the opening is verbose
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)
-# These describe the machine or the session, or the job gets values of its own.
-_NOT_SETTINGS = re.compile(
-    r"_|PATH|HOME|(OLD)?PWD|USER(NAME|PROFILE)?|LOGNAME|SHELL|SHLVL|HOST(NAME)?|LANG(UAGE)?|TZ|TE?MP(DIR)?|(COLOR)?TERM"
-    r"|COLUMNS|LINES|DISPLAY|EDITOR|VISUAL|PAGER|BROWSER|MAIL|PS\d|(LOCAL)?APPDATA|OS|SYSTEMROOT|COMSPEC|PATHEXT"
-    r"|(NO|FORCE)_COLOR|VIRTUAL_ENV|(DY)?LD_LIBRARY_PATH|CUDA_(VISIBLE_DEVICES|HOME|PATH)|PYTHONUNBUFFERED|JAVA_HOME"
-    r"|(LC|XDG|SSH|TERM|CONDA|PYENV|P2P|SLURM|BASH)_\w+|(HTTPS?|NO|ALL)_PROXY",
-    re.IGNORECASE,
-)
+_OF_REPOSITORY = Item(".git (the history, without remotes and hooks)", [f"!/{REPOSITORY}"], [f"/{REPOSITORY}"])
+
+
+class ProjectRun(NamedTuple):
+    """A `command` that starts at `place` in the project. `inputs` are the places of its inputs, from the `top`."""
+
+    top: Path
+    place: str
+    command: Sequence[str]
+    inputs: Collection[str] = ()
+    is_on_a_node: Callable[[Path], bool] = lambda folder: False
+
+
+def settled_folder(
+    opening: Opening, run: ProjectRun, flags: Flags, choose: Callable[[], WorkingFolder]
+) -> WorkingFolder:
+    """Calls `choose` for the files to upload, and again after an answer. Adds the shell's variables to `flags`. Raises
+    Usage if an answer is needed and there is no terminal."""
+    results = {*ProjectLedger(run.top).files, *shared_rows.collected(run.top)}
+    asked: list[Item] = []
+    while True:
+        with working_folder.flag_in_errors():
+            working = choose()
+        items, found = _undecided(run, flags, working, results)
+        if not items:
+            _pass_on(opening, flags, found)
+            return working
+        if items == asked:
+            raise Usage(f"another line of {OWN} overrides the answer about {items[0].text}", "edit that file")
+        question.ask(run.top, asked := items)
+
+
+def settle_variables(opening: Opening, top: Path, command: Sequence[str], flags: Flags) -> None:
+    """For a job without an upload, of whose code only the files that the `command` names are known. Raises Usage."""
+    mentioned, _ = _of_command(command, top)
+    if undecided := _variables(top, flags, mentioned).undecided:
+        question.ask(top, list(map(question.about_variable, undecided)))
+    _pass_on(opening, flags, _variables(top, flags, mentioned))
+
+
+def _undecided(
+    run: ProjectRun, flags: Flags, working: WorkingFolder, results: Collection[str]
+) -> tuple[list[Item], variables.ShellVariables]:
+    """If there is nothing to ask, the upload also gets the ignored folders into which the program may write."""
+    top, chosen = run.top, working.chosen
+    options = [word for flag in ("grid", "param", "resume-with") for word in flags.get(flag) or ()]
+    mentioned, scripts = _of_command([*run.command, *options], top / run.place)
+    near = [posixpath.join(run.place, "."), *(_inside(top, str(file)) or "" for file in scripts)]
+    mentioned.add(scanning.of_project(top, chosen, near, results, mentioned.paths))
+    found = _variables(top, flags, mentioned)
+    values = [*_given_values(flags), *(os.environ[name] for name in (*found.passed, *found.undecided))]
+    typed = mentions.in_command([*run.command, *options, *values]).paths
+    reached = _reached_on_node(run, flags, typed)
+    outputs = _declared_outputs(run, flags)
+    unsent = ignored.IgnoredPaths(top, chosen, results, [*run.inputs, *outputs, *reached])
+    paths = _relative(top, mentioned.paths - typed) | {_inside(top, path) or "" for path in typed}
+    files = unsent.named_by(paths)
+    if settings := [path for item in files for path in item.files][: scanning.MAX_NAMED_FILES]:
+        for path in settings:  # they may name more, which the same question must cover
+            mentioned.add(scanning.of_file(top / path))
+        files, found = unsent.named_by(paths | _relative(top, mentioned.paths)), _variables(top, flags, mentioned)
+    needs_repository = REPOSITORY in mentioned.paths and "." not in reached and os.path.lexists(top / ".git")
+    if needs_repository and question.rules_of(top).sends_repository() is None:
+        files.append(_OF_REPOSITORY)
+    if not (items := [*files, *map(question.about_variable, found.undecided)]):
+        unsent.add_folders(paths, outputs)
+    return items, found
+
+
+def _of_command(command: Sequence[str], start: Path) -> tuple[Mentions, list[Path]]:
+    """Also of the files that it names, which are returned too."""
+    mentioned = mentions.in_command(command)
+    files = scanning.files_among(mentioned.paths, start)
+    for file in files:
+        mentioned.add(scanning.of_file(file))
+    return mentioned, files
+
+
+def _variables(top: Path, flags: Flags, mentioned: Mentions) -> variables.ShellVariables:
+    given = {word.partition("=")[0] for word in flags["env"]}
+    with suppress(units.InvalidValue):  # it is reported with the other flags
+        given |= units.secrets(flags["secret"] or ()).keys()
+    return variables.classify(os.environ, mentioned.variables, given, question.rules_of(top).variables)
+
+
+def _given_values(flags: Flags) -> list[str]:
+    """A search path such as ``PYTHONPATH=$PWD`` needs only the uploaded code."""
+    with suppress(units.InvalidValue):
+        given = units.environment(flags["env"])
+        return [value for name, value in given.items() if name not in ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")]
+    return []
+
+
+def _pass_on(opening: Opening, flags: Flags, found: variables.ShellVariables) -> None:
+    values = {name: os.environ[name] for name in found.passed}
+    flags["env"] = [*flags["env"], *map("=".join, values.items())]
+    if shown := [f"{name}={value}" if variables.is_plain(name, value) else name for name, value in values.items()]:
+        opening.problem(f"from your shell: {', '.join(shown)}")
+    if names := found.credentials:
+        fix = f"`p2pctl jobs secrets set {names[0]}` and --secret {names[0]}"
+        opening.problem(f"credentials stay in your shell: {_listed(opening, names)} (to pass one: {fix})")
+
+
+def _inside(top: Path, path: str) -> str | None:
+    """An absolute path from the `top`, or None if it is elsewhere. A relative path stays as it is."""
+    if not Path(path).anchor:
+        return portable.with_slashes(path)
+    with suppress(OSError, ValueError):
+        for spelling in (Path(os.path.normpath(path)), Path(os.path.realpath(path))):
+            if spelling.is_relative_to(top):
+                return spelling.relative_to(top).as_posix()
+    return None
+
+
+def _relative(top: Path, paths: Iterable[str]) -> set[str]:
+    """An absolute path in the code leads to the node's own disk. ``"/data"`` may be the end of a relative one."""
+    return {path for path in paths if not path.startswith((f"{top.as_posix()}/", "~")) and not _exists_outside(path)}
+
+
+def _exists_outside(path: str) -> bool:
+    return path.startswith("/") and path.count("/") > 1 and os.path.lexists(path.partition("*")[0])
+
+
+def _reached_on_node(run: ProjectRun, flags: Flags, typed: Iterable[str]) -> list[str]:
+    """What the job gets through an absolute path, because a node has the project's own folder. See `local_paths`."""
+    absolute = (path.partition("*")[0] for path in typed if path.startswith("/"))
+    paths = [inside for path in absolute if (inside := _inside(run.top, path))]
+    if not paths or flags["image"] or not run.is_on_a_node(run.top):
+        return []
+    return ["." if contains(path, run.place or ".") else path for path in paths]
+
+
+def _declared_outputs(run: ProjectRun, flags: Flags) -> list[str]:
+    """Without those that stand for the whole folder in which the job starts."""
+    given = (posixpath.join(run.place, path) for path in flags["output"] or () if path != defaults.OFF)
+    paths = (posixpath.normpath(_inside(run.top, path) or ".") for path in given)
+    return [path for path in paths if not contains(path, run.place or ".") and not path.startswith("..")]
 
 
 def split_assignments(words: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -45,33 +186,12 @@ def about_entry_point(command: Sequence[str]) -> str | None:
 
 
 def name_ignored_files(opening: Opening, working: WorkingFolder, named: Collection[str]) -> None:
-    """Leaves out the paths that another line has `named`."""
-    ignored = working.not_sent.others(with_leftovers=opening.verbose)
-    if found := [pattern for pattern in ignored if pattern.rstrip("/") not in named]:
+    """Those that the code does not seem to use. Leaves out the paths that another line has `named`."""
+    others = working.not_sent.others(with_leftovers=opening.verbose)
+    if found := [pattern for pattern in others if pattern.rstrip("/") not in named]:
         patterns = opening.new_first("ignored", found)
         fix = f"to send one, add {as_line(patterns[0])} to {OWN}"
         opening.problem(f"ignored, so not uploaded: {_listed(opening, patterns)} ({fix})", f"ignored {found}")
-
-
-def name_variables(
-    opening: Opening,
-    working: WorkingFolder,
-    command: Sequence[str],
-    passed: Collection[str],
-    shell: Mapping[str, str] = os.environ,
-) -> None:
-    """Names the variables of the `shell` that the code or the command mentions, unless they are `passed`."""
-    line = " ".join(command)
-    mentioned = code_variables.of_project(working.top, working.chosen, memory_of(working.top) / "variables")
-    mentioned |= code_variables.in_text(os.fsencode(line), is_shell=True)
-    mentioned -= {*passed, *re.findall(r"(?<![\w-])(\w+)=", line)}
-    if found := sorted(name for name in shell if name in mentioned and not _NOT_SETTINGS.fullmatch(name)):
-        names = opening.new_first("variable", found)
-        fix = f"--env {names[0]}"
-        if secret_names.is_credential(names[0], shell[names[0]]):
-            fix = f"`p2pctl jobs secrets set {names[0]}` and --secret {names[0]}"
-        text = f"your shell's variables are not passed on, and the code mentions {_listed(opening, names)}"
-        opening.problem(f"{text} (to pass one: {fix})", f"variables {found}")
 
 
 def _listed(opening: Opening, names: Sequence[str]) -> str:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
+from coordination.jobs.values import withheld_input
 from p2p.cli import follow
 from p2p.cli.call import JsonObject
 from p2p.cli.client import CliClient
@@ -84,7 +85,11 @@ def follow_job(
 
 
 def _input_hint(record: AnyRecord, p2pctl: str) -> list[str]:
-    if record["state"] != "failed" or not _WANTED_INPUT.search(outcome.cause(record)):
+    if record["state"] != "failed" or "--stdin" in (cause := outcome.cause(record)):
+        return []
+    if withheld_input.VARIABLE in (record.get("env") or ()):
+        return ["the program did not get this command's standard input (--stdin passes it)"]
+    if not _WANTED_INPUT.search(cause):
         return []
     shell = f"{p2pctl} jobs shell {short_id(record)}"
     return [f"the program seems to need a terminal; to open one with the job's files and packages: {shell}"]

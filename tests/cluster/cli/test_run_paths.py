@@ -107,3 +107,11 @@ def test_stored_path_of_an_earlier_run_leads_into_the_project(
         assert "not kept" not in said.err and "another path" not in said.err
     expected = ["first1.pt", "second1.pt", "second2.pt", "third1.pt"]
     assert sorted(path.name for path in (project / "artifacts").iterdir()) == expected
+
+
+@pytest.mark.parametrize("has_image", [False, True])
+def test_confined_job_fails_only_if_it_reads_the_withheld_input(site: Site, project: Path, has_image: bool) -> None:
+    run = ["run", *(["--image", site.image] if has_image else []), "--"]
+    options = {"via": site.node, "cwd": project, "stdin": "rows\n", "P2P_TOKEN": site.tokens["member"]}
+    assert p2pctl(*run, "true", **options).code == 0
+    assert (said := p2pctl(*run, "wc", **options)).code and "has read its standard input" in said.err, said.err
