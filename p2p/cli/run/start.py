@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import posixpath
 import re
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cache, partial
@@ -28,6 +27,7 @@ from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.original_upload import restore_originals
+from p2p.cli.run.shell import piped_input
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import project_file, submission, working_folder
 from p2p.cli.submit.submission import OF_WHOLE_JOB, is_other_component
@@ -70,8 +70,7 @@ def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, pri
     earlier = EarlierCopies(client, top)
     followed = earlier_runs.FollowedFolders([path for part in (job, *others) for path in part.follows], job.follows)
     body, *bodies = (part.body(client, opening, p2pctl, earlier, followed) for part in (job, *others))
-    if not options["stdin"] and portable.has_input(sys.stdin):
-        say("the program does not get this command's standard input (--stdin passes it)")
+    piped_input.declare(body)
     streams.request_long_logs(body)
     if prints_output:
         streams.request_pipes(body)
@@ -130,6 +129,7 @@ class _Job:
             revise = partial(earlier_runs.revise, is_fresh=self._is_fresh, followed=followed, is_first=is_first)
             body = upload.body(p2pctl, runs, revise, continues=self._continues)
         else:
+            missing_settings.settle_variables(opening, self.top, options["command"], flags)
             body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
         if self._component:
             body["component"] = self._component | body.get("component", {})
@@ -216,8 +216,9 @@ class _Upload:
         opening.decision(defaults.outputs(flags, "in its working directory" if flags["image"] else "in the project"))
         if flags["working-dir"] is None:
             opening.decision("uploading the project (--working-dir DIR, or none; .p2pignore leaves files out)")
-        with working_folder.flag_in_errors():
-            working = WorkingFolder(top, summarize=opening.detail, warn=opening.problem)
+        run = missing_settings.ProjectRun(top, self._place, options["command"], self._inputs(), self._is_on_a_node)
+        choose = partial(WorkingFolder, top, summarize=opening.detail, warn=opening.problem)
+        working = missing_settings.settled_folder(opening, run, flags, choose)
         brought = ledger.ProjectLedger(top)
         paths = LocalPaths(
             working,
@@ -244,7 +245,7 @@ class _Upload:
             opening.decision(
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
             )
-        self._name_what_is_missing(working, paths, command, p2pctl)
+        self._name_what_is_missing(working, paths, p2pctl)
         self._request_ignored_files(paths, command, brought)
         is_grid = options["grid"] or options["grid_file"] or options["array"]
         if is_grid and continues and (resumed := earlier_runs.about_grid(working.chosen, brought, command)):
@@ -303,7 +304,7 @@ class _Upload:
             )
         flags["env"] = [*flags["env"], f"{ignored_files.VARIABLE}={ignored.packed()}"]
 
-    def _name_what_is_missing(self, working: WorkingFolder, paths: LocalPaths, command: list[str], p2pctl: str) -> None:
+    def _name_what_is_missing(self, working: WorkingFolder, paths: LocalPaths, p2pctl: str) -> None:
         opening = self._opening
         if paths.redirected:
             line = f"paths inside the project lead to the job's copy, as {start_paths.START}/PATH: "
@@ -318,9 +319,6 @@ class _Upload:
             opening.problem(f"{len(notes) - shown:,} more paths in the command are not uploaded (-v lists them)")
         named = {path.relative_to(self._top).as_posix() for path in paths.unsent if path.is_relative_to(self._top)}
         missing_settings.name_ignored_files(opening, working, {*named, *self._inputs()})
-        with suppress(units.InvalidValue):
-            passed = {*units.environment(self._flags["env"]), *units.secrets(self._flags["secret"] or ())}
-            missing_settings.name_variables(opening, working, command, passed)
 
 
 def _is_search_path(name: str, value: str) -> bool:

@@ -44,15 +44,15 @@ def opening(said) -> list[str]:
 def test_later_runs_print_only_what_has_changed(run, project: Path) -> None:
     (project / "p2p.yaml").write_text("continue: false\n")
     (project / "local.json").write_text("{}")
-    first = run("sh", "train.sh", SEED="hidden")
-    assert "local.json" in first.err and "--env SEED" in first.err and "hidden" not in first.err
+    first = run("sh", "train.sh", SEED="5")
+    assert "local.json" in first.err and "SEED=5" in first.err and first.out == "seed 5\n"
     (project / "larger").write_text("x" * 5_000)
-    assert len(opening(run("sh", "train.sh", SEED="4"))) <= 1  # about the files of the first run
+    assert len(opening(run("sh", "train.sh", SEED="5"))) <= 1  # about the files of the first run
     assert opening(run("sh", "train.sh", SEED="5")) == []
     (project / "more.json").write_text("{}")
     (line,) = opening(failed := run("sh", "train.sh", 1, SEED="5"))
     assert "more.json, local.json" in line
-    assert "--env SEED" in failed.err.partition(" failed")[2]
+    assert "SEED=5" in failed.err.partition(" failed")[2]
     assert len(opening(run("-v", "-d", "sh", "train.sh", SEED="5"))) >= len(opening(first))
 
 
@@ -89,7 +89,7 @@ def test_program_never_gets_or_lacks_its_earlier_files_unnoticed(run, project: P
 def test_variable_before_the_command_is_passed_and_the_project_file_continues(run, project: Path) -> None:
     (project / "p2p.yaml").write_text("continue: true\n")
     said = run("--", "SEED=3", "sh", "train.sh", SEED="1")
-    assert said.out == "seed 3\n" and "--env SEED" not in said.err, said.err
+    assert said.out == "seed 3\n" and "SEED=1" not in said.err, said.err
     assert run("sh", "-c", "cat out/*; true train.sh").out == "seed 3\n"
 
 

@@ -22,6 +22,7 @@ from contextlib import closing
 from typing import NamedTuple
 
 CODE, RUNS = "code", "p2p-runs"
+ANSWERS = ".p2pignore"
 MODELS = f"{CODE}/ckpts"
 FILE, LINK, FOLDER = "file", "link", "folder"
 CLOCK_REALTIME_COARSE = 5
@@ -36,11 +37,11 @@ class Entry(NamedTuple):
 
 
 def survey(folder):
-    """Everything below a folder except git's data, by relative path."""
+    """Everything below a folder except git's data and the user's answers, by relative path."""
     found = {}
     for parent, folders, files in os.walk(folder):
         folders[:] = [name for name in folders if name != ".git"]
-        for path in (os.path.join(parent, name) for name in (*folders, *files)):
+        for path in (os.path.join(parent, name) for name in (*folders, *files) if name != ANSWERS):
             found[os.path.relpath(path, folder)] = _entry(path)
     return dict(sorted(found.items()))
 
@@ -61,7 +62,7 @@ def _entry(path):
 def is_program_data(path):
     """Whether operations may touch this path, which is relative to the top."""
     parts = path.split("/")
-    return parts[0] not in (CODE, ".git", ".gitignore", "..") and RUNS not in parts
+    return parts[0] not in (CODE, ".git", ".gitignore", ANSWERS, "..") and RUNS not in parts
 
 
 def tick():

@@ -10,6 +10,7 @@ import json
 import math
 import os
 import posixpath
+import re
 import shlex
 import shutil
 import sys
@@ -23,7 +24,7 @@ import pytest
 
 from tests.cluster.shell import operations, rules
 from tests.cluster.shell.generator import IGNORE_RULES, Area, Generator, Program, everywhere, perform
-from tests.cluster.shell.operations import CODE, FOLDER, Entry, is_program_data, survey
+from tests.cluster.shell.operations import ANSWERS, CODE, FOLDER, Entry, is_program_data, survey
 from tests.cluster.shell.projects import FINAL_STATES, Host, Outcome, git_init, in_shell, p2pctl
 from tests.cluster.shell.rules import Messages, State, Times
 from tests.support.nodes import NodeProcess, wait_until
@@ -240,6 +241,7 @@ class User:
             shutil.copy2(operations.__file__, top / CODE)
             operations.tick()
             (top / ".gitignore").write_text(IGNORE_RULES)
+            (top / ANSWERS).touch()
             operations.tick()
         self.edit(self.draw.first_files(self.top))
         if self._has_git:
@@ -304,6 +306,11 @@ class User:
         outcome = p2pctl(self._node, self.top / folder, "run", "-v", *words)
         line = f"$ cd {shlex.quote(folder)} && p2pctl run -v {shlex.join(words)}".replace(sys.executable, "python")
         self._note(line, outcome.err.splitlines())
+        if asked := re.search(r"to send them, add to .*\n((?:    .*\n)+)", outcome.err):
+            known = (self.top / ANSWERS).read_text()
+            self.check(["the question was asked twice"] if asked[1] in known else [])
+            (self.top / ANSWERS).write_text(known + asked[1])
+            return self._run(folder, *words)
         return outcome
 
     def _note(self, heading: str, lines: Sequence[str]) -> None:

@@ -80,7 +80,7 @@ def test_changed_and_added_files_in_a_folder_of_results_survive(node: NodeProces
     command = ["sh", "-c", "rm -rf out; mkdir out; echo job > out/foo"]
     sh("echo out/ > .gitignore", home)
     run(node, home, *command)
-    sh("echo changed > out/foo; echo added > out/bar", home)
+    sh("echo changed > out/foo; echo added > out/bar; echo /out/bar > .p2pignore", home)
     here = survey(home)
     outcome = run(node, home, *command)
     assert [(home / "out" / name).read_text() for name in ("foo", "bar")] == ["job\n", "added\n"], outcome.err
