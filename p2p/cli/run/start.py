@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import posixpath
-import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -29,6 +28,7 @@ from p2p.cli.run.earlier_copies import EarlierCopies
 from p2p.cli.run.local_paths import LocalPaths
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.original_upload import restore_originals
+from p2p.cli.run.shell import piped_input
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import project_file, submission, working_folder
 from p2p.cli.submit.submission import OF_WHOLE_JOB, is_other_component
@@ -69,8 +69,7 @@ def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, pri
     earlier = EarlierCopies(client, top)
     continuation, began_ns = _Continuation.of(job), time.time_ns()
     body, *bodies = (part.body(client, opening, p2pctl, earlier, continuation) for part in (job, *others))
-    if not options["stdin"] and portable.has_input(sys.stdin):
-        say("the program does not get this command's standard input (--stdin passes it)")
+    piped_input.declare(body)
     streams.request_long_logs(body)
     if prints_output:
         streams.request_pipes(body)
@@ -148,6 +147,7 @@ class _Job:
             upload = _Upload(client, opening, self.top, flags, options)
             body = upload.body(p2pctl, runs, continuation)
         else:
+            missing_settings.settle_variables(opening, self.top, options["command"], flags)
             body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
         if self.component:
             body["component"] = self.component | body.get("component", {})
@@ -232,8 +232,9 @@ class _Upload:
         def summarize(line: str) -> None:
             (opening.decision if working.chosen.size > LARGE_BYTES else opening.detail)(line)
 
-        with working_folder.flag_in_errors():
-            working = WorkingFolder(top, summarize=summarize, warn=opening.problem)
+        run = missing_settings.ProjectRun(top, self._place, options["command"], self._inputs(), self._is_on_a_node)
+        choose = partial(WorkingFolder, top, summarize=summarize, warn=opening.problem)
+        working = missing_settings.settled_folder(opening, run, flags, choose)
         brought = ledger.ProjectLedger(top)
         paths = LocalPaths(
             working,
@@ -255,7 +256,7 @@ class _Upload:
             opening.decision(
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
             )
-        self._name_what_is_missing(working, paths, command, p2pctl)
+        self._name_what_is_missing(working, paths, p2pctl)
         self._request_ignored_files(paths, command, brought)
         if (options["grid"] or options["grid_file"] or options["array"]) and not continues:
             for path in shared_rows.created_by(top, command):
@@ -335,7 +336,7 @@ class _Upload:
             )
         flags["env"] = [*flags["env"], f"{ignored_files.VARIABLE}={ignored.packed()}"]
 
-    def _name_what_is_missing(self, working: WorkingFolder, paths: LocalPaths, command: list[str], p2pctl: str) -> None:
+    def _name_what_is_missing(self, working: WorkingFolder, paths: LocalPaths, p2pctl: str) -> None:
         opening = self._opening
         if paths.redirected:
             line = f"paths inside the project lead to the job's copy, as {start_paths.START}/PATH: "
@@ -350,9 +351,6 @@ class _Upload:
             opening.problem(f"{len(notes) - shown:,} more paths in the command are not uploaded (-v lists them)")
         named = {path.relative_to(self._top).as_posix() for path in paths.unsent if path.is_relative_to(self._top)}
         missing_settings.name_ignored_files(opening, working, {*named, *self._inputs()})
-        with suppress(units.InvalidValue):
-            passed = {*units.environment(self._flags["env"]), *units.secrets(self._flags["secret"] or ())}
-            missing_settings.name_variables(opening, working, command, passed)
 
 
 def _is_search_path(name: str, value: str) -> bool:
