@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from http import HTTPStatus
-from itertools import islice
+from itertools import islice, takewhile
 from typing import Any
 from weakref import WeakSet
 
@@ -25,11 +25,12 @@ from coordination.errors import Refused
 from coordination.jobs.received import AnyRecord
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, name_of, split
 from p2p.client.fields import Fields
-from p2p.client.futures import Call, Record, settle, take_finished
+from p2p.client.futures import Call, settle, take_finished
+from p2p.client.pinned_folder import FolderVersion
 from p2p.client.pool_call import ExecutorOptions, PoolCall
 from p2p.client.protocol import JobClient
 
-Calls = dict[Call[Any], PackedCall]
+Calls = dict[PoolCall[Any], PackedCall]
 GATHER_SECONDS = 0.005  # waiting calls are sent when no further call arrives within this time
 MOST_GATHER_SECONDS = 1.0
 START_SECONDS = 2.0  # a node with free capacity starts a job within this time
@@ -126,10 +127,14 @@ class CallJobs:
         """Sends one batch of waiting calls. If that fails, all waiting calls fail."""
         batch: Calls = {}
         try:
-            folder, most_jobs = self._client.send_folder(self._fields), self._most_jobs()
+            with self._changed:
+                if (first := next(iter(self._waiting), None)) is None:
+                    return
+            folder = self._client.folder_version(self._fields, first.folder, follows=True)
+            most_jobs = self._most_jobs()
             with self._requests:
                 with self._changed:
-                    count = len(self._waiting)
+                    count = sum(1 for _ in takewhile(lambda call: call.folder is first.folder, self._waiting))
                     fewest = -(-count // (self._options.max_tasks_per_child or count or 1))
                     jobs = max(min(count, most_jobs or count), fewest)
                     sent_now = min(jobs, self._free_workers())
@@ -152,9 +157,10 @@ class CallJobs:
             return ROUNDS * self._limit
         return max(2 * self._client.places(wanted), ROUNDS * self._client.places({}))
 
-    def _submit_jobs(self, members: list[Calls], folder: Record) -> None:
+    def _submit_jobs(self, members: list[Calls], folder: FolderVersion) -> None:
         is_array = len(members) > 1 or len(members[0]) > 1
-        id = self._client.send([list(calls.values()) for calls in members], folder, self._fields, array=is_array)["id"]
+        packed = [list(calls.values()) for calls in members]
+        id = self._client.send(packed, folder, self._fields, array=is_array, returns_files=True)["id"]
         jobs = {f"{id}.{index}" if is_array else id: calls for index, calls in enumerate(members)}
         for job, calls in jobs.items():
             for call in calls:
@@ -162,14 +168,14 @@ class CallJobs:
         with self._changed:
             self._sent |= jobs
             self._sent_at = time.monotonic()
-        self._client.watcher.add(id, partial(self._ended, set(jobs)))
+        self._client.watcher.add(id, partial(self._ended, set(jobs), folder))
 
-    def _ended(self, jobs: set[str], record: AnyRecord) -> bool:
+    def _ended(self, jobs: set[str], folder: FolderVersion, record: AnyRecord) -> bool:
         for job, finished in take_finished(jobs, record, self._client):
             if finished.get("reason") == WITHDRAWN:
                 with self._requests:  # `withdraw` does this too, unless the response to its request was lost
                     self._requeue(job)
-            settle(list(self._take_sent(job)), finished, self._client)
+            settle(list(self._take_sent(job)), finished, self._client, folder)
         return not jobs
 
     def _take_sent(self, job: str) -> Calls:
@@ -198,7 +204,7 @@ class CallJobs:
                 self._is_cancelling = False
                 self._changed.notify_all()
 
-    def withdraw(self, call: Call[Any]) -> bool:
+    def withdraw(self, call: PoolCall[Any]) -> bool:
         """Ensures that a call will not run; returns False if it is too late. The other calls of its job are resent."""
         if self._unqueue(call):
             return True
@@ -220,7 +226,7 @@ class CallJobs:
         self._client.cancel(array, WITHDRAWN)
         return [sent_id for sent_id in list(self._sent) if sent_id.startswith(f"{array}.")]
 
-    def _unqueue(self, call: Call[Any]) -> bool:
+    def _unqueue(self, call: PoolCall[Any]) -> bool:
         with self._changed:
             was_waiting = self._waiting.pop(call, None) is not None
             self._withdrawn.update([call] if was_waiting else [])

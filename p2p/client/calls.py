@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import cloudpickle
 
-from p2p.client.run_calls import FORMAT
+from p2p.client.run_calls import FILES, FORMAT, NOT_RETURNED
 from p2p.transfer.content import digest_of
 
 T = TypeVar("T")
@@ -41,6 +41,10 @@ class Failed(Exception):
 
 class CallBroken(Failed, BrokenProcessPool):
     """A call's process crashed, or an executor could not unpickle a call or its result. Other calls are unaffected."""
+
+
+class FilesNotReturned(Failed):
+    """A call has returned, but the files that it wrote could not be put into the program's directory."""
 
 
 class RemoteTraceback(Exception):
@@ -112,17 +116,21 @@ def split(calls: Sequence[T], jobs: int) -> list[Sequence[T]]:
     return [calls[n * len(calls) // jobs : (n + 1) * len(calls) // jobs] for n in range(jobs)]
 
 
-def packed(members: Sequence[Sequence[PackedCall]], paths: Sequence[str]) -> Packed:
-    """Packs the calls of each member of an array, or of a single job. `paths` are the result of `import_paths`."""
+def packed(
+    members: Sequence[Sequence[PackedCall]], paths: Sequence[str], files: Mapping[str, Any] | None = None
+) -> Packed:
+    """Packs the calls of each member of an array, or of a single job. `paths` are the result of `import_paths`, and
+    `files` that of `watch_settings`."""
     functions = {id(call.function): call.function.pickled for calls in members for call in calls}
     numbers = {key: number for number, key in enumerate(functions)}
     rows = [[(numbers[id(call.function)], call.arguments, call.named) for call in calls] for calls in members]
     head = {
-        "format": FORMAT,
+        "format": 1 if files is None else FORMAT,
         "python": sys.version_info[:2],
         "paths": list(paths),
         "functions": list(functions.values()),
         "members": rows,
+        **({} if files is None else {FILES: files}),
     }
     if _size(head) < MOST_TOGETHER:
         text = _text(head)
@@ -203,8 +211,14 @@ def value_of(outcome: Mapping[str, Any], *, as_pool: bool = False) -> Any:
         if as_pool:
             raise CallBroken(f"cannot unpickle the result: {error!r}") from error
         raise
+    problem = NOT_RETURNED in outcome and f"the call's files have not come back: {outcome[NOT_RETURNED]}"
     if "raised" in outcome:
-        raise (value if raw else Failed(outcome["raised"])) from RemoteTraceback(outcome["traceback"])
+        raised = value if raw else Failed(outcome["raised"])
+        if problem:
+            raised.add_note(problem)
+        raise raised from RemoteTraceback(outcome["traceback"])
+    if problem:
+        raise FilesNotReturned(problem)
     return value
 
 

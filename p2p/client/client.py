@@ -43,8 +43,10 @@ from p2p.client.fetching import fetch
 from p2p.client.fields import Fields, body_of
 from p2p.client.folder import send_files
 from p2p.client.futures import Job, Map, Record, Runs, with_progress
-from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
+from p2p.client.keyword_clash import reject_clash
+from p2p.client.pinned_folder import ExecutorFolder, FolderVersion, PinnedFolder
 from p2p.client.pool_call import ExecutorOptions, call_of
+from p2p.client.returning.returned_files import watch_settings
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import JobWatcher
 from p2p.transfer.fetching.job_changes import members_of
@@ -72,8 +74,8 @@ class Client:
 
     Jobs run in a copy of `working_dir`, without the files that git would ignore. With None nothing is uploaded. With
     ``".."``, a job starts in the same subdirectory as this program, and entries of ``sys.path`` inside the copy are
-    preserved. Later jobs get the changes that this program makes to the directory, but not other edits of its source
-    files. With `pin_working_dir` True they get no changes, and with False all.
+    preserved. Later jobs get the changes that this program makes to the directory and the modules that it reloads, but
+    not other edits of its source files. With `pin_working_dir` True they get no changes, and with False all.
 
     Functions run in the first of these interpreters that applies. It needs the same minor version as this one, but not
     this package. If it lacks cloudpickle 3, the node's copy is used.
@@ -125,6 +127,7 @@ class Client:
     ) -> Any:
         """Submits a function with its arguments, or a command such as ``["python", "train.py"]``, and returns a `Job`.
         Keywords are job fields, such as ``gpus=1``, so use `functools.partial` for the function's own keywords. A
+        field that is also the name of an unbound parameter of the function raises InvalidInput, here and in `map`. A
         command with ``folder=False`` runs without the working directory. A command with ``grid=`` returns `Runs`.
 
         Functions and classes from the script or notebook itself are pickled by value. A call that raises an exception
@@ -134,9 +137,8 @@ class Client:
         After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once.
         """
         if callable(what):
-            return self.send_call(
-                PackedCall.of(what, arguments, {}), self.send_folder(fields), fields, key=idempotency_key
-            )
+            reject_clash(what, len(arguments), fields, idempotency_key=idempotency_key)
+            return self.send_call(PackedCall.of(what, arguments, {}), fields, key=idempotency_key)
         if isinstance(what, str) or arguments:
             raise InvalidInput(
                 "command", 'must be a list, such as ["python", "train.py"], or ["sh", "-c", "…"] for a shell command'
@@ -146,8 +148,10 @@ class Client:
         if warning := exposure.warning([body]):
             log.warning("%s", warning)
         if body.get("folder", True):
-            body |= self.in_folder(self.send_folder(fields))
-            body |= folder.times() if (folder := self._folder()) else {}
+            body |= self.in_folder(self.folder_version(fields).fields)
+            if folder := self._folder():
+                folder.check_modules()
+                body |= folder.times()
         id = self._post_job(body, idempotency_key)["id"]
         return self._followed(id, is_call=False) if body.get("grid") is None else self.job(id)
 
@@ -170,6 +174,7 @@ class Client:
         If a call crashes its process, the other calls still return their results, and retries run only that call. After
         the last attempt, its future raises a subclass of `BrokenProcessPool`.
         """
+        reject_clash(function, len(iterables), fields, calls_per_job=calls_per_job, idempotency_key=idempotency_key)
         if all(isinstance(iterable, repeat) and length_hint(iterable, -1) < 0 for iterable in iterables):
             raise InvalidInput("iterables", "at least one must be finite")
         rows = zip(*map(_pickled, iterables), strict=False)
@@ -177,7 +182,7 @@ class Client:
         calls = [PackedCall(pickled, list(row), {}) for row in rows]
         if not calls:
             return Map(self, "", [])
-        return self.send_calls(calls, self.send_folder(fields), fields, calls_per_job, key=idempotency_key)
+        return self.send_calls(calls, fields, calls_per_job, key=idempotency_key)
 
     def executor(
         self,
@@ -204,9 +209,7 @@ class Client:
         does so with a warning if it cannot connect to a worker within a minute of its start.
         """
         body_of(fields)
-        options = ExecutorOptions(
-            ExecutorFolder(), max_workers, initializer, tuple(initargs), max_tasks_per_child, idle_seconds
-        )
+        options = ExecutorOptions(max_workers, initializer, tuple(initargs), max_tasks_per_child, idle_seconds)
         return Executor(self, fields, options, warm=warm)
 
     def refresh_working_dir(self) -> None:
@@ -216,13 +219,13 @@ class Client:
 
     # -- shared with the executor and the integrations ---------------------------------------------------------------
 
-    def send_folder(self, fields: Fields | None = None, of_executor: ExecutorFolder | None = None) -> Record:
-        """Uploads the working directory if necessary. Returns the job fields that name it, if there is one."""
-        if not body_of({**self._fields, **(fields or {})}).get("folder", True):
+    def folder_version(
+        self, fields: Fields, of_executor: ExecutorFolder | None = None, *, follows: bool = False
+    ) -> FolderVersion:
+        """Uploads the working directory if necessary. See `ExecutorFolder.version` for `follows`."""
+        if not body_of({**self._fields, **fields}).get("folder", True):
             raise InvalidInput("folder", "a function call needs a job folder for its arguments and its result")
-        if (folder := self._folder()) is None:
-            return {}
-        return folder.fields() if of_executor is None else of_executor.fields(folder)
+        return (of_executor or ExecutorFolder()).version(self._folder(), follows=follows)
 
     def _folder(self) -> PinnedFolder | None:
         if self.working_dir is None:
@@ -231,42 +234,48 @@ class Client:
         known = self._folders.get(top)
         return known or self._folders.setdefault(top, PinnedFolder(self.connection, top, pins=self._pins))
 
-    def send_call(self, call: PackedCall, folder: Record, fields: Fields, *, key: str | None = None) -> Job[Any]:
-        """Submits a job of one call."""
-        return self._followed(self.send([[call]], folder, fields, key=key)["id"], is_call=True)
+    def send_call(
+        self, call: PackedCall, fields: Fields, *, key: str | None = None, returns_files: bool = False
+    ) -> Job[Any]:
+        """Submits a job of one call. With `returns_files`, its files come back before its result."""
+        folder = self.folder_version(fields)
+        id = self.send([[call]], folder, fields, key=key, returns_files=returns_files)["id"]
+        return self._followed(id, is_call=True, folder=folder if returns_files else None)
 
     def send_calls(
         self,
         calls: Sequence[PackedCall],
-        folder: Record,
         fields: Fields,
         calls_per_job: int | None = None,
         *,
         key: str | None = None,
+        returns_files: bool = False,
     ) -> Map[Any]:
         """Submits an array of jobs that share the calls evenly."""
-        wanted = self.requires(fields)
+        folder, wanted = self.folder_version(fields), self.requires(fields)
         if calls_per_job is not None:
             jobs = -(-len(calls) // max(calls_per_job, 1))
         else:
             places, cores = self.places(wanted), self.places({})
             jobs = len(calls) if wanted.get("gpus") else min(len(calls), max(places, ROUNDS * cores))
-        id = self.send(split(calls, jobs), folder, fields, key=key, array=True)["id"]
-        return self._followed_map(id, len(calls), jobs)
+        id = self.send(split(calls, jobs), folder, fields, key=key, array=True, returns_files=returns_files)["id"]
+        return self._followed_map(id, len(calls), jobs, folder if returns_files else None)
 
     def send(
         self,
         members: Sequence[Sequence[PackedCall]],
-        folder: Record,
+        folder: FolderVersion,
         fields: Fields,
         *,
         key: str | None = None,
         array: bool = False,
+        returns_files: bool = False,
     ) -> Submitted:
         """Submits one job, or an array with a job for each of `members`. Returns the response."""
-        key, start = key or new_key(), self.in_folder(folder)
+        key, start = key or new_key(), self.in_folder(folder.fields)
         top, cwd = (self.working_dir or Path()).resolve(), start.get("cwd", "")
-        pickled = packed(members, import_paths(top, top / cwd) if start else [])
+        files = watch_settings(folder, self.job_fields(fields), cwd) if returns_files else None
+        pickled = packed(members, import_paths(top, top / cwd) if start else [], files)
         body: Record = {"name": members[0][0].function.name, "no_retry_exit_codes": [RAISED]}
         body |= self.job_fields(fields)
         if body.get("grid") is not None:
@@ -335,13 +344,13 @@ class Client:
             log.warning("%s", warning)
         return response
 
-    def _followed(self, id: str, *, is_call: bool) -> Job[Any]:
-        job: Job[Any] = Job(self, id, is_call=is_call)
+    def _followed(self, id: str, *, is_call: bool, folder: FolderVersion | None = None) -> Job[Any]:
+        job: Job[Any] = Job(self, id, is_call=is_call, folder=folder)
         self.watcher.add(id, job.ended)
         return job
 
-    def _followed_map(self, id: str, calls: int, jobs: int) -> Map[Any]:
-        mapped: Map[Any] = Map(self, id, [*map(len, split(range(calls), jobs))])
+    def _followed_map(self, id: str, calls: int, jobs: int, folder: FolderVersion | None = None) -> Map[Any]:
+        mapped: Map[Any] = Map(self, id, [*map(len, split(range(calls), jobs))], folder=folder)
         self.watcher.add(id, mapped.ended)
         return mapped
 

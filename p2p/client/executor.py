@@ -10,12 +10,15 @@ import threading
 import weakref
 from collections.abc import Callable
 from concurrent import futures
+from contextlib import suppress
 from typing import Any, TypeVar
 
+from coordination.jobs.values import kept_paths
 from p2p.client.call_jobs import CallJobs
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
 from p2p.client.futures import Call
+from p2p.client.pinned_folder import ExecutorFolder
 from p2p.client.pool_call import ExecutorOptions, PoolCall
 from p2p.client.protocol import JobClient
 from p2p.client.warm.pool import WarmPool
@@ -27,7 +30,7 @@ PER_JOB = ("outputs", "publish", "cache", "unique_key", "notify", "metrics", "no
 
 class Executor(futures.Executor):
     """A replacement for `ProcessPoolExecutor`, created by `Client.executor`. Arguments and results pass through this
-    program, and there is no object store.
+    program, and there is no object store. The files that a call writes come back before its result.
 
     Workers are jobs named ``executor worker``, whose number grows with the waiting calls. While a job of the same or a
     higher priority waits for its resources, a worker exits between two calls once it has worked for a minute, or for
@@ -61,6 +64,7 @@ class Executor(futures.Executor):
         self._pool.is_used = warm and _suits_workers(client.job_fields(fields))
         self._lock = threading.Lock()
         self._unfinished: dict[Any, None] = {}  # in the order of submission
+        self._folder: ExecutorFolder | None = None  # of the next call
         self._closed = False
         weakref.finalize(self, self._pool.close)
 
@@ -83,7 +87,7 @@ class Executor(futures.Executor):
         If that fails, its future has the exception. If the call or its result cannot be unpickled, its future raises a
         subclass of `BrokenProcessPool`, but the executor remains usable.
         """
-        call, unfinished = PoolCall[T](self._client, self._pool), self._unfinished
+        call, unfinished = PoolCall[T](self._client, self._pool, self._current_folder()), self._unfinished
         try:
             call.packed = PackedCall.of(fn, args, kwargs)
             call.function = fn if self._options.initializer else None
@@ -102,6 +106,15 @@ class Executor(futures.Executor):
                 self._pool.add(call)
         return call
 
+    def _current_folder(self) -> ExecutorFolder:
+        """A new one is uploaded now, so that the call cannot get a module that the program reloads afterwards."""
+        if (folder := self._folder) is None or folder.is_outdated():
+            folder = self._folder = ExecutorFolder()
+            with suppress(Exception):  # the job of the call tries again, and reports the error in its future
+                if not self._closed:
+                    self._client.folder_version(self._fields, folder)
+        return folder
+
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """See PEP 3148. Without `wait`, the calls continue and their futures receive the results."""
         calls = self._close()
@@ -114,7 +127,7 @@ class Executor(futures.Executor):
 
     def start_run(self) -> None:
         """Gives later calls the files that a new executor would get."""
-        self._options.folder.release()
+        self._folder = None
 
     def terminate_workers(self) -> None:
         """Shuts down and cancels all calls, including running ones."""
@@ -144,4 +157,5 @@ def _check(options: ExecutorOptions) -> None:
 
 
 def _suits_workers(job: dict[str, Any]) -> bool:
+    job = {**job, "outputs": [path for path in job.get("outputs", ()) if path != kept_paths.NONE]}
     return job.get("nodes", 1) == 1 and job.get("no_retry_exit_codes") is None and not any(map(job.get, PER_JOB))

@@ -1,7 +1,7 @@
 """Decides which changes to a working directory reach a client's later jobs.
 
-The program's own changes do, and someone else's edits of source files do not. The writer is known only if it was the
-program's Python code (`own_writes`). Otherwise the kind of the file decides.
+The program's own changes do, and so do the modules that it has reloaded. Someone else's edits of source files do not.
+The writer is known only if it was the program's Python code (`own_writes`). Otherwise the kind of the file decides.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from pathlib import Path
 
 from p2p.client.folder_watch import changed_at
 from p2p.client.own_writes import Writes
+from p2p.transfer.content import CHUNK_BYTES, digest_of
 from p2p.transfer.sending.choose import folders_above
 from p2p.transfer.sending.scan import Scanned
 from p2p.transfer.tree import Entry, tree_of
@@ -30,14 +31,24 @@ Entries = Mapping[bytes, Entry]
 
 class Revision:
     """The next version of the folder `top`. `sent` is the version that jobs get so far, and `seen` is what the folder
-    contained when it was last read. `generated` are the files that the program has written earlier. With
-    `pins_all`, no change is taken."""
+    contained when it was last read. `generated` are the files that the program has written earlier. `loaded`
+    has the source of each module that it has loaded since `sent`, in a temporary file. With `pins_all`, no change is
+    taken."""
 
     def __init__(
-        self, top: Path, sent: Entries, seen: Entries, writes: Writes, generated: set[bytes], *, pins_all: bool = False
+        self,
+        top: Path,
+        sent: Entries,
+        seen: Entries,
+        writes: Writes,
+        generated: set[bytes],
+        *,
+        loaded: Mapping[bytes, Path] | None = None,
+        pins_all: bool = False,
     ) -> None:
         self._top, self._writes, self._generated, self._pins_all = top, writes, generated, pins_all
         self._before, self._seen_before = sent, seen
+        self._loaded = {} if pins_all else loaded or {}
         self.sent, self.seen = sent, seen
         self.own: list[bytes] = []  # changes that the program has made
         self.guessed: list[bytes] = []  # changes by an unknown writer that are sent
@@ -47,18 +58,28 @@ class Revision:
         """Returns what to upload of the folder as it is now."""
         self.seen = {entry.path: entry for entry in found.tree.entries}
         self.own, self.guessed, self.withheld = [], [], []
-        kept = {}
+        loaded = {path: self._as_loaded(path) for path in self._loaded if self._is_loaded_module(path)}
+        kept = dict(loaded)
         for path, entry in self._before.items():
-            if entry != self.seen.get(path) and not self._is_taken(path, entry):
+            if path not in loaded and entry != self.seen.get(path) and not self._is_taken(path, entry):
                 kept[path] = entry
-        for path in () if self._pins_all else self.seen.keys() - self._before.keys():
+        for path in () if self._pins_all else self.seen.keys() - self._before.keys() - loaded.keys():
             self._note_taken(path, self.seen[path])
         self.sent = self._before if self._pins_all else _with_kept(self.seen, kept)
         if self.sent is self.seen:
             return found
         # The node has the earlier contents. If it has lost one, the upload fails on the digest.
         places = {entry.object: self._top / os.fsdecode(path) for path, entry in kept.items() if entry.is_file}
+        places |= {entry.object: self._loaded[path] for path, entry in loaded.items()}
         return Scanned(tree_of(self.sent.values()), {**places, **found.files}, found.skipped)
+
+    def _is_loaded_module(self, path: bytes) -> bool:
+        """False for an ignored file, and for one that the program may have written after it loaded it."""
+        return (path in self.seen or path in self._before) and path not in self._writes
+
+    def _as_loaded(self, path: bytes) -> Entry:
+        source, mode = self._loaded[path].read_bytes(), (self.seen.get(path) or self._before[path]).mode
+        return Entry(path, stat.S_IFREG | stat.S_IMODE(mode), len(source), chunks_of(source))
 
     @property
     def pinned(self) -> set[bytes]:
@@ -102,6 +123,11 @@ class Revision:
         with suppress(OSError):
             return sum(changed_at((self._top / os.fsdecode(path)).lstat())) >= self._writes.child_at_ns
         return True
+
+
+def chunks_of(content: bytes) -> bytes:
+    """As in `Entry.content`."""
+    return b"".join(digest_of(content[at : at + CHUNK_BYTES]) for at in range(0, len(content), CHUNK_BYTES))
 
 
 def _is_code(entry: Entry) -> bool:

@@ -23,8 +23,10 @@ from coordination.jobs.outcome import cause, warning_details, warnings
 from coordination.jobs.received import AnyRecord, get_record
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
+from p2p.client.pinned_folder import FolderVersion
 from p2p.client.protocol import JobClient
-from p2p.client.run_calls import NOT_KEPT
+from p2p.client.returning.stashed_files import bring_back
+from p2p.client.run_calls import FILES, NOT_KEPT
 from p2p.client.unread_values import UnreadValues
 
 T = TypeVar("T")
@@ -55,6 +57,7 @@ class Call(Future[T]):
         super().__init__()
         self._client, self.job = client, job
         self.unread: UnreadValues | None = None
+        self.has_stash = False  # its job's outputs have files of the call (`stashed_files`)
         self.add_done_callback(_notify_if_cancelled)
 
     def __await__(self) -> Generator[Any, None, T]:
@@ -99,8 +102,10 @@ class Job(Call[T]):
     its cause.
     """
 
-    def __init__(self, client: JobClient, id: str, *, is_call: bool) -> None:
+    def __init__(self, client: JobClient, id: str, *, is_call: bool, folder: FolderVersion | None = None) -> None:
+        """With a `folder`, which is the one that the job got, the call's files come back."""
         super().__init__(client, id)
+        self._folder = folder
         self.id, self._is_call, self._cancels = id, is_call, False
         self._reported_at: float | None = None
 
@@ -138,7 +143,7 @@ class Job(Call[T]):
         if self._cancels and record["state"] == "cancelled":
             super().cancel()
         elif self._is_call and record["array"] is None:
-            self.settle(partial(_result_of_calls, record, self._client))
+            self.settle(partial(_result_of_calls, record, self._client, self._folder))
         elif self._is_call:  # a member of a map may have several calls
             self.settle(lambda: list(map(value_of, _outcomes(record, self._client))))  # type: ignore[arg-type, return-value]
         elif record["state"] == "completed":
@@ -151,9 +156,12 @@ class Job(Call[T]):
 class Map(Sequence[T], Generic[T]):
     """The results of many calls of a function, in order. Iteration waits for each one. `calls` are their futures."""
 
-    def __init__(self, client: JobClient, id: str, sizes: Sequence[int], first: int = 0) -> None:
-        """`sizes` are the numbers of calls of the array's members, whose indexes start at `first`."""
-        self._client, self.id = client, id
+    def __init__(
+        self, client: JobClient, id: str, sizes: Sequence[int], first: int = 0, folder: FolderVersion | None = None
+    ) -> None:
+        """`sizes` are the numbers of calls of the array's members, whose indexes start at `first`. See `Job` for the
+        `folder`."""
+        self._client, self.id, self._folder = client, id, folder
         self._members = {
             f"{id}.{n}": [Call[T](client, f"{id}.{n}") for _ in range(size)] for n, size in enumerate(sizes, first)
         }
@@ -192,7 +200,7 @@ class Map(Sequence[T], Generic[T]):
     def ended(self, record: AnyRecord) -> bool:
         """Receives the record of a finished member or of the whole array. Returns whether all members have finished."""
         for job, finished in take_finished(self._unfinished, record, self._client):
-            settle(list(self._members[job]), finished, self._client)
+            settle(list(self._members[job]), finished, self._client, self._folder)
         return not self._unfinished
 
 
@@ -226,10 +234,10 @@ def take_finished(jobs: set[str], record: AnyRecord, client: JobClient) -> Itera
         yield jobs.pop(), record
 
 
-def settle(calls: list[Call[Any]], record: AnyRecord, client: JobClient) -> None:
+def settle(calls: list[Call[Any]], record: AnyRecord, client: JobClient, folder: FolderVersion | None) -> None:
     """Gives each call of a finished job its outcome. Empties the list as it goes, so that it keeps no result alive."""
     try:
-        outcomes = [] if all(call.done() for call in calls) else _outcomes(record, client, len(calls))
+        outcomes = [] if all(call.done() for call in calls) else _outcomes(record, client, len(calls), folder)
     except Exception as error:
         for call in calls:
             call.fail(error)
@@ -238,7 +246,7 @@ def settle(calls: list[Call[Any]], record: AnyRecord, client: JobClient) -> None
     calls.reverse()
     for outcome in outcomes:
         find = partial(value_in_job, outcome, record, as_pool=calls[-1].as_pool)
-        calls[-1].unread = unread
+        calls[-1].unread, calls[-1].has_stash = unread, FILES in outcome
         calls.pop().settle(find)
 
 
@@ -255,19 +263,22 @@ def value_in_job(outcome: Record, record: AnyRecord, *, as_pool: bool) -> Any:
         raise
 
 
-def _result_of_calls(record: AnyRecord, client: JobClient) -> Any:
+def _result_of_calls(record: AnyRecord, client: JobClient, folder: FolderVersion | None) -> Any:
     """The value of a job's only call. For an executor's worker that ran several, the list of their values."""
     if record["state"] == "completed" and record.get("result") == NOT_KEPT:
         raise Failed(
             f"job {record['id']} completed as an executor's worker, and only the executor's futures have the results "
             "of its calls; to keep all results in the cluster, use executor(warm=False)"
         )
-    values = [value_in_job(outcome, record, as_pool=False) for outcome in _outcomes(record, client)]
+    values = [value_in_job(outcome, record, as_pool=False) for outcome in _outcomes(record, client, folder=folder)]
     return values[0] if len(values) == 1 else values
 
 
-def _outcomes(record: AnyRecord, client: JobClient, count: int | None = None) -> list[Record]:
-    """The outcome of each call of a finished job, of which there must be `count`. Raises Failed."""
+def _outcomes(
+    record: AnyRecord, client: JobClient, count: int | None = None, folder: FolderVersion | None = None
+) -> list[Record]:
+    """The outcome of each call of a finished job, of which there must be `count`. With the job's `folder`, it brings
+    back their files. Raises Failed."""
     if record.get("result") is None:
         has_run = record["state"] in ("completed", "failed") and record.get("attempt")
         raise JobCrashed(record) if has_run else JobFailed(record)
@@ -276,6 +287,8 @@ def _outcomes(record: AnyRecord, client: JobClient, count: int | None = None) ->
     outcomes = outcomes_of(record["result"], lambda name: client.file(record["id"], name))
     if count not in (None, len(outcomes)):
         raise Failed(f"job {record['id']} has {len(outcomes)} outcomes for {count} calls")
+    if folder is not None:
+        bring_back(outcomes, record, folder, client.connection)
     return outcomes
 
 

@@ -1,4 +1,5 @@
-"""Records which files of a folder this program's Python code changes, and when it starts a child process.
+"""Records which files of a folder this program's Python code changes, which modules it loads from there, and when it
+starts a child process.
 
 It uses an audit hook (PEP 578), which sees neither what native code writes nor what a child process does.
 """
@@ -7,6 +8,7 @@ It uses an audit hook (PEP 578), which sees neither what native code writes nor 
 
 from __future__ import annotations
 
+import ast
 import os
 import sys
 import threading
@@ -17,7 +19,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from p2p.system.portable import with_slashes
 from p2p.transfer.sending.choose import folders_above
@@ -37,6 +39,8 @@ _CHANGES: dict[str, tuple[tuple[int, int | None], ...]] = {
 }
 _OF_FOLDERS = ("os.rename", "shutil.rmtree")
 _STARTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.spawn", "os.fork", "os.forkpty"})
+_RECORDED = _STARTS.union(_CHANGES, ["exec"])
+_PATCHES_MODULE = "maybe_reload_module"  # IPython's autoreload reads a file there, and runs only its changed parts
 
 _recorders: set[weakref.ref[WriteRecorder]] = set()
 _thread = threading.local()
@@ -55,12 +59,21 @@ class Writes:
         return path in self.paths or bool(self.folders and self.folders & folders_above([os.fsdecode(path)]))
 
 
+class Load(NamedTuple):
+    """The latest import or reload of a module. Loads are numbered from 1."""
+
+    number: int
+    source: bytes
+
+
 class WriteRecorder:
-    """Adds to `writes` for as long as it exists. `top` is a resolved path."""
+    """Adds to `writes` and `loads` for as long as it exists. `top` is a resolved path."""
 
     def __init__(self, top: Path) -> None:
         self._prefix = os.path.join(top, "")
         self.writes = Writes()
+        self.loads: dict[bytes, Load] = {}
+        self.load_count = 0
         _recorders.add(weakref.ref(self, _recorders.discard))
         _install_hook()
 
@@ -75,6 +88,13 @@ class WriteRecorder:
             self.writes.paths.add(os.fsencode(inside))
             if with_contents:
                 self.writes.folders.add(inside)
+
+    def add_load(self, path: str) -> None:
+        """Reads the source now, because the user may edit it again before the next submission."""
+        if path.startswith(self._prefix):
+            source = Path(path).read_bytes()
+            self.loads[os.fsencode(with_slashes(path.removeprefix(self._prefix)))] = Load(self.load_count + 1, source)
+            self.load_count += 1
 
 
 @contextmanager
@@ -92,11 +112,25 @@ def _install_hook() -> None:
     sys.addaudithook(_on_event)
 
 
-def _on_event(event: str, arguments: tuple[Any, ...], recorded: frozenset[str] = _STARTS.union(_CHANGES)) -> None:
+def _on_event(event: str, arguments: tuple[Any, ...], recorded: frozenset[str] = _RECORDED) -> None:
     if event in recorded:  # a default argument is still there while the interpreter shuts down
         with suppress(Exception):  # an error would fail the program's own operation
-            if _recorders and not getattr(_thread, "is_ignored", False) and (event != "open" or arguments[2] & _WRITES):
+            if not _recorders or getattr(_thread, "is_ignored", False):
+                return
+            if event == "exec":
+                _record_load(arguments[0].co_filename)
+            elif event != "open" or arguments[2] & _WRITES:
                 _record(event, arguments)
+            elif str(arguments[0]).endswith(".py") and sys._getframe(2).f_code.co_name == _PATCHES_MODULE:
+                ast.parse(Path(arguments[0]).read_bytes())  # or the reload fails, and the program keeps its version
+                _record_load(arguments[0])
+
+
+def _record_load(file: str) -> None:
+    if file.endswith(".py") and "site-packages" not in file:
+        for reference in _recorders.copy():
+            if (recorder := reference()) is not None:
+                recorder.add_load(os.path.realpath(file))
 
 
 def _record(event: str, arguments: tuple[Any, ...]) -> None:

@@ -18,7 +18,6 @@ _by_job: WeakValueDictionary[int, PoolCall[Any]] = WeakValueDictionary()  # by t
 class ExecutorOptions(NamedTuple):
     """See `Client.executor`."""
 
-    folder: ExecutorFolder
     max_workers: int | None = None
     initializer: Callable[..., Any] | None = None
     initargs: tuple[Any, ...] = ()
@@ -38,9 +37,9 @@ class PoolCall(Call[T]):
 
     as_pool = True
 
-    def __init__(self, client: JobClient, holder: CallHolder) -> None:
+    def __init__(self, client: JobClient, holder: CallHolder, folder: ExecutorFolder) -> None:
         super().__init__(client)
-        self.holder = holder
+        self.holder, self.folder = holder, folder
         self.packed: PackedCall | None = None
         self.function: Callable[..., Any] | None = None
         self.failed_attempts = 0

@@ -10,7 +10,7 @@ from coordination.http.connection import Connection
 from coordination.jobs.received import AnyRecord
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
-from p2p.client.pinned_folder import ExecutorFolder
+from p2p.client.pinned_folder import ExecutorFolder, FolderVersion
 from p2p.client.watcher import JobWatcher
 
 if TYPE_CHECKING:
@@ -22,9 +22,18 @@ class JobClient(Protocol):
     connection: Connection
     watcher: JobWatcher
 
-    def send_folder(self, fields: Fields, of_executor: ExecutorFolder | None = None) -> Record: ...
+    def folder_version(
+        self, fields: Fields, of_executor: ExecutorFolder, *, follows: bool = False
+    ) -> FolderVersion: ...
     def send(
-        self, jobs: Sequence[Sequence[PackedCall]], folder: Record, fields: Fields, /, *, array: bool
+        self,
+        jobs: Sequence[Sequence[PackedCall]],
+        folder: FolderVersion,
+        fields: Fields,
+        /,
+        *,
+        array: bool,
+        returns_files: bool,
     ) -> Submitted: ...
     def in_folder(self, folder: Record) -> Record: ...
     def job_fields(self, fields: Fields) -> Record: ...

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 
 FOLDER = ".p2p-call"  # in the job's working directory: calls that are too large for standard input
 MAIN = ".p2p-main"  # in the job's directory: the pickles from which a spawned process rebuilds `__main__`
-FORMAT = 1  # the version of what `p2p.client.calls` packs
+FORMAT = 2  # the version of what `p2p.client.calls` packs; calls whose files stay in the cluster need only 1
+FILES = "files"  # in the head, the settings of `call_files`; in an outcome, the call's changes
+NOT_RETURNED = "not_returned"  # in an outcome: why the call's files have not reached the program
 LARGE = 64_000  # characters of result.json, which every voter stores
 NOT_KEPT = {"calls_not_kept": True}  # the result of a worker whose outcomes are too large to keep
 SAVE_SECONDS = 10.0
@@ -164,11 +166,23 @@ def _cloudpickle() -> Any:
     return module
 
 
+def _call_files(settings: dict[str, Any]) -> Any:
+    """Loads the module beside this file, whose folder must not be in the calls' ``sys.path``."""
+    file = os.path.join(os.path.dirname(os.path.abspath(__file__)), "call_files.py")
+    spec = importlib.util.spec_from_file_location("p2p_call_files", file)
+    assert spec is not None and spec.loader is not None
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module.CallFiles(settings)
+
+
 class _Calls:
     """The calls of this job. Each is (index of its function, positional arguments, keyword arguments)."""
 
     def __init__(self, head: dict[str, Any], index: int) -> None:
-        self._caller, self._folder = Caller(), os.path.abspath(FOLDER)
+        self._folder = os.path.abspath(FOLDER)
+        self._files = _call_files(head[FILES]) if FILES in head else None
+        self._caller = Caller()
         self._functions: list[Piece] = head["functions"]
         self._calls: list[Any] = (
             head["members"][index] if head["members"] else load(self._path(f"member-{index}")).value
@@ -178,6 +192,17 @@ class _Calls:
         return len(self._calls)
 
     def outcome(self, number: int) -> dict[str, Any]:
+        if self._files is None:
+            return self._call(number)
+        self._files.start()
+        outcome = self._call(number)
+        try:
+            changes = self._files.stash(number, is_last=number == len(self) - 1)
+        except OSError as error:
+            return {**outcome, NOT_RETURNED: f"they could not be stored: {error}"}
+        return {**outcome, FILES: json.dumps(changes)} if changes else outcome
+
+    def _call(self, number: int) -> dict[str, Any]:
         index, arguments, named = self._calls[number]
         function = self._path(self._functions[index])
         paths = {name: self._path(argument) for name, argument in named.items()}

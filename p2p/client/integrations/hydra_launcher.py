@@ -5,7 +5,7 @@ job's copy of your directory, or to your own path if that directory was not uplo
 
 A run's output directory starts empty, inside ``$P2P_OUTPUT_DIR``. It is downloaded into ``hydra.sweep.dir`` when the
 batch has finished, and replaces files of the same name. ``hydra.sweep.subdir`` must therefore stay inside
-``hydra.sweep.dir``.
+``hydra.sweep.dir``. The files that a run writes in its working directory come back as an executor's do.
 
 With ``shared_filesystem=true``, all these paths are those of Hydra's basic launcher, and a second sweep sees the files
 of the first.
@@ -17,7 +17,6 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Any
@@ -28,6 +27,8 @@ from hydra.core.singleton import Singleton
 from hydra.core.utils import JobReturn, JobStatus, configure_log, run_job, setup_globals
 from omegaconf import OmegaConf, open_dict, read_write
 
+from p2p.client.call_files import STASH
+from p2p.client.calls import Function, PackedCall, dumps
 from p2p.client.client import Client
 from p2p.client.fetching import IncompleteFetch
 
@@ -63,7 +64,11 @@ class Sweep:
             configs.append(config)
         state = Singleton.get_state()
         function = partial(run, self._context, self._task, state, uploaded=self._uploaded, shared=self._shared)
-        mapped = self._client.map(function, configs, calls_per_job=1)
+        pickled = Function.of(function)
+        calls = [PackedCall(pickled, [dumps(config)], {}) for config in configs]
+        if not calls:
+            return []
+        mapped = self._client.send_calls(calls, {}, calls_per_job=1, returns_files=not self._shared)
         log.info("%d jobs: %s", len(configs), mapped.id)
         self._client.wait(mapped)
         return [self._collect(call, config) for call, config in zip(mapped.calls, configs, strict=True)]
@@ -73,8 +78,12 @@ class Sweep:
         sweep_dir = str(config.hydra.sweep.dir)
         error = call.exception()
         if not self._shared:
-            with nullcontext() if error is None else suppress(IncompleteFetch):  # the run's own error says more
-                self._client.fetch(call.job, sweep_dir, overwrite=True)
+            try:
+                self._client.fetch(call.job, sweep_dir, exclude=[f"/{STASH}"] * call.has_stash, overwrite=True)
+            except IncompleteFetch as incomplete:  # it fails this run alone, whose own error says more
+                error = error or incomplete
+            if error is None and call.has_stash:  # those files have come back, so all of its outputs are here
+                self._client.connection.notify("/retention/fetched", {"ids": [call.job]})
         if error is not None:
             log.error("#%d failed (job %s): %r", config.hydra.job.num, call.job, error)
             return JobReturn(

@@ -1,6 +1,7 @@
 """The submitit plugin, found by entry points: ``submitit.AutoExecutor(folder, cluster="p2p")``.
 
-Results and logs are stored in the cluster, not in submitit's folder, so nodes need no shared filesystem.
+Results and logs are stored in the cluster, not in submitit's folder, so nodes need no shared filesystem. The
+files that a function writes in its working directory come back as an executor's do, to the program that submitted it.
 
 With ``nodes=2``, the function runs on both nodes, and the result is that of rank 0.
 
@@ -147,9 +148,9 @@ class P2PExecutor(Executor):  # type: ignore[misc]
         ]
         calls: list[Call[Any]]
         if len(packed) == 1:
-            calls = [client.send_call(packed[0], client.send_folder(fields), fields)]
+            calls = [client.send_call(packed[0], fields, returns_files=True)]
         else:
-            calls = client.send_calls(packed, client.send_folder(fields), fields, calls_per_job=1).calls
+            calls = client.send_calls(packed, fields, calls_per_job=1, returns_files=True).calls
         return [P2PJob(self.folder, call.job, client, call) for call in calls]
 
 

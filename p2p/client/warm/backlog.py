@@ -44,7 +44,8 @@ class CallBacklog:
             calls: list[PoolCall[Any]] = []
             count, size = min(most, -(-len(self.waiting) // (2 * self.workers))), 0
             while len(calls) < count and size < BATCH_BYTES:
-                if calls and next(iter(self.waiting)).failed_attempts:
+                following = next(iter(self.waiting))
+                if calls and (following.failed_attempts or following.folder is not calls[0].folder):
                     break
                 call, _ = self.waiting.popitem(last=False)
                 call.assign(job)

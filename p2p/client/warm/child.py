@@ -9,16 +9,21 @@ import types
 from contextlib import suppress
 from typing import Any
 
-from ..run_calls import ENV, Caller, Loaded, load
+from ..call_files import FILE, CallFiles
+from ..run_calls import ENV, FILES, NOT_RETURNED, Caller, Loaded, load
 from . import wire
 
 MOST_FUNCTIONS = 32
 READ_BYTES = 256 << 10
+INLINE_BYTES = 1 << 20  # of a call's files, which are sent with its outcome
 
 
-def serve(supervisor: socket.socket, initializer: Any) -> None:
+def serve(supervisor: socket.socket, initializer: Any, file_settings: dict[str, Any] | None) -> None:
     """Sends the outcome of the initializer, and then that of each call, until the supervisor closes the socket."""
+    files = CallFiles(file_settings) if file_settings else None
     caller, decoder = WarmCaller(), wire.Decoder()
+    if files:
+        files.start()  # the files of the initializer come back with the first call
     supervisor.sendall(wire.encode(caller.initialize(initializer)))
     outputs = _files("P2P_OUTPUT_DIR")
     while data := supervisor.recv(READ_BYTES):
@@ -26,6 +31,9 @@ def serve(supervisor: socket.socket, initializer: Any) -> None:
         if (call := decoder.next()) is None:
             continue
         outcome = caller.outcome(*call) if call else {}
+        if call and files:
+            outcome |= _changes(files)
+            files.start()
         if _files("P2P_OUTPUT_DIR") != outputs or _has_checkpoint():
             outcome[wire.LEFT_FILES] = True
         for stream in (sys.stdout, sys.stderr):
@@ -33,6 +41,29 @@ def serve(supervisor: socket.socket, initializer: Any) -> None:
                 stream.flush()
         supervisor.sendall(wire.encode(outcome))
         del call, outcome
+
+
+def _changes(files: CallFiles) -> dict[str, Any]:
+    """The keys of an outcome that describe the call's files."""
+    try:
+        changes, room = files.take(), INLINE_BYTES
+        found: dict[str, Any] = {FILES: changes} if changes else {}
+        for change in (change for change in changes if change["kind"] == FILE):
+            start = change.get("start", 0)
+            if change["size"] - start <= room:
+                change["content"] = read(change["source"], start, change["size"] - start)
+                room -= len(change["content"])
+            else:
+                found[wire.TO_READ] = True
+    except OSError as error:
+        return {NOT_RETURNED: f"they could not be read: {error}"}
+    return found
+
+
+def read(path: str, offset: int, length: int) -> bytes:
+    with open(path, "rb") as file:
+        file.seek(offset)
+        return file.read(length)
 
 
 def _files(variable: str) -> list[str]:

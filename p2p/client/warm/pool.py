@@ -210,7 +210,8 @@ class WarmPool(CallBacklog):
     # -- the workers' threads ----------------------------------------------------------------------------------------
 
     def _add_worker(self) -> None:
-        worker = Worker(self._client, self._fields, self._options, self._initializer, self)
+        folder = next(iter(self.waiting)).folder
+        worker = Worker(self._client, self._fields, self._options, self._initializer, self, folder)
         thread = threading.Thread(target=self._run_worker, args=(worker,), name="p2p-worker", daemon=True)
         self._workers[worker] = thread
         self.workers = len(self._workers)

@@ -8,11 +8,13 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
+from p2p.client.call_files import Change
 from p2p.client.calls import LARGE_BYTES, PackedCall
 from p2p.client.warm import wire
 from p2p.client.warm.channel import Broken, WorkerChannel
 
 PING_SECONDS = 5.0
+READ_BYTES = 8 << 20  # of a file, per request
 
 
 class WorkerSession:
@@ -74,6 +76,20 @@ class WorkerSession:
                 yield message
             elif time.monotonic() - self._sent_at > PING_SECONDS:
                 self.send(wire.PING)
+
+    def read(self, change: Change) -> Iterator[bytes]:
+        """The content of a file of the last outcome. Raises OSError. After Broken, that outcome arrives again."""
+        try:
+            for offset in range(change.get("start", 0), change["size"], READ_BYTES):
+                self.send(wire.READ, change["source"], offset, min(READ_BYTES, change["size"] - offset))
+                while (message := self._connected().receive())[0] != wire.CONTENT:
+                    pass
+                if isinstance(message[1], str):
+                    raise OSError(message[1])
+                yield message[1]
+        except Broken:
+            self._received -= 1
+            raise
 
     def keep_alive(self) -> None:
         """Checks the connection of an idle worker, if that is due."""

@@ -19,7 +19,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from ..run_calls import ENV, LARGE, RAISED, exit_like, forwarded, publish, publish_if_small
+from ..run_calls import ENV, FILES, LARGE, RAISED, exit_like, forwarded, publish, publish_if_small
 from . import child, wire
 
 CRASHED, TIMED_OUT = 70, 124  # exit codes; the second is that of timeout(1)
@@ -33,7 +33,7 @@ OUTCOME_BYTES = 16  # the least that a call adds to the job's result
 class _Child:
     """A process that runs calls. It is ready once its initializer has returned."""
 
-    def __init__(self, initializer: Any, inherited: list[socket.socket]) -> None:
+    def __init__(self, initializer: Any, files: dict[str, Any] | None, inherited: list[socket.socket]) -> None:
         self.socket, theirs = socket.socketpair()
         signal.pthread_sigmask(signal.SIG_BLOCK, forwarded())  # until the child has reset the handlers
         self.pid = os.fork()
@@ -46,7 +46,7 @@ class _Child:
             for inherited_socket in (self.socket, *inherited):
                 inherited_socket.close()
             with suppress(ConnectionError):
-                child.serve(theirs, initializer)
+                child.serve(theirs, initializer, files)
             sys.exit(0)
         theirs.close()
         self.decoder, self.is_ready, self.is_open, self.calls = wire.Decoder(), False, True, 0
@@ -145,7 +145,7 @@ class Supervisor:
             self._abort(TIMED_OUT, f"the call exceeded its time limit of {self._settings['timeout_seconds']:g} s")
         if self._is_detached:
             if not self._todo:
-                publish([message[1] for message in self._messages if message[0] == wire.OUTCOME])
+                publish([_without_files(message[1]) for message in self._messages if message[0] == wire.OUTCOME])
                 self._exit(RAISED if "raised" in self._messages[-1][1] else 0)
         elif now - self._heard_at > self._settings["gone_seconds"]:
             self._abort(0, f"exiting, because the program has been silent for {self._settings['gone_seconds']:g} s")
@@ -218,6 +218,11 @@ class Supervisor:
             (self._initializer,) = values
         elif kind == wire.PING:
             self._send(wire.BEAT)
+        elif kind == wire.READ:
+            try:
+                self._send(wire.CONTENT, child.read(*values))
+            except OSError as error:
+                self._send(wire.CONTENT, str(error))
         elif kind == wire.DETACH:
             self._is_detached = True
         elif kind == wire.STOP:
@@ -249,7 +254,7 @@ class Supervisor:
         if not self._todo or self._call_at is not None:
             return
         if self._child is None:
-            self._child = _Child(self._initializer, [*self._sockets(), self._wakeup])
+            self._child = _Child(self._initializer, self._settings["files"], [*self._sockets(), self._wakeup])
         if self._child.is_ready:
             self._call_at = time.monotonic()
             self._child.calls += bool(self._todo[0])
@@ -289,11 +294,11 @@ class Supervisor:
             self._child = None
 
     def _finish_call(self, outcome: dict[str, Any]) -> None:
-        if ("raised" in outcome or wire.LEFT_FILES in outcome) and not self._is_detached:
-            self._return_unstarted()  # the program may stop this worker
+        if outcome.keys() & {"raised", wire.LEFT_FILES, wire.TO_READ} and not self._is_detached:
+            self._return_unstarted()  # the program may stop this worker, or read its files
         if self._todo.popleft() and self._outcome_bytes <= LARGE:
             self._outcome_bytes += OUTCOME_BYTES + len(outcome.get("pickled", "")) + len(str(outcome.get("returned")))
-            self._outcomes += [outcome] if self._outcome_bytes <= LARGE else []
+            self._outcomes += [_without_files(outcome)] if self._outcome_bytes <= LARGE else []
         self._call_at = None
         self._report(wire.OUTCOME, outcome)
 
@@ -304,3 +309,8 @@ class Supervisor:
         what = "the call's process" if self._call_at is not None else "the worker's process"
         how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
         self._exit(CRASHED if code in (0, RAISED) else code, f"{what} {how}")
+
+
+def _without_files(outcome: dict[str, Any]) -> dict[str, Any]:
+    """An outcome for the job's result."""
+    return {key: value for key, value in outcome.items() if key not in (FILES, wire.TO_READ)}

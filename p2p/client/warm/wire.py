@@ -26,15 +26,18 @@ INITIALIZER = "initializer"  # a call to run at the start of every process
 RUN = "run"  # a batch: its number, its calls, and its large pickles by number (None for one of the previous batch)
 PING = "ping"  # the worker responds with BEAT
 DETACH = "detach"  # finish the batch even if the program is gone, and make its outcomes the job's result
+READ = "read"  # the path of a file, an offset and a length; the worker responds with CONTENT
 STOP = "stop"  # an exit code
 
 # From the worker.
 BEAT = "beat"  # also sent periodically during a batch
 OUTCOME = "outcome"  # of the next call, as in `run_calls`
 RETURNED = "returned"  # how many calls at the end of the batch will not run
+CONTENT = "content"  # the bytes that READ has asked for, or the text of an error
 
 # Additional keys of an outcome.
 LEFT_FILES = "left_files"  # the call wrote outputs or a checkpoint
+TO_READ = "to_read"  # the program has to READ files of the call, so no other call may run yet
 OF_INITIALIZER = "of_initializer"  # the initializer raised, so the call did not run
 
 Message = tuple[Any, ...]

@@ -19,9 +19,11 @@ from coordination.scheduling.gpu_uuids import is_unparsed_uuid
 from p2p.client.calls import CallBroken, PackedCall, RemoteTraceback
 from p2p.client.fields import Fields
 from p2p.client.futures import JobCrashed, JobFailed, value_in_job
+from p2p.client.pinned_folder import ExecutorFolder
 from p2p.client.pool_call import ExecutorOptions, PoolCall
 from p2p.client.protocol import JobClient, Record
-from p2p.client.run_calls import NO_MODULE, RAISED
+from p2p.client.returning.returned_files import Download, JobCopy
+from p2p.client.run_calls import FILES, NO_MODULE, NOT_RETURNED, RAISED
 from p2p.client.warm import wire
 from p2p.client.warm.backlog import CallBacklog
 from p2p.client.warm.channel import Broken, NotSent
@@ -46,9 +48,12 @@ class Worker:
         options: ExecutorOptions,
         initializer: PackedCall | None,
         backlog: CallBacklog,
+        folder: ExecutorFolder,
     ) -> None:
         self._client, self._fields, self._options = client, fields, options
         self._initializer, self._backlog = initializer, backlog
+        self._folder = folder  # of the latest calls that it was meant for
+        self._copy: JobCopy | None = None
         self.job: WorkerJob | None = None
         self.session = WorkerSession()
         self.calls: deque[PoolCall[Any]] = deque()  # of the current batch, without an outcome
@@ -70,7 +75,8 @@ class Worker:
 
     def run(self) -> None:
         """Raises an exception if the worker could not start, and Unsupported."""
-        job = self.job = WorkerJob(self._client, self._fields, self._options, self._is_wanted)
+        version = self._client.folder_version(self._fields, self._folder)
+        job = self.job = WorkerJob(self._client, self._fields, self._options, version, self._is_wanted)
         try:
             while self._run_attempt(job):
                 self.is_ready, self._last, self.session = False, None, WorkerSession()
@@ -121,7 +127,7 @@ class Worker:
         job.refresh(EXIT_SECONDS)
 
     def _initialize(self, job: WorkerJob) -> None:
-        started_at = time.monotonic()
+        started_at, self._copy = time.monotonic(), JobCopy(job.folder, job.id)
         if self._initializer is not None:
             function, arguments, named = self._initializer
             self.session.send(wire.INITIALIZER, (function.pickled, arguments, named))
@@ -182,12 +188,14 @@ class Worker:
             self.session.keep_alive()
 
     def _has_current_folder(self, job: WorkerJob) -> bool:
-        """Whether a job that was submitted now would start in the same version of the working directory."""
-        if self._folder_checked == self._backlog.added:
+        """Whether a worker that was submitted now for this batch would start in the same version of the directory."""
+        if (self._folder_checked, self._folder) == (checked := (self._backlog.added, self.calls[0].folder)):
             return True
-        self._folder_checked = self._backlog.added
-        start = self._client.in_folder(self._client.send_folder(self._fields, self._options.folder))
-        return all(start.get(name) == job.start.get(name) for name in ("working_dir", "cwd"))
+        self._folder_checked, self._folder = checked
+        version = self._client.folder_version(self._fields, self._folder)
+        start = self._client.in_folder(version.fields)
+        is_same = all(start.get(name) == job.start.get(name) for name in ("working_dir", "cwd"))
+        return is_same and version.top == job.folder.top
 
     def _send_batch(self) -> None:
         try:
@@ -201,6 +209,8 @@ class Worker:
         if len(self.calls) == self._batch_size:
             self._batch_size = min(2 * self._batch_size, MOST_CALLS)
         for kind, value in self.session.messages():
+            if kind == wire.OUTCOME and FILES in value:  # now, because the worker may have to exit first
+                value[FILES] = Download(value[FILES], self.session.read)
             if kind == wire.RETURNED:
                 self._backlog.put_back([self.calls.pop() for _ in range(value)][::-1])
                 self._batch_size = len(self.calls)
@@ -228,6 +238,9 @@ class Worker:
         return RAISED if wire.LEFT_FILES in outcome or _misses_ignored_file(outcome["raised"], job.start) else 0
 
     def _settle(self, outcome: Record, record: AnyRecord) -> None:
+        assert self._copy is not None
+        if FILES in outcome and not self.calls[0].done() and (problem := self._copy.apply(outcome.pop(FILES))):
+            outcome[NOT_RETURNED] = problem
         find = partial(value_in_job, outcome, {**record, "result": {}}, as_pool=True)
         self._pop().settle(find)
 

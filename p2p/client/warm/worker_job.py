@@ -21,8 +21,10 @@ from coordination.jobs.received import AnyRecord, as_record
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import Function, PackedCall, dumps
 from p2p.client.fields import Fields
+from p2p.client.pinned_folder import FolderVersion
 from p2p.client.pool_call import ExecutorOptions
 from p2p.client.protocol import JobClient, Record
+from p2p.client.returning.returned_files import watch_settings
 from p2p.client.warm import wire
 from p2p.client.warm.channel import SILENCE_SECONDS, Broken, WorkerChannel
 from p2p.client.watcher import GONE
@@ -37,7 +39,7 @@ AGAIN_SECONDS = 1.0
 FINISHED = (*STATES, "gone")
 NOT_NEEDED = "its executor no longer needs it"
 NAME = "executor worker"
-MODULES = ("run_calls.py", "warm/wire.py", "warm/child.py", "warm/supervisor.py")
+MODULES = ("run_calls.py", "call_files.py", "warm/wire.py", "warm/child.py", "warm/supervisor.py")
 _START = """
 import os, pathlib, sys
 top = pathlib.Path(os.environ["P2P_JOB_DIR"], ".p2p-worker")
@@ -63,20 +65,28 @@ class WorkerJob:
     CoordinationError."""
 
     def __init__(
-        self, client: JobClient, fields: Fields, options: ExecutorOptions, is_wanted: Callable[[], bool]
+        self,
+        client: JobClient,
+        fields: Fields,
+        options: ExecutorOptions,
+        folder: FolderVersion,
+        is_wanted: Callable[[], bool],
     ) -> None:
         self._client, self._is_wanted, self._secret = client, is_wanted, secrets.token_bytes(wire.SECRET_BYTES)
-        given, folder = client.job_fields(fields), client.send_folder(fields, options.folder)
+        given, self.folder, self.start = client.job_fields(fields), folder, client.in_folder(folder.fields)
         timeout, lost = (_seconds(given, name) for name in ("timeout_seconds", "lost_after_seconds"))
         gone = max(GONE_SECONDS, lost or 0)
         call = worker_call(
-            self._secret, timeout_seconds=timeout, max_tasks_per_child=options.max_tasks_per_child, gone_seconds=gone
+            self._secret,
+            timeout_seconds=timeout,
+            max_tasks_per_child=options.max_tasks_per_child,
+            gone_seconds=gone,
+            files=watch_settings(folder, given, self.start.get("cwd", "")),
         )
         own: Any = {**fields, "lost_after_seconds": lost or LOST_SECONDS}
         if timeout is not None:  # any limit exempts the job from the check for inactivity
             own["timeout_seconds"] = LONGEST_SECONDS
-        self.start = client.in_folder(folder)
-        self.id: str = client.send([[call]], folder, own, array=False)["id"]
+        self.id: str = client.send([[call]], folder, own, array=False, returns_files=False)["id"]
         self.record: AnyRecord = {"id": self.id, "state": "pending", "attempt": 0, "failed_attempts": 0}
         self._connection = client.connection.another()
         self._connection.policy = replace(
@@ -135,10 +145,15 @@ def _seconds(job: Record, name: str) -> float | None:
 
 
 def worker_call(
-    secret: bytes, *, timeout_seconds: float | None, max_tasks_per_child: int | None, gone_seconds: float
+    secret: bytes,
+    *,
+    timeout_seconds: float | None,
+    max_tasks_per_child: int | None,
+    gone_seconds: float,
+    files: Record | None,
 ) -> PackedCall:
     """The call of a worker that accepts connections with this `secret`. It exits if it receives nothing for
-    `gone_seconds`. `timeout_seconds` limits each call that it runs.
+    `gone_seconds`. `timeout_seconds` limits each call that it runs. `files` is the result of `watch_settings`.
 
     To the cluster, a worker is a job of one function call. That call writes the worker's modules into the job's folder
     and replaces its process with the `supervisor`. The job's Python therefore needs nothing but the standard library.
@@ -148,6 +163,7 @@ def worker_call(
         "timeout_seconds": timeout_seconds,
         "max_tasks_per_child": max_tasks_per_child,
         "gone_seconds": gone_seconds,
+        "files": files,
     }
     variables = {"sources": _sources(), "settings": settings}
     return PackedCall(Function(NAME, dumps(exec)), [dumps(_START), dumps(variables)], {})

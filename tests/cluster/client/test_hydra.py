@@ -32,6 +32,8 @@ def train(config):
         raise ValueError("the loss is NaN")
     if config.x == "crash":
         os._exit(7)
+    if config.x == "model":
+        pathlib.Path("model.txt").write_text("weights")
     if config.x == "paths":
         paths = [to_absolute_path("data.txt"), get_original_cwd() + "/data.txt", config.data]
         (output / "paths.json").write_text(json.dumps({path: open(path).read() for path in paths}))
@@ -102,6 +104,12 @@ def test_second_sweep_leaves_the_same_files_as_the_basic_launcher(multirun: Mult
         multirun("x=3", launcher=launcher)
     assert files_in(tmp_path / "p2p") == files_in(tmp_path / "basic")
     assert [(tmp_path / f"p2p/{number}/x.txt").read_text() for number in (0, 1)] == ["3", "2"]
+
+
+def test_file_in_the_working_directory_comes_back(multirun: Multirun, tmp_path: Path) -> None:
+    assert "matches no file" not in multirun("x=model,1").stdout
+    assert (tmp_path / "model.txt").read_text() == "weights"
+    assert {path.name for path in (tmp_path / "p2p").iterdir() if path.is_dir()} == {"0", "1"}
 
 
 def test_failed_run_fails_its_job_and_reports_the_traceback(

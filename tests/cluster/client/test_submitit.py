@@ -81,6 +81,15 @@ def test_documented_example_runs(output_of: Callable[[str], str]) -> None:
     assert "{'rate': 0.3, 'loss': 1.0}]" in output_of(program)
 
 
+def test_files_in_the_working_directory_come_back(output_of: Callable[[str], str]) -> None:
+    program = """
+save = lambda name: pathlib.Path(name).write_text(name)
+for name, job in zip("abc", [executor.submit(save, "a"), *executor.map_array(save, "bc")]):
+    print(job.result(), pathlib.Path(name).read_text())
+"""
+    assert output_of(PRELUDE + program) == "1 a\n1 b\n1 c\n"
+
+
 def test_function_resumes_from_its_checkpoint(output_of: Callable[[str], str]) -> None:
     assert output_of(CHECKPOINT) == "True\n"
 

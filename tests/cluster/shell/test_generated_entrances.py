@@ -86,7 +86,7 @@ def by_file(node, project, outputs):
 
 
 def by_http(node, project, outputs):
-    root = Client(node.url, working_dir=project).send_folder()["working_dir"]
+    root = Client(node.url, working_dir=project).folder_version({}).fields["working_dir"]
     return node.submit(command=["sh", "job.sh"], working_dir=root, outputs=outputs, requires={"cpus": 0.1})
 
 

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import shutil
 import subprocess
+import sys
+import tokenize
 from contextlib import suppress
 from unittest.mock import Mock
 
 import pytest
 
-from coordination.errors import NodeUnreachable
+from coordination.errors import InvalidInput, NodeUnreachable
 from p2p.client import folder_watch, pinned_folder
 from p2p.client.own_writes import unrecorded as by_unknown_writer
 from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
@@ -43,7 +46,7 @@ class Project:
         return SentTree(scanned.tree, 0, {})
 
     def job_files(self, executor=None):
-        return self.trees[(executor.fields(self.folder) if executor else self.folder.fields())["working_dir"]]
+        return self.trees[(executor.version(self.folder).fields if executor else self.folder.fields())["working_dir"]]
 
     def settle(self):
         """Submits until no file is too recent to trust its timestamp."""
@@ -166,5 +169,64 @@ def test_executor_keeps_the_files_of_its_first_call_and_warns(project, caplog, m
     assert project.job_files(executor)["config.txt"] == "2"
     (warning,) = caplog.messages
     assert "config.txt has changed, but this executor" in warning
-    executor.release()
-    assert project.job_files(executor)["config.txt"] == "3"
+    assert project.job_files(ExecutorFolder())["config.txt"] == "3"
+
+
+@pytest.fixture
+def model(project, monkeypatch):
+    """The module of lib/model.py."""
+    monkeypatch.syspath_prepend(project.top / "lib")
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    monkeypatch.setattr(pinned_folder, "CHECK_SECONDS", 0)
+    yield importlib.import_module("model")
+    del sys.modules["model"]
+
+
+def edit_model(project, text):
+    with by_unknown_writer():
+        project.write({"lib/model.py": text})
+
+
+def maybe_reload_module(module):
+    """Reads the source as IPython's autoreload does before it patches a module in place."""
+    tokenize.open(module.__file__).close()
+
+
+@pytest.mark.parametrize("reload", [importlib.reload, maybe_reload_module])
+def test_jobs_get_the_version_of_a_module_that_the_program_has_loaded(project, model, caplog, reload):
+    executor = ExecutorFolder()
+    assert project.job_files(executor) == FILES
+    edit_model(project, "2")
+    assert project.job_files(executor) == project.job_files() == FILES
+    assert not executor.is_outdated()
+    reload(model)
+    edit_model(project, "3")
+    for _ in range(2):
+        assert project.job_files() == FILES | {"lib/model.py": "2"}
+    assert executor.is_outdated() and project.job_files(executor) == FILES
+    assert caplog.messages == []
+    project.folder.check_modules()
+    assert "model.py has changed" in caplog.text, "a command would import the edit"
+
+
+@pytest.mark.parametrize("reload", [importlib.reload, maybe_reload_module])
+def test_module_with_a_syntax_error_is_not_sent(project, model, reload):
+    edit_model(project, "(")
+    with suppress(SyntaxError):
+        reload(model)
+    assert project.job_files() == FILES
+
+
+def test_reload_of_an_unchanged_module_keeps_an_executors_workers(project, model):
+    project.job_files(executor := ExecutorFolder())
+    importlib.reload(model)
+    assert not executor.is_outdated()
+
+
+def test_reloaded_module_that_cannot_be_uploaded_is_an_error(project, model, monkeypatch):
+    monkeypatch.setattr(sender, "LARGE_BYTES", 100)
+    edit_model(project, "2" * 100)
+    importlib.reload(model)
+    for _ in range(2):
+        with pytest.raises(InvalidInput, match="p2pignore"):
+            project.job_files()

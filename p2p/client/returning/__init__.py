@@ -1,0 +1,6 @@
+"""Brings the files that calls write back to the program. `p2p.client.call_files` finds them in the job.
+
+- `returned_files` decides whether they may replace local files, and writes them.
+- `stashed_files` downloads them from a job's outputs. A warm worker sends them itself.
+- `call_writes` remembers which local files came from calls.
+"""
