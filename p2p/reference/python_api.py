@@ -21,7 +21,8 @@ HEAD = """# Python API
 This page is generated from the docstrings (`python -m p2p.reference`). Start with [the guide](../guides/python.md).
 
 - [The client](#the-client), its [job fields](#job-fields) and its [futures](#futures)
-- [The executor](#the-executor) and [changes to the working directory](#changes-to-the-working-directory)
+- [The executor](#the-executor) and [the files that calls write](#files-that-calls-write)
+- [Changes to the working directory](#changes-to-the-working-directory)
 - The plugins for [joblib](#joblib), [Hydra](#hydra) and [submitit](#submitit)
 - [Exceptions](#exceptions)
 - [The operators' API](#the-operators-api)
@@ -64,6 +65,7 @@ EXCEPTIONS = (
     *(f"coordination.errors {name}" for name in ("CoordinationError", "InvalidInput", "Refused")),
     *(f"coordination.errors {name}" for name in ("NodeUnreachable", "OutcomeUnknown")),
     "p2p.client.calls Failed",
+    "p2p.client.calls FilesNotReturned",
     "p2p.client.futures JobFailed",
     "p2p.client.fetching IncompleteFetch",
     "coordination.http.target UnencryptedTokenWarning",
@@ -88,6 +90,7 @@ def page() -> str:
         "Job fields": [f"The client takes these [fields of a job](http-api.md#jobspec) as keywords: {fields}.\n"],
         "Futures": _entries(FUTURES),
         "The executor": _entries(EXECUTOR),
+        "Files that calls write": [_module_text("returning/returned_files.py", skip=0)],
         "Changes to the working directory": [_module_text("pinned_folder.py")],
         "joblib": [_module_text("joblib_backend.py", skip=0)],
         "Hydra": [_module_text("integrations/hydra_launcher.py")],
