@@ -6,7 +6,8 @@ to `supervisor`, which launches the process through `starts`, `spawn` and `posix
 `background_tasks` runs the log cap (`logs`), memory polling (`memory`), activity sampling and the cleanup
 after a killed runner (`orphans`). `launch` and `serve` start the daemon. `masker` and `masking` keep secrets out of
 the logs, `confinement` restricts the jobs of members, and `pauses` stops a job's processes while its files are copied.
-`leftovers` lets background work finish, and `line_buffering` keeps the logs of Python programs prompt.
+`strays` finds the job of a daemon, and `leftovers` lets background work finish. `takeover` keeps two attempts out of
+one folder, and `line_buffering` keeps the logs of Python programs prompt.
 
 Invariants (each has a test):
 

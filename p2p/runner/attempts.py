@@ -13,6 +13,7 @@ from p2p.runner.confinement.link import DoorLink
 from p2p.runner.containers.record import Record
 from p2p.runner.leftovers.watch import Leftovers
 from p2p.runner.linux.groups import Group
+from p2p.runner.linux.tags import ProcessTag
 from p2p.runner.logs import LogPair
 from p2p.runner.masker import Masker
 from p2p.runner.masking import Mask
@@ -87,10 +88,12 @@ class RunnerAttempt:
     # The fields below are not stored.
     durable: bool = False  # the result is on disk, so it may be reported
     timeout_seconds: float | None = None
+    host_folder: str = ""  # see `StartSpec`
     memory_limit_mb: int = 0
     memory_kill: bool = True
     stderr_start: int = 0  # before this offset, its stderr has the output of a build
     group: Group | None = None  # its memory cgroup
+    tag: ProcessTag | None = None  # a job with an image has none, because its container ends its processes
     over_memory_mb: float = 0.0  # the peak memory use, if it exceeded the limit
     stray_cpu_seconds: float = 0.0  # of strays that have exited
     killed_by: str = ""  # the sender of the SIGKILL, according to the kernel log
@@ -162,6 +165,7 @@ class RunnerAttempt:
             spec=spec,
             secrets=spec.secrets,
             container=spec.container,
+            host_folder=spec.host_folder,
         )
 
     @classmethod

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from p2p.runner import takeover
 from p2p.runner.address import LOG_NAME, PAUSE_SOCKET_NAME, listen_in
 from p2p.runner.attempts import EXITED, RunnerAttempt
 from p2p.runner.background_tasks import BackgroundTasks
@@ -78,6 +79,7 @@ class RunnerDaemon:
             background.end_orphans,
             background.answer_samples,
             background.watch_memory,
+            takeover.TakeoverWatch(supervisor.running, self._on_taken_over).run,
             partial(background.run_every_second, self._every_second),
         )
         async with asyncio.TaskGroup() as group:
@@ -129,6 +131,11 @@ class RunnerDaemon:
             self.log("exiting: no client and no attempts")
             self._ending = True
         self._end_if_idle()
+
+    def _on_taken_over(self, attempt: RunnerAttempt, error: str) -> None:
+        if attempt.state != EXITED and not attempt.is_urgent:
+            self.log(f"{attempt.key}: {error}")
+            self._supervisor.kill(attempt, reason=takeover.REASON, error=error)
 
     def _on_sigterm(self) -> None:
         self.log("SIGTERM: stopping all jobs")

@@ -22,6 +22,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 
 from p2p.runner import line_buffering, masking
+from p2p.runner.linux import tags
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 
 STARTUP_MS = 25  # about that of the masking process. A job that finishes sooner does not wait for it
@@ -93,6 +94,7 @@ class Masker:
                 env={name: value for name, value in os.environ.items() if not name.startswith("P2P_")},
                 start_new_session=True,
             )
+            tags.give(process.pid, tags.FOREIGN)
             assert process.stdin is not None
             process.stdin.write(json.dumps(self._values).encode())
             process.stdin.flush()

@@ -1,8 +1,8 @@
 """Kills orphans, which are the job processes of an earlier runner that was killed.
 
 They are not adopted, because their exit status can never be known. A process belongs to a recorded attempt if it is in
-the session of the recorded main process, or if its environment names the job, attempt and directory. Pids are reused,
-so processes are identified by pid and start time.
+the session of the recorded main process, if it has the attempt's tag, or if its environment names the job, attempt and
+directory. Pids are reused, so processes are identified by pid and start time.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from p2p.runner.attempts import MAIN_SHARE, RUNNING, RunnerAttempt
-from p2p.runner.linux import processes
+from p2p.runner.linux import processes, tags
 from p2p.runner.linux.processes import JobMark, Stat
 
 PROCESS_NAME = "p2p-runner"  # the runner's name in ps
@@ -33,6 +33,7 @@ class _Orphan:
         self.others_at = now + attempt.grace_seconds * MAIN_SHARE
         self.kill_at = now + attempt.grace_seconds
         self.quiet_looks = 0
+        self.tag = tags.ProcessTag(attempt.job, attempt.attempt, attempt.directory).value
 
     @property
     def mark(self) -> JobMark:
@@ -44,6 +45,7 @@ class Orphans:
 
     def __init__(self, attempts: Iterable[RunnerAttempt]) -> None:
         self._marks: dict[tuple[int, int], JobMark | None] = {}
+        self._tags: dict[int, int | None] = {}  # by pid, of the last scan
         self._boot_id = processes.boot_id()
         self._orphans = [_Orphan(attempt, time.monotonic()) for attempt in attempts]
 
@@ -55,6 +57,7 @@ class Orphans:
         """Signals the remaining processes. Returns the attempts that have none left."""
         stats = {stat.pid: stat for stat in processes.scan() if stat.alive}
         marks = self._read_marks(stats)
+        self._tags = {pid: tags.of(pid) for pid in stats}
         ended = [orphan for orphan in self._orphans if self._end(orphan, stats, marks)]
         self._orphans = [orphan for orphan in self._orphans if orphan not in ended]
         return [_describe(orphan, self._boot_id) for orphan in ended]
@@ -92,7 +95,8 @@ class Orphans:
         main = stats.get(attempt.pid or 0)
         main_lives = main is not None and main.start == attempt.pid_start
         for stat in stats.values():
-            if (main_lives and stat.session == attempt.pid) or marks[(stat.pid, stat.start)] == orphan.mark:
+            is_marked = marks[(stat.pid, stat.start)] == orphan.mark or self._tags[stat.pid] == orphan.tag
+            if is_marked or (main_lives and stat.session == attempt.pid):
                 orphan.members[stat.pid] = stat.start
         alive = [(pid, start) for pid, start in orphan.members.items() if pid in stats and stats[pid].start == start]
         if not alive:

@@ -87,6 +87,7 @@ class StartSpec(NamedTuple):
     container: str = ""  # the name of its container, if ``argv`` starts a keeper (`p2p.runner.containers`)
     confinement: ConfinementPolicy | None = None  # see `p2p.runner.confinement`
     piped_logs: bool = False  # the process gets pipes even if it has no secrets, so it cannot truncate its logs
+    host_folder: str = ""  # its working directory, if later attempts of the job use it too (`p2p.runner.takeover`)
 
     @property
     def key(self) -> Key:
@@ -122,7 +123,9 @@ class StartSpec(NamedTuple):
         _check(policy is None or (type(policy) is dict and type(policy.get("abi")) is int), "confinement: a policy")
         piped_logs = get("piped_logs")
         _check(type(piped_logs) is bool, "piped_logs: a boolean")
-        rest = (*flags, tuple(folders), bare, tuple(secrets), container, policy, piped_logs)
+        host_folder = get("host_folder", "")  # a node of 0.6.0 sends none
+        _check(type(host_folder) is str, "host_folder: a path")
+        rest = (*flags, tuple(folders), bare, tuple(secrets), container, policy, piped_logs, host_folder)
         return cls._make((*own, cwd, timeout, grace, cap, limit, *rest))
 
 

@@ -17,6 +17,7 @@ from pathlib import Path
 from p2p.runner import scripts
 from p2p.runner.confinement.link import DoorLink
 from p2p.runner.confinement.start import ConfinedProcess, NotConfined
+from p2p.runner.linux import tags
 from p2p.runner.linux.posix_spawn import LOG_FLAGS, PreparedProcess, inside
 from p2p.runner.masker import Masker
 from p2p.runner.protocol import StartSpec
@@ -33,12 +34,17 @@ class PreparedStart:
     """Does the preparation that needs no disk. In a batch this costs a third as much, as each spawn flushes CPU
     caches."""
 
-    __slots__ = ("_folders", "_link", "_logs", "_masker", "_null_fd", "_process", "_spec")
+    __slots__ = ("_folders", "_link", "_logs", "_masker", "_null_fd", "_process", "_spec", "_tag")
 
     def __init__(
-        self, spec: StartSpec, null_fd: int, masker: Masker | None = None, link: DoorLink | None = None
+        self,
+        spec: StartSpec,
+        null_fd: int,
+        masker: Masker | None = None,
+        link: DoorLink | None = None,
+        tag: tags.ProcessTag | None = None,
     ) -> None:
-        self._link = link
+        self._link, self._tag = link, tag
         self._spec, self._null_fd, self._masker, directory = spec, null_fd, masker, spec.directory
         self._folders = () if spec.bare else (directory, *[f"{directory}/{name}" for name in spec.folders])
         self._logs = () if spec.bare else (f"{directory}/stdout", f"{directory}/stderr")
@@ -69,7 +75,7 @@ class PreparedStart:
         try:
             if self._masker is not None:
                 return self._begin_masked(self._masker, program)
-            return (process if self._link is None else self._new_process(self._logs)).begin(program)
+            return self._begin_tagged(process if self._link is None else self._new_process(self._logs), program)
         except NotConfined as error:
             raise SpawnFailed(NOT_RUNNABLE, str(error)) from None
         except OSError as error:
@@ -79,10 +85,20 @@ class PreparedStart:
     def _begin_masked(self, masker: Masker, program: str) -> int:
         pipes = masker.start(self._logs)
         try:
-            return self._new_process((), pipes).begin(program)
+            return self._begin_tagged(self._new_process((), pipes), program)
         finally:
             for pipe in pipes:
                 os.close(pipe)
+
+    def _begin_tagged(self, process: PreparedProcess | ConfinedProcess, program: str) -> int:
+        if self._tag is None:  # a keeper, which takes far longer than this to start its engine
+            tags.give(pid := process.begin(program), tags.FOREIGN)
+            return pid
+        self._tag.before_start()
+        if isinstance(process, ConfinedProcess):
+            return process.begin(program, self._tag.after_start)
+        self._tag.after_start(pid := process.begin(program))
+        return pid
 
     def _new_process(self, logs: Sequence[str], pipes: Sequence[int] = ()) -> PreparedProcess | ConfinedProcess:
         spec = self._spec

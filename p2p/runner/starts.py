@@ -118,9 +118,8 @@ class Starts:
             self._prepare(attempt)
             self.under_way += 1
             assert attempt.spec is not None
-            prepared = _Prepared(
-                attempt, PreparedStart(attempt.spec, self._null_fd, attempt.masker, attempt.link), left == FEW
-            )
+            start = PreparedStart(attempt.spec, self._null_fd, attempt.masker, attempt.link, attempt.tag)
+            prepared = _Prepared(attempt, start, left == FEW)
             if self._threads:
                 self._prepared.put(prepared)
             else:

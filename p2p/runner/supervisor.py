@@ -7,7 +7,7 @@ other processes get SIGTERM when the main process exits, after a quarter of the 
 script with a trap), and at the latest when a quarter remains. SIGKILL follows the grace period.
 
 The runner is a child subreaper, so a descendant whose parent dies (a *stray*) becomes its child. The runner assigns it
-to an attempt by session or environment, and stops it after the main process. This needs no polling, and no signal goes
+to an attempt (`strays`), and stops it after the main process. This needs no polling, and no signal goes
 to a pid that could have been reused. If the main process has succeeded, strays may first finish their work
 (`leftovers`).
 
@@ -33,11 +33,10 @@ from p2p.runner.confinement.link import DoorLink
 from p2p.runner.containers import record as records
 from p2p.runner.containers.owner import Containers
 from p2p.runner.leftovers.watch import Leftovers, descendants_of
-from p2p.runner.linux import process_tree, processes
+from p2p.runner.linux import process_tree, processes, tags
 from p2p.runner.linux.groups import Group, Groups
 from p2p.runner.linux.kernel_log import WRITE_SECONDS, KernelLog
 from p2p.runner.linux.posix_spawn import PreparedProcess
-from p2p.runner.linux.processes import JobMark
 from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.masker import Masker
 from p2p.runner.masking import Mask
@@ -45,6 +44,7 @@ from p2p.runner.pauses import freezer
 from p2p.runner.pauses.server import PauseServer
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.starts import THREADS, Starts
+from p2p.runner.strays import StrayOwners
 
 TOGETHER_SECONDS = 0.1  # exits are batched for this long while processes are being started
 GATHER_EACH_SECONDS = 0.001  # then exits are batched for this long for each process that was started with them
@@ -81,12 +81,12 @@ class ProcessSupervisor:
         # By session id (the main process's pid), until the attempt has exited.
         self._sessions: dict[int, RunnerAttempt] = {}
         self._strays: dict[int, RunnerAttempt | None] = {}  # by pid, until they are reaped; None: of no known attempt
-        self._marks: dict[int, JobMark | None] = {}  # by pid, of strays whose attempt may be one that is being started
         self._reaping: asyncio.TimerHandle | None = None
         self._gather_seconds = 0.0
         self._gather_until = 0.0  # the event loop's time
         self.set_listening: Callable[[bool], None] = lambda listens: None  # see ``signals.listen``
         self.attempts: dict[Key, RunnerAttempt] = {}  # including finished ones
+        self._owners = StrayOwners(self.attempts, self._sessions, log)
         self._find_groups, self._looked_for_groups = find_groups, False
         self.groups: Groups | None = None  # made when the first attempt needs one
         self._kernel_log = kernel_log
@@ -135,6 +135,8 @@ class ProcessSupervisor:
     def _prepare(self, attempt: RunnerAttempt) -> None:
         assert attempt.spec is not None and attempt.state == STARTING
         attempt.group = self._group_for(attempt.spec)
+        if not attempt.container:
+            attempt.tag = tags.ProcessTag(attempt.job, attempt.attempt, attempt.directory)
         if (attempt.secrets or attempt.spec.piped_logs) and not attempt.spec.bare:
             attempt.masker = Masker(attempt.secrets)
         if attempt.spec.confinement is not None:
@@ -218,6 +220,7 @@ class ProcessSupervisor:
                 pid = PreparedProcess(argv, env, nothing.fileno(), logs, "/").begin(argv[0])
         except (OSError, ValueError) as error:
             return str(error)
+        tags.give(pid, tags.FOREIGN if attempt.tag is None else attempt.tag.value)
         if attempt.group is not None and self.groups is not None:
             self.groups.enter_soon(attempt.group, pid)
         self._strays[pid] = attempt
@@ -351,7 +354,7 @@ class ProcessSupervisor:
         _stop_awaiting(attempt)
         attempt.killing = True
         attempt.deadline = self._loop.call_later(_patience(attempt), self._give_up, attempt)
-        # Once its parent is dead, a process with its own session and no environment belongs to no known job.
+        # Once its parent is dead, it may be impossible to tell the job of a process that has its own session.
         for stat, _ in process_tree.members(dict.fromkeys(attempt.strays, True)):
             processes.signal_exactly(stat.pid, stat.start, signal.SIGKILL)
         self._signal(attempt)
@@ -438,7 +441,7 @@ class ProcessSupervisor:
                 self.containers.on_exit(pid, status)
                 continue
             else:
-                self._marks.pop(pid, None)
+                self._owners.forget(pid)
                 self._starts.note_death(pid, status, usage)
                 continue
             if attempt is not None:
@@ -468,6 +471,7 @@ class ProcessSupervisor:
 
     def _on_stray_death(self, pid: int, status: int, usage: resource.struct_rusage) -> RunnerAttempt | None:
         attempt = self._strays.pop(pid)
+        self._owners.forget(pid)
         if attempt is not None:
             attempt.strays.discard(pid)
             command = attempt.stray_commands.pop(pid, "")
@@ -484,31 +488,22 @@ class ProcessSupervisor:
         for pid in (
             processes.children() - self._main_processes.keys() - self._strays.keys() - self.containers.removals.keys()
         ):
-            owner = self._owner_of(pid)
+            owner = self._owners.owner_of(pid)
             if owner is None and self._starts.under_way:
                 continue  # its job's pid may not have been reported by the starting thread yet
-            self._marks.pop(pid, None)
             self._strays[pid] = owner
             if owner is None:
                 if (command := processes.command_of(pid)) and not command.startswith(door.SIGNATURE):
-                    self._log(f"ignoring pid {pid}, which belongs to no known job")
+                    self._log(f"pid {pid} belongs to no known job")
             else:
+                self._owners.forget(pid)
                 if owner.link is not None and owner.group is not None and self.groups is not None:
                     self.groups.enter_soon(owner.group, pid)
                 owner.strays.add(pid)
                 owner.stray_commands[pid] = processes.command_of(pid)
                 owners.add(owner)
+        self._owners.kill_unclaimed()
         return owners
-
-    def _owner_of(self, pid: int) -> RunnerAttempt | None:
-        stat = processes.read_stat(pid)
-        if stat is not None and stat.session in self._sessions:
-            return self._sessions[stat.session]
-        if pid not in self._marks:  # read once, because reading an empty environment involves a wait
-            self._marks[pid] = processes.mark_of(pid, looks=processes.EXEC_LOOKS)
-        mark = self._marks[pid]
-        owner = self.attempts.get((mark.job, mark.attempt)) if mark else None
-        return owner if owner is not None and self._sessions.get(owner.pid or 0) is owner else None
 
     def _after_death(self, attempt: RunnerAttempt) -> None:
         if attempt.reaped and not attempt.strays:
@@ -578,6 +573,7 @@ class ProcessSupervisor:
         attempt.ended_ms = attempt.ended_ms or _now_ms()
         if attempt.pid is not None and self._sessions.get(attempt.pid) is attempt:
             del self._sessions[attempt.pid]
+        self._owners.kill_unclaimed()
         self._changed(attempt)
 
     def _ask_who_killed(self, attempt: RunnerAttempt) -> None:

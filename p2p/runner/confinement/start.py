@@ -12,13 +12,13 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import NamedTuple, NoReturn
 
 from p2p.runner.confinement import door, kernel, restriction
 from p2p.runner.confinement.link import DoorLink
-from p2p.runner.linux import processes
+from p2p.runner.linux import processes, tags
 from p2p.runner.linux.posix_spawn import LOG_FLAGS, PreparedProcess
 from p2p.system.exit_codes import NOT_RUNNABLE
 
@@ -43,18 +43,20 @@ class ConfinedProcess(NamedTuple):
     directory: str
     pipes: Sequence[int] = ()
 
-    def begin(self, program: str) -> int:
-        """Also raises NotConfined."""
+    def begin(self, program: str, on_pid: Callable[[int], None] = lambda pid: None) -> int:
+        """Also raises NotConfined. `on_pid` is called as early as possible."""
         with self.link.open() as theirs:
             if self.link.policy.get("is_in_command"):
                 process = PreparedProcess(
                     self.argv, self.env, self.null, self.logs, "/", self.pipes, stdin=theirs.fileno()
                 )
-                return process.begin(program)
+                on_pid(pid := process.begin(program))
+                return pid
             policy = dict(self.link.policy)
             order = marshal.dumps((policy, program, [*self.argv], dict(self.env), [*self.logs], self.directory))
             try:
                 with closing(_spares.take()) as fork:
+                    on_pid(fork.pid)
                     failure = fork.become(order, [theirs.fileno(), *self.pipes])
             finally:
                 _spares.refill()
@@ -80,6 +82,7 @@ class _Fork:
             except OSError:
                 self.close()
                 raise
+        tags.give(self.pid, tags.FOREIGN)
 
     @property
     def is_alive(self) -> bool:

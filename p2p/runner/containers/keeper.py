@@ -28,6 +28,7 @@ from p2p.runner.containers import record as records
 from p2p.runner.containers.channel import TERM_MAIN, TERM_OTHERS, address
 from p2p.runner.containers.record import Record
 from p2p.runner.json_lines import JsonLinesChannel
+from p2p.runner.leftovers.record import STOPPED
 from p2p.runner.linux import processes
 from p2p.system.exit_codes import NOT_RUNNABLE
 
@@ -112,6 +113,8 @@ class ContainerKeeper:
                 outcome = self._engine_failed(client.returncode, output.fileno())
         if outcome.get("failure") and plan.prints_failure:
             sys.stderr.write(f"{outcome['failure']}\n")
+        if outcome.get("cut_short") and plan.prints_failure:  # its arguments may have a part of a secret
+            sys.stderr.write(f"{STOPPED}{outcome['cut_short'].split()[0]}\n")
         noted = {name: outcome[name] for name in ("failure", "usage", "out_of_memory", "cut_short") if name in outcome}
         self._note(**noted, removed=client.returncode == 0)
         return int(outcome["code"])

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from p2p.runner.containers import record as records
 from p2p.runner.containers.record import Record
+from p2p.runner.linux import tags
 
 AGAIN_SECONDS = 30.0  # after a failed removal, for example while the engine's daemon is down
 
@@ -66,4 +67,6 @@ def _spawn_removal(record: Path) -> int:
     """Its errors go to the runner's log."""
     command = [sys.executable, "-S", "-P", "-m", "p2p.runner.containers.removal", str(record)]
     env = {**os.environ, "PYTHONPATH": str(Path(__file__).resolve().parents[3])}
-    return os.posix_spawn("/proc/self/exe", command, env, setsigmask=())
+    pid = os.posix_spawn("/proc/self/exe", command, env, setsigmask=())
+    tags.give(pid, tags.FOREIGN)
+    return pid

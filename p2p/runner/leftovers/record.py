@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 FILE = ".killed-work.json"
 MOST_PROCESSES, MOST_FILES = 20, 1_000  # files of each process
+STOPPED = "[p2p: stopped a background process] "  # before its name, in the log of a side command such as a setup
 
 
 class KilledWork(NamedTuple):

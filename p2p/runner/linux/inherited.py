@@ -13,6 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from p2p.runner.linux import tags
+
 UNLIMITED = 2**63 - 1  # in place of -1, so that limits can be compared
 SPARE_FILES = 128  # a lowered limit must leave the runner this many
 # The names are those of limits.conf. The limit of file locks is absent, because it marks confined processes.
@@ -59,6 +61,7 @@ def take_over(wanted: InheritedAttributes) -> None:
             if hard > old_hard:
                 _set_limit(name, soft, hard)  # needs CAP_SYS_RESOURCE
     os.umask(wanted.umask)
+    tags.enable()
 
 
 def differences(actual: InheritedAttributes, wanted: InheritedAttributes) -> list[str]:
@@ -97,7 +100,8 @@ def _limits() -> Limits:
     limits = {}
     for name, number in LIMITS.items():
         with suppress(OSError, ValueError):
-            limits[name] = tuple(value if 0 <= value < UNLIMITED else UNLIMITED for value in resource.getrlimit(number))
+            values = resource.getrlimit(number)
+            limits[name] = tuple(value if 0 <= value < tags.LOWEST else UNLIMITED for value in values)  # a tag is none
     return limits
 
 

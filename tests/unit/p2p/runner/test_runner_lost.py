@@ -46,9 +46,13 @@ async def test_an_orphan_can_save_with_the_help_of_its_workers(running, new_sign
     assert running.stream(spec) == b"saved\n"
 
 
-async def test_orphan_in_its_own_session_is_found_by_its_environment(running, new_signal):
-    ready = new_signal()
-    await running.start("job", f"setsid sh -c 'echo $$ > {ready.path}; exec sleep 1000' & wait", grace_seconds=1)
+@pytest.mark.parametrize("hides", ["prlimit --rttime=unlimited", "env -i"], ids=["by its variables", "by its tag"])
+async def test_orphan_in_its_own_session_is_found(running, new_signal, hides):
+    ready, go = new_signal(), new_signal("go")
+    daemon = f"setsid {hides} /bin/sh -c 'echo $$ > {ready.path}; exec /bin/sleep 1000'"
+    await running.start("job", f"read line < {go.path}; {daemon} & wait", grace_seconds=1)
+    await running.reported("job", "running")
+    go.path.write_text("go\n")
     escaped = int(await ready.line())
     leader = (await running.reported("job", "running")).pid
     await running.kill_runner()

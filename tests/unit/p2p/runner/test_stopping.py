@@ -9,6 +9,7 @@ import time
 
 import pytest
 
+from p2p.runner import takeover
 from tests.support.patience import patient
 from tests.unit.p2p.runner.altered import altered
 
@@ -186,6 +187,62 @@ async def test_leftover_that_ignores_sigterm_is_killed(running, new_signal):
         go.write("go\n")
     assert (await running.exited("job")).exit_code == 0
     assert not _exists(leftover)
+
+
+DAEMON = "(setsid env -i /bin/sh -c 'echo $$ > {path}; exec /bin/sleep 1000' &)"
+
+
+async def test_daemon_without_variables_ends_with_its_own_job(running, new_signal):
+    """The jobs start together, and fork before the runner can have given them their final tags."""
+    ready = {f"job-{n}": new_signal(f"ready-{n}") for n in range(8)}
+    scripts = {job: f"{DAEMON.format(path=pipe.path)}; exec sleep 1000" for job, pipe in ready.items()}
+    await running.client.start([running.spec(job, script) for job, script in scripts.items()])
+    daemons = {job: int(await pipe.line()) for job, pipe in ready.items()}
+    for job in ready:
+        assert _exists(daemons[job])
+        await running.client.stop(job, 1, reason="cancelled", grace_seconds=5)
+        await running.exited(job)
+    for daemon in daemons.values():
+        await running.gone(daemon)
+
+
+async def test_daemon_without_variables_does_not_wait_for_another_job(running, new_signal):
+    ready, go = new_signal(), new_signal("go")
+    await running.start("other", "sleep", "1000")
+    await running.reported("other", "running")
+    await running.start("job", f"{DAEMON.format(path=ready.path)}; read line < {go.path}; exit 1")
+    daemon = int(await ready.line())
+    go.path.write_text("go\n")
+    await running.exited("job")
+    assert not _exists(daemon)
+
+
+async def test_daemon_without_a_tag_is_killed_after_all_jobs_that_may_own_it(running, new_signal):
+    ready = new_signal()
+    (running.root / "inner").write_text(DAEMON.format(path=ready.path))
+    await running.start("job", f"prlimit --rttime=unlimited sh {running.root}/inner; exec sleep 1000")
+    daemon = int(await ready.line())
+    await running.run("other", "/bin/true")
+    await running.start("later", "sleep", "1000")
+    await running.reported("later", "running")
+    assert _exists(daemon)
+    await running.client.stop("job", 1, reason="cancelled", grace_seconds=5)
+    await running.gone(daemon)
+
+
+async def test_attempt_is_killed_without_its_node_when_a_later_one_takes_over_its_folder(running, tmp_path):
+    pids = {}
+    for job, attempt in (("moved", 1), ("newest", 2), ("other", 1)):
+        await running.start(job, "sleep", "1000", attempt=attempt, host_folder=str(tmp_path))
+        pids[job] = (await running.reported(job, "running", attempt)).pid
+    await running.client.close()
+    for job in ("newest", "moved"):
+        (tmp_path / takeover.file_name(job)).write_text("2\n")
+    await running.gone(pids["moved"])
+    await running.connect()
+    report = await running.exited("moved")
+    assert (report.reason, report.signal) == ("lease_lost", 9)
+    assert _exists(pids["newest"]) and _exists(pids["other"])
 
 
 async def test_job_exit_does_not_affect_another_jobs_daemon(running, new_signal):
