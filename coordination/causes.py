@@ -92,6 +92,11 @@ CAUSES = {
     "image_missing": "its image could not be pulled",
     "setup_failed": "its setup failed",
 }
+# Only the attempt's own worker gives these causes, once the processes have exited.
+_REPORTED = CAUSES.keys() - {
+    "lease_lapsed", "never_started", "no_sign_of_life", "timeout", "preempted", "drained", MEMBER_LOST,
+    COMPONENT_FAILED,
+}  # fmt: skip
 
 
 def incomplete(problems: Iterable[str]) -> str:
@@ -155,6 +160,11 @@ def was_lost(job: Mapping[str, Any], attempt: int) -> bool:
             if row["state"] in ("running", "completed"):
                 break
     return False
+
+
+def may_still_run(reasons: Iterable[str]) -> bool:
+    """Whether a job's history has an attempt that may have ended without a report of its worker."""
+    return any(reason != BY_HAND and key_of(reason) not in _REPORTED for reason in reasons)
 
 
 def ended_before_start(job: Mapping[str, Any], attempt: int) -> str | None:

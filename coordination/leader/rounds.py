@@ -822,6 +822,8 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
         sent |= {"cuda_devices": "index", "switched_to_indexes": True}
     if job.repeated_for:
         sent |= repetitions.fields_of(job.repeated_for)
+    if spec.get("cwd") and job.earlier_may_run:
+        sent["earlier_may_run"] = True
     if job.windows:
         windows = {path: sent["inputs"][path] | {"window": window} for path, window in job.windows.items()}
         sent["inputs"] = sent["inputs"] | windows

@@ -30,3 +30,4 @@ class Claimed(NamedTuple):
     needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`
     repeated_for: tuple[str, ...] = ()  # see `repetitions.in_force`
     windows: Mapping[str, Sequence[tuple[int, str, str]]] | None = None  # by path; see `versions.choosing`
+    earlier_may_run: bool = False  # see `causes.may_still_run`

@@ -978,13 +978,14 @@ class QueueState:
         repeated_for = [
             self._repeated_for(seq) if attempt > 1 else () for seq, attempt in _rows(jobs.seq, jobs.attempt)
         ]
+        may_run = [attempt > 1 and self._may_still_run(seq) for seq, attempt in _rows(jobs.seq, jobs.attempt)]
         arrays: Iterable[int] = repeat(0)
         if self._arrays:
             arrays = [array.seq if (array := self._arrays.of(seq)) else 0 for seq in jobs.seq]
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
-            repeated_for, map(windows.get, jobs.seq),
+            repeated_for, map(windows.get, jobs.seq), may_run,
         )  # fmt: skip
         claimed = rows_as(Claimed, given)
         if command.origins:
@@ -1057,6 +1058,9 @@ class QueueState:
 
     def _repeated_for(self, seq: int) -> tuple[str, ...]:
         return repetitions.in_force(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
+
+    def _may_still_run(self, seq: int) -> bool:
+        return causes.may_still_run(str(reason) for (reason,) in self._run(self._q["reasons"], (seq,)).fetchall())
 
     def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> list[str]:
         given_up = set[str]()

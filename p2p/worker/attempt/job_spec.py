@@ -107,6 +107,7 @@ class ClaimedSpec(SentFields):
     kept: Kept | None = None  # with `WRITTEN`, its `output_paths` here are the whole directory
     # Only with a claim:
     gang: Gang | None = None
+    earlier_may_run: bool = False  # it has a `cwd`, and no worker has reported the exit of an earlier attempt
     switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it
     own_hub_cache: bool = False  # its hf:// inputs set no HF_HUB_CACHE, because an earlier attempt missed a file there
     switched_to_log_files: bool = False  # the leader has cleared `piped_logs`, because an earlier attempt needed files

@@ -235,6 +235,12 @@ class LocalJob:
         return cwd
 
     @property
+    def host_folder(self) -> str:
+        """Its working directory, or "" if that is private to the attempt."""
+        cwd = self.chosen_cwd() if self.spec.cwd else None
+        return cwd if cwd and cwd.startswith("/") and not f"{cwd}/".startswith(f"{self.directory}/") else ""
+
+    @property
     def claim(self) -> CredentialClaim:
         """What its credential states."""
         return CredentialClaim(self.id, self.attempt, self.spec.token, self.spec.user)
@@ -272,10 +278,11 @@ class LocalJob:
 
     @property
     def needs_preparation(self) -> bool:
-        """Whether it must wait for secrets, an image, files, other components or a confined job's GPU devices."""
+        """Whether it must wait for secrets, an image, files, other attempts or a confined job's GPU devices."""
         spec = self.spec
         is_needed = spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image or spec.component
-        return bool(is_needed or (spec.confined and self.gpus)) and self.phase in (Phase.CLAIMED, Phase.PREPARING)
+        must_wait = is_needed or spec.earlier_may_run or (spec.confined and self.gpus)
+        return bool(must_wait) and self.phase in (Phase.CLAIMED, Phase.PREPARING)
 
     @property
     def is_session(self) -> bool:

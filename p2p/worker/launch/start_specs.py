@@ -128,6 +128,7 @@ class StartSpecs:
             container=container,
             confinement=policy,
             piped_logs=spec.piped_logs,
+            host_folder=job.host_folder,
         )
 
     def environment_of(self, job: LocalJob, cwd: str) -> Environment:

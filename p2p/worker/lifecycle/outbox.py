@@ -21,6 +21,7 @@ from p2p.worker.agent.logs.job_logs import JobLogs, Noted
 from p2p.worker.attempt.allocations import Allocations
 from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
+from p2p.worker.lifecycle import folder_takeover
 from p2p.worker.lifecycle.finishing import Finisher
 from p2p.worker.lifecycle.finishing_steps import ExitBatch
 from p2p.worker.lifecycle.results import collect_results
@@ -152,6 +153,7 @@ class ResultOutbox:
 
     async def _send(self, items: tuple[AttemptDone, ...], runner: RunnerClient) -> None:
         keys = [(item.id, item.attempt) for item in items]
+        await folder_takeover.release(self._allocations.jobs[key] for key in keys if key[1] > 1)
         await self._finisher.announce(items, self._reports)
         self._before_send()
         answers = await self._dispatcher.finish(items)

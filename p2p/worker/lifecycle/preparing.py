@@ -19,6 +19,7 @@ from p2p.worker.attempt.local_job import Key, LocalJob
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.attempt.records import Preparation
 from p2p.worker.hooks import CannotStart, WorkerHooks
+from p2p.worker.lifecycle import folder_takeover
 from p2p.worker.lifecycle.attempt_tasks import AttemptTasks
 
 log = logging.getLogger(__name__)
@@ -43,7 +44,9 @@ class Preparer:
         """A condition is tested only after the steps above it have run. An image, for example, can give the job a
         working directory."""
         spec, files, hooks = job.spec, self._files, self._hooks.attempts
-        if spec.secrets:  # first, because the job's image and setup need them
+        if spec.earlier_may_run:
+            yield folder_takeover.take_over
+        if spec.secrets:  # early, because the job's image and setup need them
             yield self._fetch_secrets
         yield from (hook.prepare for hook in hooks)  # such as pulling its image
         if spec.has_work_folder or spec.may_be_restored:

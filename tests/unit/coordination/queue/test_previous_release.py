@@ -34,7 +34,7 @@ WORKERS = ("w1", "w2", "w3")
 # Runs with the modules of either build. Applies the entries in batches and outputs each entry's result and events, and
 # then all rows.
 APPLY = """
-import sys
+import re, sys
 import msgpack
 from coordination.queue.state_machine import QueueState
 state, (at_once, entries) = QueueState(":memory:"), msgpack.unpack(sys.stdin.buffer, use_list=False)
@@ -43,7 +43,8 @@ for at in range(0, len(entries), at_once):
     for answer, events in state.apply_batch(entries[at : at + at_once]):
         single = [part for event in events for part in event.each()]
         told = sorted((event.as_json() for event in single), key=lambda event: event["job"])
-        done.append((repr(answer), [list(event.items()) for event in told]))
+        shown = re.sub(", earlier_may_run=(True|False)", "", repr(answer))  # not stored, and unknown to 0.6.0
+        done.append((shown, [list(event.items()) for event in told]))
 run = state._db.execute
 names = [name for (name,) in run("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()]
 tables = {name: sorted(run(f"SELECT * FROM {name}").fetchall(), key=repr) for name in names}
