@@ -10,7 +10,7 @@ port: 8770
 peers: []                         # nodes to join through: [a:8770, b:8770]
 # voter: true                     # request a vote; false: never vote; unset: automatic
 priority: 0                       # election priority; the highest is preferred as leader
-spot: false                       # true: a short-lived machine; other nodes are preferred for votes and files
+spot: false                       # true: a short-lived machine; SIGTERM drains it, and others are preferred for votes and files
 # pool: slurm                     # the pool that started this node; implies spot, and that it never votes
 adopt: false                      # start from a copied data directory, under a new disk id; use it only once
 # data_dir: data/my-box           # default: data/<node-id>

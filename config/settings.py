@@ -152,7 +152,7 @@ class WorkerSettings(Section):
         False, description="treat SIGTERM as a machine shutdown: finish or requeue jobs before the node stops"
     )
     notice_seconds: float = Field(
-        30, gt=0, le=86_400, description="time limit of the drain with `drain_on_sigterm` or before `ends_at`"
+        30, gt=0, le=86_400, description="time limit of the drain after SIGTERM or before `ends_at`"
     )
     ends_at: FiniteFloat | None = Field(
         None, gt=0, description="unix time at which this machine ends; the node leaves `notice_seconds` earlier"
@@ -477,7 +477,9 @@ class Settings(Section):
     peers: tuple[str, ...] = Field((), description="addresses of the cluster's nodes to join through")
     voter: bool | None = Field(None, description="true: request a vote; false: never vote; null: automatic")
     priority: int = Field(0, ge=-1_000, le=1_000, description="election priority; the highest is preferred as leader")
-    spot: bool = Field(False, description="a short-lived machine; other nodes are preferred for votes and files")
+    spot: bool = Field(
+        False, description="a short-lived machine: SIGTERM drains it, and others are preferred for votes and files"
+    )
     pool: str | None = Field(
         None, pattern=POOL_NAME, description="the pool that started this node; implies `spot` and `voter: false`"
     )
@@ -650,7 +652,9 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument("--voter", action="store_true", dest="voter", default=None, help="request to be a voter")
     flags.add_argument("--no-voter", action="store_false", dest="voter", default=None, help="never be a voter")
     flags.add_argument("--priority", type=int, help="election priority; the highest leads (default: 0)")
-    flags.add_argument("--spot", action="store_true", default=None, help="mark this machine as short-lived")
+    flags.add_argument(
+        "--spot", action="store_true", default=None, help="mark this machine as short-lived; SIGTERM drains it"
+    )
     flags.add_argument("--adopt", action="store_true", default=None, help="start from a copied data directory")
     flags.add_argument("--data-dir", type=Path, help="directory for all node state (default: data/<node-id>)")
     flags.add_argument("--log-dir", type=Path, help="directory for the node's logs (default: logs)")

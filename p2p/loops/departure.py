@@ -63,19 +63,24 @@ class DepartureLoop(Loop):
         self._logged, self._logged_when = "", 0.0
         self.remaining = Remaining(("the leader has not responded yet",))
 
-    async def leave(self, seconds: float) -> None:
-        """Leaves before the machine is reclaimed in `seconds`. Returns once this node is safe to stop."""
+    async def leave(self, seconds: float, *, stops_jobs_now: bool = False) -> None:
+        """Leaves before the machine is reclaimed in `seconds`. Returns once this node is safe to stop, or has stopped
+        its jobs and has no other node to hand anything to."""
         self._has_notice = True
         worker, job_seconds = self._info.worker(), seconds * (1 - COPY_SHARE)
-        if worker is not None and worker.allocations.jobs and worker.seconds_until_stop(job_seconds) < TRANSFER_SECONDS:
-            self._cluster.keep_leading(seconds * (1 - COPY_SHARE / 2))
+        if worker is not None and worker.allocations.jobs:
+            until_stop = 0.0 if stops_jobs_now else worker.seconds_until_stop(job_seconds)
+            if until_stop < TRANSFER_SECONDS:
+                self._cluster.keep_leading(seconds * (1 - COPY_SHARE / 2))
         self._announce(leaving=True)
         self.poke()
         own_run = None if self.is_running else asyncio.create_task(self.run())  # an operator has stopped the daemon
         try:
             if worker is not None:
-                await worker.leave(job_seconds)
+                await worker.leave(job_seconds, stops_jobs_now=stops_jobs_now)
             self._cluster.keep_leading(0)
+            if all(member.node == self._node for member in self._cluster.members()):
+                return
             for _ in range(2):  # the first result may come from an iteration that started before the last job finished
                 self._safe.clear()
                 self.poke()

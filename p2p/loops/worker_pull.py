@@ -168,7 +168,6 @@ class WorkerPullLoop(Loop):
             stopper,
             outbox,
             logs,
-            drains_on_sigterm=settings.drain_on_sigterm,
             poll_provider=poll_provider,
         )
         self.leave, self.seconds_until_stop = self._leaving.leave, self._leaving.seconds_until_stop

@@ -74,7 +74,7 @@ class Node(NodeParts):
 
     async def run(self, *, ready: Callable[[Node], None] = lambda node: None) -> None:
         """Starts the node, waits for a signal or ``/admin/shutdown``, and stops it. Raises ClusterLost."""
-        self.shutdown.handle_signals(has_provider=self.settings.spot_notices.provider is not None)
+        self.shutdown.handle_signals()
         try:
             await self.start()
             ready(self)

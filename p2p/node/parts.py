@@ -108,7 +108,9 @@ class NodeParts:
         self.settings, self.port = settings, settings.port
         self.token = ClusterToken(settings.auth_token.get_secret_value() if settings.auth_token else None)
         self.on_stop: list[Callable[[], Any]] = []  # called in reverse order; each may return a coroutine
-        self.shutdown = Shutdown(settings.work, in_pool=settings.pool is not None, has_keeper=is_keeper(os.getppid()))
+        self.shutdown = Shutdown(
+            settings.work, is_spot=settings.spot, in_pool=settings.pool is not None, has_keeper=is_keeper(os.getppid())
+        )
         self.rejection = ""  # why the cluster has rejected this node
         self.founding_objection = ""  # why this node must stop instead of founding a cluster
         self.lost = ""  # why this node has given up on the cluster (`cluster.lost_seconds`)

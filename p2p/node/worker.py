@@ -150,7 +150,8 @@ def _notice_seconds(settings: Settings) -> float:
     """How long before its end this machine gets a notice; 0 if it gets none."""
     if provider := settings.spot_notices.provider:
         return PROVIDERS[provider].usual_seconds
-    return settings.work.notice_seconds if settings.work.drain_on_sigterm or settings.work.ends_at else 0.0
+    work = settings.work
+    return work.notice_seconds if settings.spot or work.drain_on_sigterm or work.ends_at else 0.0
 
 
 def _make_allocations(node: NodeParts, hardware: Hardware) -> Allocations:

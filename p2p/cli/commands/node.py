@@ -63,7 +63,7 @@ def stop(call: Invocation, flags: Flags = None) -> CommandResult:
     pid = _pid(settings)
     try:
         with ProcessHandle(pid) as process:
-            process.send_signal(signal.SIGTERM)
+            process.send_signal(signal.SIGINT)  # SIGTERM would drain a spot node
             ended = process.wait(STOP_SECONDS)
     except ProcessLookupError:
         ended = True

@@ -44,7 +44,7 @@ def recover(folder: Path, *, node: str | None, accepted: bool) -> JsonObject:
     if held is None:
         raise CommandFailed(
             f"a node runs on {folder} (process {lock.holder(folder)}): a running node is not recovered",
-            "stop it first: pkill -f '[p]2p_orchestrator'",
+            "stop it first: pkill -INT -f '[p]2p_orchestrator'",
         )
     with held:
         try:

@@ -34,7 +34,7 @@ def stop(host: LocalHost) -> JsonObject:
     manager_of(host).stop()
     pid = processes.lock_holder(lock)
     if pid is not None:  # started by hand, or by a respawner that was killed
-        processes.send_signal(pid, signal.SIGTERM)
+        processes.send_signal(pid, signal.SIGINT)
         processes.wait_until_ended(
             lambda: processes.lock_holder(lock) is None, on_delay=lambda: processes.send_signal(pid, signal.SIGKILL)
         )

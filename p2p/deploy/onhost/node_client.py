@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import signal
 import ssl
 import time
 from pathlib import Path
@@ -117,15 +118,18 @@ def ask(host: LocalHost, method: str, path: str, body: Any, within: float, token
 
 
 def shut_down(host: LocalHost) -> None:
-    """Requests a shutdown over HTTP and waits up to 15 s. A signal could evict the jobs (`drain_on_sigterm`)."""
+    """Requests a shutdown over HTTP and waits up to 15 s. A service manager's SIGTERM would drain a spot node."""
     lock = host.data / "node.lock"
     pid = processes.lock_holder(lock)
     if pid is None:
         return
     try:
-        request(host, "POST", "/admin/shutdown", {}, seconds=5.0)
-    except OSError:
-        return  # hung or already gone
+        status, _ = request(host, "POST", "/admin/shutdown", {}, seconds=5.0)
+    except OSError:  # starting, hung or already gone
+        processes.send_signal(pid, signal.SIGINT)
+        return
+    if status != http.client.OK:
+        processes.send_signal(pid, signal.SIGINT)
     until = time.monotonic() + 15.0
     while processes.lock_holder(lock) == pid and time.monotonic() < until:
         time.sleep(processes.POLL_SECONDS)

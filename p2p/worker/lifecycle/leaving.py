@@ -31,20 +31,19 @@ class Leaving:
         outbox: ResultOutbox,
         logs: JobLogs | None,
         *,
-        drains_on_sigterm: bool,
         poll_provider: Callable[[], Awaitable[None]] | None,
     ) -> None:
         self._dispatcher, self._allocations, self._retries = dispatcher, allocations, retries
         self._stopper, self._outbox, self._logs = stopper, outbox, logs
         self._deadlines = stopper.deadlines
-        self._may_leave = drains_on_sigterm or poll_provider is not None
         self._poll_provider = poll_provider
 
-    async def leave(self, seconds: float) -> None:
+    async def leave(self, seconds: float, *, stops_jobs_now: bool = False) -> None:
         """Stops all jobs before the machine is reclaimed in `seconds`. Returns once all results and logs are stored.
         Grace periods are shortened if necessary, so that the last snapshot can be copied."""
         self._deadlines.kill_at = time.monotonic() + _seconds_until_kill(seconds)
-        stop_at = self._deadlines.stop_at = self._deadlines.kill_at - self._longest_grace_seconds()
+        stop_at = time.monotonic() if stops_jobs_now else self._deadlines.kill_at - self._longest_grace_seconds()
+        self._deadlines.stop_at = stop_at
         stopping = asyncio.create_task(self._stop_all(stop_at), name="worker-leave")
         try:
             # The machine is reclaimed at the announced time, even if a leader is found late.
@@ -72,7 +71,7 @@ class Leaving:
     async def excuse_terminated(self) -> None:
         """Slurm, Kubernetes and init signal all processes of a machine that is reclaimed. A job that dies of that has
         not failed. This node's own SIGTERM, or its notice, may arrive a moment after the job's."""
-        if self._deadlines.stop_at is None and self._may_leave and self._outbox.has_terminated:
+        if self._deadlines.stop_at is None and self._outbox.has_terminated:
             if self._poll_provider is not None:
                 await self._poll_provider()
             await asyncio.sleep(TERMINATED_SECONDS)

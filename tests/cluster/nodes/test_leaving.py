@@ -58,6 +58,41 @@ def test_spot_workers_that_leave_one_after_the_other_lose_nothing(tmp_path: Path
         assert [output_of(home, job, tmp_path) for job in jobs.values()] == list(jobs)
 
 
+def test_spot_node_keeps_its_job_through_a_restart_and_has_it_save_on_sigterm(tmp_path: Path) -> None:
+    node_flags = {"n2": ["--no-voter", "--spot"]}
+    settings = {**QUICK, "queue": {"lease_seconds": 600}, "work": {"notice_seconds": 600}}
+    with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each=node_flags) as cluster:
+        home, spot = cluster.start().all
+        assert home.request("POST", "/nodes/n1/cordon")[0] == 200
+        started = tmp_path / "started"
+        script = SLOW_TO_STOP.replace("' TERM", "; exit 143' TERM")
+        job = home.submit(command=["/bin/sh", "-c", script, "sh", str(started)], requires=SMALL)
+        wait_until(started.exists)
+        assert spot.kill(signal.SIGINT) == 0
+        spot.start()
+        assert (home.job(job)["attempt"], "goes away" in spot.log_text) == (1, False)
+        assert spot.kill(signal.SIGTERM) == 0
+        spot.destroy()
+        assert home.request("POST", "/nodes/n1/uncordon")[0] == 200
+        assert home.wait_for(job, "completed")["failed_attempts"] == 0
+        assert output_of(home, job, tmp_path) == "saved"
+
+
+def test_attempt_of_a_dead_node_is_killed_before_the_next_one_starts_in_its_folder(tmp_path: Path) -> None:
+    script = 'if [ -e started ]; then exec flock -n lock true; fi; exec flock lock sh -c "touch started; sleep 1000"'
+    (shared := tmp_path / "shared").mkdir()
+    settings = {**QUICK, "queue": {"lease_seconds": 3, "heartbeat_seconds": 0.3}, "reaper": {"interval_seconds": 0.5}}
+    with ClusterProcesses(tmp_path, 2, flags=["--no-populate"], settings=settings, each={"n2": ["--no-voter"]}) as two:
+        home, lost = two.start().all
+        assert home.request("POST", "/nodes/n1/cordon")[0] == 200
+        job = home.submit(command=["sh", "-c", script], cwd=str(shared), requires=SMALL, max_attempts=2)
+        wait_until((shared / "started").exists)
+        lost.kill()
+        assert home.request("POST", "/nodes/n1/uncordon")[0] == 200
+        assert home.wait_for(job, "completed", "failed")["state"] == "completed"
+        assert sorted(path.name for path in shared.iterdir()) == ["lock", "started"]
+
+
 @pytest.mark.campaign("variants")
 def test_environment_that_only_a_leaving_node_has_is_not_built_again(tmp_path: Path) -> None:
     settings = {**QUICK, "work": {"drain_on_sigterm": True, "notice_seconds": 600}}

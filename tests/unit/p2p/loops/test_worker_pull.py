@@ -687,6 +687,12 @@ async def test_job_that_arrives_when_the_notice_is_running_out_is_returned_unsta
     assert [(item.id, item.cause, item.started_ms) for item in worker.dispatcher.finished] == [("late", "drained", 0)]
 
 
+async def test_jobs_are_stopped_immediately_if_the_length_of_the_notice_is_unknown(worker: Worker) -> None:
+    await worker.until(lambda: worker.dispatcher.first_beats)
+    await worker.loop.leave(1_000, stops_jobs_now=True)
+    assert worker.dispatcher.leaves == [0]
+
+
 async def test_late_leader_is_sent_the_remaining_time(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     worker.dispatcher.has_no_leader = True
     leaving = asyncio.create_task(worker.loop.leave(100))

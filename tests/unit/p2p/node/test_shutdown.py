@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -25,7 +27,8 @@ class Worker:
     def __init__(self) -> None:
         self.asked, self.drained = asyncio.Event(), asyncio.Event()
 
-    async def leave(self, seconds: float) -> None:
+    async def leave(self, seconds: float, *, stops_jobs_now: bool) -> None:
+        self.stops_jobs_now = stops_jobs_now
         self.asked.set()
         await self.drained.wait()
 
@@ -33,6 +36,18 @@ class Worker:
 @pytest.fixture
 def worker() -> Any:
     return Worker()
+
+
+@pytest.fixture(autouse=True)
+def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, str], None]:
+    """Hides the real init system. The result adds a fake program that prints a line."""
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    def add(program: str, line: str) -> None:
+        (tmp_path / program).write_text(f"#!/bin/sh\necho {line}; exit 1")
+        (tmp_path / program).chmod(0o755)
+
+    return add
 
 
 async def test_the_first_sigterm_on_a_spot_machine_waits_for_its_jobs(worker: Any) -> None:
@@ -109,12 +124,50 @@ async def test_notice_is_given_before_the_wall_time_ends() -> None:
 async def continues(shutdown: Shutdown, worker: Any, poll: Any = None) -> bool:
     """Whether a drain starts, and outlasts the signals so far."""
     draining = asyncio.create_task(shutdown.drain(worker, poll))
+    asked = asyncio.create_task(worker.asked.wait())
+    await asyncio.wait([draining, asked], return_when=asyncio.FIRST_COMPLETED)
+    asked.cancel()
     for _ in range(20):
         await asyncio.sleep(0)
     is_draining = worker.asked.is_set() and not draining.done()
     worker.drained.set()
     await draining
     return is_draining
+
+
+@pytest.mark.parametrize(("settings", "is_now"), [(WorkerSettings(), True), (SPOT, False)])
+async def test_spot_node_stops_its_jobs_on_sigterm_unless_it_knows_its_notice(worker: Any, settings, is_now) -> None:
+    shutdown = Shutdown(settings, is_spot=True)
+    shutdown.on_sigterm()
+    assert await continues(shutdown, worker) and worker.stops_jobs_now == is_now
+
+
+@pytest.mark.parametrize(
+    "requests", ["on_sigint", "request on_sigterm", "on_sigint on_sigterm", "on_sigterm on_sigint"]
+)
+async def test_our_own_restart_does_not_drain_a_spot_node(worker: Any, requests: str) -> None:
+    shutdown = Shutdown(WorkerSettings(), is_spot=True)
+    for request in requests.split():
+        getattr(shutdown, request)()
+    await shutdown.drain(worker)
+    assert not worker.asked.is_set()
+
+
+@pytest.mark.parametrize(
+    ("program", "line", "drains"),
+    [
+        ("systemctl", "stopping", True),
+        ("systemctl", "degraded", False),
+        ("runlevel", "3 6", True),
+        ("runlevel", "", False),
+    ],
+)
+async def test_any_node_drains_while_its_system_shuts_down(worker: Any, system, program, line, drains) -> None:
+    system(program, line)
+    shutdown = Shutdown(WorkerSettings())
+    shutdown.on_sigterm()
+    shutdown.on_sigterm()  # from its supervisor
+    assert await continues(shutdown, worker) == drains
 
 
 @pytest.mark.parametrize("settings", [WorkerSettings(), SPOT], ids=["default", "drain_on_sigterm"])
