@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from p2p.runner import memory
+from p2p.runner.leftovers.record import STOPPED
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.masker import Masker
 from p2p.startup import import_path
@@ -24,6 +25,7 @@ from p2p.system.exit_codes import as_shell, of_failed_start
 from p2p.system.syscalls import ProcessHandle, first_ready
 
 MEMORY_POLL_SECONDS = 0.1
+NAMES_LEFTOVERS = "P2P_NAMES_LEFTOVERS"  # with this variable, the output names the processes that the program has left
 
 
 class OverMemory(Exception):
@@ -111,7 +113,7 @@ def _used_mb(pid: int, limit_mb: int) -> float:
 def main() -> int:
     """Runs the command in the arguments until it exits or standard input closes."""
     processes.adopt_orphans()
-    command = sys.argv[1:]
+    command, names_leftovers = sys.argv[1:], os.environ.pop(NAMES_LEFTOVERS, None)
     try:
         child = subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True)
     except OSError as error:
@@ -119,10 +121,20 @@ def main() -> int:
         return of_failed_start(error)
     with ProcessHandle(child.pid) as process:
         exited = first_ready([process, 0]) is process
+    if exited and names_leftovers:
+        _name_leftovers()
     processes.signal_group(child.pid, signal.SIGKILL)  # without a subreaper, `_end_all` finds only the child itself
     code = child.wait() if exited else -signal.SIGKILL
     _end_all()
     return as_shell(code)
+
+
+def _name_leftovers() -> None:
+    """Omits their arguments, because the log's mask would miss a secret that is cut off."""
+    found = filter(None, map(processes.read_stat, processes.children()))
+    for name in sorted({processes.name_of(stat.pid) for stat in found if stat.alive}):
+        with suppress(OSError):
+            os.write(2, f"{STOPPED}{name}\n".encode())
 
 
 def _end_all() -> None:

@@ -20,6 +20,7 @@ from p2p.features.environments.installers import BuildCaches
 from p2p.features.environments.project import Project, Reads
 from p2p.features.environments.recipes import Recipe, Tool
 from p2p.features.environments.requirements import recipe as requirements
+from p2p.features.environments.result import WARNINGS
 from p2p.features.environments.scratch import Scratch, shared_variables
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.unpack import fill
@@ -31,7 +32,7 @@ from p2p.transfer.tree import BadTree
 from p2p.worker import side_process
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.environments import bytecode, read_tracer
-from p2p.worker.reports.small_files import last_bytes, opened
+from p2p.worker.reports.small_files import last_bytes, opened, write_new
 
 FOLDERS, OPENED, COMPILED = "folders", "opened", "compiled"
 ACTIVATION_BYTES = 16 << 20
@@ -100,6 +101,8 @@ class Build:
                         held.enter_context(await self._files.run(self._caches.hold))
                     await self._files.run(self.job.act, self._caches.forget_wheels_unless, variables)
                 await self._run_script(env, memory_mb, has_inputs=inputs is not None)
+                if self._recipe.tool is Tool.SHELL:
+                    await self._files.run(self._warn_of_leftovers)
                 changed = await self._files.run(self._changes, before)
                 if await self._compile(env, changed):
                     changed = await self._files.run(self._changes, before)
@@ -161,6 +164,15 @@ class Build:
             raise BuildFailed(
                 f"failed with exit code {code}", has_exited=True, blames_inputs=has_inputs and not used_inputs
             )
+
+    def _warn_of_leftovers(self) -> None:
+        """The warning becomes part of the result, so that the jobs which reuse it get the warning too."""
+        if names := self._scratch.stopped_processes():
+            text = (
+                f"its setup left {', '.join(names)} running in the background, which was stopped before the job "
+                "started; start a server in the job's command, as a component or as a service\n"
+            )
+            self.job.act(write_new, self._work / os.fsdecode(WARNINGS), text.encode())
 
     def _changes(self, before: capture.Stamps) -> capture.BuildChanges:
         self.job.act(outside_links.remove, self._work, self._links)  # each job gets them after its other files

@@ -9,17 +9,20 @@ from pathlib import Path
 
 from p2p.features.containers.launch import side_command
 from p2p.runner import line_buffering
+from p2p.runner.leftovers.record import STOPPED
 from p2p.worker import side_process, uv_guard
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.confinement import variables
 from p2p.worker.folders import overlays
 from p2p.worker.launch import confined_launches, user_processes
+from p2p.worker.reports.small_files import last_bytes
 
 LOG = "log"
 # A build's path is replaced by a job's in binary files too, so it must be at least as long. With this width, the first
 # line of a script in its environment stays below the 127 bytes that old kernels allow.
 PATH_WIDTH = 100
 TRACER_MB = 16
+LAST_LINES_BYTES = 4_096
 # The other P2P_ variables are specific to an attempt, and a result is shared. Without the credential of the first job,
 # p2pctl would fall back on the login of the node's user.
 _OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA", "P2P_TOKEN", "P2P_SECRETS", "P2P_INPUT_DIR", uv_guard.VARIABLE)
@@ -41,6 +44,11 @@ class Scratch:
         if self.job.user is not None:
             self._folder.chmod(0o711)
         self.job.make_folder()
+
+    def stopped_processes(self) -> list[str]:
+        """The names of the processes that the last script has left in the background. Blocks."""
+        lines = last_bytes(self._folder / LOG, LAST_LINES_BYTES).decode(errors="replace").splitlines()
+        return list(dict.fromkeys(line.partition(STOPPED)[2] for line in lines if STOPPED in line))
 
     async def execute(
         self,
@@ -71,6 +79,8 @@ class Scratch:
             command = overlays.command_line(job.launch.mounts, work, [*wrapper, *command])
         else:
             command = [*wrapper, *command]
+        if wrapper and job.launch.container is None:  # an engine has helpers, so the container's keeper names them
+            env = {**env, side_process.NAMES_LEFTOVERS: "1"}
         return await side_process.run(
             command,
             env=env,

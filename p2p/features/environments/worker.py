@@ -98,6 +98,7 @@ class JobSetup(Setup):
             if job.spec.setup:
                 order = await self._files.run(self._order_setup, job, inputs, base)
                 found = await self._obtain(order._replace(may_start_early=True))
+                _warn(job, found.prepared.result.warnings)
             if found is not None:
                 await self._give(found, stop)
             if job.spec.setup and job.gpus and job.launch.container is None:

@@ -106,6 +106,15 @@ async def test_result_has_deletions_links_and_paths_of_the_job(node):
         assert said == "Makefile binary empty etc out swap train.py where\n/etc\nWORK\nx"
 
 
+async def test_every_job_is_warned_of_a_process_that_its_setup_has_left(node):
+    for _ in range(2):
+        await node.work.make(job := node.job(setup="sleep 1000 & until grep -q sleep /proc/$!/comm; do :; done"))
+        (warning,) = job.environment.warnings
+        assert "its setup left sleep running in the background" in warning["message"]
+    await node.work.make(job := node.job(setup="true & wait"))
+    assert (job.environment.warnings, node.builds) == ([], 2)
+
+
 async def test_setup_has_bash(node):
     assert await node.run("cat made", setup="source /dev/null && [[ a == a ]] && echo ok > made") == "ok"
 
