@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
 
 from coordination.jobs.declaration import job_field
 from coordination.jobs.field_types import (
@@ -60,6 +60,13 @@ class Requires(StrictModel):
         "no such nodes starts on others after a while",
         "prefer",
     )
+
+    @field_validator("gpus", mode="before")
+    @classmethod
+    def _gpus_are_whole(cls, value: Any) -> Any:
+        if isinstance(value, float) and 0 < value < 1:
+            raise ValueError(f"must be a whole number; for a part of a GPU, use gpus: 1 and gpu_share: {value:g}")
+        return value
 
     @model_validator(mode="after")
     def _share_is_of_one_gpu(self) -> Requires:

@@ -1,7 +1,7 @@
 """A job's needs, a node's free resources, and whether the job fits. Pure. `reasons` explains why it does not.
 
 Quantities are integers (thousandths of a core, thousandths of a GPU's time, MiB), so that repeated allocation and
-release accumulate no rounding error. Demands are rounded up, and offers are rounded down.
+release accumulate no rounding error. Demands are rounded down like offers, so that three thirds fit into one.
 
 `scoring` decides which of the fitting nodes is best, and `candidates` finds it without scanning every node. `planner`
 decides the order of jobs, reservations and preemptions.
@@ -142,11 +142,11 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
     failed_on, is_service = frozenset(shape.get("avoid", ())), bool(job) or "services" in shape.get("features", ())
     tags = (shape.get("anti_affinity"), *(f"port {port}{of}" for port in ports for of in ("", f" of {job}")))
     return Need(
-        cpu_milli=_up(shape["cpus"]),
+        cpu_milli=_demand(shape["cpus"]),
         memory_mb=shape["memory_mb"],
         disk_mb=shape["disk_mb"],
         gpus=shape["gpus"],
-        share=max(_up(shape["gpu_share"]), 1) if shape["gpus"] else WHOLE,
+        share=_demand(shape["gpu_share"]) if shape["gpus"] else WHOLE,
         gpu_memory_mb=shape["gpu_memory_mb"],
         model=model_pattern(model) if model is not None else None,
         capability=_version(least) if least is not None else (),
@@ -198,8 +198,8 @@ def without_hints(need: Need) -> tuple[Need, ...]:
     return tuple(variants)
 
 
-def _up(value: float) -> int:
-    return math.ceil(value * WHOLE - 1e-6)
+def _demand(value: float) -> int:
+    return max(_down(value), 1) if value else 0
 
 
 def _down(value: float) -> int:

@@ -13,6 +13,7 @@ from typing import Any, get_args, get_origin
 import typer
 
 _SENTENCES = {int: "must be a whole number", float: "must be a number"}
+_HINTS = {"gpus": "; for a part of a GPU, use --gpus 1 with --gpu-share"}  # by the name of the parameter
 _PLAIN = (str, int, float, bool, Path)
 
 
@@ -30,7 +31,7 @@ class _Plain:
                 return [self._one(element) for element in value]
             return self._one(value)
         except ValueError as error:
-            raise typer.BadParameter(str(error), ctx=ctx, param=param) from None
+            raise typer.BadParameter(f"{error}{_HINTS.get(param.name, '')}", ctx=ctx, param=param) from None
 
     def _one(self, word: Any) -> Any:
         if isinstance(word, self._convert):

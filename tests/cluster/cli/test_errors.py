@@ -326,6 +326,7 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
         (["cluster", "completion", "tcsh"], "SHELL: must be one of bash"),
         (["nodes", "drain", "n1", "--deadline", "x"], "--deadline: must be a time"),
         (["jobs", "schedules", "put", "x", "--", "true"], "--cron is missing"),
+        (["submit", "--gpus", "0.5", "--", "true"], "--gpu-share"),
         (["cluster", "events", "--last", "-1"], "--last"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",

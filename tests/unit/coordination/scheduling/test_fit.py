@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from coordination.jobs.requirements import Requires
 from coordination.scheduling.fit import (
-    WHOLE,
     GpuOffer,
     Need,
     Offer,
@@ -132,13 +131,12 @@ def test_anti_affinity_allows_one_job_per_tag_on_a_node() -> None:
 
 @pytest.mark.parametrize("parts", range(2, 21))
 def test_equal_shares_make_a_whole(parts: int) -> None:
-    """Shares are rounded up to thousandths, so that float errors never overcommit a GPU."""
     node = PlannedNode.of(Offer(node="n1", cpus=64, gpus=(gpu("G1"),)))
     wanted, placed = need(gpus=1, gpu_share=1 / parts, gpu_memory_mb=80_000 // parts, cpus=0), 0
     while node.fitting(wanted) is not None:
         node.take(wanted, (0,))
         placed += 1
-    assert placed == WHOLE // -(-WHOLE // parts)
+    assert placed == parts
     assert 0 <= node.gpus[0].share < wanted.share
 
 
@@ -205,10 +203,15 @@ def test_equal_texts_compile_to_the_same_need() -> None:
     assert need_of('{"gpus":1}') != need_of('{"gpus":2}')
 
 
-def test_demands_are_rounded_up() -> None:
+def test_demands_are_rounded_down_but_not_to_nothing() -> None:
     assert need(cpus=0.0001).cpu_milli == 1
-    assert need(cpus=0.3).cpu_milli == 300, "float error must not round it up"
-    assert need(gpus=1, gpu_share=0.3335).share == 334
+    assert need(cpus=0.3).cpu_milli == 300, "float error must not change it"
+    assert need(gpus=1, gpu_share=0.3335).share == 333
+
+
+def test_error_for_a_part_of_a_gpu_names_the_share() -> None:
+    with pytest.raises(ValueError, match=r"gpu_share: 0\.5"):
+        Requires.model_validate({"gpus": 0.5})
 
 
 def test_share_counts_only_with_a_gpu() -> None:
