@@ -13,7 +13,7 @@ from p2p.cli.client import CliClient
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
-from p2p.cli.submit import submission
+from p2p.cli.submit import file_or_flag, submission
 from p2p.cli.submit.command import job_of
 from p2p.system.errors import Usage
 
@@ -33,7 +33,7 @@ def schedules(call: Invocation) -> CommandResult:
 def put(
     call: Invocation,
     name: Name,
-    command: Annotated[list[str] | None, argument("-- COMMAND…", "Command to run.")] = None,
+    command: Annotated[list[str] | None, argument("-- COMMAND…", "Command to run, in an empty folder.")] = None,
     cron: Annotated[
         str | None, option("--cron", "CRON", "Cron expression: minute, hour, day of month, month, day of week.")
     ] = None,
@@ -52,8 +52,8 @@ def put(
 ) -> CommandResult:
     """Create or replace a schedule.
 
-    Example: p2pctl jobs schedules put nightly --cron '30 3 * * *' -- python report.py. Each job starts in its own
-    folder unless the job file sets cwd.
+    Example: p2pctl jobs schedules put nightly --cron '30 3 * * *' --file nightly.yaml. A job starts in an empty
+    folder, and nothing is uploaded, unless its job file or kind sets working_dir or cwd.
     """
     if cron is None:
         raise Usage("--cron is missing", "for example, --cron '30 3 * * *' runs every night at 03:30")
@@ -74,7 +74,13 @@ def _job(
     if file is None:
         if not command and kind is None:
             raise Usage("there is no command to schedule", "specify one after --, or use --kind or --file")
-        return job_of({"kind": kind, "secret": secret}, command)
+        job = job_of({"kind": kind, "secret": secret}, command)
+        if missing := file_or_flag.missing_file([job], Path()):
+            raise Usage(
+                f"a scheduled command starts in an empty folder, without {missing}",
+                "to upload this folder, write the command and `working_dir: .` into a job file for --file",
+            )
+        return job
     from p2p.cli.submit import jobs_file, jobs_folders
 
     if command or kind or secret:

@@ -21,8 +21,14 @@ def about_array(value: object) -> str:
 
 def about_empty_folder(jobs: Iterable[Mapping[str, Any]], beside: Path) -> str:
     """Checks the first job of a file that starts in an empty folder, for a command that names a file in `beside`."""
+    word = missing_file(jobs, beside)
+    return word and f"a job from a file starts in an empty folder, without {word}; to upload it, add `working_dir: .`"
+
+
+def missing_file(jobs: Iterable[Mapping[str, Any]], beside: Path) -> str:
+    """The program or script in `beside` that the first job without files would run, or ""."""
     job = next((job for job in jobs if not any(map(job.get, _BRINGS_FILES))), {})
     for word in job.get("command", ())[:2]:
         if not word.startswith("/") and os.path.isfile(beside / word):  # noqa: PTH113 - never raises
-            return f"a job from a file starts in an empty folder, without {word}; to upload it, add `working_dir: .`"
+            return str(word)
     return ""

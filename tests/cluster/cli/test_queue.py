@@ -137,6 +137,13 @@ def test_alerts_daemons_and_the_populator(idle_node: NodeProcess) -> None:
     assert p2pctl("cancel", "--queued", "--yes", via=idle_node).code == DONE
 
 
+def test_schedule_is_rejected_if_its_script_would_not_be_uploaded(idle_node: NodeProcess, tmp_path: Path) -> None:
+    (tmp_path / "report.sh").touch()
+    put = ("jobs", "schedules", "put", "bare", "--cron", "0 3 * * *")
+    said = p2pctl(*put, "--", "sh", "report.sh", via=idle_node, cwd=tmp_path)
+    assert said.code and "without report.sh" in said.err and "--file" in said.err
+
+
 def test_recurring_jobs_are_put_listed_and_dropped(idle_node: NodeProcess, tmp_path: Path) -> None:
     assert p2pctl("jobs", "schedules", via=idle_node).out == "there are no schedules\n"
     put = ("jobs", "schedules", "put", "nightly", "--cron", "30 3 * * *", "--timezone", "Europe/Berlin")
