@@ -829,6 +829,7 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
         sent["checkpoints"] = [saved._asdict() for saved in job.saved]
     if job.snapshots:
         sent["snapshots"] = [snapshot.for_worker() for snapshot in job.snapshots]
+        sent["earlier_errors"] = [failed._asdict() for failed in job.earlier_errors]
     return sent
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from coordination.queue.failed_attempts import FailedAttempt
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Recorded
 
@@ -30,3 +31,4 @@ class Claimed(NamedTuple):
     needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`
     repeated_for: tuple[str, ...] = ()  # see `repetitions.in_force`
     windows: Mapping[str, Sequence[tuple[int, str, str]]] | None = None  # by path; see `versions.choosing`
+    earlier_errors: tuple[FailedAttempt, ...] = ()  # only with `snapshots`

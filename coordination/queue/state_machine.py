@@ -32,7 +32,7 @@ from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobStat
 from coordination.jobs.values import services
 from coordination.migrations import journal_entries, queue_file
 from coordination.queue import commands as c
-from coordination.queue import origins, publishing, retry, traits
+from coordination.queue import failed_attempts, origins, publishing, retry, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.claimed import Claimed
@@ -978,13 +978,17 @@ class QueueState:
         repeated_for = [
             self._repeated_for(seq) if attempt > 1 else () for seq, attempt in _rows(jobs.seq, jobs.attempt)
         ]
+        errors = [
+            failed_attempts.before(self._run, seq, attempt) if kept else ()
+            for seq, attempt, kept in _rows(jobs.seq, jobs.attempt, snapshots)
+        ]
         arrays: Iterable[int] = repeat(0)
         if self._arrays:
             arrays = [array.seq if (array := self._arrays.of(seq)) else 0 for seq in jobs.seq]
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
             jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
-            repeated_for, map(windows.get, jobs.seq),
+            repeated_for, map(windows.get, jobs.seq), errors,
         )  # fmt: skip
         claimed = rows_as(Claimed, given)
         if command.origins:

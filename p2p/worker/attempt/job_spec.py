@@ -12,6 +12,7 @@ from coordination.jobs.stored import SentFields
 from coordination.jobs.values.kept_paths import WRITTEN, Kept
 from coordination.jobs.values.output_paths import WHOLE_DIRECTORY
 from coordination.jobs.values.sources import is_in_place
+from coordination.queue.failed_attempts import FailedAttempt
 
 
 class RequiresSpec(TypedDict, total=False):
@@ -113,6 +114,7 @@ class ClaimedSpec(SentFields):
     may_be_paused: bool = True  # False once an attempt has failed just after a pause
     starts_afresh: bool = False  # its working directory is not restored, because that made the last attempt fail
     snapshots: Sequence[SnapshotSpec] = ()  # in the order in which they are tried
+    earlier_errors: Sequence[Mapping[str, Any]] = ()  # each has the fields of a `FailedAttempt`
     # Only for an adopted attempt:
     is_unknown: bool = False  # it is superseded, so the leader has sent none of its fields
     members: Sequence[Member] = ()  # of a gang
@@ -126,6 +128,11 @@ class ClaimedSpec(SentFields):
         if sources := sent.get("from"):
             self.sources = sources
             self.inputs = {**self.inputs, **{path: source for path, source in sources.items() if not is_in_place(path)}}
+
+    def failed_attempt(self, attempt: int) -> FailedAttempt | None:
+        """None unless this earlier attempt ended with the program's own error."""
+        sent = next((sent for sent in self.earlier_errors if sent["attempt"] == attempt), None)
+        return None if sent is None else FailedAttempt(*(sent[name] for name in FailedAttempt._fields))
 
     @property
     def in_place_sources(self) -> list[InputSpec]:
