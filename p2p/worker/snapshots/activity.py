@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Set
 from dataclasses import dataclass
 
 from p2p.transfer.tree import Entry
+from p2p.worker.folders.folder_scan import Stamp
 from p2p.worker.snapshots import formats, names
 from p2p.worker.snapshots.doubts.evidence import ProcessEnd, SaveEvidence, Stop
 from p2p.worker.snapshots.doubts.open_files import Opened, OpenFiles
@@ -153,6 +154,9 @@ class FileActivity:
         for path in before.keys() - self.listing.keys() - temporary:
             yield PathChange(path, now, before[path].is_directory, self.rhythm.has_changed(path))
 
+    def written_at(self, stamp: Stamp) -> float:
+        return stamp.mtime_ns / 1e9 + self._clock() - self._wall_clock()
+
     def check_writers(self) -> None:
         """Finds the files of the last scan that are open or mapped for writing, once for each scan."""
         if self._checked is self.listing:
@@ -197,7 +201,7 @@ class FileActivity:
         self.look()
         self.check_writers()
         was_settled = self.rhythm.is_settled(self.looked, self.open_files.streams)
-        self._stop = Stop(self.looked, was_settled, list(self.open_files.saving))
+        self._stop = Stop(self.looked, was_settled, list(self.open_files.saving), self.listing.keys())
 
     def evidence(self, scan_seconds: float = 0.0, end: ProcessEnd | None = None) -> SaveEvidence:
         return SaveEvidence(

@@ -45,11 +45,13 @@ class ProcessEnd(NamedTuple):
 
 
 class Stop(NamedTuple):
-    """The state just before the job was signalled to stop. `saving` are the files of a save that were open."""
+    """The state just before the job was signalled to stop. `saving` are the files of a save that were open, and
+    `present` are all paths."""
 
     at: float
     was_settled: bool
     saving: Collection[bytes]
+    present: Collection[bytes] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

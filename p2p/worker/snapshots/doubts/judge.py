@@ -53,12 +53,22 @@ def _while_running(evidence: SaveEvidence, drafts: Collection[bytes]) -> Iterato
 
 
 def _after_exit(evidence: SaveEvidence, end: ProcessEnd, drafts: Collection[bytes]) -> Iterator[Doubt]:
-    signs = list(half_saves.signs(evidence, drafts))
+    signs = [doubt for doubt in half_saves.signs(evidence, drafts) if not _is_withdrawn(evidence, end, doubt.path)]
     yield from (doubt for doubt in signs if doubt.is_certain)
     if end.was_killed:
         yield from (doubt for doubt in _killed_while_writing(evidence, end) if doubt.path not in drafts)
     if not stopped_between_saves(evidence, end) or (end.was_killed and not _is_settled(evidence)):
         yield from signs
+
+
+def _is_withdrawn(evidence: SaveEvidence, end: ProcessEnd, path: bytes) -> bool:
+    """Whether the program has deleted a file as it ended, as make does with an unfinished target. An earlier snapshot
+    would bring that file back."""
+    if path in evidence.listing:
+        return False
+    if end.was_asked:
+        return end.graceful_from < math.inf and evidence.stop is not None and path in evidence.stop.present
+    return not end.was_killed
 
 
 def stopped_between_saves(evidence: SaveEvidence, end: ProcessEnd) -> bool:
