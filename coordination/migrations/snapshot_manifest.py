@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-REQUIRED_ITEMS, ITEMS = 3, 11
+REQUIRED_ITEMS, ITEMS = 3, 12
 
 
 def upgraded(old: Sequence[Any]) -> list[Any]:

@@ -151,6 +151,16 @@ class AttemptProgress:
     hang: str = ""  # `hang_watch`: the evidence, while it is suspected to hang
 
 
+class RestoredFaults(NamedTuple):
+    """Why the restored files keep the result from being whole, and the exit code of an earlier failure that stands."""
+
+    problems: Sequence[str] = ()
+    exit_code: int | None = None
+
+
+NO_FAULTS = RestoredFaults()
+
+
 @dataclass(slots=True)
 class Resumption:
     """Whether the attempt continues from its restored files. `p2p.worker.snapshots.resume_check.checks` writes it,
@@ -163,6 +173,7 @@ class Resumption:
     continues_from: float = 0.0  # when the restored work was saved to which it has added (`new_work`)
     replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
     steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
+    faults: RestoredFaults = NO_FAULTS  # the `watcher` of its snapshots sets this, once its process has succeeded
 
 
 @dataclass(slots=True)

@@ -102,6 +102,7 @@ def result_of(
         problems, warnings = verdict.judge(job, report, warnings)
         if problems:
             ok, cause, ending = False, INCOMPLETE, incomplete(problems)
+            code = job.resumption.faults.exit_code or code
     error, details = None, None
     if warnings or not ok:
         disk = f"; the disk of {allocations.node} was full" if job.met_full_disk and cause not in NO_FAILURE else ""

@@ -16,5 +16,6 @@ Read `watcher` first, which takes the snapshots of one attempt:
 
 Those modules block. `job_snapshots` schedules them, and `snapshot_copies` gets each snapshot to another node.
 `restoring` and `restore` bring a snapshot back, and `resume_check` observes whether the program uses it.
+`earlier_work` judges whether the program has made a whole result of it.
 docs/internals/snapshots.md explains the design.
 """

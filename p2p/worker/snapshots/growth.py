@@ -36,12 +36,22 @@ class GrowthMark(NamedTuple):
         return self == self.of(handle, self.size)
 
 
+class WritePace(NamedTuple):
+    """How often a file was seen to get new content, and the longest time between any two of its writes."""
+
+    rewrites: int = 0
+    longest_seconds: float = 0.0
+
+
+_NO_PACE = WritePace()
+
+
 @dataclass(slots=True)
 class _File:
     mark: GrowthMark | None = None
     tail: bytes = b""
     appends: int = 0
-    is_rewritten: bool = False
+    pace: WritePace = _NO_PACE
     is_whole: bool | None = None
 
 
@@ -61,7 +71,10 @@ class Growth:
 
     def is_rewritten(self, path: bytes) -> bool:
         """Whether it was seen to get new content a second time."""
-        return path in self._files and self._files[path].is_rewritten
+        return self.pace(path).rewrites > 0
+
+    def pace(self, path: bytes) -> WritePace:
+        return self._files[path].pace if path in self._files else _NO_PACE
 
     def is_repeated(self, path: bytes) -> bool:
         """Whether a later scan than the first found a file of its series rewritten, or another such file."""
@@ -99,8 +112,9 @@ class Growth:
         is_first, known = path not in self._files, self._files.setdefault(path, _File())
         is_kept = self._read(path, known, now.size)
         has_grown = before is not None and is_kept and before.inode == now.inode and now.size > before.size
-        if before is not None and not (is_first or has_grown) and before.mtime_ns != now.mtime_ns:
-            known.is_rewritten = True
+        if before is not None and not is_first and before.mtime_ns != now.mtime_ns:
+            seconds = max((now.mtime_ns - before.mtime_ns) / 1e9, known.pace.longest_seconds)
+            known.pace = WritePace(known.pace.rewrites + (not has_grown), seconds)
         series = names.series_of(path)
         if self._first_seen.setdefault(series, scanned_at) < scanned_at and not has_grown:
             self._repeated.add(series)

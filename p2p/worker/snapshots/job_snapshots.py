@@ -41,6 +41,7 @@ from p2p.worker.leader_errors import NO_ANSWER
 from p2p.worker.snapshots import formats, names, timing
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.doubts.evidence import ProcessEnd
+from p2p.worker.snapshots.earlier_work.tracker import Watches
 from p2p.worker.snapshots.metrics import SnapshotMetrics
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pauser
@@ -126,7 +127,7 @@ class JobSnapshots:
         self._tasks: set[asyncio.Task[None]] = set()
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
         self._runner_pid, self._pauser = runner_pid, pauser
-        self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults(gpus)
+        self.resume_checks, self.gpu_faults, self._watches = ResumeChecks(), GpuFaults(gpus), Watches()
         self._reads, self._created_at = FirstAccess(), time.monotonic()
         delete(files.store.folder / STAGING)
 
@@ -150,6 +151,7 @@ class JobSnapshots:
                 work=new_work.in_snapshot,
                 on_exit=new_work.close,
                 received=self._received(job) if job.spec.follows else None,
+                watches=self._watches,
             )
             copies = SnapshotCopies(self._files, job, own)
             self._attempts.setdefault(job.key, _Attempt(job, watcher, copies, new_work, own))
@@ -513,6 +515,7 @@ class JobSnapshots:
         """Cleans up after the leader has accepted the result."""
         if (attempt := self._attempts.pop(job.key, None)) is not None:
             attempt.watching = attempt.copying = None  # a cancelled task's traceback would keep the attempt alive
+            attempt.watcher.earlier_work.close()
             attempt.new_work.close()
             if attempt.last_taken is not None:
                 attempt.copies.note_stored(attempt.last_taken)
@@ -521,9 +524,11 @@ class JobSnapshots:
 
     async def stop(self) -> None:
         for attempt in self._attempts.values():
+            attempt.watcher.earlier_work.close()
             attempt.watcher.capture.is_aborted = True
             attempt.new_work.close()
         await cancel_all(self._tasks)
+        await asyncio.to_thread(self._watches.close_if_unused)
         await asyncio.to_thread(self.resume_checks.forget, self.resume_checks.attempts)
         await asyncio.to_thread(self._reads.close_if_unused)
 

@@ -1,10 +1,11 @@
 """A snapshot's metadata: times and modes, links that point outside their directory, its folder's paths, the files that
-it leaves out or could not capture, hard links, and the open files in folders that others follow.
+it leaves out or could not capture, hard links, the open files in folders that others follow, and the files that the
+job has written last.
 
 Programs find their newest checkpoint by its times, and mark finished files by their modes, so those must be restored.
 
 The format is the msgpack array ``[1, times, links, paths, left_out, hard_links, open, statuses, flaws, omitted,
-given]``.
+given, written]``.
 `statuses` has a `FileStatus` or nil for each item of `times`.
 """
 
@@ -19,6 +20,7 @@ import msgpack
 from coordination.migrations import snapshot_manifest
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders import folder_paths
+from p2p.worker.snapshots.written_files import WrittenFile
 
 PATH = b"manifest"  # in the tree of a snapshot
 VERSION = 1
@@ -62,6 +64,7 @@ class SnapshotManifest(NamedTuple):
     flaws: Mapping[bytes, Flaw] = {}
     omitted: Sequence[bytes] = ()  # see `OmittedFiles.changed`
     given: Collection[bytes] = ()  # see `UnwrittenFiles.given`
+    written: Sequence[WrittenFile] = ()
 
     def packed(self) -> bytes:
         times = sorted(self.times.items())
@@ -69,7 +72,7 @@ class SnapshotManifest(NamedTuple):
         flaws = [(path, os.fsencode(flaw.phrase), flaw.is_earlier) for path, flaw in sorted(self.flaws.items())]
         items = [VERSION, times, sorted(self.links.items()), [*map(os.fsencode, self.paths)], sorted(self.left_out)]
         items += [self.hard_links, sorted(self.open.items()), statuses, flaws, sorted(self.omitted)]
-        items.append(sorted(self.given))
+        items += [sorted(self.given), self.written]
         return bytes(msgpack.packb(items))
 
     @classmethod
@@ -77,7 +80,7 @@ class SnapshotManifest(NamedTuple):
         try:
             version, times, links, *later = snapshot_manifest.upgraded(msgpack.unpackb(raw))
             if version == VERSION:
-                paths, left_out, groups, open, statuses, flaws, omitted, given = later[:8]
+                paths, left_out, groups, open, statuses, flaws, omitted, given, written = later[:9]
                 of_paths = ((path, status) for (path, _), status in zip(times, statuses, strict=False) if status)
                 return cls(
                     dict(times),
@@ -90,6 +93,7 @@ class SnapshotManifest(NamedTuple):
                     {os.fsencode(path): _flaw(phrase, is_earlier) for path, phrase, is_earlier in flaws},
                     [*map(os.fsencode, omitted)],
                     [*map(os.fsencode, given)],
+                    [*map(WrittenFile.unpacked, written)],
                 )
         except (ValueError, TypeError, OverflowError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None

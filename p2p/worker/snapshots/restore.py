@@ -42,6 +42,7 @@ from p2p.worker.snapshots.places import (
 )
 from p2p.worker.snapshots.storing.lending import lend
 from p2p.worker.snapshots.unwritten import IN_WORK
+from p2p.worker.snapshots.written_files import WrittenFile
 from p2p.worker.workspace.image_layout import DIRECTORY
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
@@ -73,6 +74,7 @@ class Contents:
     omitted: set[bytes] = field(default_factory=set)  # likewise; see `OmittedFiles.changed`
     unreturned: set[bytes] = field(default_factory=set)  # the entries among `SnapshotPlaces.unreturned`
     given: set[bytes] = field(default_factory=set)  # of all members; see `UnwrittenFiles.given`
+    written: Sequence[WrittenFile] = ()  # of this member
 
     @property
     def has_work_folder(self) -> bool:
@@ -130,7 +132,7 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store, *, with_work
         if member == rank:
             contents.own, contents.left_out = entries.keys() | contents.directories, set(described.left_out)
             contents.hard_links = described.hard_links
-            contents.open = described.open
+            contents.open, contents.written = described.open, described.written
             contents.received = received
     return contents
 

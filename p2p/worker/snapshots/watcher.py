@@ -22,6 +22,8 @@ from p2p.worker.snapshots.activity import FileActivity, Period
 from p2p.worker.snapshots.doubts import judge
 from p2p.worker.snapshots.doubts.evidence import Doubt, ProcessEnd
 from p2p.worker.snapshots.drafts import StateVersion
+from p2p.worker.snapshots.earlier_work import reasons
+from p2p.worker.snapshots.earlier_work.tracker import EarlierWork, Watches
 from p2p.worker.snapshots.instant.subject import CaptureSubject, Postponed
 from p2p.worker.snapshots.instant.tries import Instants
 from p2p.worker.snapshots.metrics import Metrics
@@ -81,7 +83,9 @@ class SnapshotWatcher:
         work: FindWork = lambda files, without: SavedNewWork(),
         on_exit: Callable[[], None] = lambda: None,
         received: ReceivedPieces | None = None,
+        watches: Watches,
     ) -> None:
+        self.earlier_work = EarlierWork(activity, watches)
         self._received = received or NOTHING
         self._consumption = Budget(LOGS_SHARE, LOGS_SECONDS)
         self.wanted_from = -math.inf  # take a snapshot unless one is from this time or later
@@ -134,6 +138,7 @@ class SnapshotWatcher:
             for entry in restored
             if (listing[entry.path].size, listing[entry.path].mtime_ns) == (entry.size, contents.times.get(entry.path))
         }
+        self.earlier_work.start_from(contents)
 
     def _is_followed(self, path: bytes) -> bool:
         return any(path.startswith(followed.top_of(folder)) for folder in self._job.spec.followed)
@@ -208,6 +213,7 @@ class SnapshotWatcher:
         interval = IDLE_SECONDS if activity.changed_at > activity.checked_at else LOGS_SECONDS
         if activity.listing and activity.looked - activity.checked_at >= interval:
             activity.check_writers()
+        activity.has_minor_changes |= self.earlier_work.look()
 
     def _has_news(self) -> bool:
         """Whether the files differ from the last snapshot. Only reading shows that for mapped ones."""
@@ -314,6 +320,7 @@ class SnapshotWatcher:
     def _store_running(self, files: SnapshotContents, state: _State) -> Taken:
         activity = self._activity
         files = self._cut_back(files, state)
+        files.written = self.earlier_work.record(files)
         self._withheld = self._to_withhold(state.doubt)
         unfinished = {*activity.open, *self._withheld, *files.flaws}
         snapshot = self._trees.store(files, RUNNING, state.doubt, is_overdue=True, unfinished=unfinished)
@@ -363,6 +370,8 @@ class SnapshotWatcher:
                     self._job.act(note_linking, self._job)
                 state = self._provable(files, state, end)
                 self._note_open(files, self._left_open(end, None if ending == COMPLETED else state.doubt))
+                if ran_to_end and (faults := self.earlier_work.faults(files)):
+                    self._job.resumption.faults = reasons.about(self._job, faults)
                 is_stored = is_needed and (ending == COMPLETED or not damage)
                 taken = self._store_last(files, state, end, ending) if is_stored else None
                 deferred = _in_memory(files) if may_defer and not is_stored else None
@@ -433,6 +442,7 @@ class SnapshotWatcher:
         else:
             activity.accept_present()
         self._on_exit()
+        self.earlier_work.close()
         self.capture.distrust(activity.mapped)
         if not end.is_preempted:
             activity.mapped.update(self.capture.outdated(activity.listing))
@@ -466,6 +476,7 @@ class SnapshotWatcher:
     def _store_last(self, files: SnapshotContents, state: _State, end: ProcessEnd, ending: str) -> Taken:
         activity, doubt = self._activity, None if ending == COMPLETED else state.doubt
         files = self._cut_back(files, state)
+        files.written = self.earlier_work.record(files, end, is_completed=ending == COMPLETED)
         unfinished = set() if doubt is None else {doubt.path, *self._withheld, *activity.rhythm.paths()}
         if ending != COMPLETED and end.was_killed:
             unfinished.update(filter(activity.open_files.is_stream, {*activity.open, *activity.rhythm.paths()}))

@@ -176,7 +176,8 @@ def test_member_uses_an_image_with_a_login_and_a_shared_folder(site: Site) -> No
 
 TRAIN = """
 python -c 'import tiny_data'; cat data; mkdir -p out
-if [ -e out/state ]; then echo resumed >> "$(cat out/state)/out/log"; else pwd -P > out/state; exit 1; fi
+if [ -e out/state ]; then echo resumed >> "$(cat out/state)/out/log"; touch out/state
+else pwd -P > out/state; exit 1; fi
 """
 
 
@@ -201,6 +202,7 @@ def test_members_job_resumes_with_its_inputs_in_an_environment_that_is_built_onc
 @pytest.mark.campaign("variants")
 def test_members_job_resumes_in_its_copy_of_an_images_directory(site: Site) -> None:
     script = "cat marker; mkdir -p /out/run; [ -e /out/run/state ] || { echo saved > /out/run/state; exit 1; }"
+    script += "; echo resumed >> /out/run/state"
     fields = {"image_mode": "docker", "cwd": "/app", "outputs": ["/out/run"], "retry_backoff_seconds": 0}
     record = site.finish(site.submit("ann", script, max_attempts=2, **IMAGE, **fields))
     assert (record["state"], log_of(site.node, record["id"])) == ("completed", "of the image\n"), record["error"]

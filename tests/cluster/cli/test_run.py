@@ -66,7 +66,7 @@ def test_crashes_after_new_checkpoints_do_not_count(node: NodeProcess, project: 
 @pytest.mark.parametrize("path", ["out/resnet-new/last.pt", "$P2P_CHECKPOINT_DIR/vocab_head.ckpt"])
 def test_crash_is_resumed_under_any_name_and_a_draft_is_named(node: NodeProcess, project: Path, path: str) -> None:
     script = f"""
-        test -e {path} && exec cat {path}*
+        test -e {path} && cat {path}* && echo 4 > {path} && exit
         mkdir -p out/resnet-new; echo 3 > {path}; echo half > {path}.tmp; exit 1"""
     said = run(node, project, "sh", "-c", script)
     assert (said.code, said.out) == (0, "3\n"), said.err

@@ -66,7 +66,7 @@ def test_writes_below_an_absolute_path_are_private_and_restored(project: Project
     script = f"""
         model="$1{"/out/model".removeprefix(f"/{argument}".rstrip("/"))}"
         if [ "$P2P_ATTEMPT" = 1 ]; then mkdir -p out; echo saved > "$model"; exit 1; fi
-        cat "$model"; ! grep -s saved {project.top}/out/model"""
+        cat "$model"; echo resumed >> "$model"; ! grep -s saved {project.top}/out/model"""
     project.write("train.sh", script)
     retry = ["--max-attempts", 2, "--retry-backoff", 0]
     assert project.p2pctl("run", *retry, "--", "sh", "train.sh", project.top / argument).out == "saved\n"

@@ -67,9 +67,10 @@ def in_shell(tmp_path, script):
 
 def test_fixed_modes_and_rounded_times_stay_on_the_node_also_after_a_retry(disks, project, tmp_path):
     script = "mkdir -p out/empty; echo 1 > out/a.ckpt; echo >> tool; mv key moved; cp /bin/true built"
+    again = "n=$(cat out/a.ckpt); echo $((n + 1)) > out/a.ckpt"
     with exfat(disks.jobs):
-        said = disks.run(project, f"test -e moved || {{ {script}; exit 1; }}", "--max-attempts", 2)
-    assert state(project) == in_shell(tmp_path, script)
+        said = disks.run(project, f"test -e moved || {{ {script}; exit 1; }}; {again}", "--max-attempts", 2)
+    assert state(project) == in_shell(tmp_path, f"{script}; {again}")
     assert "ignores chmod" in said.err
 
 

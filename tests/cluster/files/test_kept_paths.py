@@ -32,6 +32,7 @@ class Jobs:
     def interrupted(self, script, *flags):
         """The first attempt is released once it has printed "saved". `waits` holds it until then."""
         job = self.submit(script, *flags)
+        self.node.wait_for(job, "running")  # the leader waits for the files of an attempt only if it knows its start
         wait_until(lambda: "saved" in p2pctl("logs", job, via=self.node).out)
         assert p2pctl("jobs", "release", job, via=self.node).code == 0
         wait_until(lambda: self.node.job(job)["attempt"] > 1)
@@ -75,6 +76,13 @@ def test_snapshot_is_restored_again_if_the_fresh_attempt_fails_too(jobs):
         *) cp epoch model;; esac"""
     record = jobs.interrupted(script, "--retry-backoff", 0)
     assert (record["attempt"], jobs.fetched(record)["model"]) == (4, "5")
+
+
+def test_failure_stands_if_the_retry_skips_the_failed_step(jobs):
+    script = "[ -f model.pt ] || { echo half > model.pt; echo diverged >&2; exit 7; }; cp model.pt report.txt"
+    record = jobs.finished(script, "--retry-backoff", 0, "--publish", "skipped")
+    assert (record["reason"], record["attempt"], record["exit_code"]) == ("incomplete_result", 2, 7)
+    assert "'model.pt'" in record["error"] and record["error"].endswith("exit code 7: diverged")
 
 
 def test_job_that_always_fails_gets_its_usual_attempts(jobs):

@@ -62,7 +62,8 @@ def test_timeline_counts_the_work_before_a_checkpoint_only_if_that_was_read(runn
     first = "mkdir -p out; [ -e out/last.txt ] || { sleep 0.5; echo 7 > out/last.txt; exit 1; }; "
     job = {"outputs": ["out"], "retry_backoff_seconds": 0, "requires": {"cpus": 0.1}}
     ids = [
-        running_node.submit(command=["sh", "-c", f"{first}{then} out/last.txt"], **job) for then in ("cat", "date >")
+        running_node.submit(command=["sh", "-c", f"{first}{then} > out/last.txt"], **job)
+        for then in ("cat out/last.txt; date", "date")
     ]
     resumed, restarted = (running_node.wait_for(id, "completed")["timeline"] for id in ids)
     assert (resumed["notes"], resumed["seconds"]["unknown"]) == ([], 0)

@@ -115,6 +115,7 @@ def test_attempt_that_cannot_load_the_newest_save_is_followed_by_one_from_the_sa
     job.do(folder, "sys.exit(1)", ends=True)
     _, folder = job.running(4)
     assert read(folder / "work") == {"out/last.ckpt": "good"}
+    job.do(folder, "write('out/last.ckpt', 'better')")
     assert "older_snapshot" in [warning["code"] for warning in job.complete(folder)["warning_details"]]
 
 
@@ -199,7 +200,8 @@ def test_every_member_of_a_gang_is_restored_to_the_same_save(cluster, tmp_path):
     folders = [job.running(2, rank)[1] for rank in range(2)]
     for rank, folder in enumerate(folders):
         assert read(folder / "work/out") == {"shard-0.pt": "v1", "shard-1.pt": "v1", "host": f"of {rank}"}
-    job.do(folders[1], "write('out/shard-1.pt', 'v2')")
+    for rank, folder in enumerate(folders):
+        job.do(folder, f"write('out/shard-{rank}.pt', 'v2'); write('out/host', 'again')")
     record = job.complete(*folders)
     assert [job.file("out/shard-1.pt", f"?rank={rank}") for rank in range(2)] == [None, "v2"]
     assert "differ between ranks: 'out/host'" in record["warnings"][0]

@@ -12,7 +12,7 @@ import threading
 from p2p.system import inotify
 
 _READS = inotify.ACCESS | inotify.CLOSE_NOWRITE  # a memory map causes only the second, when it is unmapped
-_MASK = _READS | inotify.MODIFY | inotify.DELETE_SELF | inotify.DONT_FOLLOW | inotify.MASK_CREATE | inotify.ONESHOT
+_FLAGS = inotify.DELETE_SELF | inotify.DONT_FOLLOW | inotify.MASK_CREATE | inotify.ONESHOT
 
 
 class AccessKind(enum.Enum):
@@ -24,9 +24,10 @@ class AccessKind(enum.Enum):
 
 
 class FirstAccess:
-    """The first read or write of each watched file. Thread-safe."""
+    """The first read or write of each watched file, among these inotify `events`. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, events: int = _READS | inotify.MODIFY) -> None:
+        self._mask = events | _FLAGS
         self._lock = threading.Lock()
         self._inotify = inotify.Inotify()
         self._watches: dict[int, AccessKind] = {}
@@ -35,7 +36,7 @@ class FirstAccess:
         """Returns None if the file cannot be watched, for example because the user's limit is reached."""
         with self._lock:
             self._inotify.open()
-            watch = self._inotify.watch(location, _MASK)
+            watch = self._inotify.watch(location, self._mask)
             if watch is None or watch in self._watches:
                 return None
             self._watches[watch] = AccessKind.NONE
@@ -67,6 +68,6 @@ class FirstAccess:
 def _access(mask: int) -> AccessKind:
     if mask & _READS:
         return AccessKind.READ
-    if mask & inotify.MODIFY:
+    if mask & (inotify.MODIFY | inotify.CLOSE_WRITE):
         return AccessKind.WRITTEN
     return AccessKind.DELETED if mask & inotify.DELETE_SELF else AccessKind.UNKNOWN

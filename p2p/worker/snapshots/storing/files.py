@@ -36,6 +36,7 @@ from p2p.worker.snapshots.project_manifest import in_project
 from p2p.worker.snapshots.result_tree import ResultTree, ResultTrees, folders_above, without_copies
 from p2p.worker.snapshots.storing.before_linking import Unlinked
 from p2p.worker.snapshots.unwritten import UnwrittenFiles
+from p2p.worker.snapshots.written_files import WrittenFile
 
 WORK_DIR = b"working-dir"  # the folder for the files of that directory, if $P2P_OUTPUT_DIR has one of their paths
 UNREADABLE = "could not be read"
@@ -94,6 +95,7 @@ class SnapshotContents:
     project: ProjectManifest | None = None
     drafts: Collection[bytes] = ()  # created after the state that the listing shows
     open: dict[bytes, bool] = field(default_factory=dict)  # see `SnapshotManifest`
+    written: Sequence[WrittenFile] = ()  # likewise
     received: Sequence[Entry] = ()  # see `ReceivedPieces`
     returned: Listing = field(default_factory=dict)  # only for `outputs`: followed folders, and targets of links
     corrected: Listing = field(default_factory=dict)  # see `AttemptVolume.corrections`
@@ -250,6 +252,7 @@ class SnapshotContents:
             {path: Flaw(phrase, path in self.earlier) for path, phrase in self.flawed().items()},
             self.omitted(),
             self.given.given(self.listing) if self.given else (),
+            self.written,
         )
 
     def _corrected(self, path: bytes, stamp: Stamp) -> Stamp:

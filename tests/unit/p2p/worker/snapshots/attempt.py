@@ -13,6 +13,7 @@ from p2p.worker.attempt.job_spec import ClaimedSpec
 from p2p.worker.attempt.local_job import LocalJob
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.doubts.evidence import ProcessEnd
+from p2p.worker.snapshots.earlier_work.tracker import Watches
 from p2p.worker.snapshots.new_work import NewWork
 from p2p.worker.snapshots.pausing import Pause
 from p2p.worker.snapshots.places import SnapshotPlaces
@@ -23,6 +24,7 @@ from p2p.worker.snapshots.watcher import SnapshotWatcher
 
 START = 4e9  # later than any real timestamp, so the times that `Attempt` gives its files count
 SLOT_SECONDS = 8.0
+WATCHES = Watches()
 PID = 1  # of the only process
 READS = FirstAccess()  # one for all attempts, as on a node
 
@@ -80,6 +82,7 @@ class Attempt:
             work=self.new_work.in_snapshot,
             on_exit=self.new_work.close,
             received=self.received,
+            watches=WATCHES,
         )
 
     # -- as `JobWriters` -----------------------------------------------------------------------------------------------

@@ -202,6 +202,7 @@ class WatchedAttempt:
         self._job.phase = Phase.STORING
         self._node.snapshots.resume_checks.update(self._job)
         final = self._watcher.finish(end, ending)
+        assert not self._job.resumption.faults.problems
         if final.taken is not None:
             self._note(final.taken)
             assert final.taken in self.proven, "the files of a finished attempt are unproven"

@@ -1,0 +1,192 @@
+"""Decides which restored files an attempt has left unfinished, or has added to twice. Pure.
+
+Where the node could not observe a read, the rules assume what spares the job.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections import Counter, defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import NamedTuple
+
+from p2p.worker.snapshots import names
+from p2p.worker.snapshots.earlier_work import excuses
+from p2p.worker.snapshots.earlier_work.rows import Appended
+from p2p.worker.snapshots.formats import FEW_BYTES
+from p2p.worker.snapshots.written_files import Sign, WrittenFile
+
+COLLECTION = 3  # files of one type in one folder, from which they count as the results for a list of items
+
+
+class Change(enum.Enum):
+    NONE = enum.auto()  # it may have been renamed
+    APPENDED = enum.auto()
+    OTHER = enum.auto()  # it was rewritten, deleted, or opened for writing again
+
+
+class Version(NamedTuple):
+    """`content` identifies the bytes of a file, and is empty if they are unknown."""
+
+    size: int
+    mtime_ns: int
+    content: bytes = b""
+
+
+class Restored(NamedTuple):
+    """A file of an earlier attempt, and what this attempt has done with it. `was_read` means before any write, and is
+    None if that is unknown."""
+
+    file: WrittenFile
+    version: Version
+    was_read: bool | None = None
+    change: Change = Change.NONE
+    appended: Appended | None = None
+    is_declared: bool = False  # as a checkpoint
+
+    @property
+    def path(self) -> bytes:
+        return self.file.path
+
+    @property
+    def is_work(self) -> bool:
+        """Whether it is more than a log, a draft or a marker."""
+        path = self.path
+        is_slight = self.version.size < FEW_BYTES and not self.file.is_rewritten and self.change is Change.NONE
+        is_unused = not self.was_read and self.file.sign is not Sign.OPEN
+        is_marker = is_slight and (excuses.is_marker(path) or (is_unused and excuses.may_be_marker(path)))
+        return not (is_marker or excuses.is_log(path) or excuses.is_draft(path))
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """What one attempt has done. `created` are the files that it has written, apart from the `restored` ones.
+
+    It `is_told_to_resume` if it got the arguments of `resume_with`, or a ``checkpoint.json``. A member of a gang may
+    learn from another member where to continue, so only rank 0 is judged for the work as a whole.
+    """
+
+    number: int
+    restored: Sequence[Restored]
+    created: Mapping[bytes, Version]
+    is_told_to_resume: bool = False
+    rank: int = 0
+    nodes: int = 1
+
+    def faults(self) -> list[WrittenFile]:
+        """The files that keep the result from being whole, each with its sign."""
+        repeated = [old.file._replace(sign=Sign.REPEATED) for old in self.restored if self._is_repeated(old)]
+        half_written = [old.file for old in self.restored if self._is_half_written(old)]
+        return [*self._abandoned(), *half_written, *repeated]
+
+    @cached_property
+    def _has_resumed(self) -> bool:
+        """Whether it has read a declared checkpoint, or has read another file and then continued that one."""
+        read = (old for old in self.restored if old.was_read is not False and not excuses.is_log(old.path))
+        return self.is_told_to_resume or any(map(self._is_resumed_from, read))
+
+    def _is_resumed_from(self, old: Restored) -> bool:
+        if old.is_declared or old.change is Change.OTHER:
+            return True
+        if old.change is Change.APPENDED:
+            return bool(old.was_read) and not (old.appended and old.appended.is_surely_repeated)
+        return bool(self._successors(old))
+
+    # -- work that was not continued -----------------------------------------------------------------------------------
+
+    def _abandoned(self) -> list[WrittenFile]:
+        """The last work of an attempt that did not finish it, unless this attempt has continued it. Older files say
+        nothing, because a script may write its settings at each start, and skip a stage that is complete."""
+        signed = [old for old in self.restored if old.file.sign in (Sign.FAILED, Sign.RECURRING)]
+        if not signed or self.rank or self._has_resumed:
+            return []
+        work = sorted((old for old in self.restored if old.is_work), key=lambda old: old.version.mtime_ns)
+        newest_ns = {old.file.attempt: old.version.mtime_ns for old in work}
+        last = (old for old in signed if old.is_work and old.version.mtime_ns == newest_ns[old.file.attempt])
+        return [old.file for old in last if not (self._is_continued(old) or self._may_be_finished(old))]
+
+    def _is_continued(self, old: Restored) -> bool:
+        if old.change is not Change.NONE or old.is_declared:
+            return True
+        # The file that a failed step has left empty is skipped like the finished ones before it.
+        return bool(old.version.size and (self._successors(old) or self._has_new_siblings(old)))
+
+    def _may_be_finished(self, old: Restored) -> bool:
+        """The interruption may have followed the last save. A program that resumes then finds nothing left to do."""
+        if old.file.sign is not Sign.RECURRING or old.was_read is False:
+            return False
+        return names.is_checkpoint(old.path) or all(map(excuses.is_log, self.created))
+
+    def _is_half_written(self, old: Restored) -> bool:
+        if old.file.sign not in (Sign.OPEN, Sign.APPENDING) or old.change is not Change.NONE or not old.is_work:
+            return False
+        is_save = names.is_weights(old.path) or names.is_checkpoint(old.path)
+        if old.is_declared or (is_save and self._has_resumed):
+            return False
+        return not self._is_superseded(old)
+
+    def _is_superseded(self, old: Restored) -> bool:
+        """Whether the program opens a file with a new name at each start. One that writes a series of shards skips
+        the half-written one instead."""
+        successors = self._successors(old)
+        if not successors or old.file.sign is Sign.APPENDING:
+            return bool(successors)
+        kin = [other.file for other in self.restored if _kind(other.path) == _kind(old.path)]
+        signs = [file.sign for file in kin if file.attempt == old.file.attempt]
+        return signs == [Sign.OPEN] * len(successors)
+
+    def _successors(self, old: Restored) -> list[bytes]:
+        """The new files that have its name, apart from numbers and folders, and are no copies of it."""
+        alike = self._created_by_kind.get(_kind(old.path), [])
+        if old.was_read is False:
+            return alike
+        in_series = names.series_of(old.path)
+        is_other = {path: self.created[path].content != old.version.content for path in alike}
+        return [path for path in alike if is_other[path] or names.series_of(path) == in_series]
+
+    @cached_property
+    def _created_by_kind(self) -> Mapping[bytes, list[bytes]]:
+        by_kind = defaultdict[bytes, list[bytes]](list)
+        for path in self.created:
+            by_kind[_kind(path)].append(path)
+        return by_kind
+
+    def _has_new_siblings(self, old: Restored) -> bool:
+        """Whether it is the result for one item, and the attempt has added those for further items."""
+        earlier = Counter(_type_in_folder(other.path) for other in self.restored)[_type_in_folder(old.path)]
+        added = Counter(map(_type_in_folder, self.created))[_type_in_folder(old.path)]
+        if old.file.is_rewritten or not added:
+            return False
+        return min(earlier, added) > 1 if old.was_read else earlier + added >= COLLECTION
+
+    # -- work that was repeated ----------------------------------------------------------------------------------------
+
+    def _is_repeated(self, old: Restored) -> bool:
+        if old.file.sign is Sign.REPEATED:
+            return old.change is not Change.OTHER
+        rows = old.appended
+        if rows is None or not old.is_work or old.is_declared or self._has_resumed:
+            return False
+        if excuses.may_be_marker(old.path) and rows.most_rows < self.number:  # a line for each start
+            return False
+        if rows.is_surely_repeated or (old.was_read is False and len(rows.repeated) > 1):
+            return True
+        return self._is_blind and bool(rows.repeated or rows.counts_again)
+
+    @cached_property
+    def _is_blind(self) -> bool:
+        """Whether no file can have told the program where to continue. It has read none, and has written to each one
+        whose mere existence could have been a sign."""
+        is_unread = all(old.was_read is False for old in self.restored)
+        unchanged = (old.path for old in self.restored if old.change is Change.NONE)
+        return self.nodes == 1 and is_unread and all(map(excuses.is_log, unchanged))
+
+
+def _kind(path: bytes) -> bytes:
+    return names.series_of(names.name_of(path))
+
+
+def _type_in_folder(path: bytes) -> tuple[bytes, bytes]:
+    return names.parent_of(path), names.suffix(path)

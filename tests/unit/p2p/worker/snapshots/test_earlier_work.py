@@ -1,0 +1,210 @@
+"""An attempt that succeeds is judged by what it has done with the files of earlier attempts."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+
+from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
+from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
+
+ERROR = {"attempt": 1, "error": "exit code 2: the loss is nan", "is_retried_by_hand": False}
+EPOCHS = "write model.pt 1, write model.pt 2, write model.pt 3, write model.pt 4"
+STANDS, HALF, TWICE = "the failure stands", "was interrupted while it was writing", "rows are there twice"
+
+
+def do(attempt, steps):
+    """Each step takes two seconds. The words after a file's name are its rows."""
+    for step in filter(None, steps.split(", ")):
+        verb, name, *words = step.split()
+        data = "".join(f"{word}\n" for word in words).encode()
+        if verb == "read":
+            (attempt.out / name).read_bytes()
+        elif verb == "copy":
+            attempt.write(words[0], (attempt.out / name).read_bytes())
+        elif verb == "move":
+            (attempt.out / name).rename(attempt.out / words[0])
+        elif verb == "reopen":
+            (attempt.out / name).open("ab").close()
+        elif verb == "delete":
+            attempt.delete(name)
+        elif verb == "close":
+            attempt.opened.remove(name)
+        elif verb == "restart":
+            attempt.watcher.earlier_work.close()
+            attempt.watch(is_adopted=True)
+        elif verb != "wait":
+            attempt.write(name, data, "ab" if verb == "append" else "wb")
+            attempt.opened |= {name} if verb == "open" else set()
+        attempt.run(int(name) if verb == "wait" else 2)
+    return attempt
+
+
+def after_error(attempt, **failure):
+    final = attempt.end()
+    attempt.job.spec.earlier_errors = [ERROR | failure]
+    return attempt.next_attempt(final.taken)
+
+
+def stop(attempt, **how):
+    attempt.watcher.before_stop()
+    return attempt.end(STOPPED, **{"was_asked": True, "was_killed": True, "graceful_from": attempt.now} | how)
+
+
+def after_stop(attempt, **how):
+    final = stop(attempt, **how)
+    return attempt.next_attempt(final.taken)
+
+
+def verdict(attempt):
+    attempt.end(COMPLETED)
+    return "; ".join(attempt.job.resumption.faults.problems)
+
+
+@pytest.fixture
+def first(tmp_path):
+    return Attempt(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("failed", "retry"),
+    [
+        (EPOCHS, "read model.pt, write report.txt 1"),
+        ("write model.pt 1", ""),
+        ("write last.ckpt 1", "read last.ckpt, write report.txt 1"),
+        ("write model.txt 1", "write report.txt 1"),
+        ("write net 1", "read net"),
+        ("write table.csv", ""),
+        ("write data.txt 1, write model.txt 1", "write data.txt 1, read model.txt, write report.txt 1"),
+        ("write model.pt 1, append train.log a, write failed", "append train.log b"),
+        ("write model.pt 1", "copy model.pt final/model.pt"),
+        ("write model.pt 1", "move model.pt final.pt"),
+        ("write part-1.txt a, write part-2.txt", "write part-3.txt c"),
+        ("write part-1.txt a, open part-2.txt b", "write part-3.txt c"),
+        (EPOCHS, "restart node, write report.txt 1"),
+    ],
+)
+def test_failure_stands_if_the_retry_does_not_continue_its_files(first, failed, retry):
+    second = do(after_error(do(first, failed)), retry)
+    assert verdict(second).endswith(f"{STANDS}: exit code 2: the loss is nan")
+    assert second.job.resumption.faults.exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("failed", "retry"),
+    [
+        (EPOCHS, EPOCHS),
+        ("write last.pt 1, write best.pt 1", "read last.pt, write last.pt 2"),
+        ("write step-1/model.pt 1, write best.pt 1", "read step-1/model.pt, write step-2/model.pt 2"),
+        ("write red-fox/model.pt 1", "write shy-owl/model.pt 1"),
+        ("write red-fox/model.pt 1", "read red-fox/model.pt, write shy-owl/model.pt 2"),
+        ("write part-1.txt a", "write part-2.txt b, read part-1.txt"),
+        ("write cat.png a, write dog.png b", "write owl.png c"),
+        ("write backup.pt 1", "read backup.pt, write model.pt 2, delete backup.pt"),
+        ("write tried", ""),
+        ("write x 1", "write model.pt 1"),
+        ("write first-attempt.txt 1", "read first-attempt.txt"),
+        ("append train.log a, write errors.txt a", "write model.pt 1"),
+        ("write model.pt.tmp 1", "write model.pt 1"),
+        ("write last.pt 1, write best.pt 1", "restart node, read last.pt, write last.pt 2"),
+    ],
+)
+def test_retry_that_redoes_or_resumes_the_work_completes(first, failed, retry):
+    assert verdict(do(after_error(do(first, failed)), retry)) == ""
+
+
+def test_declared_checkpoint_need_only_be_read(tmp_path):
+    first = do(Attempt(tmp_path, resume_with=["--resume", "out/last.pt"]), "write last.pt 1, write best.pt 1")
+    assert verdict(do(after_error(first), "read last.pt")) == ""
+
+
+@pytest.mark.parametrize(("failed", "stands"), [("write data.npy 1", False), (EPOCHS, True)])
+def test_retry_by_hand_may_skip_a_file_that_was_written_once(first, failed, stands):
+    assert (STANDS in verdict(after_error(do(first, failed), is_retried_by_hand=True))) == stands
+
+
+@pytest.mark.parametrize(("retry", "stands"), [("append a.log 1", True), ("read last.pt, write last.pt 2", False)])
+def test_later_attempt_inherits_only_the_failure_that_still_stands(first, retry, stands):
+    second = do(after_error(do(first, "write last.pt 1, write best.pt 1")), retry)
+    assert (STANDS in verdict(after_stop(second))) == stands
+
+
+@pytest.mark.parametrize(
+    ("stopped", "retry", "is_half"),
+    [
+        ("open rows.txt a", "read rows.txt, write report.txt 1", True),
+        ("open rows", "", True),
+        ("write part-1.txt a, open part-2.txt b", "write part-3.txt c", True),
+        (EPOCHS, "read model.pt, write report.txt 1", True),
+        ("append rows a, append rows b, append rows c, append rows d", "", True),
+        ("open rows.txt a", "write rows.txt a b", False),
+        ("open rows.txt a", "read rows.txt, reopen rows.txt", False),
+        ("open rows.txt a, wait 70, close rows.txt, wait 30", "", False),
+        ("open games-1700000000.txt a", "write games-1700000900.txt b", False),
+        ("open train.log a, open job.lock", "", False),
+        ("write data.npy 1", "read data.npy, write report.txt 1", False),
+        (f"{EPOCHS}, wait 30", "read model.pt, write report.txt 1", False),
+        (EPOCHS, "read model.pt", False),
+        (EPOCHS.replace("model", "last"), "read last.pt, write report.txt 1", False),
+    ],
+)
+def test_file_that_was_half_written_at_an_interruption_must_be_continued(first, stopped, retry, is_half):
+    problem = verdict(do(after_stop(do(first, stopped)), retry))
+    assert (HALF in problem, bool(problem)) == (is_half, is_half)
+
+
+@pytest.mark.parametrize(
+    ("lost", "is_half"),
+    [("open rows.txt a, wait 70", True), (f"{EPOCHS}, {EPOCHS}", True), (f"{EPOCHS}, wait 30", False)],
+)
+def test_snapshot_of_a_running_attempt_shows_what_is_half_written(first, lost, is_half):
+    assert (HALF in verdict(do(first, lost).next_attempt())) == is_half
+
+
+def test_program_that_handles_its_stop_has_finished_its_files(first):
+    assert verdict(after_stop(do(first, "open part-1.txt a"), was_killed=False)) == ""
+
+
+@pytest.mark.parametrize(
+    ("stopped", "retry", "is_twice"),
+    [
+        ("append rows.txt a b c", "append rows.txt a b c d", True),
+        ("append rows.txt a", "append rows.txt a b", True),
+        ("append rows.csv name a b", "append rows.csv a b c", True),
+        ("append rows.txt a b c", "read rows.txt, append rows.txt a b c d", True),
+        ("write model.pt 1, append rows.txt a b c", "read model.pt, append rows.txt a b c d", True),
+        ("append rows.txt 1:0.4 2:0.1 3:0.7", "append rows.txt 1:0.2 2:0.9 3:0.3 4:0.5", True),
+        ("append rows.txt a b c", "restart node, append rows.txt a b c d", True),
+        ("append rows.txt a b c", "read rows.txt, append rows.txt d e", False),
+        ("append rows.txt a b c", "append rows.txt d e", False),  # it goes by the size of the file
+        ("append rows.txt a b c", "write rows.txt a b c d e", False),
+        ("append rows.txt a a a", "write rows.txt a a a a a a a", False),
+        ("append rows.txt a b", "read rows.txt, append rows.txt a b", False),
+        ("append rows.txt 1:1 1:2 1:3", "write rows.txt 1:1 1:2 1:3 2:1 2:2 2:3", False),
+        ("append rows.txt a b c, write last.pt 1", "read last.pt, append rows.txt a b c, write last.pt 2", False),
+        ("append train.log a b c", "append train.log a b c d", False),
+        ("append count x", "append count x", False),
+    ],
+)
+def test_program_that_starts_over_must_not_add_to_its_rows(first, stopped, retry, is_twice):
+    problem = verdict(do(after_stop(do(first, stopped)), retry))
+    assert (TWICE in problem, bool(problem)) == (is_twice, is_twice)
+
+
+def test_rows_that_are_there_twice_fail_a_later_attempt(first):
+    second = do(after_stop(do(first, "append rows.txt a b c")), "append rows.txt a b c d")
+    assert TWICE in verdict(after_stop(second))
+
+
+@pytest.mark.parametrize(
+    ("end", "is_back"),
+    [({}, False), ({"was_killed": True}, True), ({"was_asked": True, "was_killed": True}, False)],
+    ids=["error", "killed", "stopped"],
+)
+def test_file_that_the_program_deletes_as_it_ends_stays_deleted(first, end, is_back):
+    do(first, "write model.pt 1, wait 30, write model.pt 2")
+    first.watcher.before_stop() if "was_asked" in end else None
+    first.delete("model.pt")
+    first.end(FAILED, graceful_from=first.now if "was_asked" in end else math.inf, **end)
+    assert ("model.pt" in read(first.next_attempt().out)) == is_back
