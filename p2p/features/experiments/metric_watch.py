@@ -236,13 +236,14 @@ class MetricWatch(AttemptHook, MetricReader):
             attempt.collector.best.look(listing)
             saved, counts = attempt.collector.history(saved_at), attempt.collector.counts()
             summary = metric_summary.packed(attempt.collector.extents(final=True))
+            lost = attempt.collector.lost_best() or attempt.collector.best.suspect
             attempt.listed = listed
             attempt.saved_counts = {
                 name: count
                 for name, count in counts.items()
                 if name not in saved or saved[name].before(saved_at) == len(saved[name].points)
             }
-        return Metrics(history.packed(saved, attempt.collector.best.suspect), (summary or b"").decode())
+        return Metrics(history.packed(saved, lost), (summary or b"").decode())
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 

@@ -1,7 +1,8 @@
 """Decides whether an attempt whose process has succeeded completes its job.
 
 **A job completes only if its result is whole.** Otherwise it fails and keeps its files. It is not retried, because the
-same program would leave the same result. A failed job publishes nothing, is not cached, and starts no dependent.
+same program would leave the same result. That includes what an earlier attempt has left unfinished
+(`p2p.worker.snapshots.earlier_work`). A failed job publishes nothing, is not cached, and starts no dependent.
 
 The steps before this one report what is missing as warnings, which is all that a failed attempt gets.
 """
@@ -10,7 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from coordination.job_warnings import OUTPUT_ABSENT, OUTPUTS_DROPPED, RESULT_DROPPED, SOME_OUTPUTS_DROPPED, JobWarning
+from coordination.job_warnings import (
+    BEST_REPLACED,
+    OUTPUT_ABSENT,
+    OUTPUTS_DROPPED,
+    RESULT_DROPPED,
+    SOME_OUTPUTS_DROPPED,
+    JobWarning,
+)
 from coordination.jobs.values import kept_paths
 from p2p.runner.client import AttemptReport
 from p2p.worker.attempt.local_job import LocalJob
@@ -22,6 +30,7 @@ def judge(job: LocalJob, report: AttemptReport, warnings: Sequence[JobWarning]) 
     problems = [warning["message"] for warning in warnings if _is_gap(job, warning)]
     if killed := killed_work(job, report):
         problems.insert(0, killed)
+    problems += job.resumption.faults.problems  # last, because they may end with the program's own error
     return problems, [warning for warning in warnings if not _is_gap(job, warning)]
 
 
@@ -29,6 +38,8 @@ def _is_gap(job: LocalJob, warning: JobWarning) -> bool:
     spec, fields = job.spec, warning["fields"]
     if OUTPUT_ABSENT.matches(warning):  # only the leader sees all ranks of a gang
         return bool(fields.get("absent")) and job.nodes == 1
+    if BEST_REPLACED.matches(warning):  # without a metric, the new model may be better
+        return "metric" in fields
     if fields.get("undeclared") and (spec.recurring or kept_paths.is_call(spec.command)):  # they are probably scratch
         return spec.publish is not None
     return any(kind.matches(warning) for kind in (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED))

@@ -1,7 +1,8 @@
 """Notices that a resumed program has replaced its best model.
 
 Some programs, such as Keras and timm, forget their best value when they resume, and overwrite that file at their first
-evaluation. Only a metric shows whether the new model is worse. Without one, the time of the change is the evidence.
+evaluation. Only a metric shows whether the new model is worse, and then the job fails. Without one, the time of the
+change is the evidence for a warning.
 """
 
 from __future__ import annotations
@@ -65,6 +66,11 @@ class BestFiles:
         self._early_until_ns = math.inf
         self._times_ns = defaultdict[bytes, set[int]](set)  # of each changed file's versions
         self._saves_ns: set[int] = set()
+
+    @property
+    def replaced_saved_at(self) -> float:
+        """The unix time at which the files that this attempt has replaced were saved, or 0."""
+        return max((self._versions[path][0] / 1e9 for path in self._is_early), default=0.0) if self.replaced else 0.0
 
     def look(self, listing: Listing | None = None) -> None:
         """Call it between saves. Blocks."""

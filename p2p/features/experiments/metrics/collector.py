@@ -18,7 +18,7 @@ from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_summary import MOST_METRICS, Extent
 from coordination.reads.experiments.curves import GREATEST, LONGEST_NAME, ReportedSample, step_name
 from p2p.features.experiments.metrics import file_sources
-from p2p.features.experiments.metrics.best_files import BestFiles
+from p2p.features.experiments.metrics.best_files import BestFiles, Replaced
 from p2p.features.experiments.metrics.curve_file import CurveFile, Drawn
 from p2p.features.experiments.metrics.file_sources import RestoredSamples
 from p2p.features.experiments.metrics.history import History, SavedMetric, plain
@@ -164,7 +164,7 @@ class MetricCollector:
             has_read,
             replaced,
             job.resumption.read_checkpoint_at,
-            self.best.replaced is not None,
+            self.best.replaced_saved_at,
         )
 
     def draw(self) -> None:
@@ -239,20 +239,35 @@ class MetricCollector:
             found.append(job_warnings.first_of(list(self._problems)))
         return [*self._about_best(), *map(job_warnings.METRICS, found)]
 
-    def _about_best(self) -> list[JobWarning]:
-        judges = [metric for metric in self._metrics.values() if metric.judges_models and metric.own.count]
+    def lost_best(self) -> Replaced | None:
+        """The best model that may have been replaced with a worse one."""
+        judges = self._judges()
         if not judges:
-            lost, why = self.best.suspect, "and may be worse now, because some programs forget their best score"
-        else:
-            has_improved = not all(metric.values(self._start).doubts.overwritten for metric in judges)
-            lost = None if has_improved else self.best.replaced or self.best.suspect
-            why = f"although {judges[0].name!r} did not improve"
-        if lost is None:
+            return self.best.suspect
+        if not all(metric.values(self._start).doubts.overwritten for metric in judges):
+            return None
+        return self.best.replaced or self.best.suspect
+
+    def _judges(self) -> list[Metric]:
+        """The metrics by which the program may choose its best model. A training loss falls anyway."""
+        judges = [metric for metric in self._metrics.values() if metric.judges_models]
+        judges = [m for m in judges if m.own.count or (m.saved is not None and m.saved.doubts.overwritten)]
+        return [metric for metric in judges if metric.is_held_out] or judges
+
+    def _about_best(self) -> list[JobWarning]:
+        """With the field `metric`, the warning fails the job. A program that has replaced the file only later may have
+        chosen it by another metric, unless this one is from held-out data."""
+        if (lost := self.lost_best()) is None:
             return []
+        fields: dict[str, str] = {}
+        why = "and may be worse now, because some programs forget their best score"
+        if (judges := self._judges()) and (judges[0].is_held_out or self.best.suspect):
+            best = judges[0].values(self._start).doubts.overwritten[0]
+            fields, why = {"metric": judges[0].name}, f"although {judges[0].name!r} did not improve on {best:g}"
         option = " --checkpoints" if lost.path.startswith(CHECKPOINTS + b"/") else ""
         fetch = f"p2pctl fetch{option} --attempt {lost.attempt} {self._job.id}"
         text = f"{user_path(lost.path)} was replaced after an interruption, {why}; to get the earlier file: {fetch}"
-        return [job_warnings.BEST_REPLACED(text, path=plain_path(lost.path), earlier_attempt=lost.attempt)]
+        return [job_warnings.BEST_REPLACED(text, path=plain_path(lost.path), earlier_attempt=lost.attempt, **fields)]
 
 
 def _patterns_of(job: LocalJob, matcher: Matcher) -> Patterns:

@@ -12,7 +12,7 @@ from coordination.reads.experiments.results import HELD_OUT
 from p2p.features.experiments.metrics import history
 from p2p.features.experiments.metrics.history import ContinuedMetric, SavedMetric
 from p2p.features.experiments.metrics.patterns import Patterns
-from p2p.features.experiments.metrics.series import MetricSeries, extent_of, thinned
+from p2p.features.experiments.metrics.series import MetricSeries, Point, extent_of, thinned
 
 STARTS_LATE = "the values of an earlier attempt are missing"
 
@@ -26,7 +26,7 @@ class AttemptStart(NamedTuple):
     has_read: bool | None = None
     replaced_unread: bool = False
     read_at: float = 0.0
-    replaced_best: bool = False
+    replaced_best_at: float = 0.0  # when the best model was saved that the attempt has replaced, if any
 
 
 @dataclass(slots=True)
@@ -62,25 +62,38 @@ class Metric:
         if self.saved is None or (start.replaced_unread and self.saved.axis is None):
             return ContinuedMetric(list(self.own.points))
         values = history.continued(self.saved, self.own, has_read=start.has_read, read_at=start.read_at)
-        if start.replaced_best and self.judges_models and (best := self._unbeaten(values)) is not None:
-            return values._replace(doubts=values.doubts._replace(overwritten=(best,)))
-        return values
+        overwritten = values.doubts.overwritten
+        if start.replaced_best_at and self.judges_models and (best := self._unbeaten(values)) is not None:
+            # A value that may be from lost work had a model only if that was saved after it.
+            is_lost_work = (
+                best.value in values.doubts.kept and best.since > start.replaced_best_at + history.TICK_SECONDS
+            )
+            overwritten = overwritten if is_lost_work else (best.value,)
+        if overwritten and (best := self._best(values.points)) is not None and best.value not in overwritten:
+            overwritten = ()  # a later attempt has found a better model
+        return values._replace(doubts=values.doubts._replace(overwritten=overwritten))
 
     @property
     def judges_models(self) -> bool:
-        return self.kind == Patterns.kind or HELD_OUT.search(self.name.lower()) is not None
+        return self.kind == Patterns.kind or self.is_held_out
 
-    def _unbeaten(self, values: ContinuedMetric) -> float | None:
+    @property
+    def is_held_out(self) -> bool:
+        return HELD_OUT.search(self.name.lower()) is not None
+
+    def _unbeaten(self, values: ContinuedMetric) -> Point | None:
         """The best value, if this attempt has reported only worse ones."""
-        numbers = [point.value for point in values.points]
-        earlier, own = (
-            [*filter(math.isfinite, part)] for part in (numbers[: values.inherited], numbers[values.inherited :])
-        )
-        if not earlier or not own:
+        best, own = self._best(values.points), values.points[values.inherited :]
+        if best is None or not any(math.isfinite(point.value) for point in own):
             return None
-        if (direction.by_name(self.name) or ("max" if direction.trend(earlier) > 0 else "min")) == "max":
-            return max(earlier) if max(earlier) > max(own) else None
-        return min(earlier) if min(earlier) < min(own) else None
+        return None if any(point.value == best.value for point in own) else best
+
+    def _best(self, points: list[Point]) -> Point | None:
+        """The direction comes from the name, or else from the trend before the interruption."""
+        earlier = [point.value for point in self.saved.points] if self.saved is not None else []
+        is_rising = (direction.by_name(self.name) or ("max" if direction.trend(earlier) > 0 else "min")) == "max"
+        finite = [point for point in points if math.isfinite(point.value)]
+        return (max if is_rising else min)(finite, key=lambda point: point.value, default=None)
 
     def _extent(self, values: ContinuedMetric, start: AttemptStart) -> Extent:
         extent = replace(extent_of(values.points), incomplete=values.doubts.in_words(values.points))

@@ -6,6 +6,7 @@ import math
 import os
 import random
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,6 +19,7 @@ from p2p.features.experiments.metrics.metric import STARTS_LATE, AttemptStart, M
 from p2p.features.experiments.metrics.series import MetricSeries, Point
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry
+from p2p.worker.lifecycle import verdict
 from p2p.worker.reports import progress_log
 from p2p.worker.snapshots.places import SnapshotPlaces
 from p2p.worker.snapshots.restore import Contents
@@ -152,6 +154,27 @@ def test_best_model_that_is_replaced_without_an_improvement_is_reported(node, va
         is_lost,
         is_lost,
     )
+
+
+@pytest.mark.parametrize(("later", "fails"), [("", True), ("val 2\n", True), ("val 0.5\n", False)])
+def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node, later, fails):  # noqa: F811
+    """The training loss improves all the time."""
+    patterns = {"val": r"val (\S+)", "loss": r"loss (\S+)"}
+    job = node.start(attempt=2, metrics=patterns)
+    contents = Contents(history=history.packed({"val": saved([5, 1]), "loss": saved([9, 8])}))
+    contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
+    metric_files.record_start(job, contents)
+    job.resumption.has_read_restored = True
+    node.print("val 3\nloss 7\n")
+    node.write("outputs/best.keras", "worse")
+    stored = node.watch.for_snapshot(job, SnapshotPlaces(job).list()).history
+    job = node.start(attempt=3, metrics=patterns)
+    metric_files.record_start(job, Contents(history=stored))
+    job.resumption.has_read_restored = True
+    node.print(later)
+    warnings = node.watch.finish(job, math.inf, completed=True).warnings
+    problems, _ = verdict.judge(job, SimpleNamespace(reason="exit", exit_code=0, error=None), warnings)
+    assert ["did not improve on 1" in text and "fetch --attempt 1" in text for text in problems] == [True] * fails
 
 
 def test_long_series_keeps_its_extremes_in_bounded_space(monkeypatch):
