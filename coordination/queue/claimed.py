@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from coordination.queue.failed_attempts import FailedAttempt
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Recorded
 
@@ -31,3 +32,4 @@ class Claimed(NamedTuple):
     repeated_for: tuple[str, ...] = ()  # see `repetitions.in_force`
     windows: Mapping[str, Sequence[tuple[int, str, str]]] | None = None  # by path; see `versions.choosing`
     earlier_may_run: bool = False  # see `causes.may_still_run`
+    earlier_errors: tuple[FailedAttempt, ...] = ()  # only with `snapshots`
