@@ -142,7 +142,8 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
         defaults |= dict.fromkeys(set(carried.get("given", ())) - kind.model_fields_set)
         if kind.command is not None and TEMPLATE not in carried and _has_command_of_kind(values, kinds):
             values["command"] = None
-    defaults["on_hang"] = fields.default_on_hang(values)
+    # A stored "resume" may have been asked for, so it is always shown.
+    defaults["on_hang"] = "warn" if fields.default_on_hang(values) == "warn" else None
     if values["interactive"]:
         defaults |= {"max_attempts": 1, "preemptible": False, "idle_seconds": IDLE_SECONDS}
     if defaults["requires"]:  # a job's `requires` replaces that of its kind as a whole, so a change must start from it

@@ -109,6 +109,8 @@ def test_every_field_survives_rerun_and_a_spec_file(node: NodeProcess, project: 
     assert fields - {name for body in bodies for name in body} == NOT_REPEATED | elsewhere
     for body in bodies:
         first = node.submit(**body)
+        if spec_of(node, first).get("on_hang") == "resume":  # the only default that a spec shows
+            body.setdefault("on_hang", "resume")
         assert spec_of(node, first) == body
         done(node, "cancel", first)  # frees the unique key
         repeated = {name: value for name, value in body.items() if name != "cache"}  # a rerun always runs

@@ -23,12 +23,12 @@ def again(body: dict[str, Any], then: dict[str, Any], now: dict[str, Any]) -> di
 
 def test_job_of_a_kind_has_only_its_own_values() -> None:
     body = {"kind": "train", "params": {"lr": 2}, "priority": 50, "preemptible": True}
-    assert again(body, TRAIN, TRAIN) == body
+    assert again(body, TRAIN, TRAIN) == body | {"on_hang": "resume"}
 
 
 def test_job_keeps_its_command_and_defaults_when_its_kind_changes() -> None:
     found = again({"kind": "train"}, TRAIN, {**TRAIN, "command": ["other"], "priority": 10, "requires": {"gpus": 1}})
-    assert found == {"kind": "train", "command": ["train", "1"], "priority": 70, "requires": {}}
+    assert found == {"kind": "train", "command": ["train", "1"], "priority": 70, "requires": {}, "on_hang": "resume"}
 
 
 def test_masked_body_names_what_it_hides() -> None:
