@@ -89,8 +89,8 @@ class Attempts:
         """Drops an attempt that the queue considers finished. With `tell`, its workers must still stop it, and the
         job's next attempt waits until they have, their grace period expires, or they are gone.
 
-        A process runs for a moment before its start is reported. A cancelled attempt is therefore awaited even without
-        that report, because its client waits for its last files."""
+        A process runs for a moment before its start is reported. An attempt that a user has cancelled or released is
+        therefore awaited even without that report, because it may have saved files."""
         leader = self._leader
         now = self._clock.mono_ms()
         for lease in leader.leases.members(job) if tell else ():
@@ -98,7 +98,7 @@ class Attempts:
             until = asked + lease.grace_ms + ENDS_SLACK_MS
             if (
                 lease.seq
-                and (lease.started_ms is not None or is_cancelled)
+                and (lease.started_ms is not None or is_cancelled or lease.is_released_by_user)
                 and now < until
                 and now - lease.renewed_at < leader.leases.lease_ms
             ):

@@ -29,6 +29,9 @@ class OperatorCommands:
 
     async def release(self, ids: list[str], reason: str, *, key: str) -> list[str]:
         """Returns these jobs to pending without using up an attempt."""
+        for id in ids:
+            for lease in self._leader.leases.members(id):
+                lease.is_released_by_user = True
         command = c.Release(self._leader.now_ms(), tuple(ids), reason, key)
         released: list[str] = await self._leader.propose(command)
         return released

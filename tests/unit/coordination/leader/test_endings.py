@@ -130,6 +130,15 @@ async def test_released_job_restarts_from_its_final_checkpoint(leader: Leader, w
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
+async def test_job_that_is_released_before_its_start_is_reported_also_waits(leader: Leader) -> None:
+    leader.submit("job")
+    await leader.start_claims("w0")["w0"]
+    await leader.release("the same leader")
+    claims = await leader.waits("w1")
+    await leader.end("w0", b"0")
+    assert (await first_rank(claims))["checkpoint"] == 0
+
+
 async def test_new_leader_does_not_wait_for_an_attempt_reported_as_finished(leader: Leader) -> None:
     leader.submit("job")
     await leader.run("w0")
