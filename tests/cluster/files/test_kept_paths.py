@@ -32,7 +32,6 @@ class Jobs:
     def interrupted(self, script, *flags):
         """The first attempt is released once it has printed "saved". `waits` holds it until then."""
         job = self.submit(script, *flags)
-        self.node.wait_for(job, "running")  # the leader waits for the files of an attempt only if it knows its start
         wait_until(lambda: "saved" in p2pctl("logs", job, via=self.node).out)
         assert p2pctl("jobs", "release", job, via=self.node).code == 0
         wait_until(lambda: self.node.job(job)["attempt"] > 1)

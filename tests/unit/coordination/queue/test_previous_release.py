@@ -43,7 +43,8 @@ for at in range(0, len(entries), at_once):
     for answer, events in state.apply_batch(entries[at : at + at_once]):
         single = [part for event in events for part in event.each()]
         told = sorted((event.as_json() for event in single), key=lambda event: event["job"])
-        shown = re.sub(", earlier_may_run=(True|False)", "", repr(answer))  # not stored, and unknown to 0.6.0
+        # These fields of a claim are not stored, and are unknown to 0.6.0.
+        shown = re.sub(", earlier_may_run=(True|False), earlier_errors=[(](Failed.*?e[)],? ?)*[)]", "", repr(answer))
         done.append((shown, [list(event.items()) for event in told]))
 run = state._db.execute
 names = [name for (name,) in run("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()]
