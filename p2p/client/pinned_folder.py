@@ -42,11 +42,11 @@ from typing import Any, NamedTuple
 from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
 from coordination.job_warnings import first_of
+from p2p.client import call_writes
 from p2p.client.folder import send_folder, send_times
 from p2p.client.folder_revision import Entries, Revision, chunks_of
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
 from p2p.client.own_writes import WriteRecorder, Writes, unrecorded
-from p2p.client.returning import call_writes
 from p2p.transfer.sending import earlier_outputs
 from p2p.transfer.sending.choose import NEVER_SENT, Chosen
 

@@ -37,12 +37,12 @@ from typing import Any
 
 from coordination.job_warnings import first_of
 from coordination.jobs.values import kept_paths
+from p2p.client import call_writes
 from p2p.client.call_files import DELETED, FILE, FOLDER, LINK, OUTSIDE, Change
+from p2p.client.call_writes import Stamp, stamp_of
 from p2p.client.folder_watch import changed_at
 from p2p.client.own_writes import unrecorded
 from p2p.client.pinned_folder import FolderVersion
-from p2p.client.returning import call_writes
-from p2p.client.returning.call_writes import Stamp, stamp_of
 from p2p.client.run_calls import FOLDER as CALLS_FOLDER
 from p2p.system.portable import BINARY, READ_NO_FOLLOW
 from p2p.transfer.content import hash_file

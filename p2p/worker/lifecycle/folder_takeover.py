@@ -55,7 +55,8 @@ async def release(jobs: Iterable[LocalJob]) -> None:
 
     if in_host_folders := [job for job in jobs if job.host_folder]:
         with suppress(TimeoutError):
-            await asyncio.wait_for(asyncio.to_thread(remove_all), REMOVE_SECONDS)
+            async with asyncio.timeout(REMOVE_SECONDS):
+                await asyncio.to_thread(remove_all)
 
 
 def _announce(folder: str, job: str, attempt: int) -> bool:
