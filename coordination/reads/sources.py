@@ -84,6 +84,15 @@ class SourceReads:
         query = "SELECT 1 FROM shapes WHERE instr(requires, ?) LIMIT 1"
         return bool(self._run(query, (traits.PUBLISHES,)).fetchall())
 
+    def names_to_be_published(self) -> set[str]:
+        """The names that unfinished jobs publish. An array publishes none."""
+        query = """
+            SELECT spec FROM jobs WHERE state IN ('waiting', 'pending', 'claimed', 'running')
+            AND shape IN (SELECT shape FROM shapes WHERE instr(requires, ?))
+        """
+        rows = self._run(query, (traits.PUBLISHES,)) if self.any_publishes() else ()
+        return {name for (spec,) in rows if (name := parsed(spec).get("publish"))}
+
     def unfinished_step(self, id: str) -> tuple[str, list[str]]:
         """The name that a job or an array publishes, and its dependencies. Both are empty once it has completed."""
         query = "SELECT {} FROM {} WHERE id = ? AND state <> 'completed'"

@@ -7,20 +7,21 @@ A plain name is pinned here. The other forms (`coordination.jobs.values.choices`
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.job_warnings import MOST_NAMED
 from coordination.jobs.job import JobSpec
-from coordination.jobs.kinds import Kind
+from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.lane import beside_files
 from coordination.jobs.records import Input
 from coordination.jobs.series import SeriesMark, Submitter
 from coordination.jobs.values import choices, file_times, name_params
 from coordination.jobs.values.choices import VersionChoice
 from coordination.jobs.values.file_names import split_version
+from coordination.leader.submitting.publishers import FuturePublishers
 from coordination.queue import origins, specs
 from coordination.queue.commands import NewJob
 from coordination.reads.files.names import NameVersion
@@ -96,15 +97,21 @@ def _is_unchosen_new(text: str) -> bool:
     return choice is not None and choice.form == choices.NEW and choice.versions is None
 
 
-def look_up(named: Mapping[str, str], now_ms: int, reader: QueueReader) -> tuple[dict[str, Found], list[str]]:
-    """Looks up inputs as they were written, each of which maps to its field. Also returns warnings. Raises
-    InvalidInput."""
+def look_up(
+    named: Mapping[str, str], now_ms: int, kinds: Kinds, expected: Collection[str], reader: QueueReader
+) -> tuple[dict[str, Found], list[str]]:
+    """Looks up inputs as they were written, each of which maps to its field. The `expected` names need no other
+    publisher. Also returns warnings. Raises InvalidInput."""
     found: dict[str, Found] = {}
     warnings = []
+    publishers = FuturePublishers(kinds, expected, reader)
     for text, field in named.items():
         if (choice := choices.parse(text)) is not None:
             found[text] = Unchosen(_preferred(reader, choice, now_ms, field))
             if choice.versions is None and reader.files.find(choice.name, 0) is None:
+                if not (publishers.exist_for(choice.name) or _is_inbox(choice, kinds)):
+                    problem = f"there are no files {choice.name!r}, and nothing publishes that name"
+                    raise InvalidInput(field, f"{problem}; p2pctl files lists the names")
                 warnings.append(f"{field}: there are no files {choice.name!r} yet, so the job may get an empty folder")
         elif (version := reader.files.find(*split_version(text))) is not None:
             found[text] = version
@@ -112,6 +119,13 @@ def look_up(named: Mapping[str, str], now_ms: int, reader: QueueReader) -> tuple
         else:
             raise InvalidInput(field, f"there are no files {text!r}; p2pctl files lists them")
     return found, warnings[:MOST_NAMED]
+
+
+def _is_inbox(choice: VersionChoice, kinds: Kinds) -> bool:
+    """Whether a kind reads this name through ``@new``. A definition may leave it to users to upload its versions."""
+    if choice.form != choices.NEW:
+        return False
+    return any(f"{choice.name}@{choices.NEW}" in kind.inputs.values() for kind in kinds.by_name.values())
 
 
 def about_promotion(reader: QueueReader, text: str, version: NameVersion, field: str) -> list[str]:

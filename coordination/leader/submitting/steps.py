@@ -55,6 +55,11 @@ class PipelineSteps:
         """Whether `check` has anything to do."""
         return bool(self._sources or self._names or self._unversioned)
 
+    @property
+    def published(self) -> set[str]:
+        """The names that the jobs publish."""
+        return set(self._names.values())
+
     def add(self, spec: JobSpec, carried: dict[str, Any]) -> None:
         """Notes the next job, and completes the fields that will be stored for it."""
         n = len(self._jobs)

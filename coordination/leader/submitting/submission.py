@@ -152,6 +152,14 @@ class Submission:
         return found
 
     @property
+    def expected_names(self) -> set[str]:
+        """The names that may have no version yet, because these jobs publish them. The names that the populator reads
+        were checked when their definition was applied."""
+        if self._by == "populator" and self._definition_version:
+            return {text.partition("@")[0] for text in self.named_files}
+        return self.steps.published
+
+    @property
     def has_links(self) -> bool:
         """Whether `finish` has dependencies, inputs or components to resolve."""
         return bool(self._inputs or self._components) or any(self._named)

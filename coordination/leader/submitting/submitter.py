@@ -129,7 +129,10 @@ class Submitter:
         named = submission.named_files
         if not named:
             return {}
-        found, warnings = await self._leader.ask(partial(named_files.look_up, named, self._clock.now_ms()))
+        kinds, expected = self._leader.kinds, submission.expected_names
+        found, warnings = await self._leader.ask(
+            partial(named_files.look_up, named, self._clock.now_ms(), kinds, expected)
+        )
         submission.steps.warnings += warnings
         return found
 

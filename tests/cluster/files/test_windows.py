@@ -44,6 +44,7 @@ def test_every_member_of_a_gang_gets_the_same_window(cluster: ClusterProcesses, 
         run(cluster, "files", "put", tmp_path / "file", "team/rows", "--copies", "1")
     script = 'test -d best; echo data/*/* best/* $(cat data/*/rows) > "$P2P_OUTPUT_DIR/rank$RANK"'
     inputs = {"data": "team/rows@last2", "best": "best@latest"}
+    cluster["n1"].submit(command=["true"], publish="best", requires={"node": "absent"})
     job = cluster["n1"].submit(command=["sh", "-ec", script], inputs=inputs, nodes=3, requires={"cpus": 0.1})
     record = cluster["n1"].wait_for(job, "completed", "failed")
     assert (record["state"], record["attempt"]) == ("completed", 1), record["error"]

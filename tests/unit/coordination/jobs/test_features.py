@@ -46,7 +46,7 @@ NODE_JOBS: dict[str, dict[str, Any]] = {
     "job_sources": {"from": "source"},
     "publish_outputs": {"publish": "models/best"},
     "publish_if": {"publish": "models/best", "publish_if": "has_outputs"},
-    "late_inputs": {"inputs": ["models/best@latest"]},
+    "late_inputs": {"inputs": ["models/best@latest"], "publish": "models/best"},
     "hang_restarts": {"on_hang": "restart"},
     "own_restores": {"restore": "own"},
     "notify": {"notify": ["end"]},

@@ -6,6 +6,7 @@ from coordination.errors import InvalidInput
 from coordination.jobs.features import NODE
 from coordination.jobs.values import choices
 from coordination.leader import trust_rules
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.queue import commands as c
 from coordination.queue import origins
 from coordination.reads.specs import body_of
@@ -62,10 +63,33 @@ async def test_plain_name_is_a_warning_if_an_older_version_is_promoted(fleet):
     assert await warnings("data@2") == await warnings("data@latest") == []
 
 
-async def test_name_without_a_version_is_an_empty_folder_and_a_warning(fleet):
-    body = {"command": ["true"], "inputs": {"in": "nett@latest"}}
-    response = await fleet.dispatcher.submitter.submit([body], batch=False, key="", digest="")
-    assert "no files 'nett' yet" in response["warnings"][0]
+async def submit(fleet, *bodies):
+    jobs = [{"command": ["true"], **body} for body in bodies]
+    return await fleet.dispatcher.submitter.submit(jobs, batch=True, key="", digest="")
+
+
+@pytest.mark.parametrize("form", ["latest", "last5", "last1h"])
+async def test_name_that_nothing_has_or_publishes_is_rejected(fleet, form):
+    fleet.put("net", 1)
+    await fleet.dispatcher.operator.cancel([await fleet.job(publish="nett")], "", key="")
+    with pytest.raises(InvalidInput, match="no files 'nett', and nothing publishes"):
+        await submit(fleet, {"inputs": {"in": f"nett@{form}"}, "publish": "net"})
+
+
+@pytest.mark.parametrize("publisher", ["itself", "batch", "job", "kind", "loop", "schedule"])
+async def test_name_that_something_publishes_may_be_an_empty_folder(fleet, publisher):
+    reader, writer = {"inputs": {"in": "net-9@latest"}}, {"command": ["true"], "publish": "net-9"}
+    if publisher == "job":
+        await submit(fleet, writer | {"not_before": 4e9})
+    elif publisher == "kind":
+        await fleet.define('kinds: {train: {command: [train], publish: "net-{size}"}}')
+    elif publisher == "loop":
+        await fleet.define("kinds: {}\nloops: {learn: {jobs: [{command: [train], publish: net-9}]}}")
+    elif publisher == "schedule":
+        await Scheduler(fleet.dispatcher).put("nightly", {"cron": "0 0 * * *", "job": writer})
+    bodies = {"itself": [reader | writer], "batch": [reader, writer]}.get(publisher, [reader])
+    response = await submit(fleet, *bodies)
+    assert "no files 'net-9' yet" in response["warnings"][0]
     assert got(fleet.start(response["ids"][0])) == []
 
 
@@ -124,6 +148,7 @@ async def test_tag_must_exist_at_the_submission_and_at_the_start(fleet):
 @pytest.mark.parametrize("array", [None, "1-2"])
 async def test_rerun_gets_the_same_versions_or_names_what_is_gone(fleet, array):
     fleet.put("data", 1, 2, 3)
+    await fleet.job(publish="net", not_before=4e9)
     body = {
         "command": ["true"],
         "array": array,
@@ -144,6 +169,7 @@ async def test_rerun_gets_the_same_versions_or_names_what_is_gone(fleet, array):
 
 @pytest.mark.parametrize("form", ["latest", "last2"])
 async def test_version_from_an_untrusted_node_marks_the_job_and_what_it_publishes(fleet, form):
+    await fleet.define("kinds: {make: {command: [make], publish: data}}")
     id = await fleet.job(inputs={"in": f"data@{form}"}, publish="out")
     fleet.put("data", 1, tags=(origins.TAG,))
     (claimed,) = fleet.apply(c.Claim(fleet.clock.now, "w", (c.Pick(1, None),), origins=True))
@@ -191,6 +217,7 @@ async def test_invalid_input_is_rejected_with_its_cause(fleet, body, message):
 
 async def test_params_fill_names_and_the_paths_of_a_list_but_not_urls(fleet):
     url = "hf://models/org/name/*.{size}"
+    fleet.put("games-9", 1)
     record = await fleet.submit(command=["true"], params={"size": 9}, inputs=["games-{size}@last5"], publish="n-{size}")
     assert (list(record["inputs"]), record["publish"]) == (["games-9"], "n-9")
     record = await fleet.submit(command=["true"], params={"size": 9}, inputs={"model": url})
