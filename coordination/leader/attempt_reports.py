@@ -1,4 +1,4 @@
-"""What workers report about their attempts beside heartbeats: metrics, stored logs, rungs, images, and resumption.
+"""What workers report about their attempts beside heartbeats: metrics, stored logs, rungs, pins, and resumption.
 
 Every call is safe to repeat. Live metrics are kept with the leases, and the other reports are journaled.
 """
@@ -21,8 +21,10 @@ from coordination.leader import attempt_notes
 from coordination.leader.core import LeaderCore
 from coordination.leader.submitting import image_tags
 from coordination.queue import commands as c
+from coordination.queue.tables import url_pins
 from coordination.queue.tables.logs import EMPTY
 from coordination.queue.tables.resume_checks import merged
+from coordination.queue.tables.url_pins import UrlPin
 from coordination.reads.masking import masked_text
 from coordination.reads.progress import BarProgress
 from coordination.reads.reader import QueueReader
@@ -107,6 +109,22 @@ class AttemptReports:
     async def pin_image(self, job: str, attempt: int, pulled: Pin | None, replaces: bool) -> Pin | None:
         """See `image_tags.pin`."""
         return await image_tags.pin(self._leader, job, attempt, pulled, replaces=replaces)
+
+    async def pin_url(self, job: str, attempt: int, url: str, found: UrlPin | None) -> UrlPin | None:
+        """The content that this job must get for one of its inputs, or None if it has none yet. `found` becomes that
+        content if it is the first. Raises Refused (422) if it is invalid."""
+        leader = self._leader
+        leader.check_leads()
+        if found is not None and not found.is_valid():
+            raise Refused(422, "must have the digest of a tree and a short mark", field="found")
+        owner = await leader.ask(lambda reader: reader.urls.owner(job, url))
+        if owner is None:
+            return None
+        pinned = await leader.ask(lambda reader: reader.urls.pinned(owner, url))
+        if pinned is not None or found is None or not leader.voters().are_upgraded:
+            return pinned
+        await leader.propose(c.PinUrl(leader.now_ms(), owner, url_pins.key_of(url), *found))
+        return await leader.ask(lambda reader: reader.urls.pinned(owner, url))
 
     async def keep_resume_checks(self, items: Sequence[c.ResumeCheck]) -> None:
         """Records whether attempts resumed. Raises Refused as `keep_logs` does."""

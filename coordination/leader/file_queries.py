@@ -47,7 +47,8 @@ class FileQueries:
 
     async def needed(self, roots: Sequence[str]) -> set[str]:
         """The trees among `roots` that a name or a job needs."""
-        return await self._leader.ask(lambda reader: reader.files.needed(roots)) | self._followed().intersection(roots)
+        recorded = await self._leader.ask(lambda reader: reader.files.needed(roots) | reader.urls.needed(roots))
+        return recorded | self._followed().intersection(roots)
 
     async def surplus(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]:
         """See `surplus_on`."""

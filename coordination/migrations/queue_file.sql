@@ -151,6 +151,12 @@ CREATE TABLE IF NOT EXISTS image_pins (
     seq INTEGER PRIMARY KEY, batch TEXT NOT NULL, image TEXT NOT NULL, earlier TEXT NOT NULL, is_replaced INTEGER NOT NULL
 );
 CREATE INDEX IF NOT EXISTS image_pins_of_batch ON image_pins (batch, is_replaced, seq) WHERE batch <> '';
+-- The content that the URL inputs of jobs and arrays had (coordination/queue/tables/url_pins).
+CREATE TABLE IF NOT EXISTS url_pins (
+    seq INTEGER NOT NULL, url TEXT NOT NULL, root TEXT NOT NULL, mark TEXT NOT NULL, is_trusted INTEGER NOT NULL,
+    PRIMARY KEY (seq, url)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS url_pins_by_root ON url_pins (root);
 CREATE TABLE IF NOT EXISTS access (
     kind TEXT NOT NULL, name TEXT NOT NULL, body TEXT NOT NULL, PRIMARY KEY (kind, name)
 ) WITHOUT ROWID;

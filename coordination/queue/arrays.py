@@ -199,7 +199,7 @@ class ArrayTable:
 
     def forget(self, array: Array) -> None:
         """Deletes an array, once none of its members is left."""
-        for table in ("arrays", "needed_files", "kept_jobs", "deleted_files", "watched", "image_pins"):
+        for table in ("arrays", "needed_files", "kept_jobs", "deleted_files", "watched", "image_pins", "url_pins"):
             self._run(f"DELETE FROM {table} WHERE seq = ?", (array.seq,))  # noqa: S608 - a constant
         del self._sizes[array.seq]
         self._seqs.remove(array.seq)

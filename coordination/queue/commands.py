@@ -432,6 +432,18 @@ class PinImage:
 
 
 @dataclass(frozen=True, slots=True)
+class PinUrl:
+    """Records the content of a URL input of a job or an array (`url_pins`), unless it has one. `url` is a digest."""
+
+    at_ms: int
+    id: str
+    url: str
+    root: str
+    mark: str
+    is_trusted: bool
+
+
+@dataclass(frozen=True, slots=True)
 class ReachRungs:
     """Records an array member's `values` at rungs of early stopping, and compares each with those of the other members
     (`rung_table`). The result is whether the job must stop. It is False for an attempt that is not the newest."""
@@ -859,7 +871,7 @@ Command = (
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks | NoteAttempts | NoteHang
-    | PinImage | NoteWaiting | Trim | Watch | Observe | Withdraw
+    | PinImage | PinUrl | NoteWaiting | Trim | Watch | Observe | Withdraw
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in get_args(Command)}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

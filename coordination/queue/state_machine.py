@@ -59,7 +59,7 @@ from coordination.queue.pending_lanes import PendingLanes
 from coordination.queue.pruning import Pruning
 from coordination.queue.rows import rows_as
 from coordination.queue.tables import access as access_table
-from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs, ranked_snapshots
+from coordination.queue.tables import attempt_notes, deleted_files, image_pins, kept_jobs, ranked_snapshots, url_pins
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables import metrics as metric_table
@@ -220,6 +220,7 @@ class QueueState:
             c.KeepResumeChecks: self._on_keep_resume_checks,
             c.NoteAttempts: lambda _, command: attempt_notes.add(self._run, command.items),
             c.PinImage: lambda _, command: image_pins.add(self._run, command),
+            c.PinUrl: lambda _, command: url_pins.add(self._run, command),
             c.NoteWaiting: lambda _, command: self._components.note_waiting(command),
             c.NoteHang: lambda _, command: self._notifications.on_hang(command, self.now_ms),
             c.SettleNotifications: lambda _, command: self._notifications.settle(command),

@@ -60,6 +60,7 @@ from coordination.queue.tables.access import AccessReads
 from coordination.queue.tables.image_pins import ImageReads
 from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
+from coordination.queue.tables.url_pins import UrlReads
 from coordination.reads import confinement, older_snapshots, resume_warnings
 from coordination.reads.cached import CachedReads
 from coordination.reads.components import component_job, followed
@@ -191,6 +192,7 @@ class QueueReader:
         self.notifications = NotificationReads(self._execute)
         self.cached = CachedReads(self._execute)
         self.images = ImageReads(self._execute)
+        self.urls = UrlReads(self._execute)
         self.granted = GrantedReads(self._execute)
         self.numbers = JobNumbers(self._execute)
         self.graphs = Graphs(self._execute, self.array_row)

@@ -53,6 +53,7 @@ def offer(job: str, root: str, rank: int = 0, nodes: int = 1) -> list[Any]:
     return [job, 1, rank, nodes, False, [[1, Snapshot(tree(root)).packed(), 0, 0, None]]]
 
 
+URL = "https://data.example/x"
 ENV, SECRET, IMAGE = "a value of env", "the value of a secret", "sha256:" + "1" * 64
 # A call is limited to the caller's attempts, or to its own name, or is closed.
 ATTEMPT, NODE, CLOSED = "attempt", "node", "closed"
@@ -82,6 +83,7 @@ CALLS = {
     "rungs": Row(ATTEMPT, lambda s: {"job": s.job, "attempt": 1, "values": [[1, 0.5]]}),
     "resume": Row(ATTEMPT, lambda s: {"job": s.job, "attempt": 1, "arguments": ["-r"], "warnings": ""}),
     "image": Row(ATTEMPT, lambda s: {"job": s.job, "attempt": 1, "pulled": None, "replaces": False}, IMAGE),
+    "url": Row(ATTEMPT, lambda s: {"job": s.job, "attempt": 1, "url": URL, "found": [s.root, "", True]}, ""),
     "resume_checks": Row(ATTEMPT, lambda s: {"items": [[s.job, 1, False, "'a'", "", 0, ""]]}),
     "notes": Row(ATTEMPT, lambda s: _of(s.node, clock_ms=5, items=[[s.job, 1, {"started": 5}]])),
     "snapshots": Row(ATTEMPT, lambda s: {"offers": [offer(s.job, s.result)], "copying": [False]}),

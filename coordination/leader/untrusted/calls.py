@@ -35,11 +35,12 @@ from coordination.queue import commands as c
 from coordination.queue.tables.attempt_notes import Facts
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.logs import EMPTY
+from coordination.queue.tables.url_pins import UrlPin
 from coordination.reads.granted import RankInAttempt
 
 OPEN = frozenset({
     "heartbeat", "keep", "finish", "describe", "secrets", "leave", "probes", "routes", "hangs", "metrics", "logs",
-    "rungs", "resume", "image", "resume_checks", "notes", "snapshots",
+    "rungs", "resume", "image", "url", "resume_checks", "notes", "snapshots",
     "files", "cache", "cache_turn", "holders", "missing_files", "needed_files", "surplus_files", "old_snapshots",
     "hints", "departure", "components", "edition", "editions",
 })  # fmt: skip
@@ -185,6 +186,11 @@ class UntrustedCalls(FileCalls):
         """The node learns its job's image. Its own pull is not recorded, because other nodes would use that image."""
         is_own = await self._given([(job, attempt)])
         return await self.leader.reports.pin_image(job, attempt, None, False) if is_own else None
+
+    async def url(self, job: str, attempt: int, url: str, found: UrlPin | None) -> UrlPin | None:
+        if not await self._given([(job, attempt)]):
+            return None
+        return await self.leader.reports.pin_url(job, attempt, url, found and UrlPin(found.root, "", is_trusted=False))
 
     # -- reports that may arrive after an attempt is over --------------------------------------------------------------
 

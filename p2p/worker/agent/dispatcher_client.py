@@ -46,6 +46,7 @@ from coordination.leader.snapshots.offers import CandidateSnapshot, OfferedSnaps
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.leader.untrusted.calls import NotDeposited, UntrustedCalls
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
+from coordination.queue.tables.url_pins import UrlPin
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.retries import STEADY
@@ -265,6 +266,10 @@ def _pin(row: list[Any] | None) -> Pin | None:
     return Pin(*row[: len(Pin._fields)]) if row else None
 
 
+def _url_pin(row: list[Any] | None) -> UrlPin | None:
+    return UrlPin(str(row[0]), str(row[1]), bool(row[2])) if row else None
+
+
 def _encode_files(report: FilesReport) -> Body:
     """The row has seven fields, and the others have keys of their own."""
     body: dict[str, Any] = {"report": report[:7], "free_bytes": report.free_bytes}
@@ -436,6 +441,12 @@ class DispatcherClient:
         lambda d: d.reports.pin_image,
         _fields(job=str, attempt=int, pulled=_pin, replaces=bool),
         _Response(lambda pin: {"pin": pin}, lambda response, _: _pin(response["pin"])),
+    )
+    pin_url = SlowCall(
+        "url",
+        lambda d: d.reports.pin_url,
+        _fields(job=str, attempt=int, url=str, found=_url_pin),
+        _Response(lambda pin: {"pin": pin}, lambda response, _: _url_pin(response["pin"])),
     )
     keep_resume_checks = SlowCall(
         "resume_checks", lambda d: d.reports.keep_resume_checks, _fields(items=_each(_row(ResumeCheck)))

@@ -67,6 +67,7 @@ TABLES = (
     "attempt_notes",
     "long_history",
     "image_pins",
+    "url_pins",
     "warnings",
     "kept_jobs",
     "deleted_files",

@@ -64,6 +64,7 @@ EVERY_COMMAND = [
     c.Observe(1, (c.Trouble("pause", "kind a", "", "warning", "why", 1),), ((0, {"gpu busy": 5}),), c.Outage(0, 1, "")),
     c.Trim(1, "play size=9", 5, (("games-9", 7),)),
     c.Withdraw(1, ("a", "b"), "replaced", "key"),
+    c.PinUrl(1, "a", "digest", "0" * 64, "mark", True),
     c.PinImage(1, "a", "a python:3", "[]", "", True),
     c.NoteHang(1, "a", 2, "it may be hung", True),
     c.KeepResumeChecks(1, (c.ResumeCheck("a", 2, False, "out/last.pt", "", 1, "out/last.pt"),)),

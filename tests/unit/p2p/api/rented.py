@@ -13,7 +13,7 @@ from coordination.leader.dispatcher import Dispatcher
 from p2p.access import cluster_token, untrusted
 from p2p.access.records import RecordChange
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from tests.support.worker_scope import ENV, IMAGE, SECRET, Subject, room
+from tests.support.worker_scope import ENV, IMAGE, SECRET, URL, Subject, room
 from tests.unit.p2p.api.boxes import TOKEN, Answer, Box, Boxes, boxes
 from tests.unit.p2p.transfer.trees import kept
 
@@ -77,6 +77,7 @@ async def rented(tmp_path: Path) -> AsyncIterator[Rented]:
         made = Rented(nodes, tmp_path)
         await made.admin("POST", "/secrets/KEY?shared=1", {"value": SECRET})
         job = {"env": {"A": ENV}, "secrets": ["KEY"], "image": "train:1", "array": "1", "stop_early": "loss"}
+        job["inputs"] = {"data": URL}
         made.own, made.other = await made.start("rented", **job), await made.start("theirs", **job)
         for side in (made.own, made.other):
             pulled = {"job": side.job, "attempt": 1, "pulled": [IMAGE, IMAGE, "theirs"], "replaces": False}

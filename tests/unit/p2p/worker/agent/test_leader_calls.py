@@ -39,6 +39,7 @@ from coordination.leader.route_checks import ProbeListener, ProbeResult, RoutePr
 from coordination.leader.snapshots.offers import OfferedSnapshots
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
+from coordination.queue.tables.url_pins import UrlPin
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.progress import BarProgress
 from coordination.space.amounts import Space, StoreSpace
@@ -61,6 +62,7 @@ FILES = ("n", "life", 2, ("r",), (), True, False)
 JOB, ATTEMPT, SPARE = {"id": "j", "attempt": 1}, AttemptId("j", 1), c.SpareSnapshot("j", 1, 2)
 ROOTS, OFFER = {"roots": ["r"]}, CacheOffer("i", "r", b"", ("n",))
 REMAINING = {"reasons": ["why"], "blocked": False, "vote": False, "jobs": 1, "files": 0, "bytes": 0}
+URL_PIN = UrlPin("r", "mark")
 LISTENER, PIN = ProbeListener(1, b"key", ("host",)), Pin("digest", "id", "n")
 WARNING, NO_BEATS = INPUTS("why", paths=["a"]), {"worker": "w", "first": False, "whole": False, "beats": []}
 NEEDS = readiness.ReadinessAnswer("j", 1, "", [readiness.NeededPort(2_000, "server", "s", 1, "n", readiness.FORWARD)])
@@ -156,6 +158,7 @@ CASES = [
         {"stop": True},
     ),
     Case("note_resume", "resume", {"job": "j", "attempt": 1, "arguments": ["-r"], "warnings": ""}),
+    Case("pin_url", "url", {"job": "j", "attempt": 1, "url": "u", "found": URL_PIN}, URL_PIN, {"pin": URL_PIN}),
     Case("pin_image", "image", {"job": "j", "attempt": 1, "pulled": PIN, "replaces": False}, PIN, {"pin": PIN}),
     Case("note_attempts", "notes", {"worker": "w", "clock_ms": 5, "items": [WorkerNote("j", 2, {"started": 1})]}),
     Case(
