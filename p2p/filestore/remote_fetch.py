@@ -2,7 +2,8 @@
 
 ``https://`` and ``http://`` name a single file, and ``user:password@`` is sent as basic authentication. Other URLs go
 through fsspec and may name folders. A *mark* identifies a version, so that unchanged content is not fetched again.
-Repositories on the Hugging Face hub have their own program, `p2p.worker.agent.inputs.hub_fetch`.
+Content without a mark is fetched at every check. Repositories on the Hugging Face hub have their own program,
+`p2p.worker.agent.inputs.hub_fetch`.
 """
 
 from __future__ import annotations
@@ -22,6 +23,9 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from email.message import Message
+from email.utils import parsedate_to_datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -35,7 +39,8 @@ from p2p.system.retry_after import seconds_of
 ORDER, CONTENT, ANSWER = "order.json", "content", "answer.json"
 WAITING = "waiting"  # a file beside the content, which gives the reason while the download pauses
 TRIES = 5  # in a row without progress; each try resumes the last
-MAX_WAIT_SECONDS, SHORT_WAIT_SECONDS = 600.0, 10.0  # in all, for the pauses that a server requests between those tries
+MAX_WAIT_SECONDS = 600.0  # in all, for the pauses that a server requests between those tries
+SHORT_WAIT_SECONDS = 10.0  # a server that has requested more counts as `BUSY`
 SILENCE_SECONDS, PROBE_SECONDS = 60.0, 5.0
 NOT_FOUND, UNREACHABLE, BUSY = "not found", "unreachable", "busy"  # causes of a failure
 MISNAMED = "misnamed"  # the hub shows no such repository, revision or file; it may show one to another login
@@ -123,8 +128,10 @@ def _encoded(url: str) -> str:
 
 def _fetch_file(url: str, target: Path, mark: str) -> str | None:
     headers: dict[str, str] = json.loads(mark) if mark else {}
+    if "If-None-Match" in headers:  # a server may accept either condition, and the time proves less
+        headers.pop("If-Modified-Since", None)
     opener, encoded = urllib.request.build_opener(_BasicAuth(url)), _encoded(url)
-    opener.addheaders = [("User-Agent", USER_AGENT)]
+    opener.addheaders = [("User-Agent", USER_AGENT), ("Cache-Control", "max-age=0")]  # a proxy must revalidate too
     target.touch()
     failures, furthest, waited, note = 0, 0, 0.0, target.with_name(WAITING)
     while True:
@@ -138,7 +145,10 @@ def _fetch_file(url: str, target: Path, mark: str) -> str | None:
         except urllib.error.HTTPError as error:
             error.close()
             if (status := error.code) == 304:
-                return None
+                if not _has_other_time(opener, encoded, headers.get("If-Modified-Since"), error.headers):
+                    return None
+                headers = {}
+                continue
             problem, pause = f"{status} {error.reason}", seconds_of(error.headers.get("Retry-After"))
             if status < 500 and status != 429:
                 raise CannotFetch(f"{shown(url)}: {problem}", NOT_FOUND if status in (404, 410) else "") from None
@@ -151,9 +161,8 @@ def _fetch_file(url: str, target: Path, mark: str) -> str | None:
             failures, furthest, waited = 0, have, 0.0
         if failures == TRIES:
             break
-        limit = SHORT_WAIT_SECONDS if mark and not have else MAX_WAIT_SECONDS  # the job can use the cached copy
-        if waited + pause > limit:
-            problem += f", and the server asks to wait for more than {span(limit)}"
+        if waited + pause > MAX_WAIT_SECONDS:
+            problem += f", and the server asks to wait for more than {span(MAX_WAIT_SECONDS)}"
             break
         waited += pause
         if pause > failures:
@@ -163,6 +172,17 @@ def _fetch_file(url: str, target: Path, mark: str) -> str | None:
         if "Range" in headers:
             headers["Range"] = f"bytes={have}-"
     raise CannotFetch(f"{shown(url)}: {problem}", BUSY if waited > SHORT_WAIT_SECONDS else "")
+
+
+def _has_other_time(opener: urllib.request.OpenerDirector, url: str, known: str | None, given: Message) -> bool:
+    """After a 304 for a time. Servers also send that if the file was replaced by an older one, as in a roll-back."""
+    if known is None:
+        return False
+    if "Last-Modified" not in given:
+        request = urllib.request.Request(url, method="HEAD")  # noqa: S310
+        with suppress(OSError, http.client.HTTPException), opener.open(request, timeout=SILENCE_SECONDS) as answer:
+            given = answer.headers
+    return given.get("Last-Modified", known) != known
 
 
 def _store(answer: http.client.HTTPResponse, target: Path) -> str:
@@ -185,10 +205,19 @@ def _store(answer: http.client.HTTPResponse, target: Path) -> str:
 def _read(given: Mapping[str, str]) -> tuple[str, dict[str, str]]:
     """Returns a response's mark (its conditional request headers), and the headers for resuming the download."""
     tag, time_ = given.get("ETag"), given.get("Last-Modified")
-    conditions = {"If-None-Match": tag, "If-Modified-Since": time_}
-    known = {name: value for name, value in conditions.items() if value}
+    known = {"If-None-Match": tag} if tag else {}
+    if not tag and time_ and _is_past(time_, given.get("Date")):
+        known = {"If-Modified-Since": time_}
     same = tag if tag and not tag.startswith("W/") else time_
     return json.dumps(known) if known else "", {"If-Range": same, "Range": ""} if same else {}
+
+
+def _is_past(modified: str, now: str | None) -> bool:
+    """Times have whole seconds, so a file that is read in the second of its last change can change again unseen."""
+    try:
+        return now is None or parsedate_to_datetime(modified) < parsedate_to_datetime(now)
+    except (ValueError, TypeError):
+        return False
 
 
 def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
@@ -230,8 +259,8 @@ def _fetch_with(options: dict[str, Any], url: str, target: Path, mark: str) -> s
     files = {name: info for name, info in found.items() if not name.endswith("/")}  # some stores keep folders as files
     if not files:
         raise CannotFetch(f"{shown(url)}: no files found")
-    new = mark_of(files)
-    if new == mark:
+    new = mark_of(files) if all(map(_has_version, files.values())) else ""
+    if new and new == mark:
         return None
     if system.isfile(top):
         system.get_file(top, str(target))
@@ -241,6 +270,11 @@ def _fetch_with(options: dict[str, Any], url: str, target: Path, mark: str) -> s
         folder.mkdir(parents=True, exist_ok=True)
     system.get(list(files), [str(place) for place in places])
     return new
+
+
+def _has_version(info: Mapping[str, Any]) -> bool:
+    """A size alone shows no change, and a link has its own time instead of its target's."""
+    return not info.get("islink") and any(value is not None for key, value in info.items() if key.lower() in _MARKS)
 
 
 def _inside(target: Path, name: str) -> Path:
@@ -271,7 +305,7 @@ def _carry_out(folder: Path, url: str, mark: str, *, probes: bool) -> dict[str, 
     if probes:
         probe(url)
     new = fetch(url, folder / CONTENT, mark)
-    return {"changed": (folder / CONTENT).exists() and new is not None, "mark": new or mark}
+    return {"changed": (folder / CONTENT).exists() and new is not None, "mark": mark if new is None else new}
 
 
 def write_answer(folder: Path, url: str, work: Callable[[], dict[str, Any]]) -> None:

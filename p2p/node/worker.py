@@ -30,6 +30,7 @@ from p2p.worker.agent.disk_guard import DiskGuard
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.full_disk import FullDisk
 from p2p.worker.agent.inputs.hub_caches import HubCaches
+from p2p.worker.agent.inputs.pins import ask_leader
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import AttemptFiles
 from p2p.worker.agent.job_secrets import JobSecrets
@@ -115,7 +116,7 @@ def build(node: NodeParts, hardware: Hardware, site: NodeSite) -> WorkerPullLoop
         on_lost=lambda: worker.on_lost(),  # noqa: PLW0108
     )
     secrets = JobSecrets(settings.node_id, leader, runner, retries.until_answered)
-    files = _make_job_files(node, allocations, hooks, gpus=hardware.gpus, runner=runner)
+    files = _make_job_files(node, leader, allocations, hooks, gpus=hardware.gpus, runner=runner)
     recent = log_limits.recent_bytes(settings.work.log_cap_mb)
     logs = JobLogs(node.files, allocations, leader.keep_logs, recent)
     worker: WorkerPullLoop = WorkerPullLoop(
@@ -201,12 +202,19 @@ def _is_far(node: NodeParts) -> bool:
 
 
 def _make_job_files(
-    node: NodeParts, allocations: Allocations, hooks: WorkerHooks, *, gpus: GpuSampler, runner: RunnerClient
+    node: NodeParts,
+    leader: DispatcherClient,
+    allocations: Allocations,
+    hooks: WorkerHooks,
+    *,
+    gpus: GpuSampler,
+    runner: RunnerClient,
 ) -> AttemptFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
     storage = (node.job_site.commands or allocations.folder).parent
     hub = HubCaches(storage, lambda: list(allocations.jobs.values()))
-    folders = WorkFolders(files, node.tree_cache, allocations, hooks, node.remote_inputs, hub)
+    pins = partial(ask_leader, leader.pin_url)
+    folders = WorkFolders(files, node.tree_cache, allocations, hooks, node.remote_inputs, hub, pins)
     limit_bytes = settings.files.undeclared_outputs_mb << 20
     undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)
 

@@ -1,7 +1,10 @@
 """Gets the content of URL inputs, through the cache of trees. One node downloads it, and the others copy it.
 
-Before a job starts, the cached copy is revalidated unless some node has done that recently. A node that fails asks
-others to try (`url_helpers`). If they fail too, the newest copy is used.
+Before a job starts, the cached copy is revalidated unless some node has done that within the last minute. A node that
+fails asks others to try (`url_helpers`). If they fail too, so does the attempt, unless the URL names a commit.
+
+The first attempt of a job or an array pins what it has found (`coordination.queue.tables.url_pins`). All others get
+that content without a check, or fail.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from config.urls import is_of_hub
 from coordination.causes import INPUT_NOT_FOUND
 from coordination.jobs.lane import url_tag
 from coordination.migrations import url_record
+from coordination.queue.tables.url_pins import UrlPin
 from p2p.filestore.fetching.shared_work import SharedWork
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import BUSY, MISNAMED, NO_ROOM, NOT_FOUND, UNREACHABLE, Revision, shown
@@ -29,6 +33,7 @@ from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs import hub_urls, url_access, url_scope
 from p2p.worker.agent.inputs.confined_fetch import DENIED
 from p2p.worker.agent.inputs.hub_download import HubDownload, HubRequest
+from p2p.worker.agent.inputs.hub_listing import commit_of
 from p2p.worker.agent.inputs.url_access import OF_NODE, PUBLIC, UrlAccess
 from p2p.worker.agent.inputs.url_download import DownloadFailed, download
 from p2p.worker.agent.inputs.url_helpers import Errands, Helpers, NotHelped
@@ -38,10 +43,11 @@ from p2p.worker.hooks import CannotStart, Denied
 
 log = logging.getLogger(__name__)
 
-FRESH_SECONDS = 60.0  # so that the jobs of an array, which start in quick succession, get the same files
-UNMARKED_SECONDS = 3_600.0  # for a server that offers no way to detect changes
+FRESH_SECONDS = 60.0  # for which a check holds
 MOST_RELATED = 2  # other inputs from the same repository that are searched for files; each may be read in full
 LABEL = "input "  # in the cache, before the URL
+
+Pins = Callable[[LocalJob, str, UrlPin | None], Awaitable[UrlPin | None]]  # see `pins.ask_leader`
 
 
 class InputNotFound(CannotStart):
@@ -63,11 +69,14 @@ class CachedUrl(NamedTuple):
         return cls(cached.root, *json.loads(cached.note)[:2])
 
     def checked_now(self) -> Cached:
-        return Cached(self.root, json.dumps([self.mark, time.time()]).encode())
+        return self._replace(checked_at=time.time()).packed()
+
+    def packed(self) -> Cached:
+        return Cached(self.root, json.dumps([self.mark, self.checked_at]).encode())
 
     def is_fresh(self) -> bool:
         """Another node's clock may be ahead."""
-        return abs(time.time() - self.checked_at) < (FRESH_SECONDS if self.mark else UNMARKED_SECONDS)
+        return abs(time.time() - self.checked_at) < FRESH_SECONDS
 
 
 @dataclass
@@ -93,6 +102,10 @@ class _Remote:
     def label(self) -> str:
         return LABEL + shown(self.url)
 
+    @property
+    def wanted(self) -> WantedTree:
+        return WantedTree(self.key, self.label, self.shared, self.accept, url_tag(self.url), self.report, replaces=True)
+
     def report(self, doing: str) -> None:
         self.doing = doing
         for job in self.jobs:
@@ -100,6 +113,13 @@ class _Remote:
 
     def report_helper(self, node: str) -> None:
         self.report(f"waiting for node {node} to prepare its {self.label}")
+
+
+def _cannot_change(url: str, copy: CachedUrl) -> bool:
+    """Whether the URL names the very commit that the copy is from."""
+    if not hub_urls.is_repository(url) or not (commit := commit_of(copy.mark)):
+        return False
+    return any(location.revision.lower() == commit for location in hub_urls.locations(url))
 
 
 class RemoteInputs:
@@ -118,11 +138,11 @@ class RemoteInputs:
         arriving = [remote.root for remote in list(self._remotes.values())]
         return arriving + [copy.root for job, _, copy in self._given if not job.ended]
 
-    async def brought(self, job: LocalJob) -> dict[str, InputSpec]:
-        """Fetches the URL inputs, and returns all inputs with the roots of their trees. Raises Unavailable and
-        CannotStart."""
+    async def brought(self, job: LocalJob, pins: Pins | None = None) -> dict[str, InputSpec]:
+        """Fetches the URL inputs, and returns all inputs with the roots of their trees. Without `pins`, as for a
+        prefetch, each has its present content. Raises Unavailable and CannotStart."""
         return {
-            path: {**job_input, "root": await self._root_for(job, job_input["url"])}
+            path: {**job_input, "root": await self._root_for(job, job_input["url"], pins)}
             if "url" in job_input
             else job_input
             for path, job_input in job.spec.inputs.items()
@@ -141,23 +161,69 @@ class RemoteInputs:
             if (end := ends.get(job_input.get("url", "")))
         }
 
-    async def _root_for(self, job: LocalJob, url: str) -> str:
-        """An unconfined job's own token is used only where the node's rights fail, so that users share other models."""
+    async def _root_for(self, job: LocalJob, url: str, pins: Pins | None) -> str:
         access = await self._files.run(url_access.of, job, url) if job.spec.confined else OF_NODE
+        if pins is None:
+            return (await self._present(job, url, access)).root
+        remote, pin = self._remote(url, access), await pins(job, url, None)
+        if pin is not None and await self._has_got(job, remote, pin):
+            return pin.root
+        present = await self._present(job, url, access)
+        pin = pin or await pins(job, url, UrlPin(present.root, present.mark))
+        if pin is None or pin.root == present.root:
+            return present.root
+        if await self._has_got(job, remote, pin):  # another member was faster, or a node has returned
+            return pin.root
+        where = "no node can provide" if remote.shared else "this node does not have"
+        raise Unavailable(
+            f"{shown(url)} has other content than an earlier attempt or run of this job got, and {where} that "
+            "content. To use the present content, submit the job again"
+        )
+
+    async def _has_got(self, job: LocalJob, remote: _Remote, pin: UrlPin) -> bool:
+        """Gives the job its pinned content without asking the server, if that is possible."""
+        entries = self._cache.entries(remote.key)
+        if pin.is_trusted:
+            copy = CachedUrl(pin.root, pin.mark, 0.0)
+        elif own := [cached for cached in entries if cached.root == pin.root]:
+            copy = CachedUrl.of(own[0])
+        else:
+            return False
+        self._give(job, remote.url, copy)  # so that it is not deleted meanwhile
+        if self._files.store.has(pin.root):
+            return True
+        if not remote.shared or not await self._files.is_on_a_node(pin.root):
+            return False
+        job.doing = f"copying its {remote.label} from another node"
+        try:
+            await self._files.ensure(pin.root)
+        except Unavailable:
+            return False
+        finally:
+            job.doing = ""
+        if not entries:  # later jobs revalidate it
+            await self._cache.add(remote.wanted, copy.packed())
+        return True
+
+    def _give(self, job: LocalJob, url: str, copy: CachedUrl) -> None:
+        self._given = [*(given for given in self._given if not given[0].ended), (job, url, copy)]
+
+    async def _present(self, job: LocalJob, url: str, access: UrlAccess) -> CachedUrl:
+        """An unconfined job's own token is used only where the node's rights fail, so that users share other models."""
         own = url_access.with_own_credentials(job, url) if access == OF_NODE and is_of_hub(url) else None
         if own is not None and not self._cache.entries(self._remote(url, own).key):
             with suppress(Unavailable, InputNotFound):
-                return await self._root_of(job, self._remote(url, access))
-        return await self._root_of(job, self._remote(url, own or access))
+                return await self._checked(job, self._remote(url, access))
+        return await self._checked(job, self._remote(url, own or access))
 
-    async def _root_of(self, job: LocalJob, remote: _Remote) -> str:
+    async def _checked(self, job: LocalJob, remote: _Remote) -> CachedUrl:
         url, remote = remote.url, self._remotes.setdefault(remote.key, remote)
         remote.jobs.append(job)
         job.doing = remote.doing or f"checking its {remote.label}"
         try:
             copy = CachedUrl.of(await self._fetches.result(remote.key, partial(self._bring, remote)))
-            self._given = [*(given for given in self._given if not given[0].ended), (job, url, copy)]
-            return copy.root
+            self._give(job, url, copy)
+            return copy
         finally:
             job.doing, remote.jobs = "", [other for other in remote.jobs if other is not job]
             if not remote.jobs:
@@ -181,7 +247,7 @@ class RemoteInputs:
             except Unavailable as error:
                 others = f"; {error}"
                 causes = error.causes if isinstance(error, NotHelped) else {""}
-        if remote.newest is not None:
+        if remote.newest is not None and _cannot_change(remote.url, remote.newest):
             log.warning("using the cached copy: %s", failure)
             with suppress(Unavailable):
                 return await self._get(remote, partial(self._adopt, remote, remote.newest))
@@ -196,7 +262,8 @@ class RemoteInputs:
                 failure = error
         if failure.cause == NO_ROOM:
             raise failure
-        parts = str(failure), others, advice
+        unused = ". Its cached copy is not used, because it may be outdated" if remote.newest else ""
+        parts = str(failure), others, advice, unused
         raise Unavailable("".join(part.removesuffix(".") for part in parts))
 
     def _skips_other_logins(self, remote: _Remote) -> bool:
@@ -212,9 +279,7 @@ class RemoteInputs:
         return await self._get(remote, partial(self._download, remote, probe=True))
 
     async def _get(self, remote: _Remote, make: Callable[[], Awaitable[Cached]]) -> Cached:
-        tag = url_tag(remote.url)
-        wanted = WantedTree(remote.key, remote.label, remote.shared, remote.accept, tag, remote.report, replaces=True)
-        cached = await self._cache.get(wanted, make)
+        cached = await self._cache.get(remote.wanted, make)
         remote.root = cached.root
         return cached
 

@@ -40,7 +40,7 @@ from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.hub_caches import HubCaches
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.worker.agent.inputs.input_times import TimesReader
-from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.agent.inputs.remote import Pins, RemoteInputs
 from p2p.worker.agent.inputs.window_copies import InputWindow, WindowCopies
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.attempt.allocations import Allocations
@@ -87,6 +87,7 @@ class WorkFolders:
         hooks: WorkerHooks,
         remote: RemoteInputs,
         hub: HubCaches,
+        pins: Pins | None = None,
     ) -> None:
         self._files, self.cache, self._allocations, self._hooks = files, cache, allocations, hooks
         self.copies = InputCopies(files.store, allocations.folder, lambda: {job.folder.name for job in self._running()})
@@ -94,19 +95,19 @@ class WorkFolders:
         self._windows = windows.Windows(files, self.copies, self._window_copies)
         self.copies.free_others = self._window_copies.free
         cache.in_use.append(self._roots_in_use)
-        self._remote = remote
+        self._remote, self._pins = remote, pins
         self.hub = hub
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
 
     def _running(self) -> list[LocalJob]:
         return [job for job in list(self._allocations.jobs.values()) if not job.ended]
 
-    async def input_roots(self, job: LocalJob) -> dict[str, str]:
+    async def input_roots(self, job: LocalJob, pins: Pins | None = None) -> dict[str, str]:
         """The trees of the job's inputs, by path, without its windows. Downloads URLs and times. Raises NotPrepared
         and Unavailable."""
         if job.user is not None:
             _check_urls(job)
-        brought = await self._remote.brought(job)
+        brought = await self._remote.brought(job, pins)
         await input_times.download(self._files, [*brought.values(), *job.spec.in_place_sources])
         return {
             path: await self._root_of(job_input)
@@ -122,7 +123,7 @@ class WorkFolders:
     async def make(self, job: LocalJob) -> Preparation | None:
         """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
         its_windows = windows.of(job)
-        root, inputs = job.spec.working_dir, await self.input_roots(job)
+        root, inputs = job.spec.working_dir, await self.input_roots(job, self._pins)
         in_place = {
             _giver(source): await source_trees.root_of(self._files, source) for source in job.spec.in_place_sources
         }

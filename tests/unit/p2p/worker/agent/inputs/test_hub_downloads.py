@@ -281,6 +281,19 @@ async def test_node_without_room_for_new_weights_does_not_use_the_old_ones(hub, 
         await nodes.read("n1")
 
 
+async def test_only_a_commit_comes_from_the_cache_while_the_hub_is_down(hub, nodes, monkeypatch):
+    async def fail(*_):
+        raise remote.DownloadFailed("the hub is down")
+
+    await nodes.read("n1", job=(job := Job(URL)))
+    pinned = f"{URL}@{nodes.inputs['n1'].revisions(job)['data'][2]}"
+    await nodes.read("n1", pinned)
+    monkeypatch.setattr(remote.HubDownload, "run", fail)
+    assert await nodes.read("n1", pinned) == MODEL
+    with pytest.raises(Unavailable, match="cached copy is not used"):
+        await nodes.read("n1")
+
+
 async def test_no_download_is_reported_for_a_current_copy(nodes):
     await nodes.read("n1")
     job = Job(URL)

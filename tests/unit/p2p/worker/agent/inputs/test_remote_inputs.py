@@ -7,7 +7,9 @@ import base64
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
+from email.utils import formatdate, parsedate_to_datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import groupby
 from pathlib import Path
 from threading import Thread
 from types import SimpleNamespace
@@ -26,6 +28,7 @@ from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
 pytestmark = pytest.mark.system
+NOW = 1_000  # on the clock of the server
 
 
 class Server(ThreadingHTTPServer):
@@ -35,6 +38,7 @@ class Server(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.content, self.breaks_after = b"first", 0
+        self.modified = 0
         self.answered = Counter[int]()
         self.requests: list[tuple[str, str | None]] = []  # the path and the Authorization header of each
 
@@ -197,14 +201,65 @@ def test_error_of_a_driver_does_not_show_the_password(tmp_path: Path, monkeypatc
     assert "cannot open ftp://ann:***@host.example/x" in (tmp_path / remote_fetch.ANSWER).read_text()
 
 
-async def test_cached_copy_is_used_if_the_server_is_unavailable(
+async def test_cached_copy_is_not_used_if_the_server_is_unavailable(
     files: FilesOnThreads, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"{server.url}/x"
     await bring(files, url)
     monkeypatch.setattr(remote_inputs, "FRESH_SECONDS", 0.0)
     monkeypatch.setattr(server, "RequestHandlerClass", _Away)
-    assert await bring(files, url) == {"": b"first"}
+    with pytest.raises(Unavailable, match=r"403 Forbidden\. Its cached copy is not used"):
+        await bring(files, url)
+
+
+class _Dated(_Handler):
+    """Sends only the time of the content, if that has one, and compares it as file servers do."""
+
+    def do_HEAD(self) -> None:
+        self.send_response(200)
+        if self.server.modified:
+            self.send_header("Last-Modified", formatdate(self.server.modified, usegmt=True))
+        self.end_headers()
+
+    def do_GET(self) -> None:
+        since = self.headers.get("If-Modified-Since")
+        if since and self.server.modified and self.server.modified <= parsedate_to_datetime(since).timestamp():
+            self.send_error(304)
+            return
+        self.server.answered[200] += 1
+        self.do_HEAD()
+        self.wfile.write(self.server.content)
+
+    def date_time_string(self, timestamp: float | None = None) -> str:
+        return formatdate(NOW, usegmt=True)
+
+
+@pytest.mark.parametrize(
+    ("times", "contents"),
+    [
+        pytest.param((0, 0), (b"1", b"2"), id="no validator"),
+        pytest.param((9, 9), (b"1", b"1"), id="unchanged"),
+        pytest.param((9, 5), (b"1", b"2"), id="replaced by an older file"),
+        pytest.param((NOW, NOW), (b"1", b"2"), id="changed within one second"),
+        pytest.param((9, 0, 9), (b"1", b"2", b"1"), id="validator dropped for a while"),
+    ],
+)
+async def test_each_check_finds_the_present_content(files, server, monkeypatch, times, contents) -> None:
+    monkeypatch.setattr(remote_inputs, "FRESH_SECONDS", 0.0)
+    monkeypatch.setattr(server, "RequestHandlerClass", _Dated)
+    for server.modified, server.content in zip(times, contents, strict=True):
+        assert await bring(files, f"{server.url}/x") == {"": server.content}
+    assert server.answered[200] == len([*groupby(contents)])
+
+
+def test_files_without_a_version_are_fetched_at_every_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    local = pytest.importorskip("fsspec.implementations.local")
+    monkeypatch.setattr(local.LocalFileSystem, "find", lambda _, path, detail: {path: {"size": 1}})
+    mark = ""
+    for text in "12":
+        (tmp_path / "blob").write_text(text)
+        mark = remote_fetch.fetch(f"file://{tmp_path}/blob", tmp_path / "content", mark)
+        assert (tmp_path / "content").read_text() == text
 
 
 class _Away(_Handler):

@@ -46,8 +46,8 @@ class World:
         files.store.add(scanned.tree, scanned.files, link=False)
         return scanned.tree.root, self.content
 
-    async def read(self, node: str, url: str = URL) -> str:
-        store, found = self.files[node].store, await self.inputs[node].brought(job_with(url))
+    async def read(self, node: str, url: str = URL, pins: Any = None) -> str:
+        store, found = self.files[node].store, await self.inputs[node].brought(job_with(url), pins)
         return str(store.object_path(store.tree(found["data"]["root"]).entries[0].object).read_text())
 
 
@@ -101,8 +101,44 @@ async def test_offline_node_has_another_node_download_and_revalidate(world, monk
     world.content = "second"
     assert await world.read("n1") == "second"
     world.offline.add("n3")
-    assert await world.read("n2") == "second", "the newest copy on any node"
+    with pytest.raises(Unavailable, match="cached copy is not used"):
+        await world.read("n2")
     assert world.served == [("n3", 200), ("n3", 200)]
+
+
+def one_array(*, is_trusted: bool = True) -> Any:
+    """The leader's side of its pins."""
+    pinned = []
+
+    async def pins(job: Any, url: str, found: Any) -> Any:
+        pinned.extend([found._replace(is_trusted=is_trusted)] if found else [])
+        return pinned[0] if pinned else None
+
+    return pins
+
+
+async def test_array_keeps_one_content_on_all_nodes_while_later_jobs_get_the_present_one(world, monkeypatch):
+    monkeypatch.setattr(remote, "FRESH_SECONDS", 0.0)
+    array = one_array()
+    assert await world.read("n1", pins=array) == "first"
+    world.content = "second"
+    assert [await world.read(node, pins=one_array()) for node in ("n1", "n2")] == ["second"] * 2
+    world.offline = set(world.files)
+    assert [await world.read(node, pins=array) for node in world.files] == ["first"] * 3
+
+
+@pytest.mark.parametrize("why", ["lost", "not shared", "untrusted"])
+async def test_pinned_content_that_cannot_be_copied_is_downloaded_again_or_fails(world, monkeypatch, why):
+    monkeypatch.setattr(remote, "FRESH_SECONDS", 0.0)
+    url, array = "http://localhost/x" if why == "not shared" else URL, one_array(is_trusted=why != "untrusted")
+    await world.read("n1", url, array)
+    if why == "lost":
+        del world.files["n2"].leader.nodes["n1"]
+    world.content = "second"
+    with pytest.raises(Unavailable, match="has other content than an earlier attempt or run"):
+        await world.read("n2", url, array)
+    world.content = "first"
+    assert await world.read("n2", url, array) == "first"
 
 
 async def test_error_names_the_reason_of_every_node(world):

@@ -162,10 +162,9 @@ def test_pauses_without_progress_are_limited_in_total(fetch, pauses):
     assert pauses == [250] * 3 and failure.value.cause == remote_fetch.BUSY
 
 
-def test_cached_copy_is_not_kept_waiting_for_a_busy_server(fetch, pauses):
-    with pytest.raises(CannotFetch, match="asks to wait"):
-        fetch(busy(120), mark='{"If-None-Match": "0"}')
-    assert pauses == []
+def test_check_of_a_cached_copy_waits_for_a_busy_server(fetch, pauses):
+    assert fetch(busy(120), sends(), mark='{"If-None-Match": "0"}')
+    assert pauses == [120]
 
 
 def test_changed_content_is_waited_for(fetch, pauses):
