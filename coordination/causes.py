@@ -36,6 +36,7 @@ INPUT_NOT_FOUND = "input_not_found"  # the hub does not have an hf:// input, so 
 PORT_TAKEN = "port_taken"  # the cause of a component's attempt whose node could not give it a port
 NEED_DOWN = "need_down"  # the cause of an attempt that failed while a component that it needs was not ready
 COMPONENT_FAILED = "component_failed"  # the cause of a job whose other component has failed
+SOURCE_WENT_BACK = "source_went_back"  # a follower would get work twice, so the job is not retried
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 # The causes of an attempt that was lost with its machine. The state machine decides by them.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
@@ -78,6 +79,7 @@ CAUSES = {
     PORT_TAKEN: "one of its ports was taken",
     NEED_DOWN: "a component that it needs was down",
     COMPONENT_FAILED: "one of its components failed",
+    SOURCE_WENT_BACK: "a component that it follows lost work that it had delivered",
     "never_started": "its node claimed it but never started it",
     "no_sign_of_life": "it was inactive for too long",
     "preempted": "it was preempted by more urgent work",

@@ -172,12 +172,6 @@ FOLLOWED_REPLACED = _kind(
     "A file in `path` was replaced while the job had it open.",
     Trait.URGENT,
 )
-FOLLOWED_WENT_BACK = _kind(
-    "followed_went_back",
-    "its source resumed from an earlier state of ",
-    "The source of `path` resumed from a state older than its deliveries.",
-    Trait.URGENT,
-)
 FOLLOWED_NOT_KEPT = _kind(
     "followed_not_kept", FILES_NOT_KEPT.prefix, "Some files in the followed folder `path` are not kept.", _FILES
 )

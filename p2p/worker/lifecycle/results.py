@@ -8,7 +8,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination import job_warnings
-from coordination.causes import DISK_QUOTA, IDLE, INCOMPLETE, INPUT_NOT_FOUND, STOPPED_EARLY, incomplete
+from coordination.causes import (
+    DISK_QUOTA,
+    IDLE,
+    INCOMPLETE,
+    INPUT_NOT_FOUND,
+    SOURCE_WENT_BACK,
+    STOPPED_EARLY,
+    incomplete,
+)
 from coordination.job_warnings import JobWarning, Trait, has
 from coordination.jobs import error_text
 from coordination.leader import failure_signs
@@ -121,7 +129,7 @@ def result_of(
         result=result,
         error=error,
         exit_code=code,
-        retryable=cause not in (SECRET_MISSING, INPUT_NOT_FOUND, INCOMPLETE),
+        retryable=cause not in (SECRET_MISSING, INPUT_NOT_FOUND, INCOMPLETE, SOURCE_WENT_BACK),
         started_ms=report.started_ms or 0,
         cause=cause,
         gpu_memory_mb=allocations.smallest_gpu_mb(job),

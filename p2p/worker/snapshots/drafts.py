@@ -36,10 +36,12 @@ def tick_ns(timestamp_ns: int) -> int:
 
 
 class StateVersion(NamedTuple):
-    """A real state. `contents` has the chunk digests of the files that may be cut back to it."""
+    """A real state. `contents` has the chunk digests of the files that may be cut back to it. A scan that
+    began at `seen_ns` has found it."""
 
     listing: Listing
     contents: Mapping[bytes, bytes] = {}
+    seen_ns: int = 0
 
 
 class EarlierState:
@@ -75,7 +77,7 @@ class EarlierState:
         changed = ((path, stamp) for path, stamp in listing.items() if stamp != before.listing.get(path))
         if logs := {path: stamp for path, stamp in changed if stamp.is_file and self._growth.is_log(path)}:
             contents |= self._places.job.act(self._contents_of, logs, before)
-        self._state = StateVersion(listing, contents)
+        self._state = StateVersion(listing, contents, began_ns)
 
     def _contents_of(self, logs: Listing, before: StateVersion) -> dict[bytes, bytes]:
         """Assumes that each log has only grown. If it has not, its digests are wrong, and no copy will match them."""

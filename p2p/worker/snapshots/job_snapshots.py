@@ -65,7 +65,6 @@ TURN_SECONDS = 1.0
 FIRST_SCAN_SECONDS = 0.5  # the least age of a job; a shorter one is read only after its exit
 SLOT_SECONDS = 8.0  # a job has at most one snapshot in each; the members of a gang have the same slots
 FOLLOWED_SLOT_SECONDS = 4.0
-CATCH_UP_SECONDS = 0.1  # between two checks
 STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
 GANG_OVERDUE_SECONDS = 120.0
@@ -81,11 +80,10 @@ class _Attempt:
     copies: SnapshotCopies
     new_work: NewWork
     own: OwnCopies | None
-    is_hurried: asyncio.Event = field(default_factory=asyncio.Event)  # see `catch_up`
+    is_hurried: asyncio.Event = field(default_factory=asyncio.Event)  # see `request`
     watching: asyncio.Task[None] | None = None
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
-    asked_at: float = -math.inf  # by `catch_up`
     offered_at: float = -math.inf
     held_until: float = -math.inf  # by the leader, for the other members of its gang
     signalled_at: float = math.inf  # when it was signalled to stop
@@ -382,22 +380,22 @@ class JobSnapshots:
         stat = None if job.pid is None or job.ended else read_stat(job.pid)
         return stat is not None and stat.alive
 
-    async def catch_up(self, job: LocalJob, at: float, seconds: float) -> None:
-        """Waits up to `seconds` until the leader has recorded a snapshot from this time or later. It does not wait if
-        that is unlikely."""
+    def request(self, job: LocalJob, at: float) -> None:
+        """Asks for a snapshot from this time or later. The members of a gang keep to their common slots."""
         attempt = self._attempts.get(job.key)
-        if attempt is None or job.nodes > 1 or not job.is_running or attempt.copy_problem:
-            return
-        is_far_behind = attempt.copies.recorded_at < attempt.asked_at <= time.monotonic() - seconds
-        if is_far_behind or attempt.copies.recorded_at >= at or not await self._files.run(attempt.watcher.is_cheap):
-            return
-        attempt.asked_at = at
-        attempt.due_at = -math.inf
-        attempt.watcher.wanted_from = at
-        attempt.is_hurried.set()
-        until = time.monotonic() + seconds
-        while attempt.copies.recorded_at < at and time.monotonic() < until and not job.ended:  # noqa: ASYNC110 - phases have no event
-            await asyncio.sleep(CATCH_UP_SECONDS)
+        if attempt is not None and attempt.watcher.wanted_from < at:
+            attempt.watcher.wanted_from = at
+            if job.nodes == 1:
+                attempt.due_at = -math.inf
+                attempt.is_hurried.set()
+
+    def recorded_at(self, job: LocalJob) -> float:
+        """The attempt's newest recorded snapshot has its followed folders as of this time. Infinite while it gets no
+        snapshots, because waiting for one would be futile."""
+        attempt = self._attempts.get(job.key)
+        if attempt is None:
+            return -math.inf
+        return math.inf if job.heartbeat.snapshots_fail or attempt.watcher.is_idle else attempt.copies.followed_at
 
     # -- when it finishes ----------------------------------------------------------------------------------------------
 

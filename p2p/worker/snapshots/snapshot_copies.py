@@ -59,6 +59,7 @@ class SnapshotCopies:
         self._newest: Snapshot | None = None  # the next capture reuses its files
         self._recorded = 0
         self.recorded_at = -math.inf  # when the newest recorded snapshot was taken
+        self.followed_at = -math.inf  # see `Taken`
         self.nodes: list[str] = []  # that have the newest copy
         self._made = {saved["root"] for saved in job.spec.checkpoints}
         for snapshot in job.spec.snapshots:
@@ -193,6 +194,7 @@ class SnapshotCopies:
         self._recorded = serial
         self._copied = [copied for copied in self._copied if copied.serial >= serial]
         self.recorded_at = self._copied[0].taken.at
+        self.followed_at = max(self.followed_at, self._copied[0].taken.followed_at)
         self._job.protection.note_recorded(self._copied[0].taken.saved_at)
         self.waits_since = next((copied.taken.at for copied in self._copied if copied.serial > serial), math.inf)
         return True

@@ -19,13 +19,14 @@ from p2p.worker.snapshots.result_tree import EMPTY, ResultTree
 
 class Taken(NamedTuple):
     """A snapshot in this node's store; None for a member of a gang that has no files. `saved_at` is the time of its
-    newest save, and `large` has the sizes of its large objects."""
+    newest save, and `large` has the sizes of its large objects. It has the followed folders as of `followed_at`."""
 
     snapshot: Snapshot | None
     at: float
     period: Period
     saved_at: float = -math.inf
     large: Mapping[str, int] = {}
+    followed_at: float = -math.inf
 
 
 class Final(NamedTuple):

@@ -42,8 +42,6 @@ LOGS_SHARE = 0.03
 PAUSE_SHARE = 0.05
 ERROR_SECONDS = 10.0
 FRESH_SECONDS = 600.0  # until an attempt that has started afresh takes snapshots
-CHEAP_BYTES = 16 << 20  # of the changed files of a snapshot
-CHEAP_FILES = 5_000  # of all its files
 
 
 class ScanResult(NamedTuple):
@@ -109,6 +107,11 @@ class SnapshotWatcher:
         return "; ".join(filter(None, [self.error or self._obstacle, self._flaws, self._omitted]))
 
     @property
+    def is_idle(self) -> bool:
+        """Whether it takes no snapshots for now."""
+        return self._spares_snapshot()
+
+    @property
     def starts_with_files(self) -> bool:
         return bool(self._activity.at_start)
 
@@ -137,11 +140,6 @@ class SnapshotWatcher:
 
     def _is_followed(self, path: bytes) -> bool:
         return any(path.startswith(followed.top_of(folder)) for folder in self._job.spec.followed)
-
-    def is_cheap(self) -> bool:
-        """Whether a further snapshot would cost little, according to the last scan."""
-        activity = self._activity
-        return len(activity.listing) <= CHEAP_FILES and self._changed_bytes() <= CHEAP_BYTES
 
     def _changed_bytes(self) -> int:
         return self.capture.sizes.total(self._activity.changed_files())
@@ -188,7 +186,7 @@ class SnapshotWatcher:
                 return ScanResult(self._pace.waiting())
             self._waits_since, self._obstacle, self.error = math.inf, "", ""
             self.is_wanted = self._is_as_restored = False
-            self._taken_at = taken.at
+            self._taken_at = taken.followed_at
             return ScanResult(self._pace.idle(), taken)
 
     def _observe(self, *, is_due: bool) -> None:
@@ -292,7 +290,8 @@ class SnapshotWatcher:
         if doubt is None or is_overdue:
             return _State(doubt)
         earlier = activity.before_drafts(doubt.drafts)
-        if earlier is None or earlier.listing.keys().isdisjoint(activity.rhythm.paths()):
+        is_requested = earlier is not None and self._taken_at < self.wanted_from <= self._followed_at(earlier)
+        if earlier is None or (earlier.listing.keys().isdisjoint(activity.rhythm.paths()) and not is_requested):
             raise Postponed(doubt.reason)
         return _State(drafts=doubt.drafts, earlier=earlier)
 
@@ -300,7 +299,7 @@ class SnapshotWatcher:
         """The files of the state. Raises Changed if they no longer hold an earlier one."""
         if state.earlier is None:
             return files
-        listing, contents = state.earlier
+        listing, contents, _ = state.earlier
         try:
             for path, then in listing.items():
                 now = files.listing.get(path, UNKNOWN)
@@ -327,7 +326,17 @@ class SnapshotWatcher:
         # Closing a file changes no timestamp, but may end a doubt or let followers have the file.
         activity.has_minor_changes |= self._was_overdue or bool(files.flaws or (self._job.spec.followed and unfinished))
         large = large_objects(files.entries.values(), self.capture.store)
-        return Taken(snapshot, activity.looked, period, self.saved_at, large)
+        return Taken(snapshot, activity.looked, period, self.saved_at, large, self._followed_at(state.earlier))
+
+    def _followed_at(self, earlier: StateVersion | None) -> float:
+        """As of when a state has the followed folders. An earlier one may lack the newest lines of their logs."""
+        activity = self._activity
+        if earlier is None or not self._job.spec.followed:
+            return activity.looked
+        logs = (path for path in activity.listing if self._is_followed(path) and activity.growth.is_log(path))
+        if all(earlier.listing.get(path) == activity.listing[path] for path in logs):
+            return activity.looked
+        return activity.looked - (time() - earlier.seen_ns / 1e9)
 
     def _to_withhold(self, doubt: Doubt | None) -> set[bytes]:
         """The files that followers must not get from a snapshot with this doubt.
