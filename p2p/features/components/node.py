@@ -26,7 +26,7 @@ def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
     watch = node.loops[ProcessWatchLoop.name]
     assert isinstance(watch, ProcessWatchLoop)
     worker.hooks.attempts.append(gate := StartGate(worker, watch.pids, partial(routes.open_stream, node)))
-    followers = Followers(node.files, worker.dispatcher, worker.files.snapshots)
+    followers = Followers(node.files, worker.dispatcher, worker.files.snapshots, worker.kill_attempt)
     publishers = Publishers(node.files, worker.dispatcher, worker.files.snapshots)
     worker.hooks.attempts += [followers, publishers]  # after the wait
     worker.hooks.received = followers.received

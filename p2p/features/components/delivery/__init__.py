@@ -8,6 +8,8 @@ truncations.py          tells an append from a rewrite
 cutting.py              reads a growing file or a database as pieces
 editions.py             the model of an edition: versions of files, and their pieces
 volumes.py              stores an edition as small trees
+roles.py                guesses which files are games, and which are models
+releases.py             holds new games until a snapshot has them
 publishers.py           announces editions to the leader
 followers.py            polls for them, and downloads them
 plan.py                 compares an edition with the ledger
@@ -18,7 +20,7 @@ database_updates.py     updates its databases
 local_folder.py         its paths and files
 reads.py                shows whether the follower has read a file
 unread_ends.py          finds the open files that it has stopped reading
-repetitions.py          the files that a resumed source has sent again
+repetitions.py          what happens to work that a resumed source repeats
 ledger.py               what has been delivered
 in_snapshots.py         the folder as a part of the follower's snapshots
 """

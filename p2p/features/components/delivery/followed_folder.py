@@ -26,7 +26,7 @@ from p2p.features.components.delivery.file_updates import FileUpdates
 from p2p.features.components.delivery.ledger import DeliveredFile, DeliveryLedger
 from p2p.features.components.delivery.local_folder import LocalFolder
 from p2p.features.components.delivery.plan import DeliveryPlan, DeliveryPlanner, Write, is_new
-from p2p.features.components.delivery.repetitions import Repetitions
+from p2p.features.components.delivery.repetitions import SourceWentBack
 from p2p.features.components.delivery.unread_ends import UnreadEnds
 from p2p.features.components.sqlite.committed import HEADER_BYTES, Busy, is_database
 from p2p.features.components.sqlite.rows import last_rows
@@ -104,7 +104,8 @@ class FollowedFolder:
         self.changing = _Changing(job, self._unread)
         self._overdue: Collection[bytes] = ()  # files with an unread end, as reported while the job runs
         self._taken: Collection[bytes] = ()
-        self._repetitions = Repetitions(self.local)
+        self._rewritten: set[bytes] = set()  # see `DeliveryPlanner`
+        self._skipped: set[str] = set()
         self._renamed: set[str] = set()
         self._written: dict[str, list[str]] = {}  # databases, each with the tables that get no new rows
         self._repeated: set[str] = set()
@@ -145,7 +146,6 @@ class FollowedFolder:
                 self.ledger.refresh()
                 file_updates.recover(self.local, self.ledger)
                 self.ledger.compact()
-                self._repetitions.load()
             yield lock
         finally:
             fcntl.flock(lock, fcntl.LOCK_UN)  # a child that has just been forked shares the descriptor
@@ -157,11 +157,16 @@ class FollowedFolder:
             pass
 
     def deliver(self, editions: Sequence[Edition], store: Store, make_room: Callable[[int], None]) -> dict[str, str]:
-        """Returns the jobs whose editions must be delivered again, each with the reason. Raises Missing."""
+        """Returns the jobs whose editions must be delivered again, each with the reason. Raises Missing, and
+        SourceWentBack before it has changed anything."""
         self.local.make()
         with self.locked() as lock:
-            planner = DeliveryPlanner(self.local, self.ledger, store)
+            self._rewritten = {name for name in self._rewritten if name in self.ledger.rows}
+            planner = DeliveryPlanner(self.local, self.ledger, store, self._rewritten)
             plans = [planner.plan(together) for together in self._by_job(editions)]
+            for plan in plans:
+                if plan.lost:
+                    raise SourceWentBack(self.local.name, plan.job, plan.lost)
             by_node(make_room, sum(_new_bytes(write) for plan in plans for write in plan.writes.values()))
             delete(self.local.staged)
             try:
@@ -240,7 +245,7 @@ class FollowedFolder:
                 delivery.files.commit()
                 self._renamed.update(map(shown, delivery.plan.renamed))
                 self._repeated.update(map(shown, delivery.plan.repeated))
-                self._repetitions.note(delivery.plan)
+                self._skipped.update(map(shown, delivery.plan.skipped))
                 self._note_open(delivery.plan.open, delivery.plan.arrivals())
         return waiting
 
@@ -280,7 +285,6 @@ class FollowedFolder:
         """The warnings about this folder for the running job. Does not block."""
         local, path = self.local, self.local.name
         conflict = partial(job_warnings.FOLLOWED_CONFLICT, path=path)
-        yield from self._repetitions.warnings()
         yield from self._about_unread(self._overdue, self._taken)
         for name, tables in sorted(self._written.items()):
             if tables:
@@ -294,6 +298,8 @@ class FollowedFolder:
             yield conflict(f"{text}; put $P2P_ARRAY_INDEX or the rank into their names")
         if local.displaced:
             yield conflict(f"its own files were moved to {_some(local.displaced)}")
+        if self._skipped:
+            yield conflict(f"a restarted source wrote {_some(self._skipped)} again, which this job got only once")
         if self._repeated:
             yield conflict(
                 f"{_some(self._repeated)} changed at its source, and came back with what this job had consumed"

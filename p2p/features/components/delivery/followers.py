@@ -7,16 +7,18 @@ import asyncio
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from weakref import WeakValueDictionary
 
+from coordination.causes import SOURCE_WENT_BACK
 from coordination.job_warnings import NOT_DELIVERED, first_of
 from coordination.leader.components.following import LATE_SECONDS, FolderOffer, FollowerNews, Poll, StateOrigin
 from p2p.features.components.delivery.followed_folder import FollowedFolder
 from p2p.features.components.delivery.in_snapshots import ReceivedFolders
+from p2p.features.components.delivery.repetitions import SourceWentBack
 from p2p.features.components.delivery.volumes import EditionReader
 from p2p.filestore.node_files import NodeFiles
 from p2p.system.tasks import cancel_all, wait_for_event
@@ -36,9 +38,12 @@ POLLS_PER_SECOND = 200  # of all copies of a component
 TRIES_BEFORE_START = 2  # for a source that the attempt does not need
 MOST_CHARS = 500  # of one problem
 
+Kill = Callable[[LocalJob, str, str], Awaitable[None]]  # takes a cause and an error
+
 
 class Followers(AttemptHook):
-    def __init__(self, files: NodeFiles, leader: DispatcherClient, snapshots: JobSnapshots) -> None:
+    def __init__(self, files: NodeFiles, leader: DispatcherClient, snapshots: JobSnapshots, kill: Kill) -> None:
+        self._kill = kill
         self._files = files
         self._leader = leader
         self._snapshots = snapshots
@@ -81,7 +86,7 @@ class Followers(AttemptHook):
     def _start(self, received: ReceivedFolders, path: str) -> _Follower:
         folder = received.folders[path]
         folder.job.following.last_checks.append(partial(folder.job.act, folder.last_warnings))
-        follower = _Follower(self._files, self._leader, received, path)
+        follower = _Follower(self._files, self._leader, received, path, self._kill)
         self._files.spawn(follower.run(), f"follow-{folder.job.id}")
         return follower
 
@@ -99,7 +104,10 @@ class _Coming:
 class _Follower:
     """Keeps one followed folder of one attempt up to date."""
 
-    def __init__(self, files: NodeFiles, leader: DispatcherClient, received: ReceivedFolders, path: str) -> None:
+    def __init__(
+        self, files: NodeFiles, leader: DispatcherClient, received: ReceivedFolders, path: str, kill: Kill
+    ) -> None:
+        self._kill = kill
         self._files = files
         self._leader = leader
         self._received = received  # keeps it in `Followers._received`
@@ -201,6 +209,11 @@ class _Follower:
             obstacles = await self._files.run(self._write, [offer for id in ids for offer in self._coming[id].offers])
         except BlockingIOError:  # a snapshot, or another follower in the same directory
             obstacles = dict.fromkeys(ids, "another process holds the lock of the folder")
+        except SourceWentBack as error:  # if the runner is away, the next offer leads here again
+            await self._kill(self._job, SOURCE_WENT_BACK, self._job.reportable(str(error)))
+            for id in ids:
+                del self._coming[id]
+            return
         except Exception as error:  # the job, or an untrusted node, may have written anything
             for id in ids:
                 self._fail(id, str(error))

@@ -10,10 +10,11 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.leader.components.following import Serial, StateOrigin
-from p2p.features.components.delivery import lines
+from p2p.features.components.delivery import lines, repetitions, roles
 from p2p.features.components.delivery.editions import Edition, EditionFile, FileChangeKind, VersionContent
 from p2p.features.components.delivery.ledger import DELETED_UPLOAD, LOST, DeliveredFile, DeliveryLedger
 from p2p.features.components.delivery.local_folder import LocalFolder
+from p2p.features.components.delivery.roles import FollowedRole
 from p2p.filestore.storing.store import Store
 from p2p.worker.snapshots import names
 
@@ -42,10 +43,11 @@ class DeliveryPlan:
     removals: dict[bytes, DeliveredFile] = field(default_factory=dict)
     rows: dict[bytes, DeliveredFile | None] = field(default_factory=dict)
     renamed: set[bytes] = field(default_factory=set)  # because another source has a file of the same name
-    ahead: set[bytes] = field(default_factory=set)  # files of which the source has lost delivered work
     repeated: set[bytes] = field(default_factory=set)  # files that come back with content that was consumed
-    replayed: set[bytes] = field(default_factory=set)  # files that the source has lost, and has written again
-    lost: set[bytes] = field(default_factory=set)  # files that it has lost, and has followed with other names
+    skipped: set[bytes] = field(default_factory=set)  # consumed files that a later attempt has written differently
+    lost: set[bytes] = field(
+        default_factory=set
+    )  # delivered work that the source has lost, and that the plan may repeat
     rotated: dict[bytes, Write] = field(default_factory=dict)  # by the earlier name: the lines that its readers lack
     open: dict[str, set[bytes]] = field(default_factory=dict)  # by source: the files that it still writes to
 
@@ -67,9 +69,11 @@ def is_new(edition: Edition, ledger: DeliveryLedger) -> bool:
 
 
 class DeliveryPlanner:
-    """Plans one round of deliveries."""
+    """Plans one round of deliveries. It adds to `rewritten` the names that a source has used for a second version."""
 
-    def __init__(self, local: LocalFolder, ledger: DeliveryLedger, store: Store) -> None:
+    def __init__(self, local: LocalFolder, ledger: DeliveryLedger, store: Store, rewritten: set[bytes]) -> None:
+        self._rewritten = rewritten
+        self._top = os.fsencode(local.name) + b"/"
         self._local = local
         self._ledger = ledger
         self._store = store
@@ -92,20 +96,28 @@ class DeliveryPlanner:
                 plan.removals[name] = self._rows[name]
             for name in edition.notes.deleted:
                 self._plan_deleted_upload(plan, edition, name)
-            plan.lost |= self._lost_before_new(plan, edition.source)
+            plan.lost |= self._lost_before_new(plan, edition)
             plan.open |= self.open_names(edition)
         return plan
 
-    def _lost_before_new(self, plan: DeliveryPlan, source: str) -> set[bytes]:
+    def _lost_before_new(self, plan: DeliveryPlan, edition: Edition) -> set[bytes]:
         """The lost files that the new ones of this plan may repeat. A source that names its files in order writes
-        the lost names first."""
+        the lost names first. A snapshot does not say from which state its attempt has resumed."""
+        source = edition.source
         sorts = {_sort_of(name) for name, write in plan.writes.items() if write.source == source and write.old is None}
-        rows = {name: self._rows[name] for name in self._by_source[source]} if sorts else {}
-        return {
-            name
-            for name, row in rows.items()
-            if row.is_ahead == LOST and not row.deleted_at and _sort_of(name) in sorts
-        }
+        if not sorts or edition.serial.origin != StateOrigin.EDITION:
+            return set()
+        rows = ((name, self._rows[name]) for name in self._by_source[source])
+        lost = ((name, row) for name, row in rows if _is_lost(row, edition) and not row.deleted_at)
+        return {name for name, row in lost if _sort_of(name) in sorts and self._counts(name, row)}
+
+    def _counts(self, name: bytes, row: DeliveredFile) -> bool:
+        """Whether a repetition of this file would add to the follower's work, instead of replacing a model."""
+        path = self._top + name
+        if row.version is not None and (roles.grows(row.version) or names.is_log(name)):
+            return not repetitions.is_only_a_record(path)
+        is_consumed = not os.path.lexists(self._local.path(name))
+        return roles.role_by_name(path) is FollowedRole.GAME or (is_consumed and repetitions.is_one_of_many(path))
 
     def open_names(self, edition: Edition) -> dict[str, set[bytes]]:
         """The follower's names of the files that the source has open, by source. A snapshot does not list them."""
@@ -154,8 +166,9 @@ class DeliveryPlanner:
         return known.attempt != edition.serial.attempt or origins == {StateOrigin.SNAPSHOT, StateOrigin.EDITION}
 
     def _ahead(self, edition: Edition, row: DeliveredFile) -> DeliveredFile:
-        """The row for an edition that `_may_go_back`. Only a new attempt can have lost a version for certain."""
-        is_resumed = self._ledger.serials[edition.source].attempt != edition.serial.attempt
+        """The row for an edition that `_may_go_back`. Only a new attempt can have lost a version for certain. The
+        attempt 0 stands for an earlier run."""
+        is_resumed = self._ledger.serials[edition.source].attempt not in (0, edition.serial.attempt)
         is_lost = is_resumed and row.version is not None and row.version.saved_ns > edition.notes.restored_ns
         return row._replace(is_ahead=LOST if is_lost else row.is_ahead or True)
 
@@ -189,8 +202,6 @@ class DeliveryPlanner:
                 plan.rows[name] = self._rows[name] = self._ahead(edition, row)
         elif row.version is None:
             plan.rows[name] = None
-            if self._may_go_back(edition):  # neither of the two snapshots has it
-                plan.ahead.add(name)
         elif self._may_go_back(edition) and row.version.saved_ns >= edition.notes.restored_ns:
             plan.rows[name] = self._rows[name] = self._ahead(edition, row)
         elif row.deleted_at:
@@ -211,23 +222,20 @@ class DeliveryPlanner:
         if row is not None and row.version is not None and row.source in ("", source):
             if row.source and self._may_go_back(edition):
                 row = self._ahead(edition, row)
-            change = self._update(plan, name, row, write._replace(old=row), edition.notes.restored_ns)
+            change = self._update(plan, name, row, write._replace(old=row), edition)
         elif row is None:
             change = write._replace(append_from=self._start_of_new(plan, name, write))
         if isinstance(change, Write):
-            if self._loses_rows(edition, row):
-                plan.ahead.add(name)
+            if row is not None and row.source and row.version is not None:
+                self._rewritten.add(name)
+                if row.last_rows and _is_lost(row, edition) and self._counts(name, row):
+                    plan.lost.add(name)
             plan.writes[name] = change
             plan.rows.pop(name, None)
             plan.removals.pop(name, None)
             self._rows[name] = DeliveredFile(source, version)
         elif change != self._rows[name]:
             plan.rows[name] = self._rows[name] = change
-
-    def _loses_rows(self, edition: Edition, row: DeliveredFile | None) -> bool:
-        if row is None or row.version is None or not (row.is_ahead and row.last_rows):
-            return False
-        return row.version.saved_ns > edition.notes.restored_ns
 
     def _start_of_new(self, plan: DeliveryPlan, name: bytes, write: Write) -> int | None:
         """`append_from` for a new name. The follower may have created the file in order to wait for its lines, or
@@ -251,7 +259,7 @@ class DeliveryPlanner:
         return max(row.version.size - left, 0) or None
 
     def _update(
-        self, plan: DeliveryPlan, name: bytes, row: DeliveredFile, write: Write, restored_ns: int
+        self, plan: DeliveryPlan, name: bytes, row: DeliveredFile, write: Write, edition: Edition
     ) -> Write | DeliveredFile:
         """Decides about a file of which a version has been delivered."""
         old, new = row.version, write.version
@@ -263,7 +271,7 @@ class DeliveryPlanner:
             is_saved_again = (
                 kind is FileChangeKind.WHOLE and new.saved_ns > old.saved_ns and row.source and not row.is_ahead
             )
-            if is_saved_again:
+            if is_saved_again and not self._is_repetition(name, row, new, edition):
                 return write
             has_later_rows = bool(row.is_ahead) and not row.mtime_ns  # see `DatabaseUpdate._add_rows`
             return row._replace(version=new._replace(kind=kind), is_ahead=has_later_rows, deleted_at=0)
@@ -282,13 +290,29 @@ class DeliveryPlanner:
             if offset is None:
                 return row
             if kind is FileChangeKind.LINES:
-                plan.ahead.add(name)
+                is_rewound = offset > 0 and edition.serial.attempt > 1 and not names.has_header(name)
+                if (is_rewound or _is_lost(row, edition)) and self._counts(name, row):
+                    plan.lost.add(name)
                 return appended._replace(append_from=offset)
         if row.is_ahead and new.saved_ns < old.saved_ns and not os.path.lexists(self._local.path(name)):
             return row
-        if row.is_ahead == LOST and new.saved_ns > restored_ns and kind is not FileChangeKind.DATABASE:
-            plan.replayed.add(name)
+        if kind is FileChangeKind.WHOLE and not os.path.lexists(self._local.path(name)):
+            is_game = roles.role_by_name(self._top + name) is FollowedRole.GAME
+            if self._is_repetition(name, row, new, edition) and (is_game or not row.deleted_at):
+                plan.skipped.add(name)
+                return row._replace(version=new, is_ahead=False, deleted_at=0)
+            if is_game and _is_lost(row, edition) and new.saved_ns > edition.notes.restored_ns:
+                plan.lost.add(name)
         return write
+
+    def _is_repetition(self, name: bytes, row: DeliveredFile, new: EditionFile, edition: Edition) -> bool:
+        """Whether a later attempt has written a file again that an earlier one wrote only once."""
+        assert row.version is not None
+        restored_ns = edition.notes.restored_ns
+        is_of_earlier = row.is_ahead == LOST or row.version.saved_ns <= restored_ns
+        if not (row.source and edition.serial.attempt > 1 and is_of_earlier and new.saved_ns > restored_ns):
+            return False
+        return name not in self._rewritten and repetitions.is_one_of_many(self._top + name)
 
     def _extend(self, plan: DeliveryPlan, name: bytes, row: DeliveredFile, write: Write) -> Write:
         """A file that has been consumed arrives whole again, unless it is known to have been appended to."""
@@ -300,6 +324,11 @@ class DeliveryPlanner:
             return write._replace(append_from=row.version.size, needs_start=True)
         plan.repeated.add(name)
         return write
+
+
+def _is_lost(row: DeliveredFile, edition: Edition) -> bool:
+    """Whether the source has resumed from a state that is older than this version."""
+    return row.is_ahead == LOST and row.version is not None and row.version.saved_ns > edition.notes.restored_ns
 
 
 def _sort_of(name: bytes) -> tuple[bytes, bytes]:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 
 from coordination.leader.components.following import FINAL, Announcement, Ticket
+from p2p.features.components.delivery.releases import Releases
 from p2p.features.components.delivery.source_folder import SourceFolder, StoredEdition
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.storing.store import BadPart
@@ -28,7 +29,7 @@ log = logging.getLogger(__name__)
 
 ANNOUNCE_SECONDS = 1.0
 ANNOUNCEMENTS_PER_SECOND = 200  # of all copies of a component, without those of new editions
-SNAPSHOT_SECONDS = 4.0  # the longest that an edition waits for a snapshot with the same files
+HOLDING_SECONDS = 0.1  # between two checks for the snapshot that held games wait for
 TICKETS = 1_000  # remembered
 ERROR_SECONDS = 10.0
 
@@ -86,6 +87,7 @@ class _Publisher:
         self._scanning = asyncio.Lock()
         self._announcing = asyncio.Lock()
         self._folder: SourceFolder | None = None
+        self._releases: Releases | None = None
         self._made: StoredEdition | None = None  # the edition for followers
         self._number = 0  # of that edition; a time, so that it also increases when the node restarts
         self._number_at_leader = 0
@@ -94,6 +96,7 @@ class _Publisher:
         self._due_at = -math.inf
         self._tickets = deque[tuple[float, Ticket]](maxlen=TICKETS)  # each with the time of its arrival
         self._stored: set[str] = set()
+        self._kept: set[str] = set()  # those of them that are released or held
 
     async def run(self) -> None:
         """Lasts until the attempt's files have been stored, so that `finish` can be called."""
@@ -120,12 +123,20 @@ class _Publisher:
                 log.exception("the followed folder %r of job %s", self._path, self._job.id)
                 self._late = f"an internal error has occurred: {error!r}"
                 delay = ERROR_SECONDS
-            await asyncio.sleep(delay)
+            await self._pause(delay)
+
+    async def _pause(self, seconds: float) -> None:
+        """Ends early if a snapshot is recorded while games are held."""
+        until, recorded_at = time.monotonic() + seconds, self._snapshots.recorded_at(self._job)
+        is_holding = self._releases is not None and self._releases.needs_at is not None
+        while (left := until - time.monotonic()) > 0 and self._snapshots.recorded_at(self._job) == recorded_at:  # noqa: ASYNC110
+            await asyncio.sleep(min(left, HOLDING_SECONDS) if is_holding else left)
 
     async def _open(self) -> SourceFolder:
         if self._folder is None:
             parts = await self._snapshots.observe(self._job, self._path)
             self._folder = await self._files.run(SourceFolder, self._path, *parts)
+            self._releases = Releases(self._path, self._folder)
         self._folder.capture.other_nodes = self._snapshots.other_nodes()
         return self._folder
 
@@ -143,15 +154,28 @@ class _Publisher:
         self._stored.update(made.roots)
         if made is not before:  # the ranks of a gang have the same slots
             self._due_at = time.monotonic() + FOLLOWED_SLOT_SECONDS - time.time() % FOLLOWED_SLOT_SECONDS
-        if self._made is None or made.roots != self._made.roots:
-            if not await self._is_trusted():
-                return delay
-            await self._snapshots.catch_up(job, made.at, SNAPSHOT_SECONDS)
-            self._release(made)
+        releases = self._releases
+        assert releases is not None
+        if releases.is_new(made) and not await self._is_trusted():
+            return delay
+        await self._files.run(self._pass_on, releases, made, self._snapshots.recorded_at(job))
+        if releases.needs_at is not None:
+            self._snapshots.request(job, releases.needs_at)
+        self._late = self._late or releases.lateness()
+        if (released := releases.released) is not None:
+            self._stored.update(released.roots)
+            if self._made is None or released.roots != self._made.roots:
+                self._release(released)
+            self._made, self._current_at = released, releases.current_at
+        if (kept := releases.roots() | set(made.roots)) != self._kept:
+            self._kept = kept
             self._files.spawn(self._discard_old(), f"old-editions-{job.id}")
-        self._made = made
-        self._current_at = folder.current_at
         return delay
+
+    @staticmethod
+    def _pass_on(releases: Releases, made: StoredEdition, recorded_at: float) -> None:
+        releases.note(made)
+        releases.release(recorded_at)
 
     async def _is_trusted(self) -> bool:
         """A process that has been killed has no open files, so nothing shows which of them it was writing."""
@@ -179,8 +203,7 @@ class _Publisher:
                     await self._announce()
 
     async def _discard_old(self) -> None:
-        assert self._made is not None
-        old = self._stored - set(self._made.roots)
+        old = self._stored - self._kept
         self._stored -= old
         needed = await self._files.old.discard(old)
         self._stored |= needed

@@ -8,7 +8,8 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Set
+from contextlib import suppress
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
@@ -18,7 +19,7 @@ from p2p.features.components.delivery.editions import EditionFile, FileChangeKin
 from p2p.features.components.delivery.source_files import SourceFiles, Withheld
 from p2p.features.components.delivery.source_streams import Streams
 from p2p.features.components.delivery.volumes import Volumes
-from p2p.filestore.storing.store import BadPart
+from p2p.filestore.storing.store import BadPart, Missing
 from p2p.runner.confinement.behalf import thread_time
 from p2p.transfer.tree import BadTree
 from p2p.worker.folders.folder_scan import UNKNOWN, Stamp
@@ -41,12 +42,21 @@ PAUSE_SHARE = 0.1
 
 
 class StoredEdition(NamedTuple):
-    """An edition in this node's store. `largest` names its largest new file."""
+    """An edition in this node's store. `largest` names its largest new file. All its `files` had been read by the
+    time `read_at`."""
 
     roots: list[str]
-    at: float
+    read_at: float
     period: Period
     largest: str
+    files: Mapping[bytes, EditionFile]
+    notes: Notes
+
+
+class _Stored(NamedTuple):
+    roots: list[str]
+    files: Mapping[bytes, EditionFile]
+    notes: Notes
 
 
 class SourceFolder:
@@ -69,7 +79,7 @@ class SourceFolder:
         self._uploaded = followed.uploaded_in(job, folder, capture.uploaded(), activity.places.list())
         self._inherited = followed.InheritedFiles.read(job)
         self._files = SourceFiles(activity, self._uploaded, self._inherited)
-        self._volumes = Volumes()
+        self._volumes, self._mixed_volumes = Volumes(), Volumes()
         self._pace = ScanPace(activity, clock)
         self._instants = Instants(activity, capture, writers, clock, PAUSE_SHARE)
         self._streams = Streams(activity, self._files, capture)
@@ -144,6 +154,16 @@ class SourceFolder:
         self._streams.is_final = True
         self._make(set)
         return True
+
+    def store_mixed(self, versions: Mapping[bytes, EditionFile], notes: Notes) -> list[str] | None:
+        """Stores an edition of files that earlier ones have, and returns its roots. None if that fails."""
+        store = self.capture.store
+        with self._stepping, suppress(Missing, BadTree, BadPart, OSError), self.capture.of({}) as scratch:
+            cutter = Cutter(store, scratch, self.capture.make_room)
+            roots, trees = self._mixed_volumes.pack(versions, notes, store, cutter.stage)
+            store.add_whole([(tree, scratch.contents | scratch.sources) for tree in trees], link=True)
+            return roots
+        return None
 
     def close(self) -> None:
         """Deletes the copies of a failed try. It waits for a `step` that is still running."""
@@ -224,10 +244,10 @@ class SourceFolder:
             unread = {path: reason for path, reason in unread.items() if path in self._activity.listing}
             cuts = self._unchanged | self._streams.cuts | self._whole_files(files)
             cuts = {path: cut for path, cut in cuts.items() if path not in unread}
-            roots = self._store(files, cuts, unread.keys())
+            stored = self._store(files, cuts, unread.keys())
         since = {path: why.since for path, why in self._unread.items()}
         self._unread = {path: Withheld(since.get(path, self._waits_since), reason) for path, reason in unread.items()}
-        self._note_made(roots, cuts, self._left_out)
+        self._note_made(stored, cuts, self._left_out)
 
     def _choose(self, drafts: Set[bytes]) -> Listing:
         """Returns the files to copy whole."""
@@ -248,8 +268,8 @@ class SourceFolder:
         is_apart = path in self._streams.paths or path in self._files.withheld or path in self._left_out
         return listed.is_directory or (is_apart and path not in self._unchanged)
 
-    def _store(self, files: SnapshotContents, cuts: dict[bytes, LastCut], unread: Set[bytes]) -> list[str]:
-        """Adds the previous versions of unfinished files to `cuts`, and returns the roots of the edition."""
+    def _store(self, files: SnapshotContents, cuts: dict[bytes, LastCut], unread: Set[bytes]) -> _Stored:
+        """Adds the previous versions of unfinished files to `cuts`, and stores the edition."""
         lacking = files.listing.keys() - cuts.keys() - unread
         unreadable = [path for path in lacking if not files.listing[path].is_directory]
         unfinished = {*unreadable, *unread, *self._files.withheld}
@@ -262,7 +282,7 @@ class SourceFolder:
         notes = self._notes(unfinished, unreadable)._replace(open=sorted(map(self._name, still_open)))
         roots, trees = self._volumes.pack(versions, notes, cutter.store, cutter.stage)
         self.capture.keep(files, trees)
-        return roots
+        return _Stored(roots, versions, notes)
 
     def _whole_files(self, files: SnapshotContents) -> dict[bytes, LastCut]:
         cuts = {}
@@ -295,14 +315,14 @@ class SourceFolder:
             restored_ns=self._inherited.newest_ns.get(self._folder, 0),
         )
 
-    def _note_made(self, roots: list[str], cuts: dict[bytes, LastCut], drafts: Set[bytes]) -> None:
+    def _note_made(self, stored: _Stored, cuts: dict[bytes, LastCut], drafts: Set[bytes]) -> None:
         activity, known = self._activity, self._files
         sizes = {path: cut.stamp.size for path, cut in cuts.items() if cut is not known.cuts.get(path)}
         known.note_edition(cuts)
         listing = {path: stamp for path, stamp in activity.listing.items() if path not in drafts}
         period = activity.taken(listing, is_doubtful=False)
         largest = user_path(max(sizes, key=sizes.__getitem__, default=self._top))
-        self.newest = StoredEdition(roots, activity.looked, period, largest)
+        self.newest = StoredEdition(stored.roots, self._clock(), period, largest, stored.files, stored.notes)
         self._listing = None if known.may_change_unseen() or self._unread else listing
         # A file that is withheld briefly may have existed for some time before it was first examined.
         awaited = [why.since - timing.LONGEST_QUIET_SECONDS for why in known.withheld.values() if why.is_brief]

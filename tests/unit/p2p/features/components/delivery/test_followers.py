@@ -14,6 +14,7 @@ from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Unavailable
 from p2p.worker.attempt.phases import Phase
 from p2p.worker.snapshots.writers import JobWriters
+from tests.support.patience import HUNG
 from tests.unit.p2p.worker.snapshots.attempt import read
 
 pytestmark = pytest.mark.system
@@ -32,6 +33,7 @@ class Node:
         self.offers = []
         self.is_full = self.must_wait = False
         self.tasks = set()
+        self.kills = asyncio.Queue()
         self._asked = asyncio.Event()
 
     def spawn(self, work, name):
@@ -52,9 +54,15 @@ class Node:
         new = [offer for offer in self.offers if poll.has.get(offer.name) != offer.serial]
         return FollowerNews(new, must_wait=self.must_wait)
 
+    async def kill(self, job, cause, error):
+        self.kills.put_nowait((cause, error))
+
     def start(self):
         hook = followers.Followers(
-            self, self, SimpleNamespace(members=lambda job: JobWriters(list), writers=lambda job: JobWriters(list))
+            self,
+            self,
+            SimpleNamespace(members=lambda job: JobWriters(list), writers=lambda job: JobWriters(list)),
+            self.kill,
         )
         return self.spawn(hook.before_start(self._follower.job), "start")
 
@@ -116,3 +124,15 @@ async def test_start_waits_for_the_edition_that_the_leader_calls_current(node, o
     assert not starting.done()
     await starting
     assert await node.state() == (b"2", "")
+
+
+async def test_follower_is_killed_before_it_gets_a_repetition_under_another_name(node, source, follower):
+    source.saved({"game-a1.gz": b"1"})
+    node.offers = [source.offer()]
+    await node.start()
+    source = source.resumed()
+    source.saved({"game-b2.gz": b"again"})
+    node.offers = [source.offer()]
+    cause, error = await asyncio.wait_for(node.kills.get(), HUNG)
+    assert (cause, list(read(follower.out))) == ("source_went_back", ["game-a1.gz"])
+    assert "before it wrote 'game-a1.gz'" in error

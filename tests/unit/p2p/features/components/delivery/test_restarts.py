@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import errno
 import json
+from contextlib import nullcontext
 from random import Random
 
 import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED
 from p2p.features.components.delivery import in_snapshots
+from p2p.features.components.delivery.repetitions import SourceWentBack
 from tests.unit.p2p.features.components.delivery.folders import Follower
 from tests.unit.p2p.features.components.delivery.test_followed_folder import SEEDS
 from tests.unit.p2p.worker.snapshots.attempt import read
@@ -71,7 +73,9 @@ def test_snapshot_keeps_the_last_consumed_lines_for_a_comparison(source, followe
     for root in source.editions[-1]:
         source.store.drop(root)
     source.store.sweep()
-    assert follower.resumed().get(source.resumed().appended("games", b"1\n3\n")) == {"games": b"3\n"}
+    follower, source = follower.resumed(), source.resumed()
+    assert follower.get(source.appended("games", b"1\n")) == {}
+    assert follower.get(source.appended("games", b"2\n3\n")) == {"games": b"3\n"}
 
 
 def test_large_model_is_not_in_the_followers_snapshot_and_is_delivered_again(monkeypatch, tmp_path, source):
@@ -111,17 +115,18 @@ def test_consumed_file_that_its_source_had_deleted_does_not_return_with_a_snapsh
     assert follower.get(source.resumed().publish()) == {"2": b"2"}
 
 
-def test_other_lines_of_a_resumed_source_follow_those_that_it_has_lost(source, follower):
-    source.appending.add("games")
-    source.write("games", b"first\n")
+@pytest.mark.parametrize("name", ["games", "train.log"])
+def test_other_lines_after_lost_ones_fail_the_follower_unless_they_are_a_log(source, follower, name):
+    source.appending.add(name)
+    source.write(name, b"first\n")
     source.run(60)
-    follower.get(source.appended("games", b"repeated\ngame a\n"))
+    follower.get(source.appended(name, b"repeated\ngame a\n"))
     source = source.resumed()
-    source.appending.add("games")
-    for line in (b"repeated\n", b"game b\n", b"game c\n"):
-        follower.get(source.appended("games", line))
-    assert read(follower.out) == {"games": b"first\nrepeated\ngame a\ngame b\ngame c\n"}
-    assert follower.codes() == ["followed_went_back"]
+    source.appending.add(name)
+    follower.get(source.appended(name, b"repeated\n"))
+    with pytest.raises(SourceWentBack) if name == "games" else nullcontext():
+        follower.get(source.appended(name, b"game b\n"))
+    assert read(follower.out) == {name: b"first\nrepeated\ngame a\n" + (b"" if name == "games" else b"game b\n")}
 
 
 def test_half_of_a_model_in_a_snapshot_is_not_delivered_by_later_attempts(source, follower):
@@ -198,10 +203,6 @@ def test_each_game_is_used_once_whatever_is_lost(source, follower, seed):
     assert used == {form: list(range(most + 1)) for form in used}
 
 
-def went_back(follower):
-    return [warning["message"] for warning in follower.followed.warnings() if warning["code"] == "followed_went_back"]
-
-
 @pytest.fixture
 def resumed(source, follower):
     """The next attempt of a source that has delivered three games, of which its snapshot has the first."""
@@ -213,7 +214,7 @@ def resumed(source, follower):
 
 
 @pytest.mark.parametrize("restart", ["none", "node before", "node after", "attempt"])
-def test_games_that_return_with_other_bytes_are_named(resumed, follower, restart):
+def test_games_that_return_with_other_bytes_count_once(resumed, follower, restart):
     follower.get(resumed.publish())
     if restart == "attempt":
         follower.checkpoint()
@@ -224,16 +225,32 @@ def test_games_that_return_with_other_bytes_are_named(resumed, follower, restart
     if restart == "node after":
         follower.restart_node()
         follower.get(editions)
-    (message,) = went_back(follower)
-    assert "'game-2.gz', 'game-3.gz' in 'out'. These files had been delivered, and arrived again" in message
-    assert len(read(follower.out)) == 4
+    assert sorted(read(follower.out)) == ["game-1.gz", "game-3.gz", "game-4.gz"]
 
 
-def test_games_that_may_return_under_other_names_are_named(resumed, follower):
-    follower.get(resumed.saved({"late.gz": b"again 2"}))
-    (message,) = went_back(follower)
-    assert "'game-2.gz', 'game-3.gz' in 'out'" in message
-    assert "other names" in message
+def test_games_that_may_return_under_other_names_fail_the_follower(resumed, follower):
+    with pytest.raises(SourceWentBack, match=r"'game-2\.gz', 'game-3\.gz'"):
+        follower.get(resumed.saved({"late.gz": b"again 2"}))
+    assert "late.gz" not in read(follower.out)
+
+
+@pytest.mark.parametrize("again", [b"1", b"other"])
+def test_consumed_games_of_a_source_that_starts_over_count_once(source, follower, again):
+    """``slot-0`` is a name that the source uses for one batch after another."""
+    follower.get(source.saved({"1.gz": b"1", "slot-0": b"a", "latest": b"a"}))
+    follower.get(source.saved({"slot-0": b"b"}))
+    source.run(60)
+    for name in read(follower.out):
+        follower.delete(name)
+    source = source.resumed()
+    assert follower.get(source.publish()) == {}
+    new = {"2.gz": b"2", "slot-0": b"c", "latest": b"c"}
+    assert follower.get(source.saved({"1.gz": again, **new})) == new
+
+
+def test_lost_model_is_followed_by_one_with_another_number(source, follower):
+    follower.get(source.saved({"model-170.pt": b"lost"}))
+    assert follower.get(source.resumed().saved({"model-165.pt": b"new"}))["model-165.pt"] == b"new"
 
 
 def test_equal_repetitions_cause_no_warning(resumed, follower):
@@ -263,5 +280,4 @@ def test_older_snapshot_of_a_running_source_causes_no_warning(source, follower):
 def test_loss_is_noticed_after_the_snapshot_of_the_lost_attempt_was_delivered(source, resumed, follower):
     follower.get(source.from_snapshot())
     follower.get(resumed.publish())
-    follower.get(resumed.saved({"game-2.gz": b"again 2"}))
-    assert ["'game-2.gz' in 'out'" in message for message in went_back(follower)] == [True]
+    assert "game-2.gz" not in follower.get(resumed.saved({"game-2.gz": b"again 2"}))
