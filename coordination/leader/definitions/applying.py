@@ -19,9 +19,9 @@ from coordination.jobs.values.file_names import split_version
 from coordination.leader.auto_submit.schedules import FILE, Scheduler
 from coordination.leader.definitions import changes, checks, history, replacing
 from coordination.leader.definitions.changes import DefinitionChange
-from coordination.leader.definitions.flows import Flow
 from coordination.leader.definitions.mistakes import Mistake, mistakes_in
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.submitting.flows import Flow
 from coordination.leader.submitting.named_files import about_promotion
 from coordination.queue.keys import new_key
 from coordination.queue.tables.definition import Applied

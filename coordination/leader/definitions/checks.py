@@ -15,7 +15,7 @@ from coordination.jobs.series import Submitter
 from coordination.jobs.training_loops import ITERATION, name_of
 from coordination.jobs.values import choices
 from coordination.leader.auto_submit import iterations, population
-from coordination.leader.definitions.flows import Flow, flows_of
+from coordination.leader.submitting.flows import Flow, flows_of
 from coordination.leader.submitting.submission import Submission
 from coordination.leader.voters import UPGRADED, Voters
 

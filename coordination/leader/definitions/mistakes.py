@@ -15,7 +15,7 @@ from config.typed import Place, join
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.values import choices
-from coordination.leader.definitions.flows import Flow
+from coordination.leader.submitting.flows import Flow
 
 
 class Mistake(NamedTuple):

@@ -20,10 +20,10 @@ from coordination.jobs.training_loops import TrainingLoop, name_of
 from coordination.jobs.validation import validated
 from coordination.leader.auto_submit.iterations import LoopProgress
 from coordination.leader.auto_submit.population import KindCounts, SeriesState
-from coordination.leader.definitions.flows import Flow, flow_of_job, flow_of_series
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.monitoring import flow_states
 from coordination.leader.monitoring.flow_states import FlowActivity, PopulatorView, UnfinishedJobs
+from coordination.leader.submitting.flows import Flow, flow_of_job, flow_of_series
 from coordination.queue.tables.streaks import LOOP, SCHEDULE, SERIES
 from coordination.reads.masking import masked_texts
 from coordination.reads.reader import QueueReader

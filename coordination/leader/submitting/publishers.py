@@ -9,7 +9,7 @@ from functools import cached_property
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
-from coordination.leader.definitions.flows import Flow, flow_of_job, flows_of
+from coordination.leader.submitting.flows import Flow, flow_of_job, flows_of
 from coordination.reads.reader import QueueReader
 
 
@@ -40,9 +40,8 @@ class FuturePublishers:
                 yield flow_of_job(("schedules", row["name"], "job"), job, self._kinds)
 
 
-def _of_definition(kinds: Kinds) -> list[Flow]:
-    """A node's own file need not have passed `checks.check`. One mistake in it must not hide what its kinds publish."""
-    try:
-        return flows_of(kinds)
-    except (InvalidInput, ValueError):
-        return [Flow(("kinds", name), name, False, (), kind.publish or "") for name, kind in kinds.by_name.items()]
+def _of_definition(kinds: Kinds) -> Iterator[Flow]:
+    """Users may submit any kind with params of their own. A node's own file need not have passed `checks.check`."""
+    yield from (Flow(("kinds", name), name, False, (), kind.publish or "") for name, kind in kinds.by_name.items())
+    with suppress(InvalidInput, ValueError):
+        yield from flows_of(kinds)

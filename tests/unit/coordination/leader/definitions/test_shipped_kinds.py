@@ -7,9 +7,9 @@ import pytest
 from config.settings import ROOT
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
-from coordination.leader.definitions.flows import flow_of_job
 from coordination.leader.keeper import SeriesKeeper
 from coordination.leader.monitoring import recurring_facts, recurring_work
+from coordination.leader.submitting.flows import flow_of_job
 from coordination.leader.submitting.submission import Submission
 
 SHIPPED = (ROOT / "config/jobs.yaml").read_text()

@@ -1,4 +1,4 @@
-"""Lists who reads and publishes which names in a definition, for `mistakes` and ``GET /flows``. Pure."""
+"""Lists who reads and publishes which names in a definition, for its checks, `publishers` and ``GET /flows``. Pure."""
 
 from __future__ import annotations
 
