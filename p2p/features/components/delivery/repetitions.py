@@ -1,8 +1,8 @@
 """Decides what a follower's node does about work that a resumed source repeats. Pure.
 
 A source seldom goes back behind its delivered games, because they wait for its snapshot (`releases`). It does so if it
-has had no snapshots, has resumed from an older one, or starts over by itself. A file that it writes again under the
-same name is then skipped. Repetitions under other names, and other lines or rows, cannot be told from new work, so
+has had no snapshots, has resumed from an older one, or ignores its files. A file that it writes again under the
+same name is then skipped. Repetitions under other names, and other lines or rows, look like new work, so
 the follower fails before it gets them.
 """
 
