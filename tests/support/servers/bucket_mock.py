@@ -106,7 +106,13 @@ class _Google(_Store):
             self.send_json(200, self.details(bucket, key))
 
     def details(self, bucket, key):
-        return {"kind": "storage#object", "bucket": bucket, "name": key, "size": str(len(OBJECTS[key]))}
+        return {
+            "kind": "storage#object",
+            "bucket": bucket,
+            "name": key,
+            "generation": "1",
+            "size": str(len(OBJECTS[key])),
+        }
 
     def send_json(self, status, value):
         self.respond(status, json.dumps(value).encode(), {"Content-Type": "application/json"})
