@@ -287,13 +287,6 @@ FAULTS: dict[str, Fault] = {
         "stack.callback(pause.close)",
         "tests/unit/p2p/features/components/delivery/test_followed_folder.py::test_confined_follower_is_paused_with_the_rights_of_the_node",
     ),
-    "games that arrive twice are not reported": Fault(
-        "e9925fe0",
-        "p2p/features/components/delivery/plan.py",
-        "plan.replayed.add(name)",
-        "pass",
-        "tests/unit/p2p/features/components/delivery/test_restarts.py::test_games_that_return_with_other_bytes_are_named",
-    ),
     # The operator's fleet
     "a new leader submits jobs of its own file": Fault(
         "569780bc",
@@ -2383,6 +2376,41 @@ FAULTS: dict[str, Fault] = {
         'return "metric" in fields',
         "return False",
         "tests/unit/p2p/features/experiments/test_metric_history.py::test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it",
+    ),
+    "a consumed game is delivered again under its name": Fault(
+        "e9925fe0",
+        "p2p/features/components/delivery/plan.py",
+        "return name not in self._rewritten and repetitions.is_one_of_many(self._top + name)",
+        "return False",
+        "tests/unit/p2p/features/components/delivery/test_restarts.py::test_consumed_games_of_a_source_that_starts_over_count_once",
+    ),
+    "games are delivered before a snapshot has them": Fault(
+        "ea0b3b0a",
+        "p2p/features/components/delivery/releases.py",
+        "made.read_at if known.new_games else before.needs_at",
+        "before.needs_at",
+        "tests/unit/p2p/features/components/delivery/test_releases.py::test_games_and_the_marker_after_them_wait_for_a_snapshot",
+    ),
+    "an outdated copy of a URL is used": Fault(
+        "ea0b3b0a",
+        "p2p/worker/agent/inputs/remote.py",
+        " and _cannot_change(remote.url, remote.newest)",
+        "",
+        "tests/unit/p2p/worker/agent/inputs/test_remote_inputs.py::test_cached_copy_is_not_used_if_the_server_is_unavailable",
+    ),
+    "an array mixes two contents of a URL": Fault(
+        "ea0b3b0a",
+        "p2p/worker/agent/inputs/remote.py",
+        "if pin is None or pin.root == present.root:",
+        "if True:",
+        "tests/unit/p2p/worker/agent/inputs/test_shared_urls.py::test_pinned_content_that_cannot_be_copied_is_downloaded_again_or_fails",
+    ),
+    "a misspelled name is an empty input": Fault(
+        "ea0b3b0a",
+        "coordination/leader/submitting/named_files.py",
+        "publishers.exist_for(choice.name)",
+        "True",
+        "tests/unit/coordination/leader/series/test_late_inputs.py::test_name_that_nothing_has_or_publishes_is_rejected",
     ),
 }
 
