@@ -47,6 +47,8 @@ class StrayOwners:
         """Kills the strays whose possible owners have all finished, with their descendants."""
         if not self._unclaimed:
             return
+        for pid in self._unclaimed.keys() - processes.children():  # another thread has reaped it, so its pid is free
+            self.forget(pid)
         due = [pid for pid, possible in self._unclaimed.items() if all(each.state == EXITED for each in possible)]
         for stat, _ in process_tree.members(dict.fromkeys(due, True)):
             if stat.alive and (command := processes.command_of(stat.pid)):

@@ -179,6 +179,7 @@ class ProcessSupervisor:
         attempt.pid, attempt.spawned_at = pid, time.clock_gettime(time.CLOCK_BOOTTIME)
         attempt.state, attempt.started_ms = RUNNING, started_ms
         self._main_processes[pid] = self._sessions[pid] = attempt
+        self._owners.forget(pid)  # it may have been taken for a stray while its start was under way
         return spec
 
     def _watch(self, attempt: RunnerAttempt) -> None:
