@@ -71,14 +71,12 @@ def _compared(members: dict[int, Snapshot]) -> dict[int, Snapshot]:
     return {
         rank: member._replace(
             saved_after_ms=0,
-            was_restored=False,
-            has_changed=False,
-            has_advanced=False,
+            is_only_model=False,
             has_project=False,
             doubt="",
             is_overdue=False,
             has_state=True,
             is_mixed=False,
         )
-        for rank, member in snapshots.without_flaws(members).items()
+        for rank, member in snapshots.compared(members).items()
     }

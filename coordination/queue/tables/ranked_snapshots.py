@@ -18,10 +18,10 @@ from coordination.queue.tables.snapshots import (
     Recorded,
     Snapshot,
     SnapshotTable,
+    compared,
     marks_of,
     recorded,
     restorable,
-    without_flaws,
 )
 
 
@@ -78,8 +78,8 @@ def _also_kept(before: Sequence[Recorded], ranking: Sequence[Ranked], roots: Seq
 
 def _is_repeated(new: Recorded, before: Sequence[Recorded]) -> bool:
     latest = [*before[:1], *(snapshot for snapshot in before if snapshot.ranked.set_aside == DOUBTED)]
-    members = without_flaws(new.members)
-    return any(snapshot.attempt == new.attempt and without_flaws(snapshot.members) == members for snapshot in latest)
+    members = compared(new.members)
+    return any(snapshot.attempt == new.attempt and compared(snapshot.members) == members for snapshot in latest)
 
 
 def _store(run: RunStatement, seq: int, ranking: Sequence[Ranked]) -> set[str]:

@@ -23,7 +23,8 @@ PARTS = ("whole", "outputs", "checkpoints")
 FOLLOWED = "followed/"  # the start of the names of further parts
 MAX_DOUBT_CHARS = 300
 _ABOUT_FLAWS: dict[str, Any] = {"flaw": "", "is_unproven": False, "has_new_state": False}  # omitted at these defaults
-_ABOUT_PROGRESS = ("was_restored", "has_changed", "has_advanced")  # omitted if False
+_ABOUT_PROGRESS: dict[str, Any] = {"was_restored": False, "has_changed": False, "has_advanced": False}  # likewise
+_OPTIONAL = {*_ABOUT_FLAWS, *_ABOUT_PROGRESS, "is_only_model"}
 # `Ranked.set_aside` of the snapshot that has the row `s`, in either table. NULL if that snapshot was never ranked.
 SET_ASIDE = "(SELECT CAST(body AS TEXT) ->> '$.marks[0]' FROM snapshots m WHERE m.seq = s.seq AND m.n = s.n LIMIT 1)"
 _UP_TO = "seq = ? AND n <= ? AND n NOT IN (SELECT value FROM json_each(?))"
@@ -75,6 +76,7 @@ class Snapshot(NamedTuple):
     was_restored: bool = False
     has_changed: bool = False
     has_advanced: bool = False
+    is_only_model: bool = False  # set by workers up to 0.6.0, and needed to replay their entries (`compared`)
 
     @property
     def may_be_in_save(self) -> bool:
@@ -95,9 +97,7 @@ class Snapshot(NamedTuple):
         fields = {**self._asdict(), **{part: tree._asdict() for part, tree in self.trees.items()}}
         del fields["followed"]
         fields["doubt"], fields["flaw"] = self.doubt[:MAX_DOUBT_CHARS], self.flaw[:MAX_DOUBT_CHARS]
-        fields = {
-            name: value for name, value in fields.items() if value or name not in (*_ABOUT_FLAWS, *_ABOUT_PROGRESS)
-        }
+        fields = {name: value for name, value in fields.items() if value or name not in _OPTIONAL}
         return json.dumps(fields, separators=(",", ":")).encode()
 
     @classmethod
@@ -128,6 +128,7 @@ class Snapshot(NamedTuple):
             was_restored=bool(value.get("was_restored")),
             has_changed=bool(value.get("has_changed")),
             has_advanced=bool(value.get("has_advanced")),
+            is_only_model=bool(value.get("is_only_model")),
         )
 
 
@@ -260,9 +261,10 @@ def restorable(snapshots: Sequence[Recorded]) -> list[Recorded]:
     return [snapshot for snapshot in snapshots if not snapshot.ranked.set_aside]
 
 
-def without_flaws(members: Mapping[int, Snapshot]) -> dict[int, Snapshot]:
-    """A snapshot that differs from another only in its flaws counts as a repetition of it."""
-    return {rank: member._replace(**_ABOUT_FLAWS) for rank, member in members.items()}
+def compared(members: Mapping[int, Snapshot]) -> dict[int, Snapshot]:
+    """A snapshot that differs from another only in its flaws or its progress counts as a repetition of it. Voters of
+    every release must agree on that."""
+    return {rank: member._replace(**_ABOUT_FLAWS, **_ABOUT_PROGRESS) for rank, member in members.items()}
 
 
 def _shown(tree: Outputs | None) -> FileTree | None:

@@ -9,7 +9,7 @@ import pytest
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshot_ranking import MAX_KEPT, Ranked, first_of, with_new
-from coordination.queue.tables.snapshots import COMPLETED, MAX_DOUBT_CHARS, STOPPED, Snapshot
+from coordination.queue.tables.snapshots import COMPLETED, MAX_DOUBT_CHARS, STOPPED, Snapshot, compared
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, D
 from tests.unit.coordination.queue.test_snapshots import Job
 
@@ -63,6 +63,14 @@ def test_order_of_restores(job, case):
         job.keep(snapshot)  # an offer may be repeated
     job.end()
     assert job.next_attempt() == expected
+
+
+@pytest.mark.parametrize(
+    ("field", "repeats"), [("has_changed", True), ("has_advanced", True), ("is_only_model", False)]
+)
+def test_repetition_is_judged_as_by_a_voter_of_0_6_0(field, repeats):
+    plain, other = state(A, 1), state(A, 1).replace(b"{", b'{"%s":true,' % field.encode(), 1)
+    assert (compared({0: Snapshot.unpacked(plain)}) == compared({0: Snapshot.unpacked(other)})) == repeats
 
 
 def test_gang_is_passed_over_for_the_doubt_of_one_member_with_a_warning(job):
