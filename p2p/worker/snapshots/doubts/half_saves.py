@@ -31,9 +31,7 @@ def signs(evidence: SaveEvidence, drafts: Collection[bytes]) -> Iterator[Doubt]:
         elif growth.is_whole(path) is None and path not in incidental and not _was_moved(path, listing):
             unknown.append(path)
     gone = [path for path in changed if path not in evidence.listing and path in before and _holds_state(path, before)]
-    # A program that cleans up before it exits with an error, as make does, means its files to be gone.
-    is_cleanup = evidence.end is not None and not (evidence.end.was_killed or evidence.end.was_asked)
-    if gone and not is_cleanup and not _has_successor(gone, incidental, listing, before):
+    if gone and not _has_successor(gone, incidental, listing, before):
         yield Doubt(f"{user_path(min(gone))} was deleted, and no checkpoint is left", min(gone))
     yield from _smaller(unknown, listing, before)
     yield from _sparser([path for path in newest if listing[path].is_directory], listing)

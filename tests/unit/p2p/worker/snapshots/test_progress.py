@@ -90,15 +90,3 @@ def test_file_that_is_written_again_unchanged_is_no_change(tmp_path):
     second = first.next_attempt()
     second.write("a", b"x")
     assert not second.end().taken.snapshot.has_changed
-
-
-@pytest.mark.parametrize("was_killed", [False, True])
-def test_file_that_a_program_deletes_before_its_error_stays_deleted(tmp_path, was_killed):
-    attempt = Attempt(tmp_path)
-    attempt.write("Makefile", b".DELETE_ON_ERROR:")
-    attempt.run(5)
-    attempt.write("model.pt", b"epoch 2")
-    attempt.run(20)
-    attempt.delete("model.pt")
-    attempt.end(was_killed=was_killed)
-    assert (attempt.next_attempt().out / "model.pt").exists() == was_killed
