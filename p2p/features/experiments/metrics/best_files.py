@@ -62,6 +62,7 @@ class BestFiles:
         self._job, self._versions, self._inherited = job, versions, inherited
         self.replaced: Replaced | None = None
         self.suspect = inherited
+        self.kept_until = 0.0  # a unix time at which the attempt had replaced none of them
         self._is_early: dict[bytes, bool] = {}  # for each changed file: whether the first saves changed it
         self._early_until_ns = math.inf
         self._times_ns = defaultdict[bytes, set[int]](set)  # of each changed file's versions
@@ -95,6 +96,8 @@ class BestFiles:
             was_improving = not _lags(mtime_ns, size, job.resumption.newest_checkpoint_at * 1e9 or math.inf)
             if is_early and (not was_improving or _lags(stamp.mtime_ns, size, saved_ns or math.inf)):
                 suspects.append(path)
+        if not self._is_early:
+            self.kept_until = saved_ns / 1e9
         if saved_ns > started_ns:  # an evaluation may follow the first save, so allow as much time again
             self._early_until_ns = min(self._early_until_ns, saved_ns + (saved_ns - started_ns))
         if changed := suspects or list(filter(_BEST.search, self._is_early)):

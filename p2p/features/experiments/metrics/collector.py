@@ -164,8 +164,16 @@ class MetricCollector:
             has_read,
             replaced,
             job.resumption.read_checkpoint_at,
-            self.best.replaced_saved_at,
+            0.0 if self._has_remembered_best else self.best.replaced_saved_at,
         )
+
+    @property
+    def _has_remembered_best(self) -> bool:
+        """A program that has forgotten its best value replaces the model before its second evaluation. One that does
+        so later has another reason, such as a metric that we do not know."""
+        evaluated = (metric.own.points for metric in self._metrics.values() if metric.is_held_out)
+        seconds = [points[1].at if len(points) > 1 else math.inf for points in evaluated if points]
+        return max(seconds, default=math.inf) <= self.best.kept_until
 
     def draw(self) -> None:
         """Updates the curves, and the job's `steps_restarted`. Its own reports are drawn from their files."""

@@ -177,6 +177,29 @@ def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node
     assert ["did not improve on 1" in text and "fetch --attempt 1" in text for text in problems] == [True] * fails
 
 
+@pytest.mark.parametrize(("before", "fails"), [("val 3\n", True), ("val 3\nval 4\n", False)])
+def test_program_that_keeps_its_best_model_at_first_has_not_forgotten_it(node, before, fails):  # noqa: F811
+    """It may choose by a metric that the node does not know, or remove the optimizer from that file at its end."""
+    job = node.start(attempt=2, metrics={"val": r"val (\S+)"})
+    contents = Contents(history=history.packed({"val": saved([5, 1])}))
+
+    def save(name, content, minutes):
+        node.write(path := f"outputs/{name}", content)
+        os.utime(job.folder / path, ns=(at := (job.started_ms + minutes * 60_000) * 1_000_000, at))
+        return at
+
+    contents.add(Entry(b"outputs/best.pt", 0o100644, 5, digest_of(b"first")), save("best.pt", "first", -1))
+    metric_files.record_start(job, contents)
+    job.resumption.has_read_restored = True
+    node.print(before)
+    save("last.pt", "saved", 1)
+    node.watch.for_snapshot(job, SnapshotPlaces(job).list())
+    node.print("val 5\n")
+    os.utime(job.folder / "stdout", (job.started_ms / 1000 + 240,) * 2)
+    save("best.pt", "other", 5)
+    assert ("did not improve" in node.end()[1]) == fails
+
+
 def test_long_series_keeps_its_extremes_in_bounded_space(monkeypatch):
     for name, value in {"MOST_POINTS": 40, "STRETCHES": 8, "NEWEST": 5}.items():
         monkeypatch.setattr(series, name, value)
