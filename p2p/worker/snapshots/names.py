@@ -111,7 +111,11 @@ def is_log(path: bytes) -> bool:
 
 
 def is_plain_log(path: bytes) -> bool:
-    return is_log(path) and suffix(path) not in _ROW_FORMATS
+    return is_log(path) and not has_rows(path)
+
+
+def has_rows(path: bytes) -> bool:
+    return suffix(path) in _ROW_FORMATS
 
 
 def is_monitoring(path: bytes) -> bool:

@@ -26,11 +26,12 @@ class WrittenFile(NamedTuple):
     sign: Sign = Sign.NONE
     start: int = 0
     is_rewritten: bool = False  # that attempt has written it several times
+    interval_ms: int = 0  # the longest time between two of those writes
 
     @classmethod
     def unpacked(cls, row: Any) -> Self:
         """Raises ValueError, TypeError and OverflowError."""
-        path, attempt, sign, start, is_rewritten, *_ = row
+        path, attempt, sign, start, is_rewritten, interval_ms, *_ = row
         if not isinstance(path, bytes):
             raise TypeError("a path is not bytes")
-        return cls(path, int(attempt), Sign(sign), max(int(start), 0), bool(is_rewritten))
+        return cls(path, int(attempt), Sign(sign), max(int(start), 0), bool(is_rewritten), int(interval_ms))

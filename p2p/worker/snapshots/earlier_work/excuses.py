@@ -1,4 +1,4 @@
-"""The names of files that are no part of a job's work. Pure. A name can only spare a job, and never fails it."""
+"""The names of files that are no work, or that show a training. Pure. A name can only spare a job, never fail it."""
 
 from __future__ import annotations
 
@@ -17,6 +17,19 @@ def is_log(path: bytes) -> bool:
     is_in_folder = not _LOG_FOLDERS.isdisjoint(path.split(b"/")[1:-1])
     is_likely = is_in_folder or not _LOG_WORDS.isdisjoint(names.words_in(names.name_of(path)))
     return is_named or (is_likely and not names.is_weights(path))
+
+
+def is_metrics(path: bytes) -> bool:
+    """Unlike a plain log, such a file is seldom shared by the stages of a script."""
+    return names.is_event_log(path) or (is_log(path) and not names.is_plain_log(path))
+
+
+def is_model(path: bytes) -> bool:
+    return names.role_of(path) >= names.FileRole.STATE
+
+
+def is_optimizer(path: bytes) -> bool:
+    return not names.words_in(names.name_of(path)).isdisjoint((b"optim", b"optimizer")) and names.is_weights(path)
 
 
 def is_draft(path: bytes) -> bool:

@@ -24,7 +24,8 @@ COLLECTION = 3  # files of one type in one folder, from which they count as the 
 class Change(enum.Enum):
     NONE = enum.auto()  # it may have been renamed
     APPENDED = enum.auto()
-    OTHER = enum.auto()  # it was rewritten, deleted, or opened for writing again
+    REOPENED = enum.auto()  # for writing, but nothing was written
+    OTHER = enum.auto()  # it was rewritten or deleted
 
 
 class Version(NamedTuple):
@@ -83,12 +84,36 @@ class Attempt:
 
     @cached_property
     def _has_resumed(self) -> bool:
-        """Whether it has read a declared checkpoint, or has read another file and then continued that one."""
-        read = (old for old in self.restored if old.was_read is not False and not excuses.is_log(old.path))
-        return self.is_told_to_resume or any(map(self._is_resumed_from, read))
+        """Whether it has read a declared checkpoint, has read another file and then continued that one, or has read
+        its last checkpoint and found no training left."""
+        return self.is_told_to_resume or any(map(self._is_resumed_from, self._read))
+
+    @cached_property
+    def _read(self) -> list[Restored]:
+        return [old for old in self.restored if old.was_read is not False and not excuses.is_log(old.path)]
+
+    @cached_property
+    def _has_started_trainer(self) -> bool:
+        """An evaluation reads a checkpoint too. But only a trainer loads the optimizer, or takes up its earlier metrics
+        even if it has nothing to add."""
+        folders = {names.parent_of(old.path) for old in self.restored if names.is_event_log(old.path)}
+        events = filter(names.is_event_log, self.created if folders else ())
+        return (
+            any(names.parent_of(path) in folders or self.created[path].size < FEW_BYTES for path in events)
+            or any(old.change is Change.REOPENED and names.has_rows(old.path) for old in self.restored)
+            or any(excuses.is_optimizer(old.path) for old in self._read)
+        )
+
+    @cached_property
+    def _makes_first_checkpoint(self) -> bool:
+        """Whether it is a training that has rightly started again, because no earlier attempt had saved anything."""
+        is_saved = any(names.is_checkpoint(path) and names.is_weights(path) for path in self.created)
+        return is_saved and not any(excuses.is_model(old.path) for old in self.restored)
 
     def _is_resumed_from(self, old: Restored) -> bool:
-        if old.is_declared or old.change is Change.OTHER:
+        if old.is_declared or old.change in (Change.REOPENED, Change.OTHER):
+            return True
+        if names.is_checkpoint(old.path) and self._has_started_trainer:
             return True
         if old.change is Change.APPENDED:
             return bool(old.was_read) and not (old.appended and old.appended.is_surely_repeated)
@@ -114,10 +139,21 @@ class Attempt:
         return bool(old.version.size and (self._successors(old) or self._has_new_siblings(old)))
 
     def _may_be_finished(self, old: Restored) -> bool:
-        """The interruption may have followed the last save. A program that resumes then finds nothing left to do."""
-        if old.file.sign is not Sign.RECURRING or old.was_read is False:
+        """An interruption may have followed the last save. A program that resumes then reads a file of that save, and
+        finds nothing left to do."""
+        if old.file.sign is not Sign.RECURRING:
+            return self._preceded_training(old)
+        interval_ns = old.file.interval_ms * 1_000_000
+        save = [one.path for one in self._read if abs(one.version.mtime_ns - old.version.mtime_ns) <= interval_ns]
+        is_idle = self._has_started_trainer or all(map(excuses.is_log, self.created))
+        return any(is_idle or names.is_checkpoint(path) for path in save)
+
+    def _preceded_training(self, old: Restored) -> bool:
+        """Whether it is data, such as a download, after which a training began that this attempt has done again."""
+        if excuses.is_model(old.path) or not any(map(excuses.is_model, self.created)):
             return False
-        return names.is_checkpoint(old.path) or all(map(excuses.is_log, self.created))
+        later = (one for one in self.restored if one.version.mtime_ns > old.version.mtime_ns)
+        return any(excuses.is_metrics(one.path) and self._is_continued(one) for one in later)
 
     def _is_half_written(self, old: Restored) -> bool:
         if old.file.sign not in (Sign.OPEN, Sign.APPENDING) or old.change is not Change.NONE or not old.is_work:
@@ -168,6 +204,8 @@ class Attempt:
             return old.change is not Change.OTHER
         rows = old.appended
         if rows is None or not old.is_work or old.is_declared or self._has_resumed:
+            return False
+        if self._makes_first_checkpoint:  # a later interruption would repeat the rows since a checkpoint too
             return False
         if excuses.may_be_marker(old.path) and rows.most_rows < self.number:  # a line for each start
             return False

@@ -16,7 +16,7 @@ from p2p.transfer.content import CHUNK_BYTES, chunk_length, count_chunks, digest
 from p2p.transfer.tree import Entry
 from p2p.worker.folders.folder_scan import Stamp, open_quietly, read_manifest
 from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots import followed, formats, timing
+from p2p.worker.snapshots import followed, formats, names, timing
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.doubts.evidence import ProcessEnd
 from p2p.worker.snapshots.earlier_work import excuses, rules
@@ -84,7 +84,7 @@ class EarlierWork:
         write_new(self._job.folder / FILE, msgpack.packb(inherited))
         for file, _, _ in inherited:
             self._reads[file.path] = self._watches.reads.watch(location := self._places.locate(file.path))
-            if file.sign in _OPEN:
+            if file.sign in _OPEN or names.has_rows(file.path):
                 self._reopenings[file.path] = self._watches.reopenings.watch(location)
 
     def _after_ending(self, file: WrittenFile) -> WrittenFile:
@@ -165,9 +165,9 @@ class EarlierWork:
         else:
             start = activity.at_start[path].size if path in activity.at_start else 0
         sign = self._signed.get(path, Sign.PENDING)
-        return WrittenFile(
-            path, self._job.attempt, sign, start, activity.growth.is_rewritten(path) or activity.growth.is_log(path)
-        )
+        is_rewritten = activity.growth.is_rewritten(path) or activity.growth.is_log(path)
+        interval_ms = int(activity.growth.pace(path).longest_seconds * 1000)
+        return WrittenFile(path, self._job.attempt, sign, start, is_rewritten, interval_ms)
 
     def _signs(self, own: Listing, end: ProcessEnd | None) -> dict[bytes, Sign]:
         activity = self._activity
@@ -231,7 +231,7 @@ class EarlierWork:
             if now is None:
                 change = Change.NONE if old.version[:2] in moved else Change.OTHER
             elif (now.size, now.mtime_ns) == old.version[:2]:
-                change = Change.OTHER if path in reopened else Change.NONE
+                change = Change.REOPENED if path in reopened else Change.NONE
             else:
                 appended = self._appended(old) if now.size > old.version.size else None
                 change = Change.OTHER if appended is None else Change.APPENDED

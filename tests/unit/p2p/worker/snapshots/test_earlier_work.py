@@ -11,6 +11,7 @@ from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
 ERROR = {"attempt": 1, "error": "exit code 2: the loss is nan", "is_retried_by_hand": False}
 EPOCHS = "write model.pt 1, write model.pt 2, write model.pt 3, write model.pt 4"
+EVENTS, VALUES = "events.out.tfevents", "value" * 30
 STANDS, HALF, TWICE = "the failure stands", "was interrupted while it was writing", "rows are there twice"
 
 
@@ -39,6 +40,10 @@ def do(attempt, steps):
             attempt.opened |= {name} if verb == "open" else set()
         attempt.run(int(name) if verb == "wait" else 2)
     return attempt
+
+
+def epochs(steps):
+    return ", ".join(steps.replace("{}", str(number)) for number in range(1, 6))
 
 
 def after_error(attempt, **failure):
@@ -83,6 +88,10 @@ def first(tmp_path):
         ("write part-1.txt a, write part-2.txt", "write part-3.txt c"),
         ("write part-1.txt a, open part-2.txt b", "write part-3.txt c"),
         (EPOCHS, "restart node, write report.txt 1"),
+        ("write last.pt 1, append metrics.csv 1", "read last.pt, append metrics.csv 2"),
+        (f"write v1/{EVENTS}.1 a, write last.pt 1", f"read last.pt, write v2/{EVENTS}.2 {VALUES}"),
+        (f"write model.pt 1, write {EVENTS}.1 a", f"read model.pt, write {EVENTS}.2 {VALUES}, write small.pt 2"),
+        ("append metrics.csv 1, write data.txt 1", "read data.txt, append metrics.csv 2, write model.pt 1"),
     ],
 )
 def test_failure_stands_if_the_retry_does_not_continue_its_files(first, failed, retry):
@@ -112,6 +121,50 @@ def test_failure_stands_if_the_retry_does_not_continue_its_files(first, failed, 
 )
 def test_retry_that_redoes_or_resumes_the_work_completes(first, failed, retry):
     assert verdict(do(after_error(do(first, failed)), retry)) == ""
+
+
+@pytest.mark.parametrize("end", [after_error, after_stop])
+@pytest.mark.parametrize(
+    ("trained", "retry"),
+    [
+        ("write last.pt {}, append metrics.csv {}", "read last.pt, reopen metrics.csv"),
+        (f"append {EVENTS}.1 {{}}, write last.pt {{}}", f"read last.pt, write {EVENTS}.2 {VALUES}"),
+        (f"append v1/{EVENTS}.1 {{}}, write last.pt {{}}, write best.pt {{}}", f"read last.pt, write v2/{EVENTS}.2 a"),
+        ("write last.pt {}, append results.csv {}", "read last.pt, reopen results.csv"),
+        ("write checkpoint-{}/optimizer.pt {}, write best.pt {}", "read checkpoint-5/optimizer.pt"),
+    ],
+)
+def test_training_that_resumes_after_its_last_checkpoint_completes(first, end, trained, retry):
+    do(first, epochs(trained))
+    assert verdict(do(end(first), f"{retry}, write report.txt 1")) == ""
+
+
+@pytest.mark.parametrize(
+    ("stopped", "retry", "is_half"),
+    [
+        (epochs("write last.pt {}, write best.pt {}"), "read last.pt, read best.pt", False),
+        (epochs("write epoch-{}.pt {}, append results.csv {}"), "read epoch-5.pt", False),
+        (epochs("append metrics.csv {}, write model.pt {}"), "read model.pt, reopen metrics.csv", False),
+        (epochs("append metrics.csv {}, write model.pt {}"), "read model.pt, append metrics.csv 6", True),
+        (epochs("write last.pt {}, write best.pt {}"), "read best.pt", True),
+        (f"write last.pt 1, {epochs('append answers.txt {}')}", "read last.pt", True),
+    ],
+)
+def test_file_that_was_saved_with_the_loaded_checkpoint_is_finished(first, stopped, retry, is_half):
+    assert (HALF in verdict(do(after_stop(do(first, stopped)), f"{retry}, write report.txt 1"))) == is_half
+
+
+@pytest.mark.parametrize("end", [after_error, after_stop])
+@pytest.mark.parametrize(
+    ("started", "retry"),
+    [
+        (f"write data/images.gz 1, write v1/{EVENTS}.1 a", f"read data/images.gz, write v2/{EVENTS}.2 {VALUES}"),
+        ("write data.npy 1, append metrics.csv 1", "read data.npy, append metrics.csv 1 2"),
+        ("append train.csv 1 2 3", "append train.csv 1 2 3 4"),
+    ],
+)
+def test_training_that_starts_again_before_its_first_checkpoint_completes(first, end, started, retry):
+    assert verdict(do(end(do(first, started)), f"{retry}, write last.pt 1")) == ""
 
 
 def test_declared_checkpoint_need_only_be_read(tmp_path):
