@@ -20,13 +20,13 @@ from coordination.job_warnings import first_of
 from p2p.cli.ledger import FOLDER, Brought, ProjectLedger
 from p2p.cli.run import afresh
 from p2p.cli.run.local_project import LocalProject
-from p2p.cli.run.own_rules import OwnRules
 from p2p.cli.run.run_folders import folder_of
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import Chosen, folders_above
 from p2p.transfer.sending.omitted import MAX_LISTED, Omitted
+from p2p.transfer.sending.own_rules import OwnRules
 
 MOST_FOLDERS = 64
 

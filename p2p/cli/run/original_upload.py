@@ -11,9 +11,9 @@ from coordination.job_warnings import first_of
 from p2p.cli.ledger import ProjectLedger
 from p2p.cli.run import afresh
 from p2p.cli.run.original_names import Originals, SkippedLink
-from p2p.cli.run.own_rules import OwnRules
 from p2p.transfer.fetching.local_names import as_bytes
 from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.sending.own_rules import OwnRules
 from p2p.transfer.sending.renaming import Renaming
 from p2p.transfer.sending.working_dir import WorkingDir
 

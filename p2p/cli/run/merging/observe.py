@@ -16,9 +16,9 @@ from p2p.cli.ledger import Brought, ProjectLedger
 from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.merging import databases
-from p2p.cli.run.own_rules import OwnRules
 from p2p.system import portable
 from p2p.transfer.sending.choose import NEVER_SENT, OF_ENVIRONMENT, folders_above
+from p2p.transfer.sending.own_rules import OwnRules
 
 
 class PathOrigin(Enum):

@@ -20,11 +20,10 @@ from coordination.jobs.values.output_paths import contains
 from coordination.wording import size_of
 from p2p.cli.run.local_project import LocalProject
 from p2p.cli.run.shell.question import Item
-from p2p.transfer import ignore_files
-from p2p.transfer.ignore_files import IgnoreLevel
 from p2p.transfer.sending import credentials, not_sent
-from p2p.transfer.sending.choose import OWN, Chosen, folders_above
+from p2p.transfer.sending.choose import Chosen, folders_above
 from p2p.transfer.sending.omitted import MAX_LISTED, Omitted, as_line, covers
+from p2p.transfer.sending.own_rules import OwnRules
 
 MAX_ENTRIES = 2_000  # of one ignored folder, apart from the files of earlier runs
 MAX_PATTERNS = 5_000  # mentions that start with a wildcard
@@ -47,7 +46,7 @@ class IgnoredPaths:
 
     def __init__(self, top: Path, chosen: Chosen, results: Collection[str], skipped: Collection[str]) -> None:
         self._top, self._chosen, self._results, self._skipped = top, chosen, results, skipped
-        self._level = cache(self._read_level)
+        self._rules = OwnRules(top)
         self._contents: dict[str, _Contents] = {}
         self._omitted = [omitted for omitted in not_sent.unintended(chosen) if not self._is_skipped(omitted.pattern)]
 
@@ -161,18 +160,9 @@ class IgnoredPaths:
 
     def _is_skipped(self, path: str) -> bool:
         is_folder, path = path.endswith("/"), path.removesuffix("/")
-        folder, _, name = path.rpartition("/")
-        if not_sent.is_of_a_tool(name) or any(contains(skipped, path) for skipped in self._skipped):
+        if not_sent.is_of_a_tool(path.rpartition("/")[2]) or any(contains(skipped, path) for skipped in self._skipped):
             return True
-        level = self._level(folder)
-        return level is not None and bool(level.says(path, name, is_folder=is_folder))
-
-    def _read_level(self, folder: str) -> IgnoreLevel | None:
-        """The rules of ``.p2pignore`` that apply in a folder."""
-        above, prefix = (self._level(folder.rpartition("/")[0]), f"{folder}/") if folder else (None, "")
-        if not os.path.isfile(file := self._top / prefix / OWN):  # noqa: PTH113 - never raises
-            return above
-        return IgnoreLevel(ignore_files.read(file, prefix + OWN, is_lenient=True), len(prefix), above)
+        return self._rules.leave_out(path, is_folder=is_folder)
 
 
 def _add_empty_folders(chosen: Chosen, folders: Collection[str]) -> None:
