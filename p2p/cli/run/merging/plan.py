@@ -32,6 +32,7 @@ from p2p.cli.run.merging.steps import (
     WriteApart,
 )
 from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.sending.not_sent import is_of_a_tool
 
 
 def plan(
@@ -157,7 +158,9 @@ class _Planner:
                 self._plan.not_given.update(filter(self._was_not_given, in_the_way))
 
     def _was_not_given(self, path: str) -> bool:
-        return self._here[path].origin is PathOrigin.EDITED and path not in self._changes.uploaded
+        """``run`` does not ask about the caches and records of tools, which are no part of the program's result."""
+        is_own = self._here[path].origin is PathOrigin.EDITED and path not in self._changes.uploaded
+        return is_own and not any(map(is_of_a_tool, path.split("/")))
 
     def _obstacles(self, paths: Collection[str]) -> list[OldFiles]:
         """The files above and below these paths."""

@@ -402,6 +402,13 @@ def test_file_that_the_job_did_not_get_is_replaced_only_if_a_run_made_it_or_the_
     assert project.files().items() >= {"a.csv": b"mine", "p2p-runs/2/a.csv": b"job"}.items()
 
 
+def test_files_of_tools_that_the_job_did_not_get_stay_and_are_no_conflict(project):
+    local = project.write(dict.fromkeys(["wandb/debug.log", ".coverage", "a.egg-info/PKG-INFO", "train.log"], b"mine"))
+    project.submit(left_out="")
+    merged = project.bring({}, dict.fromkeys(local, b"job"))
+    assert (merged.kept.keys(), merged.not_given) == (local.keys(), ["train.log"])
+
+
 def test_edit_of_an_uploaded_file_is_no_conflict(project):
     project.write({"notes": b"mine"})
     merged = project.bring({"notes": b"old"}, {"notes": b"job"})
