@@ -102,10 +102,11 @@ class IgnoredPaths:
         files = [path for path in contents.files if path not in secret]
         if secret and not pattern.endswith("/"):
             for path in files:
-                yield Item(_described(path, sizes[os.fsencode(path)]), [_line(path)], [_line(path)[1:]], [path])
+                yield Item(_described(path, [path], sizes[os.fsencode(path)]), [_line(path)], [_line(path)[1:]], [path])
         elif files:
             is_part = contents.has_results and contents.is_complete and len(files) <= MAX_LISTED
-            text = _described(", ".join(files) if is_part else pattern, sum(sizes.values()), contents.is_complete)
+            name = ", ".join(files) if is_part else pattern
+            text = _described(name, files, sum(sizes.values()), contents.is_complete)
             leave = [_line(path)[1:] for path in files] if is_part else self._lines_to_leave(pattern, contents)
             yield Item(text, [_line(pattern)], leave, files[:MAX_LISTED])
 
@@ -209,7 +210,7 @@ def _line(pattern: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in as_line(pattern))
 
 
-def _described(name: str, size: int, is_complete: bool = True) -> str:
-    caution = ", may hold credentials" * credentials.is_dotenv(os.fsencode(name))
+def _described(name: str, files: Iterable[str], size: int, is_complete: bool = True) -> str:
+    caution = ", may hold credentials" * any(credentials.is_dotenv(os.fsencode(path)) for path in files)
     shown = name if name.isprintable() else ascii(name)
     return f"{shown} (ignored, {'over ' * (not is_complete)}{size_of(size)}{caution})"

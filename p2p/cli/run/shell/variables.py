@@ -29,8 +29,8 @@ _ALSO_SETTINGS = frozenset({"TEMP", "TMP", "RANK"})
 _NUMBER = re.compile(r"[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
 _SHORT_WORD = re.compile(r"(?!.*[A-Za-z0-9]{16})[\w.,+-]{0,24}")
 _MAY_BE_CREDENTIAL = re.compile(
-    r"(^|_)(KEY|TOKEN|SECRETS?|AUTH|PAT|PW|PWD|PIN|OTP|PASS(WD|WORD|PHRASE|CODE)?|CREDS?|CREDENTIALS?|COOKIE|SALT|DSN"
-    r"|WEBHOOK)(_|\d*$)",
+    r"((^|_)(AUTH|PAT|PIN|OTP|SALT|DSN)|KEY|TOKEN|SECRETS?|PWD?|(?<!BY)PASS(WD|WORD|PHRASE|CODE)?|CREDS?|CREDENTIALS?"
+    r"|COOKIE|WEBHOOK)(_|\d*$)",
     re.IGNORECASE,
 )
 _KNOWN_TOKEN = re.compile(r"(sk-|hf_|gh[pousr]_|github_pat_|glpat-|xox[a-z]-|p2p_|AKIA|ASIA|AIza|eyJ)[\w.-]{16,}")

@@ -92,6 +92,18 @@ def test_other_values_are_asked_about_without_being_shown(project: Project) -> N
     assert project.env == []
 
 
+@pytest.mark.parametrize("name", ["SSHPASS", "AUTHTOKEN", "CLIENTSECRET", "ROOTPW", "LICENSEKEY", "PGPASSWORD2"])
+def test_short_password_is_not_passed_unasked(project: Project, name: str) -> None:
+    os.environ |= {name: "hunter2", "MAX_TOKENS": "512", "BYPASS": "all", "NUM_PASSES": "3"}
+    project.write({"train.sh": f"train ${name} $MAX_TOKENS $BYPASS $NUM_PASSES"})
+    assert project.refusal()[1].split() == [f"!${name}"]
+
+
+def test_question_says_that_a_folder_has_a_dotenv_file(project: Project) -> None:
+    project.write({".gitignore": "conf/", "conf/a.yaml": "1", "conf/.env": "KEY=1"})
+    assert "may hold credentials" in project.refusal("ls", "conf")[0]
+
+
 def test_only_changed_code_is_read_again(project: Project, monkeypatch: pytest.MonkeyPatch) -> None:
     os.environ |= {"A": "1", "B": "2", "NEW": "3"}
     project.write({"a.sh": "$A", "b.sh": "$B"})
