@@ -32,7 +32,7 @@ MOST_FOLDERS = 64
 
 
 class Revision(NamedTuple):
-    """The files of earlier runs that a job gets, and those that it lacks because it starts afresh."""
+    """The earlier files that a job gets, without empty folders, and those that it lacks because it starts afresh."""
 
     sent: list[str]
     withheld: list[str]
@@ -70,7 +70,7 @@ def revise(
     _remove(chosen, ledger, [*withheld, *others], place)
     _add(chosen, ledger, sent)
     _forget_omissions(chosen, ledger, [*sent, *withheld, *others])
-    return Revision(sent, withheld)
+    return Revision([path for path in sent if present[path].size != FOLDER], withheld)
 
 
 def _asked_for(present: dict[str, Brought], named: dict[str, set[str]], place: str) -> set[str]:

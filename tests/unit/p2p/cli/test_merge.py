@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.ledger import ProjectLedger, note_start, started_ns
+from p2p.cli.ledger import Brought, ProjectLedger, note_start, started_ns
 from p2p.cli.run import afresh, brought_files
 from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.merge import Merge
@@ -407,6 +407,14 @@ def test_files_of_tools_that_the_job_did_not_get_stay_and_are_no_conflict(projec
     project.submit(left_out="")
     merged = project.bring({}, dict.fromkeys(local, b"job"))
     assert (merged.kept.keys(), merged.not_given) == (local.keys(), ["train.log"])
+
+
+def test_empty_folder_of_an_earlier_run_is_sent_but_is_nothing_to_continue_from(project):
+    (project.top / "data").mkdir()
+    with (ledger := ProjectLedger(project.top)).updated():
+        ledger.note("data", Brought(0, 0, "1", "train", ""))
+    assert brought_files.revise(chosen := choose(project.top), ledger, ["train"], "").sent == []
+    assert b"data" in chosen.sizes
 
 
 def test_edit_of_an_uploaded_file_is_no_conflict(project):
