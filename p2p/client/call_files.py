@@ -14,6 +14,7 @@ Each change is a dictionary with a `path` and a `kind`, and with these keys wher
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import stat
 import struct
@@ -25,12 +26,15 @@ from functools import update_wrapper
 from typing import Any
 
 FILE, LINK, FOLDER, DELETED = "file", "link", "folder", "deleted"
-OUTSIDE = "outside"  # a file that was meant for the program's machine, but is not in the job's working directory
+OUTSIDE = (
+    "outside"  # a file that was meant for the program's machine, but is in an input or outside the working directory
+)
 STASH = "call-files"  # in a job's outputs; it has a folder for each call
 FEW_PATHS = 20  # comparing this many costs less than a call, and a user has few inotify instances
 TICK_SECONDS = 0.01  # the resolution of modification times
 _WRITES = os.O_WRONLY | os.O_RDWR
 _AUDITED = frozenset({"open", "os.rename", "os.remove", "os.truncate", "os.listdir", "os.scandir"})
+_CACHE = re.compile(r"(?i)cache|\.lock$|(^|/)\.")  # libraries keep such files beside the data that they read
 _lstat = os.lstat  # `_Accesses` replaces it
 Change = dict[str, Any]
 Stamp = tuple[int, int, int, int]  # mode, inode, size and modification time
@@ -60,7 +64,7 @@ class CallFiles:
         if self._accesses is None:
             if not (self._settings["outputs"] and self._env.get("P2P_ATTEMPT", "1") != "1"):  # restored files count
                 self._compare(self._top[:-1], set(), [], is_deep=True)
-            self._accesses = _Accesses(self._top, self._program_folder())
+            self._accesses = _Accesses(self._top, self._program_folder(), self._settings["inputs"])
         self._accesses.reset()
 
     def _program_folder(self) -> str | None:
@@ -209,8 +213,9 @@ def _names_in(folder: str) -> set[str]:
 class _Accesses:
     """What the current call's Python code does with the files below `top`. Its hooks are never removed."""
 
-    def __init__(self, top: str, program_folder: str | None) -> None:
+    def __init__(self, top: str, program_folder: str | None, inputs: list[str]) -> None:
         self._top, self._program_folder = top, program_folder
+        self._inputs = [f"{top}{path}/" for path in inputs]
         self._job = os.path.join(os.environ["P2P_JOB_DIR"], "")
         self.appending: set[str] = set()  # outlasts a call, as the file of a logger does
         self.reset()
@@ -254,6 +259,9 @@ class _Accesses:
             if is_beside or (is_programs and not path.startswith(self._job)):
                 self.outside[path] = not is_beside
             return
+        for folder in self._inputs:
+            if f"{path}/".startswith(folder) and not _CACHE.search(path[len(folder) :]):
+                self.outside[path] = False
         appends = flags & (os.O_APPEND | os.O_TRUNC | os.O_RDWR) == os.O_APPEND
         is_blind = appends or bool(flags & os.O_TRUNC)
         self.is_blind.setdefault(path, is_blind and os.path.dirname(path) not in self._listed)

@@ -72,7 +72,7 @@ class Client:
     machine's node). `context` selects another context, with its URLs, token and CA. After its first response, the
     client waits up to a minute for an election, a full queue or a restart. Warnings go to the logger ``p2p.client``.
 
-    Jobs run in a copy of `working_dir`, without the files that git would ignore. With None nothing is uploaded. With
+    Jobs run in a copy of `working_dir`, without ignored files that no call made. With None nothing is uploaded. With
     ``".."``, a job starts in the same subdirectory as this program, and entries of ``sys.path`` inside the copy are
     preserved. Later jobs get the changes that this program makes to the directory and the modules that it reloads, but
     not other edits of its source files. With `pin_working_dir` True they get no changes, and with False all.

@@ -15,6 +15,7 @@ from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from coordination.http.connection import Connection
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.wording import size_of
+from p2p.client import earlier_calls
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.scan import Scanned
 from p2p.transfer.sending.sender import Sender
@@ -37,6 +38,7 @@ def send_folder(
         raise InvalidInput("working_dir", f"{top} is too large to upload: name your project's directory, or pass None")
     try:
         directory = WorkingDir(folder)
+        earlier_calls.add_files(top, directory.chosen)
         for warning in directory.chosen.warnings:
             warnings.warn(f"{folder}/{warning}", stacklevel=1)
             directory.chosen.notes.remove(warning)

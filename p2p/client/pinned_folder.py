@@ -42,7 +42,7 @@ from typing import Any, NamedTuple
 from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
 from coordination.job_warnings import first_of
-from p2p.client import call_writes
+from p2p.client import call_writes, earlier_calls
 from p2p.client.folder import send_folder, send_times
 from p2p.client.folder_revision import Entries, Revision, chunks_of
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
@@ -95,6 +95,7 @@ class PinnedFolder:
         self._sent_at, self._guesses, self._uploads = 0.0, 0, 0
         self._loads = 0  # how many of them `_sent` accounts for
         self._withheld_modules: set[bytes] = set()  # only a command, which imports them again, would notice
+        self._call_files = 0  # `earlier_calls.count` at the last upload; ignored folders are not watched
         self.refreshes = 0
 
     def fields(self) -> Record:
@@ -166,7 +167,7 @@ class PinnedFolder:
         return {path for path in modules if self.path / os.fsdecode(path) in imported}
 
     def _needs_reading(self, watch: FolderWatch, writes: Writes) -> bool:
-        is_due = time.time() - self._sent_at > RENEW_SECONDS
+        is_due = time.time() - self._sent_at > RENEW_SECONDS or earlier_calls.count(self.path) != self._call_files
         return is_due or not watch.is_reliable or bool(watch.changed()) or any(path in writes for path in self._logs)
 
     def _send_all(self) -> None:
@@ -206,7 +207,7 @@ class PinnedFolder:
         later.child_at_ns = writes.child_at_ns or later.child_at_ns
 
     def _send(self, revision: Revision) -> None:
-        began = time.time_ns()
+        began, self._call_files = time.time_ns(), earlier_calls.count(self.path)
         with unrecorded():
             fields, directory = send_folder(self._connection, self.path, warn=self._warn, revise=revision.apply)
         pinned, self._chosen, self._checked = revision.pinned, directory.chosen, set()
@@ -241,7 +242,7 @@ class PinnedFolder:
         if self._guesses < MOST_GUESSES:
             last = " (further changes of this kind are not reported)" * (self._guesses == MOST_GUESSES - 1)
             what = f"and later jobs get the change, because this program may have made it{last}"
-            self._guesses += self._warn_of(revision.guessed, what)
+            self._guesses += self._warn_of(self._not_of_calls(revision.guessed), what)
         self._uploads += is_new
         if is_new and self._uploads == MANY_UPLOADS:
             log.warning(
@@ -250,6 +251,10 @@ class PinnedFolder:
                 MANY_UPLOADS,
                 self._shown([*revision.own, *revision.guessed] or [b""]),
             )
+
+    def _not_of_calls(self, paths: Collection[bytes]) -> list[bytes]:
+        """A call's file that comes back during an upload is not among the writes that the upload has taken."""
+        return [path for path in paths if not call_writes.has_changed(self.path / os.fsdecode(path))]
 
     def _warn_of(self, paths: Collection[bytes], what: str) -> bool:
         """Names each path once. Returns whether there was a new one."""

@@ -1,7 +1,10 @@
 """The files that an executor's call writes in its working directory appear in yours before its result does, as with
 `ProcessPoolExecutor`. So do its deletions, also if it raises an exception. The same holds for joblib, submitit and
-Hydra, but not for `submit` and `map`, whose files stay in the cluster. Environments, caches such as ``__pycache__``,
-and changes to `inputs` do not come back.
+Hydra, but not for `submit` and `map`, whose files stay in the cluster. Environments and caches such as
+``__pycache__`` do not come back.
+
+Later uploads include the files that calls have written, even if git ignores them, unless ``.p2pignore`` excludes them
+or the upload would exceed 1 GiB. A second run of a study therefore finds the files of the first.
 
 Each worker has its own copy of the directory, and does not see what other workers write until you call
 `Client.refresh_working_dir`. If your file differs from the one that the call found in its copy, the first rule that
@@ -12,8 +15,8 @@ applies decides:
   has changed yours since the upload. To look is to read the file, test whether it exists, or list its folder.
 - Otherwise the call raises `FilesNotReturned`. None of your files change, and the call's go to ``p2p-runs/JOB/``.
 
-A call also raises that exception if its Python code writes beside the copy, or to the absolute path of your directory
-on a node that does not share it. Other absolute paths are those of the node.
+A call also raises that exception if its Python code writes beside the copy, into one of its `inputs`, or to the
+absolute path of your directory on a node that does not share it. Other absolute paths are those of the node.
 
 With the field `outputs`, only those paths come back, and with ``outputs="none"`` nothing does. With `publish` or
 several `nodes`, the files stay in the cluster as the job's outputs. If your program exits first, they stay there too.
@@ -37,7 +40,7 @@ from typing import Any
 
 from coordination.job_warnings import first_of
 from coordination.jobs.values import kept_paths
-from p2p.client import call_writes
+from p2p.client import call_writes, earlier_calls
 from p2p.client.call_files import DELETED, FILE, FOLDER, LINK, OUTSIDE, Change
 from p2p.client.call_writes import Stamp, stamp_of
 from p2p.client.folder_watch import changed_at
@@ -62,10 +65,15 @@ def watch_settings(version: FolderVersion, job: Mapping[str, Any], cwd: str) -> 
         "top": posixpath.relpath("/", f"/{cwd}"),
         "names": sorted(NEVER_SENT | {CALLS_FOLDER}),
         "marks": sorted(MARKS),
-        "inputs": [path.partition("@")[0] for path in ([inputs] if isinstance(inputs, str) else inputs)],
+        "inputs": _input_paths(inputs),
         "outputs": [_prefix(cwd, path) for path in outputs],
         "program_folder": (str(version.top), version.top.stat().st_ino) if version.fields else None,
     }
+
+
+def _input_paths(inputs: str | Iterable[str]) -> list[str]:
+    names = inputs.split(",") if isinstance(inputs, str) else inputs
+    return [posixpath.normpath(name.partition("@")[0]) for name in names]
 
 
 def _prefix(cwd: str, output: str) -> str:
@@ -80,7 +88,8 @@ class Download:
     def __init__(self, changes: list[Change], read: Read) -> None:
         self.changes, self.problem = [change for change in changes if change["kind"] != OUTSIDE], ""
         if lost := [change["path"] for change in changes if change["kind"] == OUTSIDE and not _is_here(change)]:
-            self.problem = f"it wrote {first_of(lost)} on its node; use a relative path inside the working directory"
+            remedy = "use a relative path that is inside the working directory and outside the inputs"
+            self.problem = f"it wrote {first_of(lost)} on its node; {remedy}"
         try:
             folder = Path(tempfile.mkdtemp(prefix="p2p-"))
             self.delete = weakref.finalize(self, shutil.rmtree, folder, ignore_errors=True)
@@ -137,7 +146,8 @@ class JobCopy:
             return (
                 f"{first_of(refused)} in {self._version.top} {'differs' if len(refused) == 1 else 'differ'} from what "
                 "the call found in its copy, because of an edit, another call, or a rule that leaves it out of the "
-                'upload. Give each call its own files, or choose those that come back with outputs=[...] or "none"'
+                "upload. Move earlier results away, give each call its own files, or choose those that come back with "
+                'outputs=[...] or "none"'
             )
         for change in new:
             self._write(change, self._local(change["path"]))
@@ -215,6 +225,8 @@ class JobCopy:
         if kind == FILE:
             with suppress(PermissionError):  # a time of our own, which no write in the same clock tick can repeat
                 os.utime(local, ns=(time.time_ns(),) * 2)
+            if is_same:
+                earlier_calls.note(self._version.top, local)
         self._changed[path] = stamp_of(local) if is_same else None
         call_writes.note(local, stamp_of(local) if is_made else None)
 

@@ -27,6 +27,15 @@ def test_files_are_there_when_the_result_arrives(running_node, tmp_path, monkeyp
     assert caplog.messages == []
 
 
+def test_later_studies_update_the_ignored_files_of_earlier_ones(running_node, tmp_path, caplog):
+    (tmp_path / ".gitignore").write_text("models/\n")
+    first, second = (Client(running_node.url, working_dir=tmp_path) for _ in range(2))
+    for number, client in enumerate([first, first, second]):
+        with client.executor(1, cpus=0.1) as pool:
+            pool.submit(os.system, f"mkdir -p models; echo {number} >> models/a").result(NEVER)
+    assert ((tmp_path / "models/a").read_text(), caplog.messages) == ("0\n1\n2\n", [])
+
+
 def test_connection_that_breaks_during_a_download_appends_once(running_node, tmp_path, monkeypatch):
     def append(data):
         with Path("log").open("ab") as file:

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from coordination.errors import InvalidInput, NodeUnreachable
-from p2p.client import folder_watch, pinned_folder
+from p2p.client import call_writes, folder_watch, pinned_folder
 from p2p.client.own_writes import unrecorded as by_unknown_writer
 from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
 from p2p.transfer.sending import sender
@@ -80,6 +80,13 @@ def test_own_changes_arrive_without_a_warning(project, caplog, monkeypatch):
     shutil.rmtree("lib")
     assert "lib/model.py" not in project.job_files()
     assert caplog.messages == []
+
+
+def test_file_that_a_call_returns_during_an_upload_causes_no_warning(project, caplog):
+    call_writes.note(project.top / "model.pt")
+    with by_unknown_writer():
+        project.write({"model.pt": "1"})
+    assert ("model.pt" in project.job_files(), caplog.messages) == (True, [])
 
 
 def test_edited_sources_stay_pinned_while_own_changes_arrive(project, caplog):

@@ -10,11 +10,13 @@ from urllib.parse import unquote
 
 import pytest
 
+from p2p.client import earlier_calls
 from p2p.client.calls import FilesNotReturned, PackedCall, packed, value_of
 from p2p.client.folder_watch import FINE_TICK_NS, changed_at
 from p2p.client.pinned_folder import FolderVersion
 from p2p.client.returning.returned_files import watch_settings
 from p2p.client.returning.stashed_files import bring_back
+from p2p.transfer.sending.choose import choose
 from p2p.transfer.sending.scan import scan
 from tests.unit.p2p.client.test_calls import ran
 
@@ -158,3 +160,23 @@ def test_write_to_the_programs_path_fails_unless_the_program_sees_it(project):
     project.run(f"Path('{path}').write_text('1')", is_shared=False)
     with pytest.raises(FilesNotReturned, match="elsewhere/model on its node"):
         project.run(f"Path('{path}').write_text('2')", f"os.remove('{path}')", is_shared=False)
+
+
+def test_write_into_an_input_fails_the_call_unless_it_is_a_cache(project):
+    project.run("Path('data/labels.cache').write_text('1'); Path('data/a.lock').touch()", inputs=["data@1"])
+    with pytest.raises(FilesNotReturned, match=r"it wrote .*data/index on its node"):
+        project.run("Path('data/index').write_text('lost')", inputs=["data@1"])
+
+
+def test_later_uploads_have_the_ignored_files_that_calls_made(project, monkeypatch):
+    def uploaded():
+        earlier_calls.add_files(project.top, chosen := choose(project.top))
+        return {path.decode() for path in chosen.sizes} - {"model", "data/a", "log", ".gitignore", ".p2pignore"}
+
+    (project.top / ".gitignore").write_text("out\nignored\n")
+    (project.top / ".p2pignore").write_text("unwanted\n")
+    project.run("os.system('mkdir out; cd out; echo 1 | tee a edited unwanted'); print(1, file=open('ignored', 'a'))")
+    (project.top / "out/edited").write_text("private")
+    assert uploaded() == {"out/a"}
+    monkeypatch.setattr(earlier_calls, "LARGE_BYTES", 1)
+    assert uploaded() == set()
