@@ -20,19 +20,19 @@ from coordination.job_warnings import first_of
 from p2p.cli.ledger import FOLDER, Brought, ProjectLedger
 from p2p.cli.run import afresh
 from p2p.cli.run.local_project import LocalProject
-from p2p.cli.run.own_rules import OwnRules
 from p2p.cli.run.run_folders import folder_of
 from p2p.transfer.fetching.landing import STAGING
 from p2p.transfer.holes import data_bytes_at
 from p2p.transfer.project_manifest import ProjectManifest
 from p2p.transfer.sending.choose import Chosen, folders_above
 from p2p.transfer.sending.omitted import MAX_LISTED, Omitted
+from p2p.transfer.sending.own_rules import OwnRules
 
 MOST_FOLDERS = 64
 
 
 class Revision(NamedTuple):
-    """The files of earlier runs that a job gets, and those that it lacks because it starts afresh."""
+    """The earlier files that a job gets, without empty folders, and those that it lacks because it starts afresh."""
 
     sent: list[str]
     withheld: list[str]
@@ -70,7 +70,7 @@ def revise(
     _remove(chosen, ledger, [*withheld, *others], place)
     _add(chosen, ledger, sent)
     _forget_omissions(chosen, ledger, [*sent, *withheld, *others])
-    return Revision(sent, withheld)
+    return Revision([path for path in sent if present[path].size != FOLDER], withheld)
 
 
 def _asked_for(present: dict[str, Brought], named: dict[str, set[str]], place: str) -> set[str]:
