@@ -2244,13 +2244,6 @@ FAULTS: dict[str, Fault] = {
         "WORTH_A_RETRY_MS and self.job.saved is not None",
         "tests/unit/p2p/worker/snapshots/test_progress.py::test_names_and_wording_do_not_change_the_retries",
     ),
-    "a target that make has deleted comes back": Fault(
-        "fe811709",
-        "p2p/worker/snapshots/doubts/half_saves.py",
-        "if gone and not is_cleanup and",
-        "if gone and",
-        "tests/unit/p2p/worker/snapshots/test_progress.py::test_file_that_a_program_deletes_before_its_error_stays_deleted",
-    ),
     "run does not pass a variable that the code reads": Fault(
         "bf055da2",
         "p2p/cli/run/missing_settings.py",
@@ -2411,6 +2404,20 @@ FAULTS: dict[str, Fault] = {
         "publishers.exist_for(choice.name)",
         "True",
         "tests/unit/coordination/leader/series/test_late_inputs.py::test_name_that_nothing_has_or_publishes_is_rejected",
+    ),
+    "run passes a short password on": Fault(
+        "5b40f513d",
+        "p2p/cli/run/shell/variables.py",
+        "(?<!BY)PASS(WD",
+        "_PASS(WD",
+        "tests/unit/p2p/cli/test_run_settings.py::test_short_password_is_not_passed_unasked",
+    ),
+    "a call's file in an input is lost silently": Fault(
+        "44761ae07",
+        "p2p/client/call_files.py",
+        "self.outside[path] = False",
+        "pass",
+        "tests/unit/p2p/client/test_returned_files.py::test_write_into_an_input_fails_the_call_unless_it_is_a_cache",
     ),
 }
 
