@@ -12,7 +12,8 @@ from p2p.worker.attempt.records import RestoredFaults
 from p2p.worker.snapshots.places import user_path
 from p2p.worker.snapshots.written_files import Sign, WrittenFile
 
-_EXIT_CODE = re.compile(r"\bexit code (\d+)")  # the queue has cleared the number itself by now
+# The queue has cleared the number itself by now. A later part of the error may quote the program.
+_EXIT_CODE = re.compile(r"(?:rank \d+ on \S+: )?(?:(?!: ).)*?\bexit code (\d+)")
 
 
 def about(job: LocalJob, faults: Sequence[WrittenFile]) -> RestoredFaults:
@@ -37,7 +38,7 @@ def about(job: LocalJob, faults: Sequence[WrittenFile]) -> RestoredFaults:
             f"attempt {failed[0].attempt} failed after it wrote {_named(failed)}, and no later attempt continued that, "
             f"so the failure stands{': ' * bool(cause)}{cause}"
         )
-        code = int(found[1]) if (found := _EXIT_CODE.search(cause.partition(": ")[0])) else None
+        code = int(found[1]) if (found := _EXIT_CODE.match(cause)) else None
     return RestoredFaults(problems, code)
 
 

@@ -92,6 +92,15 @@ def test_failure_stands_if_the_retry_does_not_continue_its_files(first, failed, 
 
 
 @pytest.mark.parametrize(
+    ("error", "code"), [("rank 1 on b: exit code 2: the loss is nan", 2), ("rank 1 on b: signal 9: exit code 2", None)]
+)
+def test_failure_of_a_gang_keeps_its_exit_code(first, error, code):
+    second = after_error(do(first, EPOCHS), error=error)
+    assert STANDS in verdict(second)
+    assert second.job.resumption.faults.exit_code == code
+
+
+@pytest.mark.parametrize(
     ("failed", "retry"),
     [
         (EPOCHS, EPOCHS),
