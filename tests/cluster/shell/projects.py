@@ -32,15 +32,14 @@ class Outcome(NamedTuple):
     err: str
 
 
-def in_shell(command: Sequence[str], folder: Path) -> Outcome:
-    done = subprocess.run(
-        command, cwd=folder, env=environment(**OFFLINE), input="", capture_output=True, text=True, timeout=SECONDS
-    )
+def in_shell(command: Sequence[str], folder: Path, **variables: str) -> Outcome:
+    env = environment(**OFFLINE, **variables)
+    done = subprocess.run(command, cwd=folder, env=env, input="", capture_output=True, text=True, timeout=SECONDS)
     return Outcome(128 - done.returncode if done.returncode < 0 else done.returncode, done.stdout, done.stderr)
 
 
-def p2pctl(node: NodeProcess, folder: Path, *words: str) -> Outcome:
-    env = environment(node, PYTHONPATH=str(ROOT))
+def p2pctl(node: NodeProcess, folder: Path, *words: str, **variables: str) -> Outcome:
+    env = environment(node, PYTHONPATH=str(ROOT), **variables)
     done = forked.run(words, env=env, cwd=folder, stdin=None, seconds=SECONDS)
     assert f'File "{ROOT}/p2p/' not in done.stderr, done.stderr
     return Outcome(done.returncode, done.stdout, done.stderr)
