@@ -13,6 +13,7 @@ import shlex
 from collections.abc import Sequence
 from functools import cache
 from itertools import takewhile
+from urllib.parse import quote
 
 from coordination.jobs.values.environment_files import LOCKS
 from p2p.cli.ledger import ProjectLedger
@@ -55,9 +56,8 @@ def is_lock(path: str) -> bool:
 
 
 def is_same_program(command: Sequence[str], other: Sequence[str]) -> bool:
-    """A command that leaves the program to its image may run the same as any other."""
-    programs = {_program_of(command), _program_of(other)}
-    return len(programs) == 1 or "" in programs
+    """A command that leaves its subcommand to a default, or the program to its image, may run the same as any other."""
+    return all(map(str.__eq__, _program_of(command).split(), _program_of(other).split()))
 
 
 def _program_of(command: Sequence[str]) -> str:
@@ -70,7 +70,7 @@ def _program_of(command: Sequence[str]) -> str:
     if not words or _ARGUMENT.fullmatch(words[0]):
         return ""
     if "-c" in command[:2]:
-        return shlex.join(command)
+        return quote(shlex.join(command))
     return " ".join([*words[:1], *takewhile(lambda word: word[0] != "-" and _PLAIN.fullmatch(word), words[1:])])
 
 

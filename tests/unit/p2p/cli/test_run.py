@@ -102,6 +102,8 @@ def test_project_of_pipenv_is_rejected_with_the_command_that_converts_it(tmp_pat
         ("python train.py", "python train.py --resume=out/step-1/model", True),
         ("python train.py", "python eval.py", True),
         ("make data", "make train", True),
+        ("make", "make all LR=2", False),
+        ("make all", "make", False),
         ("python train.py -o out/step-1", "python train.py --out out/step-1", False),
         ("python train.py --save out/step-1/model", "python train.py --resume out/step-1/model", True),
         ("python -m torch.distributed.run train.py", "python -m torch.distributed.run eval.py", True),
