@@ -4,6 +4,7 @@ Start with `job_fields`. It declares every field of a job once: the type, the de
 nodes support it. `fields` derives the lists that the rest of the code needs from these declarations.
 
 - `requirements` and `compound_fields` declare the nested fields. `job` has `JobSpec`, which validates a job.
+- `merging` combines partial descriptions of a job, such as a kind, a file and flags.
 - `states` and `limits` are constants, which need no pydantic.
 - `kinds` reads ``config/jobs.yaml``, which has command templates and defaults, `schedules` and `training_loops`.
 - `stored` and `records` have the types of the stored fields and of records, and `received` gives them to clients.

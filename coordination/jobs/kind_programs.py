@@ -12,12 +12,13 @@ from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.field_types import inputs_by_path, secrets_by_variable
 from coordination.jobs.fields import DECLARED
 from coordination.jobs.job import JobSpec
+from coordination.jobs.merging import merged
 from coordination.jobs.values.output_paths import is_on_host
 
 FIELDS = tuple(name for name, field in DECLARED.items() if field.in_kind is not None)
 FILES = ("inputs", "outputs", "publish", "publish_if")  # those by which kinds feed each other
-_SETTINGS = {name for name in FIELDS if DECLARED[name].in_kind is InKind.SETTING}
-_MERGED: dict[str, Callable[[Any], Any]] = {
+_SETTINGS = {name for name in FIELDS if DECLARED[name].in_kind is InKind.SETTING} | {"requires"}
+_AS_MAPPING: dict[str, Callable[[Any], Any]] = {
     "inputs": inputs_by_path,
     "secrets": secrets_by_variable,
     "metrics": metric_patterns.by_name,
@@ -38,14 +39,15 @@ def withheld(body: Mapping[str, Any], program: Mapping[str, Any], *, kind_has_co
     return set(), ""
 
 
-def inherit(body: dict[str, Any], program: Mapping[str, Any]) -> dict[str, Any]:
-    """An unvalidated job with the fields that it omits. Its inputs, secrets and metrics are added to the kind's."""
-    merged = {**program, **body}
-    if "working_dir" in program:
-        merged["working_dir"] = program["working_dir"]  # a job's null is no folder of its own
-    if merged.get("publish") is None and "publish_if" not in body:
-        merged.pop("publish_if", None)
-    for name in _MERGED.keys() & program.keys():
+def inherit(body: Mapping[str, Any], program: Mapping[str, Any]) -> dict[str, Any]:
+    """An unvalidated job merged with the fields that its kind offers."""
+    job = {name: value for name, value in body.items() if name != "working_dir" or value is not None}
+    for name in _AS_MAPPING.keys() & job.keys() & program.keys():
         with suppress(TypeError, ValueError):  # the job's validation reports that
-            merged[name] = program[name] | _MERGED[name](merged[name])
-    return merged
+            job[name] = _AS_MAPPING[name](job[name])
+    unwanted = {"outputs"} & job.keys()  # they are what the job publishes, so it names all of them or none
+    if job.get("publish", program.get("publish")) is None:
+        unwanted.add("publish_if")
+    if job.get("requires") is None:
+        unwanted.add("requires")  # the job takes the kind's model as it is, like the other `KIND_DEFAULTS`
+    return merged({name: value for name, value in program.items() if name not in unwanted}, job)

@@ -40,6 +40,7 @@ RETRY_FIELDS = ("max_attempts", "retry_backoff_seconds")  # progress overrides t
 MAX_TRIGGERS = 1_000  # of one kind
 MAX_KEPT = 100_000
 EXAMPLE = ["p2p-python", "-m", "examples.learner.fleet"]  # the program of the shipped kinds
+_OFFERED = {"working_dir", "requires", *kind_programs.FIELDS}
 _PLACEHOLDER = name_params.PLACEHOLDER
 _SHELL_VARIABLE = re.compile(rf"\${_PLACEHOLDER.pattern}")
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
@@ -211,7 +212,7 @@ class Kinds:
         self.programs = {
             name: program
             for name, kind in self.by_name.items()
-            if (program := kind.model_dump(include={"working_dir", *kind_programs.FIELDS}, exclude_defaults=True))
+            if (program := kind.model_dump(include=_OFFERED, exclude_defaults=True))
         }
         self.text = ""  # of the file, as it was written
         self.path: Path | None = None  # of the file, unless it was applied
@@ -287,7 +288,8 @@ class Kinds:
         """The fields that a kind offers to an unvalidated job."""
         program = self.programs.get(name, {})
         if program and self.by_name[name].lends_only_defaults(job):
-            return {field: value for field, value in program.items() if field not in kind_programs.FILES}
+            of_example = (*kind_programs.FILES, "requires")  # its memory limit would kill a real training
+            return {field: value for field, value in program.items() if field not in of_example}
         return program
 
     def with_program(self, body: Any, warn: Callable[[list[str]], None]) -> Any:

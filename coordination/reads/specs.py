@@ -21,6 +21,7 @@ from coordination.jobs.lane import ONE_CPU, shown_requires
 from coordination.jobs.limits import IDLE_SECONDS
 from coordination.jobs.provenance import TEMPLATE
 from coordination.jobs.records import Input
+from coordination.jobs.requirements import Requires
 from coordination.jobs.values import choices, components, kept_paths, sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
@@ -145,7 +146,8 @@ def body_of(stored: SpecInQueue, kinds: Kinds) -> dict[str, Any]:
     defaults["on_hang"] = fields.default_on_hang(values)
     if values["interactive"]:
         defaults |= {"max_attempts": 1, "preemptible": False, "idle_seconds": IDLE_SECONDS}
-    if defaults["requires"]:  # a job's `requires` replaces that of its kind as a whole, so a change must start from it
+    if of_kind := defaults["requires"]:  # the job has its own value for each, so that a merge with the kind keeps it
+        values["requires"] = Requires().model_dump(include=set(of_kind)) | values["requires"]
         del defaults["requires"]
     return {name: values[name] for name in JobSpec.model_fields if values.get(name) not in (None, defaults.get(name))}
 

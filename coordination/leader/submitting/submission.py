@@ -33,6 +33,7 @@ from coordination.jobs.lane import (
     with_secrets,
 )
 from coordination.jobs.limits import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES
+from coordination.jobs.merging import merged
 from coordination.jobs.names import NameIndex
 from coordination.jobs.series import MARK, Submitter
 from coordination.jobs.spelling import RECURRING
@@ -230,7 +231,7 @@ class Submission:
             values |= {"max_attempts": 1, "preemptible": bool(spec.preemptible), "idle_seconds": idle}
         if "on_hang" not in spec.model_fields_set:
             values["on_hang"] = fields.default_on_hang(values)
-        values["env"] = {**self._env, **kind.env, **spec.env}
+        values["env"] = merged({"env": self._env | kind.env}, {"env": spec.env, "secrets": spec.secrets})["env"]
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
         self._warn(kinds.command_warnings(spec, name, grid.names if grid else ()))
         if spec.stop_early is not None:

@@ -28,7 +28,14 @@ def test_job_of_a_kind_has_only_its_own_values() -> None:
 
 def test_job_keeps_its_command_and_defaults_when_its_kind_changes() -> None:
     found = again({"kind": "train"}, TRAIN, {**TRAIN, "command": ["other"], "priority": 10, "requires": {"gpus": 1}})
-    assert found == {"kind": "train", "command": ["train", "1"], "priority": 70, "requires": {}}
+    assert found == {"kind": "train", "command": ["train", "1"], "priority": 70, "requires": {"gpus": 0}}
+
+
+def test_job_keeps_a_default_with_which_it_has_overridden_its_kind() -> None:
+    kind = {**TRAIN, "requires": {"gpus": 1, "gpu_model": "a100", "memory_mb": 5}}
+    first = again({"kind": "train", "requires": {"gpus": 0}}, kind, kind)
+    assert first["requires"] == {"gpus": 0, "gpu_model": None, "memory_mb": 5}
+    assert again(first, kind, kind) == first
 
 
 def test_masked_body_names_what_it_hides() -> None:

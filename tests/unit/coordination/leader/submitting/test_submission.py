@@ -74,7 +74,7 @@ def test_job_fields_override_the_kind() -> None:
     )  # fmt: skip
     assert (job.priority, job.group, job.timeout_ms, job.max_attempts, job.backoff_ms) == (0, "team", 5_000, 1, 0)
     assert (job.unique_key, job.not_before_ms) == ("u", 1_800_000_000_500)
-    assert shown_requires(job.requires) == {"cpus": 3.0}
+    assert shown_requires(job.requires) == {"gpus": 1, "cpus": 3.0}
     assert need_of(job.requires).nodes == 2
     assert lane_key(job.requires) == LaneKey("team", "train", 5_000 + 1_000, True)
     assert json.loads(job.spec) == {
