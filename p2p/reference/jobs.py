@@ -26,8 +26,20 @@ A repeatable option takes one value or a list, and `NAME=VALUE` options also tak
 A job without `working-dir`, `cwd` or `components` starts in an empty folder. A command of several lines stops at
 the first that fails. Inside `[ ]`, quote values that have commas: `grid: ["lr=0.1,0.2"]`.
 
-Options on the command line apply to every job of the file. Repeatable ones, such as `--env` and `--input`, add to the
-file's values, and the others replace them.
+A setting means the same wherever it is written. A job's [kind](#jobsyaml) comes first, then the file, and then the
+command line, whose options apply to every job of the file. The defaults of `p2pctl run` fill in what the file and the
+options leave out. A later source changes an earlier one by these rules, which also hold for `p2pctl rerun` and for the
+keys of a component:
+
+| setting | a later value |
+|---|---|
+| `env`, `secret`, `input`, `from`, `param`, `grid`, `metric`, `label`, `not-label` | is merged by name |
+| `output`, `not-node`, `depends-on` | is added, except that `rerun` replaces the dependencies |
+| `output: none` | replaces the other outputs |
+| `param` with a name of the grid | fixes that name at one value |
+| `array`, `grid-file` | replaces an array or a grid |
+| `gpus: 0` | also drops the other requirements on GPUs |
+| any other | replaces the earlier value |
 
 For completion in an editor, save [job.schema.json](job.schema.json) beside the file, and start the file with
 `# yaml-language-server: $schema=job.schema.json`.

@@ -58,14 +58,15 @@ For the shipped kinds these are `RINGRIFT_SELFPLAY_TIMEOUT`, `RINGRIFT_TRAINING_
 KINDS = """## jobs.yaml
 
 This file defines job kinds, schedules and training loops. A job that names a kind inherits its command and defaults,
-and can override them.
+and changes them [as options change a job file](#job-files). For example, `--memory` keeps the GPUs in the kind's
+`requires`. Only a job's own `outputs` replace those of its kind.
 
 A kind's program consists of `working_dir`, `environment`, `setup`, `image`, `inputs`, `outputs`, `publish`,
 `resume_with` and `secrets`. A job adds its own inputs and secrets to these, and can drop a field, as with
 `publish: null`. It inherits none of them if it is a rerun, or has a folder of its own, as under `p2pctl run`. A job
 that replaces the command does not inherit `publish`. An input gets the version that is the newest when the job is
 submitted. The jobs of schedules and loops get a folder by naming a kind. The shipped example's kinds pass no `inputs`
-or `outputs` either to a job that replaces the command.
+or `outputs` either to a job that replaces the command, and no `requires` if that job has its own.
 
 An applied file has at most 256 KiB.
 """

@@ -13,8 +13,8 @@ from p2p.cli.client import CliClient
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
-from p2p.cli.submit import submission
-from p2p.cli.submit.command import job_of
+from p2p.cli.submit import job_flags, submission
+from p2p.cli.submit.job_body import job_of
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage recurring jobs.")
@@ -74,7 +74,7 @@ def _job(
     if file is None:
         if not command and kind is None:
             raise Usage("there is no command to schedule", "specify one after --, or use --kind or --file")
-        return job_of({"kind": kind, "secret": secret}, command)
+        return job_of(job_flags.of_flags({"kind": kind, "secret": secret}).fields, command)
     from p2p.cli.submit import jobs_file, jobs_folders
 
     if command or kind or secret:

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from coordination.jobs.values.output_paths import contains
-from p2p.cli import units
 from p2p.cli.ledger import ProjectLedger
 from p2p.cli.run import defaults, shared_rows
 from p2p.cli.run.opening import Opening
@@ -20,13 +19,14 @@ from p2p.cli.run.shell import ignored, mentions, question, scanning, variables
 from p2p.cli.run.shell.mentions import REPOSITORY, Mentions
 from p2p.cli.run.shell.question import Item
 from p2p.cli.submit import working_folder
+from p2p.cli.submit.job_settings import Body
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system import portable
 from p2p.system.errors import Usage
 from p2p.transfer.sending.choose import OWN
 from p2p.transfer.sending.omitted import as_line
 
-Flags = dict[str, Any]
+IN_COMMAND = ("grid", "params", "resume_with")  # the fields whose values become arguments of the program
 MOST_NAMED = 10  # unless the opening is verbose
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)
 _OF_REPOSITORY = Item(".git (the history, without remotes and hooks)", [f"!/{REPOSITORY}"], [f"/{REPOSITORY}"])
@@ -43,53 +43,53 @@ class ProjectRun(NamedTuple):
 
 
 def settled_folder(
-    opening: Opening, run: ProjectRun, flags: Flags, choose: Callable[[], WorkingFolder]
+    opening: Opening, run: ProjectRun, fields: Body, choose: Callable[[], WorkingFolder]
 ) -> WorkingFolder:
-    """Calls `choose` for the files to upload, and again after an answer. Adds the shell's variables to `flags`. Raises
+    """Calls `choose` for the files to upload, and again after an answer. Adds the shell's variables to `fields`. Raises
     Usage if an answer is needed and there is no terminal."""
     results = {*ProjectLedger(run.top).files, *shared_rows.collected(run.top)}
     asked: list[Item] = []
     while True:
         with working_folder.flag_in_errors():
             working = choose()
-        items, found = _undecided(run, flags, working, results)
+        items, found = _undecided(run, fields, working, results)
         if not items:
-            _pass_on(opening, flags, found)
+            _pass_on(opening, fields, found)
             return working
         if items == asked:
             raise Usage(f"another line of {OWN} overrides the answer about {items[0].text}", "edit that file")
         question.ask(run.top, asked := items)
 
 
-def settle_variables(opening: Opening, top: Path, command: Sequence[str], flags: Flags) -> None:
+def settle_variables(opening: Opening, top: Path, command: Sequence[str], fields: Body) -> None:
     """For a job without an upload, of whose code only the files that the `command` names are known. Raises Usage."""
     mentioned, _ = _of_command(command, top)
-    if undecided := _variables(top, flags, mentioned).undecided:
+    if undecided := _variables(top, fields, mentioned).undecided:
         question.ask(top, list(map(question.about_variable, undecided)))
-    _pass_on(opening, flags, _variables(top, flags, mentioned))
+    _pass_on(opening, fields, _variables(top, fields, mentioned))
 
 
 def _undecided(
-    run: ProjectRun, flags: Flags, working: WorkingFolder, results: Collection[str]
+    run: ProjectRun, fields: Body, working: WorkingFolder, results: Collection[str]
 ) -> tuple[list[Item], variables.ShellVariables]:
     """If there is nothing to ask, the upload also gets the ignored folders into which the program may write."""
     top, chosen = run.top, working.chosen
-    options = [word for flag in ("grid", "param", "resume-with") for word in flags.get(flag) or ()]
+    options = _texts_in([fields.get(name) for name in IN_COMMAND])
     mentioned, scripts = _of_command([*run.command, *options], top / run.place)
     near = [posixpath.join(run.place, "."), *(_inside(top, str(file)) or "" for file in scripts)]
     mentioned.add(scanning.of_project(top, chosen, near, results, mentioned.paths))
-    found = _variables(top, flags, mentioned)
-    values = [*_given_values(flags), *(os.environ[name] for name in (*found.passed, *found.undecided))]
+    found = _variables(top, fields, mentioned)
+    values = [*_given_values(fields), *(os.environ[name] for name in (*found.passed, *found.undecided))]
     typed = mentions.in_command([*run.command, *options, *values]).paths
-    reached = _reached_on_node(run, flags, typed)
-    outputs = _declared_outputs(run, flags)
+    reached = _reached_on_node(run, fields, typed)
+    outputs = _declared_outputs(run, fields)
     unsent = ignored.IgnoredPaths(top, chosen, results, [*run.inputs, *outputs, *reached])
     paths = _relative(top, mentioned.paths - typed) | {_inside(top, path) or "" for path in typed}
     files = unsent.named_by(paths)
     if settings := [path for item in files for path in item.files][: scanning.MAX_NAMED_FILES]:
         for path in settings:  # they may name more, which the same question must cover
             mentioned.add(scanning.of_file(top / path))
-        files, found = unsent.named_by(paths | _relative(top, mentioned.paths)), _variables(top, flags, mentioned)
+        files, found = unsent.named_by(paths | _relative(top, mentioned.paths)), _variables(top, fields, mentioned)
     needs_repository = REPOSITORY in mentioned.paths and "." not in reached and os.path.lexists(top / ".git")
     if needs_repository and question.rules_of(top).sends_repository() is None:
         files.append(_OF_REPOSITORY)
@@ -107,24 +107,25 @@ def _of_command(command: Sequence[str], start: Path) -> tuple[Mentions, list[Pat
     return mentioned, files
 
 
-def _variables(top: Path, flags: Flags, mentioned: Mentions) -> variables.ShellVariables:
-    given = {word.partition("=")[0] for word in flags["env"]}
-    with suppress(units.InvalidValue):  # it is reported with the other flags
-        given |= units.secrets(flags["secret"] or ()).keys()
+def _variables(top: Path, fields: Body, mentioned: Mentions) -> variables.ShellVariables:
+    given = {*fields["env"], *fields.get("secrets", ())}
     return variables.classify(os.environ, mentioned.variables, given, question.rules_of(top).variables)
 
 
-def _given_values(flags: Flags) -> list[str]:
+def _given_values(fields: Body) -> list[str]:
     """A search path such as ``PYTHONPATH=$PWD`` needs only the uploaded code."""
-    with suppress(units.InvalidValue):
-        given = units.environment(flags["env"])
-        return [value for name, value in given.items() if name not in ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")]
-    return []
+    return [value for name, value in fields["env"].items() if name not in ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")]
 
 
-def _pass_on(opening: Opening, flags: Flags, found: variables.ShellVariables) -> None:
+def _texts_in(value: Any) -> list[str]:
+    if isinstance(value, dict | list):
+        return [text for item in (value.values() if isinstance(value, dict) else value) for text in _texts_in(item)]
+    return [value] if isinstance(value, str) else []
+
+
+def _pass_on(opening: Opening, fields: Body, found: variables.ShellVariables) -> None:
     values = {name: os.environ[name] for name in found.passed}
-    flags["env"] = [*flags["env"], *map("=".join, values.items())]
+    fields["env"] = fields["env"] | values
     if shown := [f"{name}={value}" if variables.is_plain(name, value) else name for name, value in values.items()]:
         opening.notice(f"from your shell: {', '.join(shown)}")
     if names := found.credentials:
@@ -152,18 +153,18 @@ def _exists_outside(path: str) -> bool:
     return path.startswith("/") and path.count("/") > 1 and os.path.lexists(path.partition("*")[0])
 
 
-def _reached_on_node(run: ProjectRun, flags: Flags, typed: Iterable[str]) -> list[str]:
+def _reached_on_node(run: ProjectRun, fields: Body, typed: Iterable[str]) -> list[str]:
     """What the job gets through an absolute path, because a node has the project's own folder. See `local_paths`."""
     absolute = (path.partition("*")[0] for path in typed if path.startswith("/"))
     paths = [inside for path in absolute if (inside := _inside(run.top, path))]
-    if not paths or flags["image"] or not run.is_on_a_node(run.top):
+    if not paths or "image" in fields or not run.is_on_a_node(run.top):
         return []
     return ["." if contains(path, run.place or ".") else path for path in paths]
 
 
-def _declared_outputs(run: ProjectRun, flags: Flags) -> list[str]:
+def _declared_outputs(run: ProjectRun, fields: Body) -> list[str]:
     """Without those that stand for the whole folder in which the job starts."""
-    given = (posixpath.join(run.place, path) for path in flags["output"] or () if path != defaults.OFF)
+    given = (posixpath.join(run.place, path) for path in fields.get("outputs", ()) if path != defaults.OFF)
     paths = (posixpath.normpath(_inside(run.top, path) or ".") for path in given)
     return [path for path in paths if not contains(path, run.place or ".") and not path.startswith("..")]
 

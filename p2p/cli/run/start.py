@@ -1,12 +1,13 @@
-"""Turns the options of ``run`` into a job: completes them, uploads the project, and submits the job."""
+"""Turns the options of ``run`` into a job: merges its settings, uploads the project, and submits the job."""
 
 from __future__ import annotations
 
 import os
 import posixpath
+import re
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache, partial
 from pathlib import Path
@@ -17,7 +18,7 @@ from coordination.http.connection import new_key
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.jobs.received import as_record
 from coordination.jobs.values import ignored_files, start_paths
-from coordination.jobs.values.image_paths import DOCKER, follows_docker
+from coordination.jobs.values.image_paths import DOCKER
 from p2p.cli import ledger, local_node, units
 from p2p.cli.call import Invocation, JsonObject
 from p2p.cli.client import CliClient
@@ -30,10 +31,10 @@ from p2p.cli.run.opening import Opening
 from p2p.cli.run.original_upload import restore_originals
 from p2p.cli.run.shell import piped_input
 from p2p.cli.submit import command as submitting
-from p2p.cli.submit import project_file, submission, working_folder
-from p2p.cli.submit.submission import OF_WHOLE_JOB, is_other_component
+from p2p.cli.submit import job_body, job_flags, project_file, submission, working_folder
+from p2p.cli.submit.job_settings import Body, JobSettings
+from p2p.cli.submit.submission import is_other_component
 from p2p.cli.submit.working_folder import WorkingFolder
-from p2p.system import portable
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 from p2p.transfer.sending.earlier_run import EarlierRun
@@ -43,7 +44,6 @@ from p2p.transfer.sending.sender import LARGE_BYTES
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted
 
-Options = dict[str, Any]
 CONNECTIONS = 5  # the most concurrent requests: three listings, a manifest and the check of redirected output
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
 
@@ -55,13 +55,13 @@ class Started(NamedTuple):
     opening: Opening
 
 
-def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, prints_output: bool) -> Started:
+def start(call: Invocation, options: dict[str, Any], *, verbose: bool, p2pctl: str, prints_output: bool) -> Started:
     """`options` are those of ``submit``, and ``continue``. `p2pctl` is how suggested commands start."""
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
-    all_options, about_file = _with_project_file(options)
-    job, *others = map(_Job, all_options)  # rejects options before a node is started
-    top, options = job.top, job.options
+    parts, about_file = _with_project_file(job_flags.of_options(options))
+    job, *others = (_Job(part, yes=options["yes"]) for part in parts)  # rejects settings before a node is started
+    top = job.top
     opening = Opening(top, verbose=verbose)
     for note in about_file:
         opening.decision(note)
@@ -74,7 +74,7 @@ def start(call: Invocation, options: Options, *, verbose: bool, p2pctl: str, pri
     if prints_output:
         streams.request_pipes(body)
     key = options["idempotency_key"] or new_key()
-    _, response = submitting.submit_one(client, body, job.flags, key, *bodies, warn=opening.problem)
+    _, response = submitting.submit_one(client, body, job.settings.spelled, key, *bodies, warn=opening.problem)
     name = f", named {body['name']}" if "name" in body else ""
     say(f"this is job {short_id(as_record(response))}{name}")
     ledger.note_start(response["id"], top, began_ns, is_afresh=job.uploads and not continuation.continues)
@@ -94,8 +94,8 @@ class _Continuation:
     @classmethod
     def of(cls, job: _Job) -> _Continuation:
         """The runs of a grid would all resume from one checkpoint. The copies of a component are no grid."""
-        options = job.options
-        is_grid = options["grid"] or options["grid_file"] or (options["array"] and not job.component)
+        fields = job.settings.fields
+        is_grid = "grid" in fields or ("array" in fields and not job.component)
         is_chosen = job.continues is not None
         return cls(bool(job.continues) if is_chosen else not is_grid, is_chosen, bool(job.component))
 
@@ -103,23 +103,33 @@ class _Continuation:
 class _Job:
     """The job, or one of its components. Raises Usage."""
 
-    def __init__(self, options: Options) -> None:
-        self.continues = afresh.choice(options.pop("continue"))
-        self.component = options.pop("component", None)
-        self.options = options = _with_assignments(options)
-        self.flags = flags = submitting.flags_of(options)
-        words, given = options["command"], flags["working-dir"]
-        self._is_docker = bool(flags["image"] and follows_docker(flags["image-mode"] or DOCKER))
-        if not (words[0] if words else options["kind"] or self._is_docker):
-            if self.component and "of" in self.component:
-                raise Usage(f"{project_file.NAME}: the component {self.component['name']} has no command")
+    def __init__(self, settings: JobSettings, *, yes: bool) -> None:
+        self.settings, self._yes, fields = settings, yes, _with_assignments(settings.fields)
+        settings.fields = fields
+        self.continues, self.component = afresh.choice(fields.get("continue")), fields.get("component")
+        words, given = fields["command"], fields["working_dir"]
+        if not (words[0] if words else "kind" in fields or defaults.runs_as_docker(fields)):
+            if is_other_component(fields):
+                raise Usage(f"{project_file.NAME}: the component {fields['component']['name']} has no command")
             raise Usage("there is no command to run", "p2pctl run -- python train.py")
-        _under_engine(words, options)
-        self.uploads = given != defaults.OFF and not options["no_folder"]
-        if not self.uploads:
-            self.top = project.current_folder()
-        else:
-            self.top = project.around_here() if given is None else working_folder.find(given).resolve()
+        self.uploads = given != defaults.OFF and fields.get("folder", True)
+        with self._keys_in_errors():
+            submission.under_engine(words, fields)
+            if not self.uploads:
+                self.top = project.current_folder()
+            else:
+                self.top = project.around_here() if given is None else working_folder.find(given).resolve()
+
+    @contextmanager
+    def _keys_in_errors(self) -> Iterator[None]:
+        """An error that starts with a flag names the key instead, if p2p.yaml has the setting."""
+        try:
+            yield
+        except CliError as error:
+            if flag := re.match(r"--([a-z-]+)(?=:)", error.sentence):
+                written = self.settings.spelled.get(job_flags.field_of(flag[1])[0], flag[0])
+                error.sentence = written + error.sentence[flag.end() :]
+            raise
 
     def body(
         self,
@@ -129,26 +139,25 @@ class _Job:
         earlier: EarlierCopies,
         continuation: _Continuation,
     ) -> JsonObject:
-        """Fills in the defaults, and uploads the project."""
-        flags, options, role = self.flags, self.options, {"component": self.component} if self.component else {}
-        submitting.resolve(client, flags, options)
-        flags["name"] = self.top.name if flags["name"] is None else flags["name"] or None
-        is_first = not is_other_component(role)
-        about_gpu, *policy = defaults.of_any_job(
-            flags, client, uploads=self.uploads, is_first=is_first, is_component=bool(role)
-        )
+        """Adds the preset, and uploads the project."""
+        fields = defaults.Default(fields={"name": self.top.name}).under(self.settings.fields)
+        fields["name"] = fields["name"] or None
+        with self._keys_in_errors():
+            job_body.resolve(client, fields)
+        is_first = not is_other_component(fields)
+        fields, (about_gpu, *policy) = defaults.of_any_job(fields, client, uploads=self.uploads, is_first=is_first)
         opening.decision(about_gpu)
         for line in policy:
             opening.detail(line)
-        opening.problem(missing_settings.about_entry_point(options["command"]))
+        opening.problem(missing_settings.about_entry_point(fields["command"]))
         continues = bool(continuation.continues and self.component)
-        if self.uploads:
-            runs = earlier.of(self.component["name"]) if continues and self.top == earlier.top else []
-            upload = _Upload(client, opening, self.top, flags, options)
-            body = upload.body(p2pctl, runs, continuation)
-        else:
-            missing_settings.settle_variables(opening, self.top, options["command"], flags)
-            body = _without_upload(opening, flags, options, keeps_outputs=self._is_docker)
+        with self._keys_in_errors():
+            if self.uploads:
+                runs = earlier.of(fields["component"]["name"]) if continues and self.top == earlier.top else []
+                body = _Upload(client, opening, self.top, fields).body(p2pctl, runs, continuation, yes=self._yes)
+            else:
+                missing_settings.settle_variables(opening, self.top, fields["command"], fields)
+                body = _without_upload(opening, fields)
         if self.component:
             body["component"] = self.component | body.get("component", {})
         has_files_on_cluster = not is_first or "array" in body
@@ -157,113 +166,113 @@ class _Job:
         return body
 
 
-def _with_project_file(options: Options) -> tuple[list[Options], list[str]]:
-    """Completes the options from the nearest p2p.yaml, for the job or for each of its components. Also returns the
-    lines about that file."""
+def _with_project_file(flags: JobSettings) -> tuple[list[JobSettings], list[str]]:
+    """The settings of the nearest p2p.yaml, changed by the flags, for the job or for each of its components. Also
+    returns the lines about that file."""
     here, lines = project.current_folder(), list[str]()
     folders = project.folders_up(project.top_of(here), here)
-    if options["working_dir"] not in (None, defaults.OFF):
-        top = working_folder.find(options["working_dir"]).resolve()
+    if (given := flags.fields.get("working_dir", defaults.OFF)) != defaults.OFF:
+        top = working_folder.find(given).resolve()
         folders = project.folders_up(top, here) or [top]
     folder = next((candidate for candidate in folders if (candidate / project_file.NAME).exists()), folders[0])
-    from_file = project_file.flags_in(folder, lines.append)
-    shared, found = options | dict.fromkeys((*OF_WHOLE_JOB, "command")), list[Options]()
-    for job, given in [(from_file, options), *((other, shared) for other in from_file.pop("others", ()))]:
-        if job.get("working_dir") == str(folder / defaults.OFF):
-            job["working_dir"] = defaults.OFF
-        if job.get("command") and not given["command"] and folder != here:
-            job.setdefault("cwd", str(folder))  # the paths in its command are relative to it
-        found.append(project_file.with_flags(job, given))
-    if from_file:
+    if parts := project_file.read(folder, lines.append):
         lines.append(f"options from {os.path.relpath(folder / project_file.NAME)} (flags override them)")
+    found = []
+    for part in parts or [JobSettings()]:
+        preset: Body = {"working_dir": None}  # the project
+        keeps_command = "command" not in flags.fields or is_other_component(part.fields)
+        if "command" in part.fields and keeps_command and folder != here:
+            preset["cwd"] = str(folder)  # the paths in its command are relative to it
+        found.append(JobSettings(preset).changed_by(part).with_flags(flags))
     return found, lines
 
 
-def _with_assignments(options: Options) -> Options:
-    """Moves ``NAME=VALUE`` from the start of the command to ``--env``. An image's entry point takes such arguments."""
-    assignments, words = list[str](), options["command"] or []
-    if not options["image"] or (options["image_mode"] or DOCKER) != DOCKER:
+def _with_assignments(fields: Body) -> Body:
+    """Moves ``NAME=VALUE`` from the start of the command to `env`. An image's entry point takes such arguments."""
+    assignments, words = list[str](), fields.get("command", [])
+    if "image" not in fields or fields.get("image_mode", DOCKER) != DOCKER:
         assignments, words = missing_settings.split_assignments(words)
-    return options | {"command": words, "env": [*(options["env"] or ()), *assignments]}
+    return fields | {"command": words, "env": fields.get("env", {}) | units.pairs(assignments)}
 
 
-def _under_engine(words: Sequence[str], options: Options) -> list[str]:
-    per_node = options["nproc_per_node"]
-    return submission.under_engine(words, cluster=options["cluster"], torchrun=options["torchrun"], per_node=per_node)
+def _without_switches(fields: Body) -> Body:
+    """Without the values that only switch a default off."""
+    is_off = fields.get("environment") == defaults.OFF
+    return fields | {"env": fields["env"] or None} | ({"environment": None} if is_off else {})
 
 
-def _without_upload(opening: Opening, flags: Options, options: Options, *, keeps_outputs: bool) -> JsonObject:
-    mode = flags["image-mode"]
-    cwd = submission.folder_of(flags["cwd"], no_cwd=options["no_cwd"], has_command=True, image_mode=mode)
-    flags |= {"working-dir": None, "cwd": cwd}
-    if flags["environment"] == defaults.OFF:
-        flags["environment"] = None
-    if keeps_outputs or flags["output"]:
-        opening.detail(defaults.outputs(flags, "in its working directory"))
-    git_state.add_to([body := submitting.job_of(flags, _under_engine(options["command"], options))])
+def _without_upload(opening: Opening, fields: Body) -> JsonObject:
+    no_cwd, mode = bool(fields.get("no-cwd")), fields.get("image_mode")
+    cwd = submission.folder_of(fields.get("cwd"), no_cwd=no_cwd, has_command=True, image_mode=mode)
+    if defaults.runs_as_docker(fields):
+        outputs = defaults.outputs(fields, "in its working directory")
+        opening.detail(outputs.line)
+        fields = outputs.under(fields)
+    command = submission.under_engine(fields["command"], fields)
+    body = job_body.job_of(_without_switches(fields) | {"working_dir": None, "cwd": cwd}, command)
+    git_state.add_to([body])
     return body
 
 
 class _Upload:
-    """The part of a job that depends on the project's files. It changes `flags`."""
+    """The part of a job that depends on the project's files. It changes `fields`."""
 
-    def __init__(self, client: CliClient, opening: Opening, top: Path, flags: Options, options: Options) -> None:
-        self._client, self._opening, self._top, self._flags, self._options = client, opening, top, flags, options
-        self._starts_in_image = working_folder.in_image(top, flags["cwd"], flags["image-mode"]) is not None
+    def __init__(self, client: CliClient, opening: Opening, top: Path, fields: Body) -> None:
+        self._client, self._opening, self._top, self._fields = client, opening, top, fields
+        self._starts_in_image = working_folder.in_image(top, fields.get("cwd"), fields.get("image_mode")) is not None
         self._place = ""
         if not self._starts_in_image:
-            has_command = bool(options["command"])
-            place = working_folder.place_in(top, flags["cwd"], no_cwd=options["no_cwd"], has_command=has_command)
-            self._place = place or ""
+            no_cwd, has_command = bool(fields.get("no-cwd")), bool(fields["command"])
+            self._place = working_folder.place_in(top, fields.get("cwd"), no_cwd=no_cwd, has_command=has_command) or ""
             real = Path(os.path.realpath(top / self._place))
             if real != top / self._place and real.is_relative_to(top):  # the files come back to where a link leads
-                flags["cwd"] = real.relative_to(top).as_posix()
-                self._place = "" if real == top else flags["cwd"]
+                fields["cwd"] = real.relative_to(top).as_posix()
+                self._place = "" if real == top else fields["cwd"]
 
-    def body(self, p2pctl: str, runs: Sequence[EarlierRun], continuation: _Continuation) -> JsonObject:
+    def body(self, p2pctl: str, runs: Sequence[EarlierRun], continuation: _Continuation, *, yes: bool) -> JsonObject:
         """Uploads the project, and returns the body of the job."""
-        opening, top, flags, options = self._opening, self._top, self._flags, self._options
-        packages = defaults.environment(flags, options["command"], top, top / self._place)
-        (opening.detail if packages == defaults.HOSTS_PACKAGES else opening.decision)(packages)
-        opening.detail(defaults.outputs(flags, "in its working directory" if flags["image"] else "in the project"))
-        if flags["working-dir"] is None:
+        opening, top, fields = self._opening, self._top, self._fields
+        packages = defaults.environment(fields, top, top / self._place)
+        (opening.detail if packages.line == defaults.HOSTS_PACKAGES else opening.decision)(packages.line)
+        outputs = defaults.outputs(fields, "in its working directory" if "image" in fields else "in the project")
+        opening.detail(outputs.line)
+        fields |= packages.under(outputs.under(fields))
+        if fields["working_dir"] is None:
             opening.detail("uploading the project (--working-dir DIR, or none; .p2pignore leaves files out)")
 
         def summarize(line: str) -> None:
             (opening.decision if working.chosen.size > LARGE_BYTES else opening.detail)(line)
 
-        run = missing_settings.ProjectRun(top, self._place, options["command"], self._inputs(), self._is_on_a_node)
+        run = missing_settings.ProjectRun(top, self._place, fields["command"], self._inputs(), self._is_on_a_node)
         choose = partial(WorkingFolder, top, summarize=summarize, warn=opening.problem)
-        working = missing_settings.settled_folder(opening, run, flags, choose)
+        working = missing_settings.settled_folder(opening, run, fields, choose)
         brought = ledger.ProjectLedger(top)
         paths = LocalPaths(
             working,
             self._place,
             brought={*brought.files, *shared_rows.collected(top)},
             inputs=self._inputs(),
-            outputs=["."]
-            if flags["image"]
-            else [
-                path for path in flags["output"] or () if path != defaults.OFF
-            ],  # a container does not see the node's disk
+            # A container does not see the node's disk.
+            outputs=["."] if "image" in fields else [path for path in fields["outputs"] if path != defaults.OFF],
             is_on_a_node=cache(self._is_on_a_node),
         )
-        command = _under_engine(self._redirect(paths), options)
+        command = submission.under_engine(self._redirect(paths), fields)
         continues, resumes = continuation.continues, self._add_brought_files(working, brought, command, continuation)
-        restore_originals(working, command, f"{self._place} {flags}", opening.decision, continues=continues)
+        values = [value for name, value in fields.items() if name != "command"]
+        restore_originals(working, command, f"{self._place} {values}", opening.decision, continues=continues)
         working.earlier_runs = runs
-        if flags["resume-with"] and (resumes or (continues and continuation.is_chosen)):
+        if fields.get("resume_with") and (resumes or (continues and continuation.is_chosen)):
             opening.decision(
                 "--resume-with applies only to retries: to start from an uploaded checkpoint, name it in the command"
             )
         self._name_what_is_missing(working, paths, p2pctl)
         self._request_ignored_files(paths, command, brought)
-        if (options["grid"] or options["grid_file"] or options["array"]) and not continues:
+        if ("grid" in fields or "array" in fields) and not continues:
             for path in shared_rows.created_by(top, command):
                 working.leave_out(top / path, UNKNOWN)
                 opening.problem(f"the runs start without the lines of earlier grids in {path} (see --continue)")
-        upload = partial(submitting.with_folder, no_cwd=options["no_cwd"], yes=options["yes"], working=working)
-        return upload(self._client, flags, command, str(top))
+        fields = _without_switches(fields) | {"working_dir": str(top)}
+        return job_body.with_folder(self._client, fields, command, yes=yes, working=working)
 
     def _add_brought_files(
         self, working: WorkingFolder, brought: ledger.ProjectLedger, command: list[str], continuation: _Continuation
@@ -291,9 +300,7 @@ class _Upload:
 
     def _inputs(self) -> list[str]:
         """Where the job's inputs are placed, as paths from the top."""
-        places = list(self._flags.get("from") or ())
-        with suppress(units.InvalidValue):  # it is reported with the other flags
-            places += units.inputs(self._flags["input"] or ())
+        places = [*self._fields.get("from", ()), *self._fields.get("inputs", ())]
         return [posixpath.normpath(posixpath.join(self._place, place)) for place in places]
 
     def _is_on_a_node(self, folder: Path) -> bool:
@@ -302,29 +309,26 @@ class _Upload:
         return True
 
     def _redirect(self, paths: LocalPaths) -> list[str]:
-        """Revises the flags whose values reach the program, and returns the revised command."""
-        flags, words = self._flags, self._options["command"]
+        """Revises the fields whose values reach the program, and returns the revised command."""
+        fields = self._fields
         if self._starts_in_image or "{" in self._place:  # the way from there to the project is unknown
-            return list(words)
-        command = [paths.revised(word, is_program=at == 0) for at, word in enumerate(words)]
-        with suppress(units.InvalidValue):
-            flags["env"] = [
-                f"{name}={paths.revised(value, is_search_path=_is_search_path(name, value))}"
-                for name, value in units.environment(flags["env"]).items()
-            ]
-        if portable.WINDOWS and flags["resume-with"]:  # splitting it as a line of shell would remove its backslashes
-            flags["resume-with"] = list(map(portable.with_slashes, flags["resume-with"]))
-        for flag in ("grid", "param", "resume-with"):
-            flags[flag] = flags[flag] and list(map(paths.revised, flags[flag]))
+            return list(fields["command"])
+        command = [paths.revised(word, is_program=at == 0) for at, word in enumerate(fields["command"])]
+        fields["env"] = {
+            name: paths.revised(value, is_search_path=_is_search_path(name, value))
+            for name, value in fields["env"].items()
+        }
+        for name in filter(fields.get, missing_settings.IN_COMMAND):
+            fields[name] = _with_texts(fields[name], paths.revised)
         return command
 
     def _request_ignored_files(self, paths: LocalPaths, command: list[str], brought: ledger.ProjectLedger) -> None:
         """A search path such as ``PYTHONPATH=$PWD`` needs only the uploaded code."""
-        flags = self._flags
-        variables = [word for word in flags["env"] if word.partition("=")[0] not in _SEARCH_PATHS]
+        fields = self._fields
+        variables = [f"{name}={value}" for name, value in fields["env"].items() if name not in _SEARCH_PATHS]
         earlier = {path: file.folder for path, file in brought.files.items()}
         ignored = paths.ignored_files([*command, *variables], earlier)
-        if ignored is None or flags["image"]:
+        if ignored is None or "image" in fields:
             return
         if len(ignored.packed()) > ignored_files.MAX_CHARS:
             self._opening.problem(f"too many paths are ignored to copy; if the job needs one, {ignored_files.REMEDY}")
@@ -334,7 +338,7 @@ class _Upload:
                 "the command names the project's folder, so the job gets the ignored files "
                 f"on a node where it can read that folder, with any checkpoints in them: {first_of(ignored.patterns)}"
             )
-        flags["env"] = [*flags["env"], f"{ignored_files.VARIABLE}={ignored.packed()}"]
+        fields["env"] = fields["env"] | {ignored_files.VARIABLE: ignored.packed()}
 
     def _name_what_is_missing(self, working: WorkingFolder, paths: LocalPaths, p2pctl: str) -> None:
         opening = self._opening
@@ -351,6 +355,15 @@ class _Upload:
             opening.problem(f"{len(notes) - shown:,} more paths in the command are not uploaded (-v lists them)")
         named = {path.relative_to(self._top).as_posix() for path in paths.unsent if path.is_relative_to(self._top)}
         missing_settings.name_ignored_files(opening, working, {*named, *self._inputs()})
+
+
+def _with_texts(value: Any, revise: Callable[[str], str]) -> Any:
+    """The value of a field with each text in it revised."""
+    if isinstance(value, dict):
+        return {name: _with_texts(item, revise) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_with_texts(item, revise) for item in value]
+    return revise(value) if isinstance(value, str) else value
 
 
 def _is_search_path(name: str, value: str) -> bool:

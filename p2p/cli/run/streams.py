@@ -37,14 +37,14 @@ class FollowedJob(NamedTuple):
 def request_long_logs(body: JsonObject) -> None:
     """Any later ``--attach`` may be redirected, and then needs the whole output. That of a grid is not printed."""
     if not (body.get("grid") or body.get("array")):
-        body["long_logs"] = True
+        body.setdefault("long_logs", True)
 
 
 def request_pipes(body: JsonObject) -> None:
     """As in a shell, the program gets a pipe if this command has one. ``> /dev/stdout`` cannot truncate a pipe, but
     only a file supports ``seek`` and ``fsync``."""
     if body.get("long_logs") and is_piped():
-        body["piped_logs"] = True
+        body.setdefault("piped_logs", True)
 
 
 def follow_job(

@@ -1,13 +1,11 @@
-"""``p2pctl submit``: its flags, and the request that they make.
-
-A flag that is not given is left out of the request, so that the job's kind decides. The node validates the values.
-"""
+"""``p2pctl submit``: its flags, and the request that they make."""
 
 from __future__ import annotations
 
 import inspect
+import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -15,37 +13,28 @@ import typer
 
 from coordination.http.connection import new_key
 from coordination.jobs.received import as_submitted
-from coordination.jobs.values.image_paths import DOCKER, follows_docker
+from coordination.jobs.values.image_paths import follows_docker
 from p2p.cli import short_help, units
 from p2p.cli.call import CommandResult, Invocation, JsonObject, argument, command, flag, option
 from p2p.cli.client import CliClient
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
-from p2p.cli.ids import dependency
 from p2p.cli.job_numbers import numbering
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import file_or_flag, grid_options, submission
-from p2p.cli.submit.flag_fields import field_of
+from p2p.cli.submit import grid_options, job_body, job_flags, submission
+from p2p.cli.submit.job_settings import JobSettings, key_of
 from p2p.cli.submit.submission import Warn
-from p2p.cli.units import listed
-from p2p.system.errors import CliError, CommandFailed, UnknownResult, Usage
-from p2p.system.portable import with_slashes
+from p2p.system.errors import CommandFailed, UnknownResult, Usage
 from p2p.transfer.sending import git_state
 
 if TYPE_CHECKING:
     from coordination.jobs.records import Submitted, SubmittedBatch
-    from p2p.cli.submit.working_folder import WorkingFolder
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
 GRID, SERVICE = "Grids", "Services and interactive jobs"
 SIZE = "such as 16G or 500M; MiB without a unit"
 SHELL = "shell"  # marks the options that ``shell`` and ``notebook`` have too
-
-NOT_FIELDS = {  # the parameters of `submit` that set no field
-    "call", "command", "wait", "within", "file", "yes", "no_cwd", "cluster", "torchrun", "nproc_per_node",
-    "idempotency_key", "best",
-}  # fmt: skip
 
 
 def _flag(name: str, metavar: str, help: str, panel: str, complete: Any = None) -> Any:
@@ -524,7 +513,7 @@ def submit(
     creating a duplicate.
     """
     options = dict(locals())
-    flags, seconds = flags_of(options), time_to_wait(options)
+    flags, seconds = job_flags.of_options(options), time_to_wait(options)
     client, has_array, names = call.client(), array is not None, list[str]()
     if wait:
         client.open_ahead(3)  # for stdout, stderr and the job's record
@@ -532,20 +521,20 @@ def submit(
     if file is not None:
         ids, response, has_array, names = _submit_file(client, file, flags, options)
     else:
-        started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
+        started = submission.under_engine(command or [], flags.fields)
         if (not command and kind is None and not follows_docker(image_mode)) or (command and not command[0]):
             raise Usage("there is no command to submit", "p2pctl submit -- python train.py")
-        resolve(client, flags, options)
+        job_body.resolve(client, flags.fields)
         if working_dir is None:
             has_command = bool(command) and not (input or from_)
-            flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=has_command, image_mode=image_mode)
-            body = job_of(flags, started)
+            start = submission.folder_of(cwd, no_cwd=no_cwd, has_command=has_command, image_mode=image_mode)
+            body = job_body.job_of(flags.fields | {"cwd": start}, started)
             git_state.add_to([body])
             if not no_cwd and (note := submission.note_on_inputs(body)):
                 say(note)
         else:
-            body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
-        ids, response = submit_one(client, body, flags, idempotency_key or new_key())
+            body = job_body.with_folder(client, flags.fields, started, yes=yes)
+        ids, response = submit_one(client, body, flags.spelled, idempotency_key or new_key())
         has_array = has_array or "grid" in body
     numbered = numbering(client.get)
     named = [terminal.plain(f"{numbered(id)}  {name}") for id, name in zip(ids, names, strict=False)]
@@ -562,30 +551,6 @@ def parameters() -> list[inspect.Parameter]:
     return list(inspect.signature(submit, eval_str=True).parameters.values())[1:]
 
 
-def flags_of(options: Mapping[str, Any]) -> dict[str, Any]:
-    """The flags that set fields, from the arguments of `submit` or ``rerun``. None means not given. Raises Usage."""
-    flags = {key.rstrip("_").replace("_", "-"): value for key, value in options.items() if key not in NOT_FIELDS}
-    flags["stdin"], flags["no-folder"] = options["stdin"] or None, options["no_folder"] or None
-    if flags.get("environment"):
-        flags["environment"] = with_slashes(flags["environment"])
-    if flags.get("input"):
-        flags["input"] = list(map(with_slashes, flags["input"]))
-    if note := file_or_flag.about_array(options.get("array")):
-        say(note)
-    if options["grid"] and options["grid_file"]:
-        raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
-    return flags
-
-
-def resolve(client: CliClient, flags: dict[str, Any], options: Mapping[str, Any]) -> None:
-    """Completes the flags whose values come from standard input or from the cluster. Raises CliError."""
-    words = options["command"] or []
-    flags["stdin"] = submission.standard_input(words, wanted=options["stdin"], source=sys.stdin.buffer)
-    flags["depends-on"] = _full_ids(client, options["depends_on"])
-    if options["from_"] or options["best"] is not None:
-        flags["from"] = submission.sources_of(client, options["from_"], options["best"])
-
-
 def time_to_wait(options: Mapping[str, Any]) -> float | None:
     """The seconds of ``--within``, which are validated before anything is submitted. Raises Usage."""
     seconds = units.time_of("within", options["within"])
@@ -594,89 +559,21 @@ def time_to_wait(options: Mapping[str, Any]) -> float | None:
     return seconds
 
 
-def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> dict[str, Any]:
-    """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
-    body: dict[str, Any] = {}
-    for key, given in flags.items():
-        where, read = field_of(key)
-        if given is None or given == []:
-            continue
-        try:
-            value = read(given) if read is not None else given
-        except units.InvalidValue as error:
-            raise Usage(f"--{key}: {error}") from None
-        into = body
-        *outer, last = where.split(".")
-        for name in outer:
-            into = into.setdefault(name, {})
-        into[last] = value
-    submission.pass_own_secrets_by_name(body)
-    if command:
-        if body.get("image_mode") != DOCKER:  # an entry point may take a line of shell
-            submission.check_not_quoted(command)
-        body["command"] = list(command)
-    if "outputs" in body:
-        body["outputs"] = submission.declared_outputs(body, command, uploaded)
-    return body
-
-
-def _in_flags(error: CommandFailed, flags: Mapping[str, Any]) -> CommandFailed:
-    """The same error, naming the flag instead of the field."""
-    field = error.field
-    for key in sorted(flags, key=lambda key: flags[key] in (None, [])):  # two flags may set the same field
-        where, _ = field_of(key)
-        if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
-            more = field[len(where) :].lstrip(".")
-            name = f"--{key} {more}" if more and not more.startswith("[") else f"--{key}"
-            return CommandFailed(f"{name}: {error.sentence}", error.hint, status=error.status)
-    return error
-
-
-def with_folder(
-    client: CliClient,
-    flags: dict[str, Any],
-    command: list[str],
-    given: str,
-    *,
-    no_cwd: bool,
-    yes: bool,
-    earlier: Mapping[str, Any] | None = None,
-    working: WorkingFolder | None = None,
-) -> dict[str, Any]:
-    """Validate the flags, upload the working directory, and return the body of the job. For a rerun, that body changes
-    the `earlier` one. `working` is that directory, if its files are already chosen."""
-    from p2p.cli.submit import working_folder
-
-    with working_folder.flag_in_errors():
-        folder = working_folder.find(given)
-        mode = flags.get("image-mode") or (earlier or {}).get("image_mode")
-        in_image = working_folder.in_image(folder, flags["cwd"], mode)
-        place = None
-        if in_image is None:
-            place = working_folder.place_in(folder, flags["cwd"], no_cwd=no_cwd, has_command=bool(command))
-        body = job_of({**flags, "image-mode": mode, "cwd": in_image or place}, command, uploaded=folder)
-        working = working or working_folder.WorkingFolder(folder)
-        if place is not None and not working.has(place):
-            raise Usage(f"--cwd: nothing in {place} is uploaded", "use --no-cwd to start at the top of the folder")
-        if body.get("environment") and not body.get("from"):  # another job's outputs may provide the file
-            working.check_environment(body["environment"])
-        whole = {**(earlier or {}), "cwd": None, **body}
-        return {**body, **working.send(client, [whole], yes=yes)}
-
-
-def _full_ids(client: CliClient, depends_on: list[str] | None) -> list[str] | None:
-    """Completes the ids of ``--depends-on``."""
-    try:
-        return depends_on and [dependency(client, given) for given in listed(depends_on)]
-    except CliError as error:
-        error.sentence = f"--depends-on: {error.sentence}"
-        raise
+def _as_written(error: CommandFailed, spelled: Mapping[str, str]) -> CommandFailed:
+    """The same error, naming the flag or key that set the field, or else the flag that would set it."""
+    flags = (job_flags.flag_of(parameter.name) for parameter in parameters() if parameter.name != "command")
+    others = {job_flags.field_of(flag)[0]: f"--{flag}" for flag in flags if flag != "grid-file"}
+    name = key_of(error.field, {**others, **spelled})
+    if name == error.field:
+        return error
+    name = re.sub(r"^(--[\w-]+)\.", r"\1 ", name)
+    return CommandFailed(f"{name}: {error.sentence}", error.hint, status=error.status)
 
 
 def submit_one(
-    client: CliClient, body: JsonObject, flags: Mapping[str, Any], key: str, *others: JsonObject, warn: Warn = say
+    client: CliClient, body: JsonObject, spelled: Mapping[str, str], key: str, *others: JsonObject, warn: Warn = say
 ) -> tuple[list[str], Submitted]:
-    """`others` are the components after the first, if `body` is one."""
+    """`others` are the components after the first, if `body` is one. `spelled` is that of `JobSettings`."""
     submission.warn_about_outputs([body], warn)
     try:
         if "component" in body:
@@ -687,7 +584,7 @@ def submit_one(
         error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
         raise
     except CommandFailed as error:
-        raise _in_flags(error, flags) from None
+        raise _as_written(error, spelled) from None
     submission.warn_about_missing_folder(client, [body], warn)
     submission.warn_about_open_ports([body], warn)
     submission.hint_at_secrets([body, *others], warn)
@@ -697,18 +594,20 @@ def submit_one(
 
 
 def _submit_file(
-    client: CliClient, file: Path, flags: dict[str, Any], options: Mapping[str, Any]
+    client: CliClient, file: Path, flags: JobSettings, options: Mapping[str, Any]
 ) -> tuple[list[str], SubmittedBatch, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
-    from p2p.cli.submit import job_overrides, jobs_file, jobs_folders
+    from p2p.cli.submit import jobs_file, jobs_folders
 
     if options["idempotency_key"] is not None:
         raise Usage("--idempotency-key: cannot be combined with --file", "give each job in the file a unique-key")
     if options["command"]:
         raise Usage(f"--file: cannot be combined with a command ({options['command'][0]!r})")
-    resolve(client, flags, {**options, "best": options["best"] if options["from_"] else None})
-    overrides = job_overrides.Overrides(job_of(flags, []), flags, options)
-    jobs = jobs_folders.send_folders(client, jobs_file.read(file, overrides), file, yes=options["yes"])
+    fields = flags.fields
+    for_file = {} if "from" in fields else {"best": fields.pop("best", None)}  # else it is about the sources of --from
+    job_body.resolve(client, fields)
+    flags.fields = fields | for_file | job_body.job_of(fields, [])
+    jobs = jobs_folders.send_folders(client, jobs_file.read(file, flags), file, yes=options["yes"])
     git_state.add_to([job.body for job in jobs])
     submission.warn_about_outputs(job.body for job in jobs)
     with terminal.progress("submitting", total=len(jobs)) as bar:

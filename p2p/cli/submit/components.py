@@ -13,11 +13,11 @@ from typing import Any
 from coordination.jobs.values import components
 from coordination.jobs.values.indexes import parse
 from p2p.cli.output.terminal import say
-from p2p.cli.submit.job_keys import FREE, OF_COMPONENT, BadKey, JobSettings, key_of, normalized
+from p2p.cli.submit.job_keys import FREE, OF_COMPONENT, BadKey, normalized, read
+from p2p.cli.submit.job_settings import JobSettings, key_of
 from p2p.cli.submit.submission import OF_WHOLE_JOB, with_component_names
 
 KEY = "components"
-_OF_GPU = ("gpu_memory_mb", "gpu_model", "gpu_share", "min_compute_capability")
 _MISTAKEN = {"port": "ports", "replicas": "count", "follows": "follow"}
 _EXAMPLE = "such as learner: {command: python learn.py}"
 
@@ -38,7 +38,7 @@ def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> li
                 raise BadKey("", f"a component is a mapping, {_EXAMPLE}")
             if found and "name" in listed[name]:
                 raise BadKey("name", f"belongs at the top of the job; this component is called JOB/{name}")
-            _add_own_keys(settings, listed[name], beside, names)
+            settings = _with_own_keys(settings, listed[name], beside, names)
             _add_role(settings, name, listed[name], of=f"#{number}" if found else None)
         except BadKey as error:
             raise BadKey(f"{KEY}.{name}.{error.args[0]}".rstrip("."), error.args[1]) from None
@@ -54,7 +54,7 @@ def settings_of(written: Mapping[str, Any], beside: Path, number: int = 0) -> li
 def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> JobSettings:
     settings = JobSettings()
     try:
-        settings.read(written, beside)
+        read(written, beside, settings)
         fields = settings.fields = normalized(settings.fields)
         for key in fields.keys() & {"array", "grid"}:
             raise BadKey(key, "is not possible with components; `count` gives a component copies")
@@ -67,19 +67,13 @@ def _read(written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> Job
     return settings
 
 
-def _add_own_keys(settings: JobSettings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> None:
+def _with_own_keys(top: JobSettings, written: Mapping[str, Any], beside: Path, names: Sequence[str]) -> JobSettings:
     for key in written.keys() & _MISTAKEN:
         raise BadKey(key, f"did you mean `{_MISTAKEN[key]}`?")
     own = _read({key: value for key, value in written.items() if key not in OF_COMPONENT}, beside, names)
-    requires = own.fields.get("requires", {})
-    for key in _OF_GPU if requires.get("gpus") == 0 else ():
-        settings.fields.get("requires", {}).pop(key, None)
-    if own.modifiers.get("no-cwd") or own.fields.get("cwd", "").startswith(("/", "~")):
-        settings.fields.pop("working_dir", None)
-    replaced = {*own.fields, *(f"requires.{key}" for key in requires)}
-    settings.spelled = {path: key for path, key in settings.spelled.items() if path not in replaced} | own.spelled
-    settings.change(own.fields, own.modifiers)
-    settings.of_run |= own.of_run
+    if own.fields.get("no-cwd") or own.fields.get("cwd", "").startswith(("/", "~")):
+        top.fields.pop("working_dir", None)
+    return top.changed_by(own)
 
 
 def _add_role(settings: JobSettings, name: str, written: Mapping[str, Any], *, of: str | None) -> None:
@@ -108,10 +102,8 @@ def complete(parts: Sequence[JobSettings], beside: Path) -> None:
     homeless = []
     for settings, fields in zip(parts, with_component_names([component.fields for component in parts]), strict=True):
         settings.fields = fields
-        if "command" in fields and not (
-            fields.keys() & {"working_dir", "cwd", "image"} or settings.modifiers.get("no-cwd")
-        ):
+        if "command" in fields and not (fields.keys() & {"working_dir", "cwd", "image"} or fields.get("no-cwd")):
             fields["working_dir"] = "."
             homeless.append(fields["component"]["name"])
     if homeless:
-        say(f"uploading {beside.absolute()} for {', '.join(homeless)} (working_dir: DIR, or no-cwd: true)")
+        say(f"uploading {beside.absolute()} for {', '.join(homeless)} (working-dir: DIR, or no-cwd: true)")

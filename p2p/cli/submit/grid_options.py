@@ -26,10 +26,8 @@ def axes(words: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def rows(path: Path | list[dict[str, str]]) -> list[dict[str, str]]:
-    """The runs of ``--grid-file``. Those of a project file are read already."""
-    if isinstance(path, list):
-        return path
+def rows(path: Path) -> list[dict[str, str]]:
+    """The runs of ``--grid-file``."""
     from config.documents import Unreadable
     from p2p.cli.submit import grid_file
 

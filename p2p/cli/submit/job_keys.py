@@ -1,6 +1,7 @@
-"""The keys of a job in a file: the fields of ``POST /jobs``, and the flags of ``submit`` without their dashes.
+"""Translates the keys of a job in a file to its fields.
 
-A flag's value is parsed as on the command line (`flag_fields`). Where a key is both a field and a flag, every value
+A key is a field of ``POST /jobs``, or a flag of ``submit`` without its dashes.
+A flag's value is parsed as on the command line (`job_flags`). Where a key is both a field and a flag, every value
 that the field accepts keeps the field's meaning.
 """
 
@@ -12,28 +13,23 @@ import re
 import shlex
 import time
 from collections.abc import Container, Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pydantic import BaseModel, TypeAdapter, ValidationError, create_model
+from pydantic import BaseModel, TypeAdapter, ValidationError, create_model, model_validator
 
-from coordination.jobs.compound_fields import SlurmBatch
-from coordination.jobs.field_types import StrictModel, as_written
+from coordination.jobs.field_types import as_written
 from coordination.jobs.job import JobSpec
+from coordination.jobs.requirements import Requires
 from coordination.jobs.validation import first_problem
-from p2p.cli.submit import spec_changes, submission
-from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
+from coordination.jobs.values.image_paths import DOCKER
+from p2p.cli.submit import submission
+from p2p.cli.submit.job_flags import FIELDS, OF_COMMAND, REPEATABLE, field_of
+from p2p.cli.submit.job_settings import NO_FIELDS, Body, JobSettings
 from p2p.system.errors import Usage
 
-Body = dict[str, Any]
 FREE = "x-"  # keys with this prefix are ignored; authors use them for anchors and notes
-# Flags that change other fields, with their types.
-MODIFIERS: dict[str, type] = {"cluster": str, "torchrun": bool, "nproc-per-node": int, "best": str, "no-cwd": bool}
 NEGATED = {"no-folder": "folder", "not-preemptible": "preemptible"}
-# The switches of ``run``, with their meanings. ``submit`` reads the same p2p.yaml, and has no use for them.
-OF_RUN = {"continue": "For `p2pctl run`: upload the files of the program's earlier runs, as with --continue."}
-OF_COMMAND = ("file", "wait", "within", "yes", "idempotency-key")  # flags that describe no job
 # The keys that only a component has, each with what a job without components has instead.
 OF_COMPONENT = {"count": "array", "ports": "port", "needs": "depends_on", "follow": "from", "reconnects": ""}
 _FIELD_NAMES = frozenset(JobSpec.model_fields) - {"component"}  # a file has `components` instead
@@ -48,109 +44,80 @@ class BadKey(Exception):
     """The arguments are a key or a field, and what is wrong with it."""
 
 
-@dataclass(slots=True)
-class JobSettings:
-    """One job: its `fields`, its `modifiers`, and the key or flag that set each field whose name differs."""
+def read(written: Mapping[str, Any], beside: Path, into: JobSettings) -> None:
+    """Adds the keys of a job in a file, whose paths are relative to `beside`. Raises BadKey."""
+    if "requires" in written:  # first, because flags add to it; an anchor may share the mapping with other jobs
+        given = written["requires"]
+        into.fields["requires"] = dict(given) if isinstance(given, dict) else given
+    for key, value in written.items():
+        try:
+            if key in NO_FIELDS:
+                into.fields[key] = _typed(NO_FIELDS[key], value)
+            elif key != "requires" and (value is not None or key not in REPEATABLE or key in _FIELD_NAMES):
+                _set(into, key, _path_of(key), _parsed(key, value, beside))
+        except ValueError as error:
+            raise BadKey(key, str(error)) from None
+    if "env" in into.fields and not isinstance(written["env"], dict):
+        into.fields = normalized(into.fields)
+        submission.pass_own_secrets_by_name(into.fields)
 
-    fields: Body = field(default_factory=dict)
-    modifiers: Body = field(default_factory=dict)
-    of_run: dict[str, bool] = field(default_factory=dict)
-    spelled: dict[str, str] = field(default_factory=dict)
 
-    def read(self, written: Mapping[str, Any], beside: Path) -> None:
-        """Takes the keys of a job in a file, whose paths are relative to `beside`. Raises BadKey."""
-        if "requires" in written:  # first, because flags add to it; an anchor may share the mapping with other jobs
-            given = written["requires"]
-            self.fields["requires"] = dict(given) if isinstance(given, dict) else given
-        for key, value in written.items():
-            try:
-                if key in MODIFIERS:
-                    self.modifiers[key] = _typed(MODIFIERS[key], value)
-                elif key in OF_RUN:
-                    self.of_run[key] = _typed(bool, value)
-                elif key != "requires" and (value is not None or key not in REPEATABLE or key in _FIELD_NAMES):
-                    self._set(key, _path_of(key), _parsed(key, value, beside))
-            except ValueError as error:
-                raise BadKey(key, str(error)) from None
-        if "env" in self.fields and not isinstance(written["env"], dict):
-            self.fields = normalized(self.fields)
-            submission.pass_own_secrets_by_name(self.fields)
+def _set(settings: JobSettings, key: str, path: str, value: Any) -> None:
+    outer, _, name = path.rpartition(".")
+    if outer and settings.fields.get(outer) is None:
+        settings.fields[outer] = {}
+    into = settings.fields[outer] if outer else settings.fields
+    if not isinstance(into, dict):
+        return  # validation reports it
+    if name in into:
+        other = settings.spelled.pop(path, path)
+        raise ValueError(f"sets the same as `{other}`; remove one of the two")
+    into[name] = value
+    if key != path:
+        settings.spelled[path] = key
 
-    def _set(self, key: str, path: str, value: Any) -> None:
-        outer, _, name = path.rpartition(".")
-        if outer and self.fields.get(outer) is None:
-            self.fields[outer] = {}
-        into = self.fields[outer] if outer else self.fields
-        if not isinstance(into, dict):
-            return  # validation reports it
-        if name in into:
-            other = self.spelled.pop(path, path)
-            raise ValueError(f"sets the same as `{other}`; remove one of the two")
-        into[name] = value
-        if key != path:
-            self.spelled[path] = key
 
-    def change(self, changes: Body, modifiers: Body) -> None:
-        """Applies normalized fields and modifiers that take precedence. Raises BadKey and Usage."""
-        old, changes = normalized(self.fields), dict(changes)
-        if "slurm" in old:
-            old["slurm"] = SlurmBatch(**old["slurm"]).model_dump()
-        if "depends_on" in changes:  # the steps of the file keep their order
-            changes["depends_on"] = list(dict.fromkeys([*old.get("depends_on", ()), *changes["depends_on"]]))
-        if "cwd" in changes:
-            self.modifiers.pop("no-cwd", None)
-        elif modifiers.get("no-cwd"):
-            old.pop("cwd", None)
-        elif "working_dir" in changes and not old.get("cwd", "/").startswith(("/", "~")):
-            changes["cwd"] = old["cwd"]
-        if "cluster" in modifiers or "torchrun" in modifiers:
-            for key in ("cluster",) if modifiers.get("torchrun") else ("torchrun", "nproc-per-node"):
-                self.modifiers.pop(key, None)
-        self.fields = spec_changes.changed(old, changes)
-        self.modifiers |= modifiers
-
-    def body(self, beside: Path, single: Container[str]) -> Body:
-        """The fields with the modifiers applied. `single` has the jobs that are known not to be arrays. Raises
-        BadKey."""
-        body, modifiers = self.fields, self.modifiers
-        if modifiers:
-            body = normalized(body)
-            if modifiers.get("no-cwd") and body.get("cwd"):
-                raise BadKey("no-cwd", "cannot be combined with `cwd`")
-            if "best" in modifiers:
-                body["from"] = _with_best(body.get("from", {}), modifiers["best"], single)
-            if command := _under_engine(body.get("command", []), modifiers):
-                body["command"] = command
-        cwd = body.get("cwd")
-        if isinstance(cwd, str) and cwd and not cwd.startswith(("/", "~")) and body.get("working_dir") is None:
-            body["cwd"] = submission.folder_of(str(beside / cwd), no_cwd=False, has_command=True)
-        return body
+def body_of(fields: Body, beside: Path, single: Container[str]) -> Body:
+    """The fields with the modifiers applied. `single` has the jobs that are known not to be arrays. Raises BadKey."""
+    body = fields
+    if not NO_FIELDS.keys().isdisjoint(fields):
+        body = {name: value for name, value in normalized(fields).items() if name not in NO_FIELDS}
+        if fields.get("no-cwd") and body.get("cwd"):
+            raise BadKey("no-cwd", "cannot be combined with `cwd`")
+        if "best" in fields:
+            body["from"] = _with_best(body.get("from", {}), fields["best"], single)
+        if command := _under_engine(body.get("command", []), fields):
+            body["command"] = command
+    cwd = body.get("cwd")
+    if isinstance(cwd, str) and cwd and not cwd.startswith(("/", "~")) and body.get("working_dir") is None:
+        body["cwd"] = submission.folder_of(str(beside / cwd), no_cwd=False, has_command=True)
+    return body
 
 
 def normalized(fields: Body) -> Body:
-    """Each field in its normal form, and without nulls. The job may still be incomplete. Raises BadKey."""
+    """Each field in its normal form, and without nulls. The job may still be incomplete, so absolute paths are accepted
+    unless its `image_mode` forbids them. Raises BadKey."""
+    given = {"image_mode": DOCKER} | {name: value for name, value in fields.items() if name not in NO_FIELDS}
     try:
-        found = _partial_job().model_validate(fields, strict=False, context={"now": time.time(), "local": True})
+        found = _partial_job().model_validate(given, strict=False, context={"now": time.time(), "local": True})
     except ValidationError as error:
         raise BadKey(*first_problem(error, JobSpec)) from None
-    return {name: value for name, value in found.model_dump(exclude_unset=True).items() if value is not None}
+    normal = fields | found.model_dump(include=set(fields), exclude_unset=True)
+    return {name: value for name, value in normal.items() if value is not None}
 
 
 @functools.cache
 def _partial_job() -> type[BaseModel]:
-    """`JobSpec` without the rules between its fields, and with a local folder as `working_dir`."""
-    fields: Body = {name: (info.annotation, info) for name, info in JobSpec.model_fields.items()}
-    fields["working_dir"] = (str | None, None)
-    model: type[BaseModel] = create_model("PartialJob", __base__=StrictModel, **fields)
-    return model
+    """`JobSpec` with a local folder as `working_dir`."""
+    return _without_rules(JobSpec, working_dir=(str | None, None), requires=(_without_rules(Requires) | None, None))
 
 
-def key_of(path: str, spelled: Mapping[str, str]) -> str:
-    """A field's path in an error, such as ``requires.labels.zone``, in the user's spelling."""
-    for name, key in spelled.items():
-        if f"{path}.".startswith((f"{name}.", f"{name}[")):
-            return key + path[len(name) :]
-    return path
+def _without_rules(model: type[BaseModel], **replaced: Any) -> type[BaseModel]:
+    """The model without the rules between its fields, which another source may still satisfy."""
+    accept: Any = model_validator(mode="after")(lambda self: self)
+    rules = dict.fromkeys(model.__pydantic_decorators__.model_validators, accept)
+    partial: type[BaseModel] = create_model(model.__name__, __base__=model, __validators__=rules, **replaced)
+    return partial
 
 
 def _path_of(key: str) -> str:
@@ -164,7 +131,7 @@ def _path_of(key: str) -> str:
         raise ValueError(f"belongs to one component under `components`{instead}")
     if key == "components":
         raise ValueError("a component cannot have components of its own")
-    known = {name: name for name in (*_FIELD_NAMES, *MODIFIERS, *NEGATED, *OF_RUN, *OF_COMPONENT, "components")}
+    known = {name: name for name in (*_FIELD_NAMES, *NO_FIELDS, *NEGATED, *OF_COMPONENT, "components")}
     for flag, (target, _) in FIELDS.items():
         known |= {target.rpartition(".")[2].replace("_", "-"): flag, flag: flag}
     near = difflib.get_close_matches(key.lower().lstrip("-").replace("_", "-"), known, 1)
@@ -213,14 +180,9 @@ def _with_best(given: Body, best: str, single: Container[str]) -> Body:
     return given | arrays
 
 
-def _under_engine(command: list[str], modifiers: Body) -> list[str]:
-    cluster, torchrun = modifiers.get("cluster"), modifiers.get("torchrun", False)
-    if (cluster or torchrun) and command[:1] == ["p2p-engine"] and "--" in command:  # as `job --spec` prints it
-        command = command[command.index("--") + 1 :]
+def _under_engine(command: list[str], fields: Body) -> list[str]:
     try:
-        return submission.under_engine(
-            command, cluster=cluster, torchrun=torchrun, per_node=modifiers.get("nproc-per-node")
-        )
+        return submission.under_engine(command, fields)
     except Usage as error:
         key, _, sentence = error.sentence.partition(": ") if error.sentence.startswith("--") else ("command", "", "")
         raise BadKey(key.lstrip("-"), sentence or error.sentence) from None

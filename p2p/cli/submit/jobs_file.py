@@ -1,8 +1,8 @@
 """``submit --file``: reads a job file, validates all of it before anything is sent, and submits it in batches.
 
 The file is YAML or JSON with one job, a list of jobs or ``{"jobs": […]}``, JSON Lines, or one command per line. Jobs
-have the fields of ``POST /jobs`` or the names of flags (`job_keys`), and the command line overrides them
-(`job_overrides`). Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers. ``"#n"`` in
+have the fields of ``POST /jobs`` or the names of flags (`job_keys`), and the command line overrides them.
+Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers. ``"#n"`` in
 `depends_on` and `from` refers to job n of the file, in any batch. Jobs may also refer to each other by name (`steps`).
 A job with `components` becomes several entries of one batch.
 
@@ -26,10 +26,10 @@ from coordination.jobs.received import as_batch
 from coordination.jobs.values.components import MAX_COMPONENTS
 from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import components, file_or_flag, job_keys, steps
-from p2p.cli.submit.job_keys import FREE, BadKey, JobSettings, arguments_of
-from p2p.cli.submit.job_overrides import Overrides
-from p2p.cli.submit.submission import folder_of, is_other_component, report_reuse
+from p2p.cli.submit import components, job_keys, steps
+from p2p.cli.submit.job_keys import FREE, BadKey, arguments_of
+from p2p.cli.submit.job_settings import JobSettings, about_array, key_of
+from p2p.cli.submit.submission import folder_of, is_other_component, missing_file, report_reuse
 from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.transfer.tree import ROOT
 
@@ -58,21 +58,24 @@ class FileJob(NamedTuple):
     label: str | None = None  # names it in errors, in a file with components
 
 
-def read(path: Path, overrides: Overrides | None = None) -> list[FileJob]:
-    """Every job of the file, checked and in the order of submission. Raises Usage naming file and line."""
+def read(path: Path, flags: JobSettings | None = None) -> list[FileJob]:
+    """Every job of the file, checked and in the order of submission. The `flags` change each one. Raises Usage
+    naming file and line."""
+    flags = _for_any_file(flags or JobSettings())
     try:
         found = as_written(path)
         if not found:
             raise Unreadable("contains no jobs")
         beside = Path() if path.is_relative_to("/dev") or path.is_relative_to("/proc") else path.parent
-        jobs = _in_order(_checked(_as_fields(found, beside, overrides), beside))
+        jobs = _in_order(_checked(_as_fields(found, beside, flags), beside))
     except Unreadable as error:
         raise Usage(f"--file: {error.at(path)}") from None
     except OSError as error:
         raise Usage(f"--file: {path}: {error.strerror}") from None
-    array = next(filter(None, (file_or_flag.about_array(job.body.get("array")) for job in found)), "")
-    for note in filter(None, (array, file_or_flag.about_empty_folder((job.body for job in jobs), beside))):
+    if note := next(filter(None, (about_array(job.body.get("array")) for job in found)), ""):
         say(note)
+    if word := missing_file((job.body for job in jobs), beside):
+        say(f"a job from a file starts in an empty folder, without {word}; to upload it, add `working-dir: .`")
     return jobs
 
 
@@ -158,7 +161,7 @@ def problem_of(job: FileJob, number: int, of: int, field: str, sentence: str) ->
     if job.step is not None:
         which = f"step {job.body['name']}" if job.body.get("name") else f"job #{job.step}"
     which = which if job.label is None else job.label
-    field = job_keys.key_of(field, job.spelled)
+    field = key_of(field, job.spelled)
     return Unreadable(": ".join(filter(None, (which, field, sentence))), job.line_of(*_steps(job.body, field)))
 
 
@@ -315,10 +318,38 @@ def _command(line: int, row: str) -> FileJob:
     return FileJob({"command": command, "cwd": folder_of(None, no_cwd=False, has_command=True)}, lambda *_: line)
 
 
-def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | None) -> list[FileJob]:
-    """The jobs with the fields of ``POST /jobs``, after the overrides. Raises Unreadable and Usage."""
-    if overrides is not None:
-        overrides.check_shared_by([job.body for job in jobs])
+def _for_any_file(flags: JobSettings) -> JobSettings:
+    """The flags in normal form. Their `working_dir` is relative to the current directory, not to the file."""
+    try:
+        fields = job_keys.normalized(flags.fields) if flags.fields else {}
+    except BadKey as error:
+        raise Usage(f"{key_of(error.args[0], flags.spelled)}: {error.args[1]}") from None
+    if "working_dir" in fields:
+        from p2p.cli.submit import working_folder
+
+        with working_folder.flag_in_errors():
+            fields["working_dir"] = str(working_folder.find(fields["working_dir"], Path.cwd()))
+    return JobSettings(fields, flags.spelled)
+
+
+def _check_shared(flags: JobSettings, jobs: Sequence[FileJob]) -> None:
+    """Raises Usage for a flag that would make several jobs indistinguishable."""
+    for name in ("unique_key", "publish", "name"):
+        if len(jobs) > 1 and name in flags.fields and (name != "name" or any("name" in job.body for job in jobs)):
+            sentence = f"{flags.spelled[name]}: cannot apply to all {len(jobs):,} jobs of the file"
+            raise Usage(sentence, "set it for each job in the file")
+
+
+def _with_flags(job: JobSettings, flags: JobSettings) -> JobSettings:
+    job = job.with_flags(flags)
+    if "cwd" in flags.fields and "working_dir" not in job.fields:  # relative to the current directory, not to the file
+        job.fields["cwd"] = folder_of(flags.fields["cwd"], no_cwd=False, has_command=True)
+    return job
+
+
+def _as_fields(jobs: Sequence[FileJob], beside: Path, flags: JobSettings) -> list[FileJob]:
+    """The jobs with the fields of ``POST /jobs``, after the flags. Raises Unreadable and Usage."""
+    _check_shared(flags, jobs)
     settings: list[JobSettings] = []
     found: list[FileJob] = []
     parts: list[FileJob] = []
@@ -327,7 +358,9 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
     for number, job in enumerate(jobs):
         if has_components:
             job = job._replace(label=f"job #{number}" if len(jobs) > 1 else "")  # noqa: PLW2901
-        own = settings_of(job, number, len(jobs), beside, overrides)
+        own = settings_of(job, number, len(jobs), beside, normalize=bool(flags.fields))
+        if flags.fields:
+            own = [_with_flags(part, flags) for part in own]
         if components.KEY in job.body:
             components.complete(own, beside)
         whole.append(own[0])
@@ -341,25 +374,24 @@ def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | Non
     }
     for number, (job, job_settings) in enumerate(zip(parts, settings, strict=True)):
         try:
-            found.append(job._replace(body=job_settings.body(beside, single), spelled=job_settings.spelled))
+            found.append(
+                job._replace(body=job_keys.body_of(job_settings.fields, beside, single), spelled=job_settings.spelled)
+            )
         except BadKey as error:
             raise problem_of(job._replace(spelled=job_settings.spelled), number, len(jobs), *error.args) from None
     return found
 
 
-def settings_of(
-    job: FileJob, number: int, of: int, beside: Path, overrides: Overrides | None = None
-) -> list[JobSettings]:
-    """The settings of job `number` out of `of`, or those of each of its components. Raises Unreadable and Usage."""
+def settings_of(job: FileJob, number: int, of: int, beside: Path, *, normalize: bool) -> list[JobSettings]:
+    """The settings of job `number` out of `of`, or those of each of its components. `normalize` prepares them for a
+    merge, and takes as long as validation. Raises Unreadable and Usage."""
     found = [top := JobSettings()]
     try:
         if components.KEY in job.body:
             found = components.settings_of(job.body, beside, number)
         else:
-            top.read(job.body, beside)
-        if overrides is not None:
-            for settings in found:
-                overrides.apply(settings)
+            job_keys.read(job.body, beside, top)
+            top.fields = job_keys.normalized(top.fields) if normalize else top.fields
     except BadKey as error:
         raise problem_of(job._replace(spelled=top.spelled), number, of, *error.args) from None
     return found

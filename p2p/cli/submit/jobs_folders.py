@@ -11,6 +11,7 @@ from coordination.jobs.values.image_paths import own_cwd
 from p2p.cli.client import CliClient
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import followed_results
+from p2p.cli.submit.job_body import with_upload
 from p2p.cli.submit.jobs_file import FileJob, problem_of
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system.errors import Usage
@@ -50,11 +51,6 @@ def send_folders(client: CliClient, jobs: Sequence[FileJob], path: Path, *, yes:
         except Usage as error:
             raise refused(number, "working_dir", error) from None
     return [
-        job if job.folder is None else job._replace(body=_with(job.body, sent[job.folder]), folder=None) for job in jobs
+        job if job.folder is None else job._replace(body=with_upload(job.body, sent[job.folder]), folder=None)
+        for job in jobs
     ]
-
-
-def _with(body: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
-    """The body with the fields of its folder. The links that the file specifies are added to those of the folder."""
-    links = fields.get("links", {}) | body.get("links", {})
-    return body | fields | ({"links": links} if links else {})

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Annotated, Any
 
@@ -12,6 +11,7 @@ import typer.core
 
 from coordination.http.connection import new_key
 from coordination.jobs import provenance
+from coordination.jobs.grids import names_in
 from coordination.jobs.received import as_record, as_submitted
 from coordination.jobs.values import choices, images
 from coordination.jobs.values.file_names import CALLS, temporary_name
@@ -23,7 +23,8 @@ from p2p.cli.job_numbers import short_id
 from p2p.cli.job_specs import Spec
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
-from p2p.cli.submit import spec_changes, submission
+from p2p.cli.submit import job_body, job_flags, submission
+from p2p.cli.submit.job_settings import JobSettings, only_fields
 from p2p.system.errors import CliError, CommandFailed, Usage
 from p2p.transfer.sending import git_state
 
@@ -60,17 +61,21 @@ def rerun(call: Invocation, id: Id, **options: Any) -> CommandResult:
     The cluster has the code only if the job was submitted with --working-dir. Otherwise the new job runs whatever is in
     its directory now. To continue a failed job from its checkpoint, use `p2pctl retry`.
     """
-    flags, seconds = submitting.flags_of(options), submitting.time_to_wait(options)
+    flags, seconds = job_flags.of_options(options), submitting.time_to_wait(options)
     client = call.client()
     earlier, *parts = job_specs.with_components(client, job_specs.read(client, id))
-    if options["best"] is not None and not options["from_"]:
-        options["from_"] = [f"{source['job']}:{path}" for path, source in earlier.body.get("from", {}).items()]
-    submitting.resolve(client, flags, options)
-    changes = changes_of(client, earlier.body, flags, options)
-    body, *others = (_changed(spec, changes, options) for spec in (earlier, *parts))
+    if "best" in flags.fields:
+        flags.fields.setdefault(
+            "from", {path: {"job": old["job"]} for path, old in earlier.body.get("from", {}).items()}
+        )
+    job_body.resolve(client, flags.fields)
+    changes = changes_of(client, earlier.body, flags.fields, yes=options["yes"])
+    body, *others = (_again(spec, changes, flags) for spec in (earlier, *parts))
     _check_params(earlier, changes, body, *others)
     with _function_arguments(client, earlier, body):
-        ids, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key(), *others)
+        ids, response = submitting.submit_one(
+            client, body, flags.spelled, options["idempotency_key"] or new_key(), *others
+        )
     if not response["created"] and not options["idempotency_key"] and "unique_key" in body:
         message = f"nothing was submitted, because the unfinished job {ids[0]} has the same unique key"
         raise CommandFailed(message, "wait for that job, or give another --unique-key")
@@ -86,14 +91,12 @@ def rerun(call: Invocation, id: Id, **options: Any) -> CommandResult:
     return submitting.wait_for(call, client, ids, response, seconds, has_array="count" in response)
 
 
-def _changed(earlier: Spec, changes: JsonObject, options: Mapping[str, Any]) -> JsonObject:
+def _again(earlier: Spec, changes: JsonObject, flags: JobSettings) -> JsonObject:
     if submission.is_other_component(earlier.body):
         changes = submission.of_other_components(changes)
-        if options["cwd"] is None and "working_dir" in earlier.body.keys() & changes.keys():
+        if "cwd" not in flags.fields and "working_dir" in earlier.body.keys() & changes.keys():
             changes["cwd"] = earlier.body.get("cwd")  # it keeps its own place in a new upload
-    body = spec_changes.changed(earlier.body, changes) | {"rerun_of": earlier.id}
-    if options["no_cwd"]:
-        body.pop("cwd", None)
+    body = changed(earlier.body, changes, flags) | {"rerun_of": earlier.id}
     if "cache" not in changes:  # the earlier job would be reused instead of run again
         body.pop("cache", None)
     check_complete(earlier, body, changes)
@@ -103,39 +106,43 @@ def _changed(earlier: Spec, changes: JsonObject, options: Mapping[str, Any]) -> 
     return body
 
 
-def changes_of(client: CliClient, old: JsonObject, flags: JsonObject, options: Mapping[str, Any]) -> JsonObject:
-    """The fields that the options set. Uploads a new working directory."""
-    words, cwd, no_cwd = _command(old, options), options["cwd"], options["no_cwd"]
-    was_uploaded = "working_dir" in old
-    if flags["output"]:
-        flags["image-mode"] = flags["image-mode"] or old.get("image_mode")  # it decides what an absolute path means
-    if options["working_dir"] is not None:
+def changed(earlier: JsonObject, changes: JsonObject, flags: JobSettings) -> JsonObject:
+    """The body after the `changes_of` these flags. New dependencies take the place of the earlier ones, which may have
+    failed. Raises Usage."""
+    kept = {name: value for name, value in earlier.items() if name != "depends_on" or name not in changes}
+    no_cwd = {"cwd": None} if "no-cwd" in flags.fields else {}
+    return only_fields(JobSettings(kept).changed_by(JobSettings(changes, flags.spelled)).fields | no_cwd)
+
+
+def changes_of(client: CliClient, old: JsonObject, given: JsonObject, *, yes: bool) -> JsonObject:
+    """The fields that the settings of the flags change. Uploads a new working directory."""
+    words, cwd, no_cwd = _command(old, given), given.get("cwd"), "no-cwd" in given
+    fields, was_uploaded = dict(given), "working_dir" in old
+    if "outputs" in fields:
+        fields.setdefault("image_mode", old.get("image_mode"))  # it decides what an absolute path means
+    if "working_dir" in fields:
         if was_uploaded and cwd is None and not no_cwd:
-            flags["cwd"] = old.get("cwd", ".")
-        started = words or old.get("command", [])
-        changes = submitting.with_folder(
-            client, flags, started, options["working_dir"], no_cwd=no_cwd, yes=options["yes"], earlier=old
-        )
-        return {name: value for name, value in changes.items() if words or name != "command"}
+            fields["cwd"] = old.get("cwd", ".")
+        changes = job_body.with_folder(client, fields, words or old.get("command", []), yes=yes, earlier=old)
+        return {"cwd": None} | {name: value for name, value in changes.items() if words or name != "command"}
     if no_cwd or (cwd is not None and not was_uploaded):
-        flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=True)
+        fields["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=True)
     elif cwd is None and not was_uploaded:
-        flags["cwd"] = old.get("cwd")  # an absolute --output is made relative to it
-    changes = submitting.job_of(flags, words)
+        fields["cwd"] = old.get("cwd")  # an absolute --output is made relative to it
+    changes = job_body.job_of(fields, words)
     return {name: value for name, value in changes.items() if cwd is not None or name != "cwd"}
 
 
-def _command(old: JsonObject, options: Mapping[str, Any]) -> list[str]:
+def _command(old: JsonObject, given: JsonObject) -> list[str]:
     """The new command, or nothing if it stays. The launcher of --cluster or --torchrun counts as an option."""
-    given, before = options["command"] or [], old.get("command", [])
-    launcher = [*itertools.takewhile(lambda word: word != "--", before), "--"] if before[:1] == ["p2p-engine"] else []
-    engine = {"cluster": options["cluster"], "torchrun": options["torchrun"], "per_node": options["nproc_per_node"]}
-    if not any(engine.values()):
-        return [*launcher, *given] if given else []
+    words, before = given.get("command", []), old.get("command", [])
+    launcher = submission.launcher_of(before)
+    if not any(map(given.get, ("cluster", "torchrun", "nproc-per-node"))):
+        return [*launcher, *words] if words else []
     if "slurm" in old:
         raise Usage("a Slurm script cannot be run with --cluster or --torchrun")
-    engine["torchrun"] |= options["cluster"] is None and launcher[1:2] == ["torchrun"]
-    return submission.under_engine(given or before[len(launcher) :], **engine)
+    keeps_torchrun = "cluster" not in given and launcher[1:2] == ["torchrun"]
+    return submission.under_engine(words or before, {"torchrun": keeps_torchrun} | given)
 
 
 def check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> None:
@@ -159,12 +166,22 @@ def check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> None
 
 def _check_params(earlier: Spec, changes: JsonObject, *bodies: JsonObject) -> None:
     """A param without a placeholder is only a label, which is a mistake unless something else changes too."""
-    first, *others = (spec_changes.unused_params(body, changes) for body in bodies)
+    first, *others = (_unused_params(body, changes) for body in bodies)
     for name in (name for name in first if all(name in unused for unused in others)):
         problem = f"--param: the command of {earlier.id} has no {{{name}}}"
         if len(changes) == 1 or (name not in earlier.body.get("params", {}) and "command" not in changes):
             raise Usage(problem, f"give the command again after --, with {{{name}}} in it")
         say(f"{problem}, so the param only labels the job")
+
+
+def _unused_params(body: JsonObject, changes: JsonObject) -> list[str]:
+    """The params among the changes that do not affect the changed `body`. The leader checks those of a kind."""
+    if "command" not in body:
+        return []
+    grid = body.get("grid") or [{}]
+    used = names_in(" ".join([*body["command"], *body.get("outputs", ()), *body.get("resume_with", ())]))
+    used |= set(grid[0] if isinstance(grid, list) else grid)
+    return [name for name in changes.get("params", ()) if name not in used]
 
 
 @contextmanager

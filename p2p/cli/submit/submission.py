@@ -15,7 +15,6 @@ from config import secret_names
 from config.documents import Unreadable, decode
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record, job_path
-from coordination.jobs.values import sources
 from coordination.jobs.values.image_paths import follows_docker
 from coordination.jobs.values.output_paths import contains
 from p2p.cli.client import CliClient
@@ -35,6 +34,7 @@ _IN_JOB_FOLDER = (
     "the new job starts in this job's folder, which exists only on this node and is deleted later; "
     "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
 )
+_BRINGS_FILES = ("cwd", "working_dir", "image", "from", "inputs", "setup", "kind")
 Warn = Callable[[str], None]
 
 _say_once = functools.cache(say)
@@ -87,8 +87,10 @@ def declared_outputs(job: Mapping[str, Any], command: Sequence[str], uploaded: P
     return outputs
 
 
-def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool, per_node: int | None) -> list[str]:
-    """Prefix the command with the launcher for Dask, Ray or torchrun (`p2p.features.engines`)."""
+def under_engine(command: Sequence[str], settings: Mapping[str, Any]) -> list[str]:
+    """Prefixes the command with the launcher for Dask, Ray or torchrun (`p2p.features.engines`), if the settings ask
+    for one. It replaces a launcher that the command has, as in the output of ``job --spec``."""
+    cluster, torchrun, per_node = map(settings.get, ("cluster", "torchrun", "nproc-per-node"))
     if cluster is not None and cluster not in CLUSTERS:
         raise Usage(f"--cluster: must be {' or '.join(CLUSTERS)}")
     if cluster is not None and torchrun:
@@ -97,11 +99,17 @@ def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool,
         raise Usage("--nproc-per-node: requires --torchrun")
     if cluster is None and not torchrun:
         return list(command)
+    command = command[len(launcher_of(command)) :]
     if not command:
         raise Usage(f"--{'torchrun' if torchrun else 'cluster'}: needs a command", "-- python train.py")
     check_not_quoted(command)
     many = [] if per_node is None else ["--nproc-per-node", str(per_node)]
     return ["p2p-engine", cluster or "torchrun", *many, "--", *command]
+
+
+def launcher_of(command: Sequence[str]) -> list[str]:
+    """The words that `under_engine` has put before a command."""
+    return list(command[: command.index("--") + 1]) if "--" in command and command[0] == "p2p-engine" else []
 
 
 def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
@@ -111,8 +119,8 @@ def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
     for variable, value in list(body.get("env", {}).items()):
         sources = [variable, *own] if len(value) >= secret_names.SHORTEST_MASKED else [variable]
         if name := next((own[source] for source in sources if source in own and os.environ.get(source) == value), None):
-            del body["env"][variable]
-            body.setdefault("secrets", {}).setdefault(variable, name)
+            body["env"] = {other: text for other, text in body["env"].items() if other != variable}
+            body["secrets"] = {variable: name} | body.get("secrets", {})
 
 
 def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], warn: Warn = say, *, in_file: bool = False) -> None:
@@ -257,12 +265,19 @@ def note_on_inputs(body: Mapping[str, Any]) -> str | None:
     return None
 
 
-def sources_of(client: CliClient, words: Sequence[str] | None, best: str | None) -> dict[str, dict[str, Any]] | None:
-    """The field `from`, for ``--from`` and ``--best``. `best` applies to each array. Raises CliError."""
+def missing_file(jobs: Iterable[Mapping[str, Any]], beside: Path) -> str:
+    """The program or script in `beside` that the first job without files would run, or ""."""
+    job = next((job for job in jobs if not any(map(job.get, _BRINGS_FILES))), {})
+    for word in job.get("command", ())[:2]:
+        if not word.startswith("/") and os.path.isfile(beside / word):  # noqa: PTH113 - never raises
+            return str(word)
+    return ""
+
+
+def sources_of(client: CliClient, given: Mapping[str, Any], best: str | None) -> dict[str, dict[str, Any]]:
+    """The field `from` with full ids. `best` applies to each array. Raises CliError."""
     try:
-        found = {path: {"job": full_id(client, job)} for path, job in sources.by_path(list(words or ())).items()}
-    except ValueError as error:
-        raise Usage(f"--from: {error}") from None
+        found = {path: source | {"job": full_id(client, source["job"])} for path, source in given.items()}
     except CliError as error:
         error.sentence = f"--from: {error.sentence}"
         raise
@@ -272,4 +287,4 @@ def sources_of(client: CliClient, words: Sequence[str] | None, best: str | None)
             raise Usage("--best: requires an array in --from", "p2pctl submit --from ARRAY:model --best val -- …")
         for source in arrays:
             source["best"] = best
-    return found or None
+    return found

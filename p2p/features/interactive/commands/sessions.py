@@ -20,7 +20,8 @@ from p2p.cli.jobs.logs import WaitInterrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
-from p2p.cli.submit import submission
+from p2p.cli.submit import job_body, job_flags, submission
+from p2p.cli.submit.job_settings import JobSettings
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 
@@ -35,29 +36,28 @@ def reject_options(options: Mapping[str, Any], id: str) -> None:
     """Raises Usage if an option describes a new job."""
     for name, value in options.items():
         if value != _SUBMIT[name].default and value != []:
-            flag = name.rstrip("_").replace("_", "-")
-            raise Usage(f"--{flag}: applies to a new job, and {id} exists already")
+            raise Usage(f"--{job_flags.flag_of(name)}: applies to a new job, and {id} exists already")
 
 
-def flags_of(client: CliClient, options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The flags that set fields, and all options of ``submit``. Raises CliError."""
-    every = {name: parameter.default for name, parameter in _SUBMIT.items()} | {**options, "interactive": True}
-    flags = submitting.flags_of(every)
-    submitting.resolve(client, flags, every)
-    return flags, every
+def flags_of(client: CliClient, options: Mapping[str, Any]) -> JobSettings:
+    """The settings of an interactive job with these options. Raises CliError."""
+    flags = job_flags.of_options({**options, "interactive": True})
+    job_body.resolve(client, flags.fields)
+    return flags
 
 
 def submit_new(client: CliClient, options: Mapping[str, Any], command: Sequence[str]) -> str:
     """Returns the id of a new job. Without a directory in the options, it gets an empty one whose files are kept."""
-    flags, _ = flags_of(client, options)
-    if options["best"] is None:  # the files of an earlier session are wanted however it ended
-        flags["depends-on"] = [f"{source['job']}:ended" for source in (flags["from"] or {}).values()]
-    if (folder := options["working_dir"]) is not None:
-        body = submitting.with_folder(client, flags, [*command], folder, no_cwd=options["no_cwd"], yes=options["yes"])
+    flags = flags_of(client, options)
+    fields = flags.fields
+    if options["best"] is None and "from" in fields:  # the files of an earlier session are wanted however it ended
+        fields["depends_on"] = [f"{source['job']}:ended" for source in fields["from"].values()]
+    if "working_dir" in fields:
+        body = job_body.with_folder(client, fields, command, yes=options["yes"])
     elif options["cwd"] is not None:
         cwd, mode = options["cwd"], options["image_mode"]
-        flags["cwd"] = submission.folder_of(cwd, no_cwd=options["no_cwd"], has_command=True, image_mode=mode)
-        body = submitting.job_of(flags, command)
+        fields["cwd"] = submission.folder_of(cwd, no_cwd=options["no_cwd"], has_command=True, image_mode=mode)
+        body = job_body.job_of(fields, command)
         git_state.add_to([body])
     else:
         for name in filter(options.get, ("environment", "setup")):
@@ -66,7 +66,7 @@ def submit_new(client: CliClient, options: Mapping[str, Any], command: Sequence[
             say(
                 "starting in an empty directory; --working-dir . uploads this one, and --cwd . uses it on a shared disk"
             )
-        body = submitting.job_of(flags, command) | empty_folder(client)
+        body = job_body.job_of(fields, command) | empty_folder(client)
     return submit(client, body, flags)
 
 
@@ -78,8 +78,8 @@ def empty_folder(client: CliClient) -> JsonObject:
     return {"working_dir": sent["working_dir"]}
 
 
-def submit(client: CliClient, body: JsonObject, flags: Mapping[str, Any]) -> str:
-    return submitting.submit_one(client, body, flags, new_key())[0][0]
+def submit(client: CliClient, body: JsonObject, flags: JobSettings) -> str:
+    return submitting.submit_one(client, body, flags.spelled, new_key())[0][0]
 
 
 def record_of(client: CliClient, id: str) -> AnyRecord:

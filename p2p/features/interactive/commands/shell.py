@@ -115,17 +115,15 @@ def _enter(client: CliClient, record: AnyRecord, argv: Sequence[str], rank: int 
 def _reopen(client: CliClient, record: AnyRecord, options: Mapping[str, Any], argv: Sequence[str]) -> str:
     """Submits a shell in place of a finished job, and returns its id."""
     from p2p.cli import job_specs
-    from p2p.cli.submit import rerun, spec_changes
+    from p2p.cli.submit import rerun
     from p2p.features.interactive.commands import reopening
 
     earlier = job_specs.read(client, record["id"])
-    flags, every = sessions.flags_of(client, options)
+    flags = sessions.flags_of(client, options)
     copy = reopening.shell_body(earlier.body, record) | {"name": f"shell for {record['name'] or record['id']}"[:200]}
     copy["command"] = [*reopening.launcher(earlier.body, record), *_main(argv)]
-    changes = rerun.changes_of(client, copy, flags, every)
-    body = spec_changes.changed(copy, changes)
-    if options["no_cwd"]:
-        body.pop("cwd", None)
+    changes = rerun.changes_of(client, copy, flags.fields, yes=options["yes"])
+    body = rerun.changed(copy, changes, flags)
     rerun.check_complete(earlier, body, changes)
     if not body.keys() & {"working_dir", "cwd"}:
         body |= sessions.empty_folder(client)

@@ -15,8 +15,8 @@ from coordination.jobs.values.slurm import NOWHERE, PROGRAM, SubmittedScript
 from p2p.cli.client import CliClient
 from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
-from p2p.cli.submit import submission
-from p2p.cli.submit.command import job_of, with_folder
+from p2p.cli.submit import job_flags, submission
+from p2p.cli.submit.job_body import job_of, with_folder
 from p2p.cli.submit.output_options import InvalidOutput
 from p2p.features.slurm import job_copy
 from p2p.features.slurm.commands import exports
@@ -147,11 +147,10 @@ def _assignments(name: str) -> list[str]:
 
 def _placed(client: CliClient, job: JobOptions, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:
     """The body of the job, with the directory in which it starts."""
-    if (upload := job.text("working-dir")) is not None:
-        flags["cwd"] = job.text("chdir")
-        return with_folder(client, flags, command, upload, no_cwd=False, yes=job.text("yes") is not None)
-    flags["cwd"] = submission.folder_of(job.text("chdir"), no_cwd=False, has_command=True)
-    body = job_of(flags, command)
+    fields = job_flags.of_flags(flags | {"cwd": job.text("chdir"), "working-dir": job.text("working-dir")}).fields
+    if "working_dir" in fields:
+        return with_folder(client, fields, command, yes=job.text("yes") is not None)
+    body = job_of(fields | {"cwd": submission.folder_of(job.text("chdir"), no_cwd=False, has_command=True)}, command)
     git_state.add_to([body])
     return body
 

@@ -19,7 +19,6 @@ from p2p.cli.output import cluster as show_cluster
 from p2p.cli.output import events as show_events
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import results, terminal
-from p2p.cli.submit import command as submitting
 from p2p.cli.submit import jobs_file, project_file
 from p2p.cli.top import picture
 from p2p.system.errors import CommandFailed, TargetUnreachable
@@ -158,8 +157,7 @@ def test_number_as_array_of_a_file_is_explained(
     (path := tmp_path / "p2p.yaml").write_text(f"command: [date]\narray: {value}\n")
     jobs_file.read(path)
     said = [capsys.readouterr().err]
-    options = dict.fromkeys(("stdin", "no_folder", "grid", "grid_file")) | project_file.flags_in(tmp_path)
-    submitting.flags_of(options)
+    project_file.read(tmp_path)
     for text in (*said, capsys.readouterr().err):
         assert note in text and text.count("\n") == bool(note)
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
-
 import pytest
 
 from p2p.cli.run import defaults
@@ -11,7 +9,7 @@ from p2p.cli.run import defaults
 
 @pytest.mark.parametrize(("array", "is_component", "gpus"), [(None, True, 1), ("0-3", False, 1), ("0-3", True, None)])
 def test_copies_of_the_first_component_leave_the_gpu_to_their_server(monkeypatch, array, is_component, gpus):
-    monkeypatch.setattr(defaults, "_wants_gpu", lambda flags, client: True)
-    flags = defaultdict(lambda: None, array=array)
-    line = defaults.resources(flags, None, is_component=is_component)
-    assert (flags["gpus"], "GPU" in line) == (gpus, True)
+    monkeypatch.setattr(defaults, "_wants_gpu", lambda job, client: True)
+    job = {"array": array} if array else {}
+    default = defaults.resources(job | ({"component": {"name": "a"}} if is_component else {}), None)
+    assert (default.fields.get("requires", {}).get("gpus"), "GPU" in default.line) == (gpus, True)

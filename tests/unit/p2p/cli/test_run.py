@@ -22,9 +22,8 @@ def decide(top: Path, files: dict, command: list[str] = PYTHON) -> tuple[str | N
     (top / "sub").mkdir()
     for name, text in files.items():
         (top / name).write_text(text)
-    flags = dict.fromkeys(("environment", "image", "setup"))
-    line = defaults.environment(flags, command, top, top / "sub")
-    return flags["environment"], line
+    default = defaults.environment({"command": command}, top, top / "sub")
+    return default.fields.get("environment"), default.line
 
 
 @pytest.mark.parametrize(
@@ -63,9 +62,9 @@ def test_choice_of_packages_names_what_it_leaves_out(tmp_path: Path) -> None:
 
 def test_setup_names_the_file_that_it_leaves_uninstalled(tmp_path: Path) -> None:
     (tmp_path / "requirements.txt").write_text("a")
-    flags = {"environment": None, "image": None, "setup": "make"}
-    assert "add --environment requirements.txt" in defaults.environment(flags, PYTHON, tmp_path, tmp_path)
-    assert not defaults.environment(flags | {"setup": "pip install -r requirements.txt"}, PYTHON, tmp_path, tmp_path)
+    job = {"command": PYTHON, "setup": "make"}
+    assert "add --environment requirements.txt" in defaults.environment(job, tmp_path, tmp_path).line
+    assert not defaults.environment(job | {"setup": "pip install -r requirements.txt"}, tmp_path, tmp_path).line
 
 
 def test_lock_file_that_a_run_brought_back_is_uploaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

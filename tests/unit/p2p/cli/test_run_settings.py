@@ -12,7 +12,7 @@ from p2p.cli.ledger import Brought, ProjectLedger
 from p2p.cli.run import missing_settings
 from p2p.cli.run.opening import Opening
 from p2p.cli.run.shell import question, scanning
-from p2p.cli.submit import job_keys
+from p2p.cli.submit import job_flags, jobs_file
 from p2p.cli.submit.working_folder import WorkingFolder
 from p2p.system.errors import Usage
 
@@ -29,10 +29,10 @@ class Project:
 
     def settle(self, *command: str, inputs=(), is_shared: bool = False, **given) -> set[str]:
         """Returns the paths of the upload."""
-        flags = {"env": [], "secret": None, "output": None, "image": None} | given
+        fields = {"env": {}} | job_flags.of_flags(given).fields
         run = missing_settings.ProjectRun(self.top, "", command, inputs, lambda folder: is_shared)
-        working = missing_settings.settled_folder(Opening(self.top), run, flags, lambda: WorkingFolder(self.top))
-        self.env = flags["env"]
+        working = missing_settings.settled_folder(Opening(self.top), run, fields, lambda: WorkingFolder(self.top))
+        self.env = list(map("=".join, fields["env"].items()))
         return set(map(os.fsdecode, working.chosen.sizes))
 
     def refusal(self, *command: str, **options) -> tuple[str, str, str]:
@@ -218,6 +218,6 @@ def test_variable_that_an_image_gets_as_an_argument_is_explained() -> None:
     assert missing_settings.about_entry_point(["lr=0.1"]) is None
 
 
-def test_continue_in_a_job_file_sets_no_field() -> None:
-    (settings := job_keys.JobSettings()).read({"continue": True, "command": "true"}, Path())
-    assert settings.body(Path(), ()) == {"command": ["true"]}
+def test_continue_in_a_job_file_sets_no_field(tmp_path: Path) -> None:
+    (tmp_path / "p2p.yaml").write_text("continue: true\ncommand: date")
+    assert jobs_file.read(tmp_path / "p2p.yaml")[0].body == {"command": ["date"]}

@@ -11,7 +11,8 @@ import pytest
 
 from config import documents
 from p2p.cli.submit import job_keys
-from p2p.cli.submit.flag_fields import REPEATABLE, field_of
+from p2p.cli.submit.job_flags import REPEATABLE, field_of
+from p2p.cli.submit.job_settings import MODIFIERS, JobSettings
 from p2p.reference import job_file
 from tests.support.nodes import ROOT
 
@@ -30,10 +31,10 @@ def test_schema_refers_only_to_whole_definitions() -> None:
 
 def test_every_flag_of_submit_is_a_key() -> None:
     flags = job_file.flags()
-    assert {"gpus", "from", "not-preemptible", *job_keys.MODIFIERS} <= flags.keys()
+    assert {"gpus", "from", "not-preemptible", *MODIFIERS} <= flags.keys()
     for flag, (kind, _) in flags.items():
         try:
-            job_keys.JobSettings().read({flag: None}, Path())
+            job_keys.read({flag: None}, Path(), JobSettings())
         except job_keys.BadKey as error:
             assert "unknown key" not in str(error)
         if field_of(flag)[1] is not None:

@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from p2p.cli.submit import jobs_file, submission
-from p2p.cli.submit.job_keys import MODIFIERS
-from p2p.cli.submit.job_overrides import Overrides
+from p2p.cli.submit.job_flags import of_flags
 from p2p.system.errors import Usage
 
 SELF_PLAY = """\
@@ -34,8 +33,7 @@ class Node:
 
 def read(tmp_path: Path, text: str | bytes, **changes: Any) -> list[jobs_file.FileJob]:
     (tmp_path / "job.yaml").write_bytes(text.encode() if isinstance(text, str) else text)
-    options = dict.fromkeys(key.replace("-", "_") for key in MODIFIERS)
-    return jobs_file.read(tmp_path / "job.yaml", Overrides(changes, changes, options))
+    return jobs_file.read(tmp_path / "job.yaml", of_flags(changes))
 
 
 def bodies(tmp_path: Path, text: str | bytes, **changes: Any) -> list[dict[str, Any]]:

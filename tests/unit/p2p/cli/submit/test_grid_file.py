@@ -8,7 +8,7 @@ import pytest
 
 from config.documents import Unreadable
 from p2p.cli.submit import grid_file, jobs_file
-from p2p.cli.submit.command import job_of
+from p2p.cli.submit.job_flags import of_flags
 from p2p.system.errors import Usage
 
 RUNS = [{"model": "größer", "lr": "0.001", "id": "007"}, {"model": "a, b", "lr": "1.5E-04", "id": "8"}]
@@ -111,7 +111,7 @@ def test_values_in_yaml_stay_text(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("words", "message"), [(["a=1", "a=2"], "a is given twice"), (["a"], "NAME=VALUES")])
 def test_invalid_flag_is_rejected(words: list[str], message: str) -> None:
     with pytest.raises(Usage, match=message):
-        job_of({"grid": words}, ["x"])
+        of_flags({"grid": words})
 
 
 def test_rows_that_do_not_fit_into_a_job_are_refused_without_advising_samples(tmp_path: Path) -> None:

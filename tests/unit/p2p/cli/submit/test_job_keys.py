@@ -1,18 +1,16 @@
-"""Job files that use the names of flags, flags that override them, and ``p2p.yaml``."""
+"""Job files that use the names of flags, flags that override them, and reading ``p2p.yaml``."""
 
 from __future__ import annotations
 
 import inspect
-import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from p2p.cli.submit import command as submit
-from p2p.cli.submit import job_keys, jobs_file, project_file
+from p2p.cli.submit import job_flags, jobs_file, project_file
 from p2p.cli.submit.job_keys import arguments_of
-from p2p.cli.submit.job_overrides import Overrides
 from p2p.system.errors import Usage
 
 
@@ -27,8 +25,7 @@ def options(**given: Any) -> dict[str, Any]:
 
 def sent(file: Path, text: str, **given: Any) -> list[dict[str, Any]]:
     file.write_text(text)
-    flags = submit.flags_of(options(**given))
-    return [job.body for job in jobs_file.read(file, Overrides(submit.job_of(flags, []), flags, options(**given)))]
+    return [job.body for job in jobs_file.read(file, job_flags.of_options(options(**given)))]
 
 
 def test_flag_names_set_the_same_fields(file: Path) -> None:
@@ -103,30 +100,8 @@ def test_flags_override_every_job_and_keep_the_order_of_steps(file: Path) -> Non
         sent(file, text, unique_key="k")
 
 
-@pytest.mark.parametrize("grid", [{"lr": ["1e-3", 'a,"b']}, [{"lr": "1"}]])
-def test_project_file_gives_the_flags_that_make_the_same_job(file: Path, grid: Any) -> None:
-    job = {
-        "command": ["a", "{lr}"], "grid": grid, "timeout_seconds": 90, "params": {"p": True}, "folder": True,
-        "requires": {"memory_mb": 5, "labels": {"a": "b"}}, "inputs": {"p": "d@2", "u": "https://h/x?a=b"},
-        "resume_with": ["--a", "b c"], "secrets": {"A": "b"}, "outputs": ["o"], "preemptible": False, "stdin": "text",
-    }  # fmt: skip
-    file.write_text(json.dumps(job))
-    merged = project_file.with_flags(project_file.flags_in(file.parent), options())
-    assert merged.keys() == options().keys()
-    flags = submit.flags_of(merged)
-    submit.resolve(None, flags, merged)
-    assert job_keys.normalized(submit.job_of(flags, merged["command"])) | {"folder": True} == job
-
-
-def test_command_line_wins_over_the_project_file(file: Path) -> None:
-    file.write_text("command: a\ngpus: 1\ntorchrun: true\ngrid: {lr: [1], bs: [2]}\noutput: a\nworking-dir: src")
-    merged = project_file.with_flags(project_file.flags_in(file.parent), options(gpus=0, grid=["lr=3"], output=["b"]))
-    assert (merged["gpus"], merged["torchrun"], merged["output"]) == (0, True, ["a", "b"])
-    assert (merged["grid"], merged["working_dir"]) == (['bs="2"', "lr=3"], str(file.parent / "src"))
-
-
 def test_project_file_with_several_jobs_is_left_to_submit(file: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert project_file.flags_in(file.parent) == {}
+    assert project_file.read(file.parent) == []
     file.write_text("- command: a\n- command: b")
-    assert project_file.flags_in(file.parent) == {}
+    assert project_file.read(file.parent) == []
     assert "it has 2 jobs" in capsys.readouterr().err

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.cli.submit.command import job_of
+from p2p.cli.submit.job_body import job_of
 from p2p.cli.submit.submission import under_engine
 from p2p.system.errors import Usage
 
@@ -34,7 +34,10 @@ def test_engine_is_prepended_to_the_command(
     cluster: str | None, torchrun: bool, per_node: int | None, before: list[str]
 ) -> None:
     command = ["python", "a b.py", "--", "$x"]
-    assert under_engine(command, cluster=cluster, torchrun=torchrun, per_node=per_node) == [*before, *command]
+    assert under_engine(command, {"cluster": cluster, "torchrun": torchrun, "nproc-per-node": per_node}) == [
+        *before,
+        *command,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -51,4 +54,4 @@ def test_invalid_engine_options_are_rejected(
     command: list[str], flags: tuple[str | None, bool, int | None], sentence: str
 ) -> None:
     with pytest.raises(Usage, match=sentence):
-        under_engine(command, cluster=flags[0], torchrun=flags[1], per_node=flags[2])
+        under_engine(command, dict(zip(("cluster", "torchrun", "nproc-per-node"), flags, strict=True)))

@@ -144,7 +144,7 @@ def test_cli_and_sdk_warn_at_submit(
     capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node: Any = SimpleNamespace(post_once=lambda *_, **__: {"id": "j"}, post=lambda *_, **__: {"id": "j"})
-    submit.submit_one(node, {"command": TORCHRUN, "nodes": 2}, (), "key")
+    submit.submit_one(node, {"command": TORCHRUN, "nodes": 2}, {}, "key")
     assert capsys.readouterr().err == f"p2pctl: {exposure.TORCHRUN}\n"
     client = Client("127.0.0.1:1", working_dir=None)
     monkeypatch.setattr(client, "connection", node)
