@@ -13,8 +13,8 @@ from p2p.cli.client import CliClient
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
-from p2p.cli.submit import file_or_flag, submission
-from p2p.cli.submit.command import job_of
+from p2p.cli.submit import job_flags, submission
+from p2p.cli.submit.job_body import job_of
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage recurring jobs.")
@@ -74,11 +74,11 @@ def _job(
     if file is None:
         if not command and kind is None:
             raise Usage("there is no command to schedule", "specify one after --, or use --kind or --file")
-        job = job_of({"kind": kind, "secret": secret}, command)
-        if missing := file_or_flag.missing_file([job], Path()):
+        job = job_of(job_flags.of_flags({"kind": kind, "secret": secret}).fields, command)
+        if missing := submission.missing_file([job], Path()):
             raise Usage(
                 f"a scheduled command starts in an empty folder, without {missing}",
-                "to upload this folder, write the command and `working_dir: .` into a job file for --file",
+                "to upload this folder, write the command and `working-dir: .` into a job file for --file",
             )
         return job
     from p2p.cli.submit import jobs_file, jobs_folders
