@@ -2419,6 +2419,13 @@ FAULTS: dict[str, Fault] = {
         "pass",
         "tests/unit/p2p/client/test_returned_files.py::test_write_into_an_input_fails_the_call_unless_it_is_a_cache",
     ),
+    "an option drops the GPU of the job's kind": Fault(
+        "60a4213a",
+        "coordination/jobs/kinds.py",
+        '_OFFERED = {"working_dir", "requires", ',
+        '_OFFERED = {"working_dir", ',
+        "tests/unit/coordination/leader/submitting/test_submission.py::test_job_fields_override_the_kind",
+    ),
 }
 
 
