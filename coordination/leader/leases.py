@@ -109,7 +109,7 @@ class Lease:
     renewed_at: int
     alive_at: int  # last activity: output, progress, CPU or GPU use
     gang: bool = False  # a member of a gang; each has its own worker
-    is_released_by_user: bool = False
+    is_released_by_user: bool = False  # only on a node, which may have a snapshot of it
     preempt_reason: str | None = None  # "preempted" or "drained", once it is being stopped
     preempted_at: int = 0  # when preemption was requested
     notified_at: int | None = None  # when the request was last sent to its worker

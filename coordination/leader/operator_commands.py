@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 
 from coordination.access.callers import CALLER, Role
+from coordination.jobs.features import NODE
 from coordination.jobs.states import IN_PROGRESS, NOT_STARTED
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import lost_for_retry
@@ -32,7 +33,7 @@ class OperatorCommands:
         """Returns these jobs to pending without using up an attempt."""
         for id in ids:
             for lease in self._leader.leases.members(id):
-                lease.is_released_by_user = True
+                lease.is_released_by_user = NODE in self._leader.rounds.features_of(lease.worker)
         command = c.Release(self._leader.now_ms(), tuple(ids), reason, key)
         released: list[str] = await self._leader.propose(command)
         return released
