@@ -82,11 +82,14 @@ class Metric:
         return HELD_OUT.search(self.name.lower()) is not None
 
     def _unbeaten(self, values: ContinuedMetric) -> Point | None:
-        """The best value, if this attempt has reported only worse ones."""
-        best, own = self._best(values.points), values.points[values.inherited :]
-        if best is None or not any(math.isfinite(point.value) for point in own):
+        """The best value, if this attempt has reported only worse ones. A trend may give the wrong direction, so
+        unless the name has one, they must be worse in both."""
+        best, own = self._best(values.points), {point.value for point in values.points[values.inherited :]}
+        if best is None or not any(map(math.isfinite, own)):
             return None
-        return None if any(point.value == best.value for point in own) else best
+        finite = [point.value for point in values.points if math.isfinite(point.value)]
+        records = [best.value] if direction.by_name(self.name) else [min(finite), max(finite)]
+        return best if own.isdisjoint(records) else None
 
     def _best(self, points: list[Point]) -> Point | None:
         """The direction comes from the name, or else from the trend before the interruption."""

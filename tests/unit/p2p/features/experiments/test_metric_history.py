@@ -177,6 +177,19 @@ def test_lost_best_model_fails_the_job_until_a_later_attempt_improves_on_it(node
     assert ["did not improve on 1" in text and "fetch --attempt 1" in text for text in problems] == [True] * fails
 
 
+@pytest.mark.parametrize(("name", "fails"), [("val", False), ("val_acc", True)])
+def test_guessed_direction_does_not_fail_a_job(node, name, fails):  # noqa: F811
+    """The values rose before the interruption, but the program may be looking for the lowest."""
+    job = node.start(attempt=2, metrics={name: r"val (\S+)"})
+    contents = Contents(history=history.packed({name: saved([2, 5])}))
+    contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
+    metric_files.record_start(job, contents)
+    job.resumption.has_read_restored = True
+    node.print("val 1\n")
+    node.write("outputs/best.keras", "other")
+    assert ("did not improve" in node.end()[1]) == fails
+
+
 @pytest.mark.parametrize(("before", "fails"), [("val 3\n", True), ("val 3\nval 4\n", False)])
 def test_program_that_keeps_its_best_model_at_first_has_not_forgotten_it(node, before, fails):  # noqa: F811
     """It may choose by a metric that the node does not know, or remove the optimizer from that file at its end."""
@@ -194,7 +207,7 @@ def test_program_that_keeps_its_best_model_at_first_has_not_forgotten_it(node, b
     node.print(before)
     save("last.pt", "saved", 1)
     node.watch.for_snapshot(job, SnapshotPlaces(job).list())
-    node.print("val 5\n")
+    node.print("val 2\n")
     os.utime(job.folder / "stdout", (job.started_ms / 1000 + 240,) * 2)
     save("best.pt", "other", 5)
     assert ("did not improve" in node.end()[1]) == fails
