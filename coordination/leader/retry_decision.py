@@ -102,7 +102,7 @@ RULES = (
          lambda f: f.obstacle, ending=lambda f: f.obstacle, cause=lambda f: f.final_cause),
     Rule("own_error", RetryOutcome.FAILS,
          f"Under `run` without `--resume-with`, the program exited with an error within {WORTH_A_RETRY_MS // 1000} "
-         "seconds, or without changing files.",
+         "s, or without changing files.",
          lambda f: f.is_final_error, ending=lambda f: f.why_error_is_final,
          cause=lambda f: f.final_cause),
     Rule("advanced", RetryOutcome.RENEWS, "Under `run`, the attempt advanced, and then crashed or hung.",

@@ -194,7 +194,7 @@ JOBS = [
     in_job("requires-list", "requires", "dictionary|object|Requires", requires=[]),
     in_needs("unknown", "gpu", "did you mean `gpus`", 1),
     in_needs("gpus-negative", "gpus", "greater than or equal to 0", -1),
-    in_needs("gpus-fraction", "gpus", "integer", 0.5),
+    in_needs("gpus-fraction", "gpus", "gpu_share: 0.5", 0.5),
     in_needs("gpus-bool", "gpus", "not true or false", True),
     in_needs("gpus-many", "gpus", "less than or equal to 64", 65),
     in_needs("cpus-text", "cpus", "number", "4"),

@@ -43,8 +43,9 @@ for at in range(0, len(entries), at_once):
     for answer, events in state.apply_batch(entries[at : at + at_once]):
         single = [part for event in events for part in event.each()]
         told = sorted((event.as_json() for event in single), key=lambda event: event["job"])
-        # These fields of a claim are not stored, and are unknown to 0.6.0.
+        # These fields of a claim are unknown to 0.6.0, or have another position there.
         shown = re.sub(", earlier_may_run=(True|False), earlier_errors=[(](Failed.*?e[)],? ?)*[)]", "", repr(answer))
+        shown = re.sub(", (was_restored|has_changed|has_advanced|is_only_model)=False|, reports_work=True", "", shown)
         done.append((shown, [list(event.items()) for event in told]))
 run = state._db.execute
 names = [name for (name,) in run("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()]
