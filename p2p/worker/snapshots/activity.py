@@ -21,6 +21,7 @@ from p2p.worker.snapshots.drafts import EarlierState, StateVersion
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Listing, SnapshotPlaces
+from p2p.worker.snapshots.stages import Stage
 from p2p.worker.snapshots.writers import JobWriters, shows_first_mapped_write
 
 Borrowed = Mapping[bytes, tuple[int, int]]  # size and modification time, by path
@@ -70,6 +71,7 @@ class FileActivity:
         self.has_minor_changes = False  # since the last snapshot: in logs, metrics or mapped files
         self.period = Period(started, started)
         self.open: dict[bytes, bool] = {}  # for writing at the last check, each with whether only for appending
+        self.stages: list[Stage] = []  # that ran then
         self._checked: Listing | None = None
         self.checked_at = -math.inf  # `looked` at that check
         self.open_files = OpenFiles()
@@ -163,7 +165,7 @@ class FileActivity:
             return
         self._checked, self.checked_at = self.listing, self.looked
         writers = self._writers.at_present()
-        found = writers.open_files(self.places)
+        found, self.stages = writers.open_files(self.places), writers.stages()
         mappers = writers.mapped_files(self.listing)
         self.mappers = {path: pids for path, pids in mappers.items() if self._may_be_written(path)}
         self.hiding_maps = writers.hiding_maps()

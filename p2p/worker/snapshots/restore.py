@@ -75,6 +75,7 @@ class Contents:
     unreturned: set[bytes] = field(default_factory=set)  # the entries among `SnapshotPlaces.unreturned`
     given: set[bytes] = field(default_factory=set)  # of all members; see `UnwrittenFiles.given`
     written: Sequence[WrittenFile] = ()  # of this member
+    written_by_lower_ranks: list[WrittenFile] = field(default_factory=list)
 
     @property
     def has_work_folder(self) -> bool:
@@ -129,6 +130,8 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store, *, with_work
             entries = {path: entry for path, entry in entries.items() if path.startswith((OUTPUTS, CHECKPOINTS))}
             described = described._replace(flaws={}, omitted=())
         _add_member(contents, member, entries, described)
+        if member < rank:
+            contents.written_by_lower_ranks += described.written
         if member == rank:
             contents.own, contents.left_out = entries.keys() | contents.directories, set(described.left_out)
             contents.hard_links = described.hard_links

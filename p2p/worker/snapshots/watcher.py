@@ -159,6 +159,7 @@ class SnapshotWatcher:
         if self._lock.acquire(timeout=BUSY_SECONDS):
             try:
                 self._activity.before_stop()
+                self._activity.has_minor_changes |= self.earlier_work.look()
             finally:
                 self._lock.release()
 

@@ -15,6 +15,7 @@ from p2p.runner.linux.processes import Stat, live_threads
 from p2p.system.job_user import JobUser, acting, acting_as_owner
 from p2p.system.syscalls import file_system_type
 from p2p.worker.folders.folder_scan import open_quietly
+from p2p.worker.snapshots import stages
 from p2p.worker.snapshots.names import name_of
 from p2p.worker.snapshots.pausing import Pause, Pauser
 from p2p.worker.snapshots.places import Listing, SnapshotPlaces
@@ -123,6 +124,13 @@ class JobWriters:
                     except PermissionError:
                         pids.add(process.pid)
         return pids
+
+    def stages(self) -> list[stages.Stage]:
+        found = []
+        for process in stages.among([one for one in self.processes() if not self.may_be_foreign(one.pid)]):
+            with self.inspecting(process.pid):
+                found.append(stages.read(process))
+        return list(filter(None, found))
 
     def holders(self, listing: Listing) -> set[int]:
         """The pids that have any of these files open for writing."""

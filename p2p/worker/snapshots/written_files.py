@@ -16,6 +16,8 @@ class Sign(enum.IntEnum):
     FAILED = 4  # its attempt ended with an error
     REPEATED = 5  # an attempt has started over, and has appended to it
     PENDING = 6  # it becomes `FAILED` or `NONE` once the end of its attempt is known
+    IN_STAGE = 7  # the stage that can have written it was still running
+    SKIPPED = 8  # it was the last item of an attempt that did not finish, and a later one has gone on with the next
 
 
 class WrittenFile(NamedTuple):
@@ -27,11 +29,12 @@ class WrittenFile(NamedTuple):
     start: int = 0
     is_rewritten: bool = False  # that attempt has written it several times
     interval_ms: int = 0  # the longest time between two of those writes
+    stage: int = 0  # for `IN_STAGE`: the `Stage.program`
 
     @classmethod
     def unpacked(cls, row: Any) -> Self:
         """Raises ValueError, TypeError and OverflowError."""
-        path, attempt, sign, start, is_rewritten, interval_ms, *_ = row
+        path, attempt, sign, start, is_rewritten, interval_ms, stage, *_ = row
         if not isinstance(path, bytes):
             raise TypeError("a path is not bytes")
-        return cls(path, int(attempt), Sign(sign), max(int(start), 0), bool(is_rewritten), int(interval_ms))
+        return cls(path, int(attempt), Sign(sign), max(int(start), 0), bool(is_rewritten), int(interval_ms), int(stage))

@@ -19,7 +19,7 @@ WAITING = "waiting"  # in the control folder: the id of a job that waits for its
 ERROR_CODE = 7
 
 PRELUDE = """\
-import glob, os, signal, sys, zlib
+import glob, os, signal, sys, time, zlib
 
 def read(path):
     with open(path) as file:
@@ -53,6 +53,7 @@ settings = [{settings}]
 rows = [read(path) for path in sorted({data}) if os.path.isfile(path)]
 steps = int(read({steps!r}))
 os.makedirs("out", exist_ok=True)
+time.sleep(0.03)  # no training saves within the clock tick in which it has started
 """
 
 
@@ -63,15 +64,13 @@ class Disturbance(StrEnum):
 
 
 class Style(NamedTuple):
-    """How a program treats its earlier files. A job may fail only if it has an `unsafe` file, which it must name.
-    `disturbances` leaves out those of which the node has no sign."""
+    """How a program treats its earlier files. A job may fail only if it has an `unsafe` file, which it must name."""
 
     name: str
     code: str
     unsafe: str | None = None
     command: Sequence[str] = PYTHON
     options: Sequence[str] = ()
-    disturbances: Sequence[Disturbance] = tuple(Disturbance)
 
 
 _STREAMS = """
@@ -85,6 +84,13 @@ _SAVES_EACH_STEP = """
     for step in range(steps):
         save("out/model.pt", state := row(step, state))
         reach(step)
+"""
+_REPORT = """\
+ifeq ($(MAKECMDGOALS),report)
+.PRECIOUS: out/%
+endif
+report: out/model.pt
+\tcksum $< > out/score.txt
 """
 _EACH_ITEM = """
     for step in range(steps):
@@ -125,7 +131,6 @@ STYLES = (
         _SAVES_EACH_STEP,
         unsafe="out/model.pt",
         command=("sh", "-ec", f"[ -f out/model.pt ] || {' '.join(PYTHON)}; cksum out/model.pt > out/score.txt"),
-        disturbances=(Disturbance.ERROR, Disturbance.KILL),  # after a release, a quick save looks like the last one
     ),
     Style(
         "resumes with an option",
@@ -172,7 +177,6 @@ STYLES = (
                 file.write(row(step, "rest"))
         """,
         unsafe="out/item-",
-        disturbances=(Disturbance.RELEASE,),  # a crash would come before the node has seen the open file
     ),
     Style(
         "renames a finished target of make",
@@ -185,6 +189,7 @@ STYLES = (
         unsafe="out/scores.csv",
         command=("sh", "-c", f"[ -f out/scores.csv ] || {' '.join(PYTHON)}"),
     ),
+    Style("saves into a precious target of make", _SAVES_EACH_STEP, unsafe="out/model.pt", command=("make", "report")),
 )
 
 
@@ -250,7 +255,7 @@ class Training:
         self.runs: list[Run] = []
         steps = 0
         for _ in range(draw.randint(2, 3)):
-            done, steps = steps, steps + draw.randint(3, 8)
+            done, steps = steps, steps + draw.randint(5, 8)
             self.runs.append(self._run(done, steps))
 
     @property
@@ -270,7 +275,7 @@ class Training:
         )
         return {
             ".gitignore": "\n".join(["scratch/", self.data.rule, "out/" * self._ignores_results, ""]),
-            "Makefile": f"out/%: {STEPS}\n\t{' '.join(PYTHON)}\n",
+            "Makefile": f"out/%: {STEPS}\n\t{' '.join(PYTHON)}\n{_REPORT}",
             "train.py": prelude + dedent(self.style.code),
             **{path: f"the rows of {path}\n" for path in (*self.data.tracked, *self.data.ignored, UNUSED)},
         }
@@ -285,6 +290,6 @@ class Training:
         return Run(
             edits,
             {variable.name: draw.choice(variable.values) for variable in self.variables},
-            {step: draw.choice(self.style.disturbances) for step in points},
+            {step: draw.choice(list(Disturbance)) for step in points},
             starts_afresh=bool(self.runs) and draw.random() < 0.2,
         )

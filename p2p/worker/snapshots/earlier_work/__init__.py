@@ -6,5 +6,6 @@ its process has succeeded (`p2p.worker.lifecycle.verdict`). Nothing here changes
 
 Each snapshot has a record of the files that the job has written (`p2p.worker.snapshots.written_files`). `tracker` makes
 that record, and observes what the next attempt does with those files. `rules` judges the observations, with `rows` for
-the content of a file and `excuses` for its name. `reasons` words the result.
+the content of a file and `excuses` for its name. `items` compares a skipped file with others of its kind. `reasons`
+words the result.
 """

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
@@ -19,6 +19,7 @@ from p2p.worker.snapshots.formats import FEW_BYTES
 from p2p.worker.snapshots.written_files import Sign, WrittenFile
 
 COLLECTION = 3  # files of one type in one folder, from which they count as the results for a list of items
+UNFINISHED = (Sign.FAILED, Sign.RECURRING, Sign.IN_STAGE)  # the signs of work that a later attempt must continue
 
 
 class Change(enum.Enum):
@@ -65,16 +66,16 @@ class Restored(NamedTuple):
 class Attempt:
     """What one attempt has done. `created` are the files that it has written, apart from the `restored` ones.
 
-    It `is_told_to_resume` if it got the arguments of `resume_with`, or a ``checkpoint.json``. A member of a gang may
-    learn from another member where to continue, so only rank 0 is judged for the work as a whole.
+    It `is_told_to_resume` if it got the arguments of `resume_with`, or a ``checkpoint.json``. `programs` are those of
+    the stages that it has run, or None if they are unknown.
     """
 
     number: int
     restored: Sequence[Restored]
     created: Mapping[bytes, Version]
     is_told_to_resume: bool = False
-    rank: int = 0
     nodes: int = 1
+    programs: Collection[int] | None = None
 
     def faults(self) -> list[WrittenFile]:
         """The files that keep the result from being whole, each with its sign."""
@@ -122,18 +123,43 @@ class Attempt:
     # -- work that was not continued -----------------------------------------------------------------------------------
 
     def _abandoned(self) -> list[WrittenFile]:
-        """The last work of an attempt that did not finish it, unless this attempt has continued it. Older files say
-        nothing, because a script may write its settings at each start, and skip a stage that is complete."""
-        signed = [old for old in self.restored if old.file.sign in (Sign.FAILED, Sign.RECURRING)]
-        if not signed or self.rank or self._has_resumed:
+        return [old.file for old in self._last_work if not (self._is_continued(old) or self._may_be_finished(old))]
+
+    @cached_property
+    def skipped_items(self) -> list[Restored]:
+        """The items at which an attempt has ended, and which were left as they are. Only their content can show
+        whether they are finished."""
+        last = filter(self._is_continued, self._last_work)
+        earlier = [old for old in self.restored if old.file.sign is Sign.SKIPPED]
+        return [old for old in (*earlier, *last) if old.change is Change.NONE and not old.is_declared]
+
+    def other_items(self, item: Restored) -> dict[bytes, bool]:
+        """The files of the same list, each with whether it is known to be finished. There are none if the list was made
+        again in another folder."""
+        paths = {*self.created, *(old.path for old in self.restored)} - {item.path}
+        place, series = _type_in_folder(item.path), names.series_of(item.path)
+        in_series = [path for path in paths if names.series_of(path) == series]
+        if 0 < sum(names.name_of(path) == names.name_of(item.path) for path in in_series) < len(in_series):
+            return {}
+        others = in_series or [path for path in paths if _type_in_folder(path) == place]
+        skipped = {old.path for old in self.skipped_items}
+        return {path: path not in skipped for path in others}
+
+    @cached_property
+    def _last_work(self) -> list[Restored]:
+        """That of each attempt that did not finish it, unless this one has resumed. Older files say nothing, because a
+        script may write its settings at each start, and skip a stage that is complete."""
+        signed = [old for old in self.restored if old.file.sign in UNFINISHED]
+        if not signed or self._has_resumed:
             return []
         work = sorted((old for old in self.restored if old.is_work), key=lambda old: old.version.mtime_ns)
         newest_ns = {old.file.attempt: old.version.mtime_ns for old in work}
-        last = (old for old in signed if old.is_work and old.version.mtime_ns == newest_ns[old.file.attempt])
-        return [old.file for old in last if not (self._is_continued(old) or self._may_be_finished(old))]
+        return [old for old in signed if old.is_work and old.version.mtime_ns == newest_ns[old.file.attempt]]
 
     def _is_continued(self, old: Restored) -> bool:
         if old.change is not Change.NONE or old.is_declared:
+            return True
+        if old.file.sign is Sign.IN_STAGE and (self.programs is None or old.file.stage in self.programs):
             return True
         # The file that a failed step has left empty is skipped like the finished ones before it.
         return bool(old.version.size and (self._successors(old) or self._has_new_siblings(old)))
@@ -141,7 +167,7 @@ class Attempt:
     def _may_be_finished(self, old: Restored) -> bool:
         """An interruption may have followed the last save. A program that resumes then reads a file of that save, and
         finds nothing left to do."""
-        if old.file.sign is not Sign.RECURRING:
+        if old.file.sign is Sign.FAILED:
             return self._preceded_training(old)
         interval_ns = old.file.interval_ms * 1_000_000
         save = [one.path for one in self._read if abs(one.version.mtime_ns - old.version.mtime_ns) <= interval_ns]
@@ -220,6 +246,15 @@ class Attempt:
         is_unread = all(old.was_read is False for old in self.restored)
         unchanged = (old.path for old in self.restored if old.change is Change.NONE)
         return self.nodes == 1 and is_unread and all(map(excuses.is_log, unchanged))
+
+
+def left_to_lower_ranks(own: Sequence[WrittenFile], lower: Sequence[WrittenFile]) -> set[bytes]:
+    """The files of a gang member for which a lower rank is judged. One that saves the state may tell the others where
+    to continue. And a file that several ranks write, such as a shard or a download, is continued by all or by none."""
+    work = [file for file in lower if not excuses.is_log(file.path)]
+    has_state = any(file.is_rewritten or excuses.is_model(file.path) or names.is_weights(file.path) for file in work)
+    kinds = {_kind(file.path) for file in work}
+    return {file.path for file in own if has_state or _kind(file.path) in kinds}
 
 
 def _kind(path: bytes) -> bytes:

@@ -16,10 +16,10 @@ from p2p.transfer.content import CHUNK_BYTES, chunk_length, count_chunks, digest
 from p2p.transfer.tree import Entry
 from p2p.worker.folders.folder_scan import Stamp, open_quietly, read_manifest
 from p2p.worker.reports.small_files import write_new
-from p2p.worker.snapshots import followed, formats, names, timing
+from p2p.worker.snapshots import followed, formats, names, stages, timing
 from p2p.worker.snapshots.activity import FileActivity
 from p2p.worker.snapshots.doubts.evidence import ProcessEnd
-from p2p.worker.snapshots.earlier_work import excuses, rules
+from p2p.worker.snapshots.earlier_work import excuses, items, rules
 from p2p.worker.snapshots.earlier_work.rows import WINDOW_BYTES, Appended
 from p2p.worker.snapshots.earlier_work.rules import Change, Restored, Version
 from p2p.worker.snapshots.places import Listing
@@ -30,7 +30,6 @@ from p2p.worker.snapshots.written_files import Sign, WrittenFile
 
 FILE = "earlier.manifest"  # in the attempt's folder, so that it outlasts a restart of the node
 MOST_FILES = 200  # in a record: those with a sign, and then the newest
-RECURRING_REWRITES = 2
 LATE_FACTOR, LATE_SECONDS = 2, 1.0  # a write that is this much later than the longest interval is no longer expected
 _DIGEST_BYTES = len(digest_of(b""))
 _OPEN = (Sign.OPEN, Sign.APPENDING)
@@ -65,6 +64,8 @@ class EarlierWork:
         self._accesses: tuple[dict[bytes, AccessKind], set[bytes]] | None = None  # once the watches are closed
         self._signed: Mapping[bytes, Sign] = {}  # the attempt's own files in its last record
         self._seen_open: set[bytes] = set()
+        self._stage_of: dict[bytes, int] = {}  # for those with the sign `IN_STAGE`
+        self._programs: set[int] = set()  # of the stages that it was seen to run
         self._applies = not (self._job.spec.service or self._job.spec.interactive)
 
     # -- before the attempt starts -------------------------------------------------------------------------------------
@@ -76,10 +77,13 @@ class EarlierWork:
 
     def _start_from(self, contents: Contents) -> None:
         listing, inherited = self._activity.at_start, []
+        excused = rules.left_to_lower_ranks(contents.written, contents.written_by_lower_ranks)
         for file in map(self._after_ending, contents.written):
+            is_excused = file.path in excused and file.sign in rules.UNFINISHED
             stamp, entry = listing.get(file.path), contents.entries.get(file.path)
             if stamp is not None and entry is not None and stamp.is_file:
-                inherited.append(_Inherited(file, _version(stamp, entry), entry.content[-_DIGEST_BYTES:]))
+                judged = file._replace(sign=Sign.NONE) if is_excused else file
+                inherited.append(_Inherited(judged, _version(stamp, entry), entry.content[-_DIGEST_BYTES:]))
         self._inherited = inherited
         write_new(self._job.folder / FILE, msgpack.packb(inherited))
         for file, _, _ in inherited:
@@ -90,9 +94,11 @@ class EarlierWork:
     def _after_ending(self, file: WrittenFile) -> WrittenFile:
         """A user who retries a job by hand has seen its error, so a file that was written once counts as finished."""
         failure = self._job.spec.failed_attempt(file.attempt)
-        if failure is None or file.sign not in (Sign.PENDING, Sign.RECURRING, Sign.FAILED):
+        if failure is None or file.sign not in (Sign.PENDING, Sign.SKIPPED, *rules.UNFINISHED):
             return file._replace(sign=Sign.NONE) if file.sign is Sign.PENDING else file
-        return file._replace(sign=Sign.NONE if failure.is_retried_by_hand and not file.is_rewritten else Sign.FAILED)
+        if failure.is_retried_by_hand and not file.is_rewritten:
+            return file._replace(sign=Sign.NONE)
+        return file if file.sign is Sign.SKIPPED else file._replace(sign=Sign.FAILED)
 
     @cached_property
     def _inherited(self) -> list[_Inherited]:
@@ -121,9 +127,10 @@ class EarlierWork:
         own = {path: written[path] for path in (*newest, *(self._activity.open.keys() & written.keys()))}
         self._signed = {} if is_completed else self._job.act(self._signs, own, end)
         record = {path: self._own(path, earlier.get(path)) for path in own}
+        skipped = {old.path for old in attempt.skipped_items}
         for path, old in earlier.items():
             if path in files.listing and path not in written:
-                record[path] = old.file._replace(sign=Sign.NONE)
+                record[path] = old.file._replace(sign=Sign.SKIPPED if path in skipped else Sign.NONE)
         record |= {path: fault for path, fault in faults.items() if path in files.listing}
 
         def precedence(file: WrittenFile) -> tuple[bool, int]:
@@ -136,10 +143,16 @@ class EarlierWork:
         changes no timestamp."""
         activity = self._activity
         self._seen_open = {*filter(activity.listing.__contains__, self._seen_open), *activity.open}
-        return any(
-            path not in activity.open if sign in _OPEN else not self._is_recurring(path, activity.looked)
-            for path, sign in self._signed.items()
-        )
+        if {old.file.stage for old in self._inherited if old.file.sign is Sign.IN_STAGE} - self._programs:
+            activity.check_writers()
+        self._programs.update(stage.program for stage in activity.stages)
+        return not all(self._holds(sign, path) for path, sign in self._signed.items())
+
+    def _holds(self, sign: Sign, path: bytes) -> bool:
+        activity = self._activity
+        if sign is Sign.IN_STAGE:
+            return path in activity.listing and self._writing_stage(activity.listing[path]) == self._stage_of[path]
+        return path in activity.open if sign in _OPEN else self._is_recurring(path, activity.looked)
 
     def _written(self, files: SnapshotContents) -> Listing:
         """The files that this attempt has written, without caches and followed folders."""
@@ -167,7 +180,7 @@ class EarlierWork:
         sign = self._signed.get(path, Sign.PENDING)
         is_rewritten = activity.growth.is_rewritten(path) or activity.growth.is_log(path)
         interval_ms = int(activity.growth.pace(path).longest_seconds * 1000)
-        return WrittenFile(path, self._job.attempt, sign, start, is_rewritten, interval_ms)
+        return WrittenFile(path, self._job.attempt, sign, start, is_rewritten, interval_ms, self._stage_of.get(path, 0))
 
     def _signs(self, own: Listing, end: ProcessEnd | None) -> dict[bytes, Sign]:
         activity = self._activity
@@ -175,17 +188,25 @@ class EarlierWork:
         newest_ns = max((stamp.mtime_ns for stamp in work.values()), default=0)
         newest = {path for path, stamp in work.items() if stamp.mtime_ns == newest_ns}
         now = activity.looked if end is None else end.at
-        signs = {path: Sign.RECURRING for path in newest if self._is_recurring(path, now)}
+        self._stage_of = {path: stage for path in newest if (stage := self._writing_stage(work[path])) is not None}
+        signs = dict.fromkeys(self._stage_of, Sign.IN_STAGE)
+        signs |= {path: Sign.RECURRING for path in newest if self._is_recurring(path, now)}
         for path in work.keys() & activity.open.keys():
             if self._is_open(path, work[path], end, is_newest=path in newest):
                 signs[path] = Sign.APPENDING if activity.open[path] else Sign.OPEN
         return signs
 
+    def _writing_stage(self, stamp: Stamp) -> int | None:
+        stage = stages.writer_of(stamp.size, stamp.mtime_ns, self._activity.stages)
+        return None if stage is None else stage.program
+
     def _is_recurring(self, path: bytes, now: float) -> bool:
-        """A file that grew while it was open is finished once it is closed."""
+        """Whether it was saved twice, and the next save is not overdue. One save that was seen in progress may have
+        grown, and have completed its header at the end."""
         activity = self._activity
-        pace, is_reopened = activity.growth.pace(path), activity.growth.is_log(path) and path not in self._seen_open
-        if path not in activity.listing or not (is_reopened or pace.rewrites >= RECURRING_REWRITES):
+        pace, was_open = activity.growth.pace(path), path in self._seen_open
+        is_saved_again = pace.rewrites > 1 if was_open else pace.rewrites > 0 or activity.growth.is_log(path)
+        if path not in activity.listing or not is_saved_again:
             return False
         quiet_seconds = now - activity.written_at(activity.listing[path])
         return pace.longest_seconds > 0 and quiet_seconds <= LATE_FACTOR * pace.longest_seconds + LATE_SECONDS
@@ -206,7 +227,13 @@ class EarlierWork:
 
     def faults(self, files: SnapshotContents) -> list[WrittenFile]:
         """The files for which an attempt that has left these `files` must not complete its job."""
-        return self._observed(files).faults()
+        attempt, locate = self._observed(files), self._places.locate
+
+        def is_cut_short(item: Restored) -> bool:
+            others = {locate(path): is_finished for path, is_finished in attempt.other_items(item).items()}
+            return self._job.act(items.is_cut_short, locate(item.path), others)
+
+        return [*attempt.faults(), *(item.file for item in attempt.skipped_items if is_cut_short(item))]
 
     def _observed(self, files: SnapshotContents) -> rules.Attempt:
         job = self._job
@@ -220,7 +247,8 @@ class EarlierWork:
         created = {path: version for path, version in created.items() if version[:2] not in moved}
         is_told = bool(job.preparation.resume_arguments) or job.spec.checkpoint is not None
         is_told = is_told or (self._activity.is_adopted and bool(job.spec.resume_with))
-        return rules.Attempt(job.attempt, restored, created, is_told, job.rank, job.nodes)
+        programs = None if self._activity.is_adopted else self._programs
+        return rules.Attempt(job.attempt, restored, created, is_told, job.nodes, programs)
 
     def _restored(self, listing: Listing, moved: Collection[tuple[int, int]]) -> Iterable[Restored]:
         accesses, reopened = self._accesses or self._collect()

@@ -63,7 +63,7 @@ class Attempt:
             path.mkdir(parents=True)
         self.folder, self.out, self.store = folder, self.job.cwd / "out", store or Store(folder / "store")
         self.now, self.opened, self.is_paused, self.pauses = start, set(), False, 0
-        self.mapped, self.pause_obstacle = set(), ""
+        self.mapped, self.pause_obstacle, self.running_stages = set(), "", {}
         self.places, self.job.started_ms, self._start = SnapshotPlaces(self.job), 1, start
         self.watch()
         self.snapshots = []
@@ -99,6 +99,9 @@ class Attempt:
 
     def hiding_maps(self):
         return set()
+
+    def stages(self):
+        return list(self.running_stages.values())
 
     def processes(self):
         return []

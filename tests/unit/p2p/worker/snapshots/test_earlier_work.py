@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import math
+import subprocess
 
 import pytest
 
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
+from p2p.runner.linux import process_tree
+from p2p.worker.snapshots import stages
+from p2p.worker.snapshots.restore import contents_of
+from p2p.worker.snapshots.writers import JobWriters
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
 ERROR = {"attempt": 1, "error": "exit code 2: the loss is nan", "is_retried_by_hand": False}
@@ -32,6 +37,10 @@ def do(attempt, steps):
             attempt.delete(name)
         elif verb == "close":
             attempt.opened.remove(name)
+        elif verb == "start":
+            attempt.running_stages[name] = stages.Stage(int(attempt.now * 1e9), hash(name), written_bytes=1_000)
+        elif verb == "exit":
+            del attempt.running_stages[name]
         elif verb == "restart":
             attempt.watcher.earlier_work.close()
             attempt.watch(is_adopted=True)
@@ -88,6 +97,9 @@ def first(tmp_path):
         ("write part-1.txt a, write part-2.txt", "write part-3.txt c"),
         ("write part-1.txt a, open part-2.txt b", "write part-3.txt c"),
         (EPOCHS, "restart node, write report.txt 1"),
+        ("write part-1.txt a b, write part-2.txt a", "write part-3.txt a b, write part-4.txt a b"),
+        ("write 1/rows.txt a b, write 2/rows.txt a", "write 3/rows.txt a b, write 4/rows.txt a b"),
+        ("write cat.json {}, write dog.json {", "write owl.json {}, write elk.json { }"),
         ("write last.pt 1, append metrics.csv 1", "read last.pt, append metrics.csv 2"),
         (f"write v1/{EVENTS}.1 a, write last.pt 1", f"read last.pt, write v2/{EVENTS}.2 {VALUES}"),
         (f"write model.pt 1, write {EVENTS}.1 a", f"read model.pt, write {EVENTS}.2 {VALUES}, write small.pt 2"),
@@ -119,6 +131,9 @@ def test_failure_of_a_gang_keeps_its_exit_code(first, error, code):
         ("write red-fox/model.pt 1", "read red-fox/model.pt, write shy-owl/model.pt 2"),
         ("write part-1.txt a", "write part-2.txt b, read part-1.txt"),
         ("write cat.png a, write dog.png b", "write owl.png c"),
+        ("write run-7/1.txt a b, write run-7/2.txt a", "write run-8/1.txt a b, write run-8/2.txt a b"),
+        ("write part-1.txt aa bb, write part-2.txt a b", "write part-3.txt aa bb, write part-4.txt aa bb"),
+        ("write part-1.txt a b, write part-2.txt a", "write part-3.txt a b c, write part-4.txt a b"),
         ("write backup.pt 1", "read backup.pt, write model.pt 2, delete backup.pt"),
         ("write tried", ""),
         ("write x 1", "write model.pt 1"),
@@ -208,6 +223,14 @@ def test_later_attempt_inherits_only_the_failure_that_still_stands(first, retry,
         ("write data.npy 1", "read data.npy, write report.txt 1", False),
         (f"{EPOCHS}, wait 30", "read model.pt, write report.txt 1", False),
         (EPOCHS, "read model.pt", False),
+        ("write model 1, write model 2", "copy model report", True),
+        ("open data.h5 0, wait 2, write data.h5 1 2, close data.h5", "read data.h5, write report.txt 1", False),
+        ("start train, write model 1, wait 30", "start test, copy model report", True),
+        ("start train, write model 1, wait 30, exit train", "start test, copy model report", False),
+        ("start train, write model 1, exit train, start test", "copy model report", False),
+        ("start train, write data.npy 1", "start train, read data.npy, exit train, write model.pt 1", False),
+        ("start train, write data.npy 1", "restart node, write model.pt 1", False),
+        ("start train, write last.pt 1", "read last.pt, write report.txt 1", False),
         (EPOCHS.replace("model", "last"), "read last.pt, write report.txt 1", False),
     ],
 )
@@ -222,6 +245,47 @@ def test_file_that_was_half_written_at_an_interruption_must_be_continued(first, 
 )
 def test_snapshot_of_a_running_attempt_shows_what_is_half_written(first, lost, is_half):
     assert (HALF in verdict(do(first, lost).next_attempt())) == is_half
+
+
+def test_item_that_is_cut_short_fails_a_later_attempt(first):
+    first.write("part-1.txt", b"a\nb\n")  # with the same timestamp as the next
+    second = do(after_error(do(first, "write part-2.txt a")), "write part-3.txt a b")
+    assert STANDS in verdict(do(after_stop(second), "write part-4.txt a b"))
+
+
+@pytest.mark.parametrize(
+    ("rank_0", "rank_1", "stands"),
+    [
+        ("append train.log a", "write model.pt 1", True),
+        ("write config.json {}", "write model.pt 1", True),
+        ("write last.pt 1", "write rng_state_1.pth 1", False),
+        ("write data-0.txt 1", "write data-1.txt 1", False),
+    ],
+)
+def test_member_of_a_gang_must_continue_the_work_for_which_no_lower_rank_answers(
+    first, monkeypatch, rank_0, rank_1, stands
+):
+    lower = do(Attempt(first.folder / "lower", store=first.store), rank_0).end().taken
+    tree = first.store.tree(lower.snapshot.whole.root)
+    monkeypatch.setattr(
+        f"{Attempt.__module__}.contents_of", lambda own, _, store: contents_of({0: tree, 1: own[0]}, 1, store)
+    )
+    assert (STANDS in verdict(after_error(do(first, rank_1)))) == stands
+
+
+@pytest.mark.parametrize(
+    ("script", "is_found"), [("sh -c 'sleep 0.05; echo 1 > model; cat; true'", True), ("echo 1 > model; cat", False)]
+)
+def test_running_stage_of_a_script_is_found_if_it_can_have_written_the_file(tmp_path, script, is_found):
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    with subprocess.Popen(["sh", "-c", f"{script}; true"], cwd=tmp_path, **pipes) as shell:
+        shell.stdin.write(b"started\n")
+        shell.stdout.readline()
+        running = JobWriters(lambda: [process for process, _ in process_tree.members({shell.pid: 0})]).stages()
+        shell.stdin.close()
+    model = (tmp_path / "model").stat()
+    assert running
+    assert bool(stages.writer_of(model.st_size, model.st_mtime_ns, running)) == is_found
 
 
 def test_program_that_handles_its_stop_has_finished_its_files(first):
