@@ -243,22 +243,22 @@ class EarlierWork:
         new = written.keys() - {old.file.path for old in self._inherited}
         created = {path: _version(written[path], files.entries.get(path)) for path in new}
         moved = {version[:2] for version in created.values()} & {old.version[:2] for old in self._inherited}
-        restored: list[Restored] = job.act(list, self._restored(files.listing, moved))
+        restored: list[Restored] = job.act(list, self._restored(files, moved))
         created = {path: version for path, version in created.items() if version[:2] not in moved}
         is_told = bool(job.preparation.resume_arguments) or job.spec.checkpoint is not None
         is_told = is_told or (self._activity.is_adopted and bool(job.spec.resume_with))
         programs = None if self._activity.is_adopted else self._programs
         return rules.Attempt(job.attempt, restored, created, is_told, job.nodes, programs)
 
-    def _restored(self, listing: Listing, moved: Collection[tuple[int, int]]) -> Iterable[Restored]:
+    def _restored(self, files: SnapshotContents, moved: Collection[tuple[int, int]]) -> Iterable[Restored]:
         accesses, reopened = self._accesses or self._collect()
         for old in self._inherited:
             path, access = old.file.path, accesses.get(old.file.path, AccessKind.UNKNOWN)
             was_read = None if access is AccessKind.UNKNOWN else access is AccessKind.READ
-            now, appended = listing.get(path), None
+            now, appended = files.listing.get(path), None
             if now is None:
                 change = Change.NONE if old.version[:2] in moved else Change.OTHER
-            elif (now.size, now.mtime_ns) == old.version[:2]:
+            elif _is_unchanged(old.version, _version(now, files.entries.get(path))):
                 change = Change.REOPENED if path in reopened else Change.NONE
             else:
                 appended = self._appended(old) if now.size > old.version.size else None
@@ -295,6 +295,11 @@ class EarlierWork:
 def _last_digest(handle: int, size: int) -> bytes:
     last = count_chunks(size) - 1
     return digest_of(read_fully(handle, chunk_length(size, last), last * CHUNK_BYTES))
+
+
+def _is_unchanged(old: Version, now: Version) -> bool:
+    """On a file system with coarse times, only the content may show a rewrite."""
+    return now[:2] == old[:2] and now.content in (b"", old.content)
 
 
 def _version(stamp: Stamp, entry: Entry | None) -> Version:
