@@ -2426,6 +2426,13 @@ FAULTS: dict[str, Fault] = {
         '_OFFERED = {"working_dir", ',
         "tests/unit/coordination/leader/submitting/test_submission.py::test_job_fields_override_the_kind",
     ),
+    "make skips a model whose stage was interrupted": Fault(
+        "3a38a766",
+        "p2p/worker/snapshots/earlier_work/tracker.py",
+        "signs = dict.fromkeys(self._stage_of, Sign.IN_STAGE)",
+        "signs = {}",
+        "tests/unit/p2p/worker/snapshots/test_earlier_work.py::test_file_that_was_half_written_at_an_interruption_must_be_continued",
+    ),
 }
 
 

@@ -33,6 +33,7 @@ class Jobs:
         """The first attempt is released once it has printed "saved". `waits` holds it until then."""
         job = self.submit(script, *flags)
         wait_until(lambda: "saved" in p2pctl("logs", job, via=self.node).out)
+        wait_until(lambda: self.node.job(job)["snapshot"])  # a stop right after a write would put that save in doubt
         assert p2pctl("jobs", "release", job, via=self.node).code == 0
         wait_until(lambda: self.node.job(job)["attempt"] > 1)
         self.gate.touch()
