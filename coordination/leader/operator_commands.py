@@ -61,14 +61,14 @@ class OperatorCommands:
         if not retried:
             return revived
         # An array is unfinished again with any of its members.
-        mended = {*retried, *(id.partition(".")[0] for id in retried)}
+        requeued = {*retried, *(id.partition(".")[0] for id in retried)}
         after: int | None = await leader.ask(lambda reader: reader.first_number(retried))
         while after is not None:
             steps, after = await leader.ask(partial(_cancelled_steps, after))
             ids = []
             for step in steps:
-                if not mended.isdisjoint(step.needs) and (caller.role is Role.ADMIN or step.user == caller.name):
-                    mended |= {step.id, step.job}
+                if not requeued.isdisjoint(step.needs) and (caller.role is Role.ADMIN or step.user == caller.name):
+                    requeued |= {step.id, step.job}
                     ids.append(step.id)
             if ids:
                 revived += await leader.propose(c.RetryMany(leader.now_ms(), tuple(ids), revives=True))
