@@ -129,9 +129,14 @@ class Attempt:
     def skipped_items(self) -> list[Restored]:
         """The items at which an attempt has ended, and which were left as they are. Only their content can show
         whether they are finished."""
-        last = filter(self._is_continued, self._last_work)
+        last = [old for old in self._last_work if self._is_continued(old) and self._has_further_items(old)]
         earlier = [old for old in self.restored if old.file.sign is Sign.SKIPPED]
         return [old for old in (*earlier, *last) if old.change is Change.NONE and not old.is_declared]
+
+    def _has_further_items(self, old: Restored) -> bool:
+        """The end of a list may rightly be short, as the last shard of a data set is."""
+        place, series = _type_in_folder(old.path), names.series_of(old.path)
+        return any(_type_in_folder(path) == place or names.series_of(path) == series for path in self.created)
 
     def other_items(self, item: Restored) -> dict[bytes, bool]:
         """The files of the same list, each with whether it is known to be finished. There are none if the list was made

@@ -247,6 +247,12 @@ def test_snapshot_of_a_running_attempt_shows_what_is_half_written(first, lost, i
     assert (HALF in verdict(do(first, lost).next_attempt())) == is_half
 
 
+def test_last_shard_of_a_data_set_may_be_shorter_than_the_others(first):
+    shards = "write part-1.txt a b, write part-2.txt a b, write part-3.txt a b, write part-4.txt a"
+    second = after_stop(do(first, f"start train, {shards}, wait 30"))
+    assert verdict(do(second, "start train, read part-4.txt, write model.pt 1")) == ""
+
+
 def test_item_that_is_cut_short_fails_a_later_attempt(first):
     first.write("part-1.txt", b"a\nb\n")  # with the same timestamp as the next
     second = do(after_error(do(first, "write part-2.txt a")), "write part-3.txt a b")
