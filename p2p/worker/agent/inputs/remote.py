@@ -122,6 +122,14 @@ def _cannot_change(url: str, copy: CachedUrl) -> bool:
     return any(location.revision.lower() == commit for location in hub_urls.locations(url))
 
 
+def _may_share_pin(job: LocalJob, remote: _Remote) -> bool:
+    """Whether all jobs with this key may have the pinned content. The attempt that downloaded it may have had more
+    rights: those of its node, or the job's own token."""
+    if remote.access == OF_NODE:
+        return url_access.with_own_credentials(job, remote.url) is None
+    return remote.access != PUBLIC
+
+
 class RemoteInputs:
     """Use on the event loop. Also downloads for other nodes."""
 
@@ -201,7 +209,7 @@ class RemoteInputs:
             return False
         finally:
             job.doing = ""
-        if not entries:  # later jobs revalidate it
+        if not entries and _may_share_pin(job, remote):  # later jobs revalidate it
             await self._cache.add(remote.wanted, copy.packed())
         return True
 

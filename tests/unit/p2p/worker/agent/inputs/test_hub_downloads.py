@@ -26,6 +26,7 @@ from tests.support.platforms import builds
 from tests.support.servers.hub import Hub
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 from tests.unit.p2p.monitoring.alerting.receiver import until
+from tests.unit.p2p.worker.agent.inputs.test_shared_urls import one_array
 
 pytestmark = pytest.mark.system
 campaign = pytest.mark.campaign("libraries")
@@ -68,10 +69,10 @@ class Nodes:
     def store(self, node):
         return self.leader.nodes[node].store
 
-    async def read(self, node, url=URL, job=None):
+    async def read(self, node, url=URL, job=None, pins=None):
         if node not in self.inputs:
             self.start(node)
-        found = await self.inputs[node].brought(job or Job(url))
+        found = await self.inputs[node].brought(job or Job(url), pins)
         store = self.store(node)
         files = store.tree(found["data"]["root"]).entries
         return {file.path.decode(): store.read_object(file.object, file.size) if file.size else b"" for file in files}
@@ -314,6 +315,19 @@ async def test_files_of_a_gated_model_are_not_reused_for_another_user(hub, nodes
         with pytest.raises(Unavailable, match="GatedRepoError"):
             await nodes.read("n1", job=job)
         assert not job.has_reported_a_download()
+
+
+async def test_gated_model_that_is_pinned_for_a_confined_retry_reaches_no_other_user(hub, nodes, monkeypatch):
+    async def refuse(*_):
+        raise remote.DownloadFailed("GatedRepoError")
+
+    await nodes.read("n1", job=(job := Job(URL)))
+    url, pins = f"{URL}@{nodes.inputs['n1'].revisions(job)['data'][2]}", one_array()
+    await nodes.read("n1", job=Job(url, user="ann"), pins=pins)  # with the rights of that node
+    monkeypatch.setattr(remote.HubDownload, "run", refuse)
+    assert await nodes.read("n2", job=Job(url, user="ann", confined=True), pins=pins) == MODEL
+    with pytest.raises(Unavailable, match="GatedRepoError"):
+        await nodes.read("n2", job=Job(url, user="bob", confined=True))
 
 
 async def test_files_and_traffic_equal_those_of_snapshot_download(hub, nodes, tmp_path):
