@@ -2391,6 +2391,13 @@ FAULTS: dict[str, Fault] = {
         "",
         "tests/unit/p2p/worker/agent/inputs/test_remote_inputs.py::test_cached_copy_is_not_used_if_the_server_is_unavailable",
     ),
+    "a pinned gated model reaches another user": Fault(
+        "6800f2e9",
+        "p2p/worker/agent/inputs/remote.py",
+        " and _may_share_pin(job, remote)",
+        "",
+        "tests/unit/p2p/worker/agent/inputs/test_hub_downloads.py::test_gated_model_that_is_pinned_for_a_confined_retry_reaches_no_other_user",
+    ),
     "an array mixes two contents of a URL": Fault(
         "ea0b3b0a",
         "p2p/worker/agent/inputs/remote.py",
