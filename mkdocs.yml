@@ -91,6 +91,7 @@ nav:
       - Retry rules: reference/retries.md
       - Prometheus metrics: reference/metrics.md
       - Restarts: reference/restarts.md
+      - Applied folders: reference/applied-folders.md
       - Limits: reference/limits.md
       - Benchmarks: reference/benchmarks.md
       - Comparison: reference/comparison.md
