@@ -17,7 +17,7 @@ from p2p.cli import state_folder
 
 MOST_RESULTS, MOST_FORMER = 1_000, 10_000
 FOLDER = -1  # as the size of a folder, which counts only while it is empty
-_AFRESH = "-afresh"  # the suffix of an empty file beside that of a start
+_AFRESH, _CONTINUES = "-afresh", "-continues"  # a start has an empty file with one of these suffixes beside it
 
 
 class Brought(NamedTuple):
@@ -145,8 +145,7 @@ def _load(file: Path) -> dict[str, Any]:
 def note_start(job: str, top: Path, time_ns: int | None = None, *, is_afresh: bool = False) -> None:
     """Lets ``--attach`` find the project from any folder. The time of the file records when the upload began."""
     _start_file(job).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if is_afresh:
-        _start_file(job + _AFRESH).touch()
+    _start_file(job + (_AFRESH if is_afresh else _CONTINUES)).touch()
     _start_file(job).write_bytes(os.fsencode(top))
     if time_ns is not None:
         os.utime(_start_file(job), ns=(time_ns, time_ns))
@@ -155,6 +154,12 @@ def note_start(job: str, top: Path, time_ns: int | None = None, *, is_afresh: bo
 def started_afresh(job: str, top: Path) -> bool:
     """Whether the job was submitted in this project with ``--no-continue``."""
     return _start_file(job + _AFRESH).exists() and started_in(job) == top
+
+
+def started_unasked(job: str) -> bool:
+    """Whether the start was recorded by a client up to 0.6.0, which asked nothing about ignored files."""
+    marks = (_start_file(job + suffix) for suffix in (_AFRESH, _CONTINUES))
+    return _start_file(job).exists() and not any(map(Path.exists, marks))
 
 
 def started_in(job: str) -> Path | None:
@@ -173,8 +178,8 @@ def started_ns(job: str, top: Path) -> int | None:
 
 
 def forget_start(job: str) -> None:
-    _start_file(job).unlink(missing_ok=True)
-    _start_file(job + _AFRESH).unlink(missing_ok=True)
+    for suffix in ("", _AFRESH, _CONTINUES):
+        _start_file(job + suffix).unlink(missing_ok=True)
 
 
 def _start_file(job: str) -> Path:

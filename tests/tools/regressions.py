@@ -2226,7 +2226,7 @@ FAULTS: dict[str, Fault] = {
     "a job replaces an ignored table that it did not get": Fault(
         "7317d0b9",
         "p2p/cli/run/merging/observe.py",
-        " and self._may_replace(path)",
+        " and (self._is_unasked or self._may_replace(path))",
         "",
         "tests/unit/p2p/cli/test_merge.py::test_file_that_the_job_did_not_get_is_replaced_only_if_a_run_made_it_or_the_user_left_it_out",
     ),

@@ -24,7 +24,7 @@ from p2p.cli.client import CliClient
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.ledger import ProjectLedger, started_afresh, started_ns
+from p2p.cli.ledger import ProjectLedger, started_afresh, started_ns, started_unasked
 from p2p.cli.run.job_changes import ProjectChanges, start_of
 from p2p.cli.run.merge import Merge, Shortcut
 from p2p.cli.run.merging import moved_versions
@@ -120,8 +120,11 @@ class ProjectDestination:
         result, submitted_ns = f"{left.job} {left.attempt}", round(record["created_at"] * 1e9)
         started = started_ns(record["id"], self._ledger.top)
         run = RunToMerge(result, self._number, command, submitted_ns, self._start, folder, bool(index), started)
-        is_afresh = started_afresh(record["id"], self._ledger.top)
-        return run._replace(is_afresh=is_afresh, has_components=bool(self._job.get("component")))
+        return run._replace(
+            is_afresh=started_afresh(record["id"], self._ledger.top),
+            has_components=bool(self._job.get("component")),
+            is_unasked=started_unasked(record["id"]),
+        )
 
     def _merge(self, record: AnyRecord, left: AttemptDownload) -> tuple[ProjectChanges, Merged]:
         run = self._run_of(record, left)

@@ -79,7 +79,10 @@ class Merge:
         if run.is_afresh:
             own = afresh.own_files(self._ledger, shlex.split(run.command), has_components=run.has_components)
             own = {path for path in own if self._ledger.files[path].job != run.number}
-        return ProjectObserver(self._changes, self._ledger, self._local, run.started_ns, own).observe()
+        observer = ProjectObserver(
+            self._changes, self._ledger, self._local, run.started_ns, own, is_unasked=run.is_unasked
+        )
+        return observer.observe()
 
     def _plan(self, seen: Observation, databases: Collection[str]) -> MergePlan:
         if self._run.is_apart:

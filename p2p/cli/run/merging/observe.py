@@ -78,7 +78,10 @@ class ProjectObserver:
         local: LocalProject,
         started_ns: int | None,
         own: Collection[str] = (),
+        *,
+        is_unasked: bool = False,
     ) -> None:
+        self._is_unasked = is_unasked
         self._changes = changes
         self._ledger = ledger
         self._local = local
@@ -146,7 +149,7 @@ class ProjectObserver:
             origin = PathOrigin.UPLOADED
         elif owner is not None:
             origin = PathOrigin.OTHER_RUN
-        elif self._is_untouched(path, status) and self._may_replace(path):
+        elif self._is_untouched(path, status) and (self._is_unasked or self._may_replace(path)):
             origin = PathOrigin.UNTOUCHED
         else:
             origin = PathOrigin.EDITED

@@ -24,6 +24,7 @@ class RunToMerge(NamedTuple):
     started_ns: int | None = None  # the same moment by this machine's clock, if it was recorded for this project
     is_afresh: bool = False  # it was submitted with ``--no-continue``
     has_components: bool = False
+    is_unasked: bool = False  # see `ledger.started_unasked`; all that its upload left out counts as the user's choice
 
 
 class NewFile(NamedTuple):

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.ledger import Brought, ProjectLedger, note_start, started_ns
+from p2p.cli.ledger import Brought, ProjectLedger, note_start, started_ns, started_unasked
 from p2p.cli.run import afresh, brought_files
 from p2p.cli.run.job_changes import ProjectChanges
 from p2p.cli.run.merge import Merge
@@ -87,7 +87,8 @@ class Project:
         self.stored[number] += changes.uploaded.values()
         run = RunToMerge(fields.get("id", number), number, "python train.py", 0, changes.start, number, is_apart=False)
         with ledger.updated():
-            merge = Merge(changes, ledger, run._replace(started_ns=started_ns("j", self.top), is_afresh=is_afresh))
+            run = run._replace(started_ns=started_ns("j", self.top), is_unasked=started_unasked("j"))
+            merge = Merge(changes, ledger, run._replace(is_afresh=is_afresh))
             merge.download(self.node.address, lambda size: lambda done: None)
             self.between()
             return merge.apply()
@@ -400,6 +401,13 @@ def test_file_that_the_job_did_not_get_is_replaced_only_if_a_run_made_it_or_the_
     assert merged.not_given == [*merged.kept] == ["a.csv", "sub/kept.log"]
     assert [*merged.moved_untouched] == ["out/a.csv", "result", "sub/a.log"]
     assert project.files().items() >= {"a.csv": b"mine", "p2p-runs/2/a.csv": b"job"}.items()
+
+
+def test_stored_start_from_before_the_question_still_replaces_an_ignored_file(project, tmp_path):
+    project.write({"a.csv": b"mine"})
+    project.submit(left_out="")
+    next((tmp_path / "state").rglob("j-continues")).unlink()
+    assert project.bring({}, {"a.csv": b"job"}).moved_untouched == {"a.csv": "before-1/a.csv"}
 
 
 def test_files_of_tools_that_the_job_did_not_get_stay_and_are_no_conflict(project):
