@@ -60,7 +60,7 @@ def test_older_release_is_stopped_for_its_upgrade_and_then_switched_to_tls(tmp_p
         laptop.write({"config/hosts.yaml": f"tls: false\n{inventory}"})
         laptop.run("old/bin/p2pctl fleet up")
         finished = laptop.run("old/bin/p2pctl submit --working-dir work --output out -- cp data out").strip()
-        lab.wait_for(finished, "completed")
+        laptop.run(f"old/bin/p2pctl wait {finished}")  # the lab's own requests use TLS
         token = laptop.path("config/token").read_text()
 
         lab.install()
@@ -72,7 +72,7 @@ def test_older_release_is_stopped_for_its_upgrade_and_then_switched_to_tls(tmp_p
 
         host.run("mkfifo started gate")
         submit = f"p2pctl submit --node {host.name} --max-attempts 1"
-        running = laptop.run(f"{submit} -- sh -c 'echo > ~/started; cat ~/gate'").strip()
+        running = laptop.run(f"cd /; {submit} -- sh -c 'echo > ~/started; cat ~/gate'").strip()
         host.run("cat started")
         assert (
             "set `tls: true` in config/hosts.yaml" in (status := laptop.run("p2pctl fleet status")) and SWITCH in status
