@@ -14,7 +14,7 @@ from pathlib import Path
 
 from config.atomic_files import write_atomically
 from p2p.transfer.content import digest_of
-from p2p.transfer.sending.choose import Chosen, folders_above
+from p2p.transfer.sending.choose import Chosen
 from p2p.transfer.sending.own_rules import OwnRules
 from p2p.transfer.sending.remembered import usual_place
 from p2p.transfer.sending.sender import LARGE_BYTES
@@ -52,8 +52,7 @@ def add_files(top: Path, chosen: Chosen) -> None:
     for path in paths:
         chosen.sizes[os.fsencode(path)], chosen.times[os.fsencode(path)] = listed[path]
     chosen.files += len(paths)
-    for folder in folders_above(paths):  # no longer empty
-        chosen.sizes.pop(os.fsencode(folder), None)
+    chosen.drop_folders_above(paths)
 
 
 def _unchanged(top: Path) -> dict[str, tuple[int, int]]:

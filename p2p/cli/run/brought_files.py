@@ -166,8 +166,7 @@ def _add(chosen: Chosen, ledger: ProjectLedger, paths: list[str]) -> None:
         is_file = stat.S_ISREG(status.st_mode)
         chosen.files += is_file and os.fsencode(path) not in chosen.sizes
         chosen.sizes[os.fsencode(path)] = data_bytes_at(ledger.top / path, status) if is_file else 0
-    for folder in folders_above(paths):  # no longer empty
-        chosen.sizes.pop(os.fsencode(folder), None)
+    chosen.drop_folders_above(paths)
 
 
 def _forget_omissions(chosen: Chosen, ledger: ProjectLedger, paths: list[str]) -> None:

@@ -69,6 +69,11 @@ class Chosen:
     def size(self) -> int:
         return sum(self.sizes.values())
 
+    def drop_folders_above(self, paths: Iterable[str]) -> None:
+        """Call it after adding these paths, because `sizes` lists a folder only while it is empty."""
+        for folder in folders_above(paths):
+            self.sizes.pop(os.fsencode(folder), None)
+
 
 class _Listing(NamedTuple):
     """Git's file list for a repository. `length` is the length of the repository's path prefix."""

@@ -171,8 +171,7 @@ def _add_empty_folders(chosen: Chosen, folders: Collection[str]) -> None:
     if folders:
         filled = folders_above([*map(os.fsdecode, chosen.sizes), *folders])
         chosen.sizes.update((os.fsencode(folder), 0) for folder in folders if folder not in filled)
-        for folder in folders_above(folders):
-            chosen.sizes.pop(os.fsencode(folder), None)
+        chosen.drop_folders_above(folders)
 
 
 class _Names:
