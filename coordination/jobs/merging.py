@@ -44,8 +44,9 @@ def _changed(earlier: Mapping[str, Any], later: Mapping[str, Any], rules: Mappin
     applied = {name: rule for name, rule in rules.items() if later.get(name) is not None}
     for name, rule in applied.items():
         value = later[name]
-        for other in rule.displaces if value else ():
-            job.pop(other, None)
+        if value:
+            for other in rule.displaces:
+                job.pop(other, None)
         if rule.prepare is not None:
             rule.prepare(job, changes)
         if job.get(rule.rival) and (names := _names_in(value)):

@@ -118,6 +118,7 @@ def _standing(run: RunStatement, id: str) -> JobStanding | None:
     has_reported = spec.get("checkpointed", {}).get("attempt") == attempt
     own = [member for snapshot in kept if snapshot.attempt == attempt for member in snapshot.members.values()]
     earlier = [member for snapshot in kept if snapshot.attempt < attempt for member in snapshot.members.values()]
+    restorable = [member for snapshot in own_snapshots for member in snapshot.members.values()]
     return JobStanding(
         _policy(spec, max_attempts, no_retry, requires),
         attempt,
@@ -132,7 +133,7 @@ def _standing(run: RunStatement, id: str) -> JobStanding | None:
         saved=_saved(own_snapshots, attempt, spec),
         was_restored=any(map(_has_changed, earlier)) or any(member.was_restored for member in (*own, *earlier)),
         has_changed=has_reported or any(map(_has_changed, own)),
-        has_advanced=has_reported or any(one.has_advanced for kept in own_snapshots for one in kept.members.values()),
+        has_advanced=has_reported or any(member.has_advanced for member in restorable),
         started_ms=(started_ms or 0) if state == "running" else 0,
         previous_cause=_previous_cause(reason for *_, reason in history),
         can_fall_back=_has_alternative(kept, attempt) and not _has_used_fallback(run, seq, spec, kept[0]),
